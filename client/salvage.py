@@ -24,6 +24,9 @@ class Outcome(IntEnum):
     """Its inode has other permissions, so that no data gets more readers."""
     CONTESTED = 5
     """Its name may be a lock file that another client had too. The inode is the directory."""
+    LOCK_LOST = 6
+    """No change, but a lock that its process held. The process was fenced in the middle of its
+    work."""
 
     @property
     def label(self) -> str:
@@ -72,6 +75,9 @@ class Salvage(Protocol):
     def add(self, change: LostChange) -> None:
         """Receive a change, before the caches forget its names. This does not wait."""
 
+    def add_lost_lock(self, inode: int, pid: int) -> None:
+        """Receive a lock that a process has lost, before the caches forget the file's name."""
+
     def withdraw(self, inode: int) -> None:
         """Delete the WAITING change of a file, once all earlier changes are saved."""
 
@@ -98,6 +104,9 @@ class NoSalvage:
     unsaved_writes = 0
 
     def add(self, change: LostChange) -> None:
+        pass
+
+    def add_lost_lock(self, inode: int, pid: int) -> None:
         pass
 
     def withdraw(self, inode: int) -> None:

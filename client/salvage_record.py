@@ -23,6 +23,7 @@ NOUNS = {
     Outcome.MERGED: ("merged directory", "merged directories"),
     Outcome.RESTRICTED: ("restriction of permissions", "restrictions of permissions"),
     Outcome.CONTESTED: ("contested directory", "contested directories"),
+    Outcome.LOCK_LOST: ("lost lock", "lost locks"),
 }
 REMEDIES = {
     Outcome.LOST: "check the file, and repeat the change if you still need it",
@@ -33,6 +34,10 @@ REMEDIES = {
     Outcome.CONTESTED: (
         "if one of the names is a lock, check that what it protects has the updates of both"
         " machines. Otherwise do nothing"
+    ),
+    Outcome.LOCK_LOST: (
+        "the process could not finish or clean up: once it has ended, delete the lock files that it"
+        " has left, such as NAME.lock, and repeat its work"
     ),
 }
 REMEDY_WITH_DATA = (

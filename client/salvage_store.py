@@ -69,10 +69,13 @@ class SalvageStore:
         point: str = "",
         root: int = ROOT,
         above: EntrySource | None = None,
+        command_of: Callable[[int], str] = lambda pid: "",
     ) -> None:
         """``ports.disk`` is the root directory of the machine. ``locate`` returns the absolute path
         of the cache directory, which need not exist, or raises TideError. ``above`` has the
-        entries that lead from ``root`` into a member cluster."""
+        entries that lead from ``root`` into a member cluster. ``command_of`` returns the name of a
+        process, which is empty if it is unknown."""
+        self._command_of = command_of
         self._above = above
         self.failure = ""
         """How many changes could not be saved, and why; empty if all were."""
@@ -133,6 +136,14 @@ class SalvageStore:
             replace(saved, cause=text, size=change.size, pieces=pieces, outcome=outcome)
         )
         self._start(tasks)
+
+    def add_lost_lock(self, tasks: trio.Nursery, inode: int, pid: int) -> None:
+        """See ``Salvage``."""
+        holder = f"process {pid}" if pid else "a process outside the mount's pid namespace"
+        if pid and (command := self._command_of(pid)):
+            holder += f" ({command})"
+        cause = TideError(Code.DEVICE_ERROR, f"it was held by {holder}")
+        self.add(tasks, LostChange(inode, "lock", cause, outcome=Outcome.LOCK_LOST))
 
     def withdraw(self, tasks: trio.Nursery, inode: int) -> None:
         """See ``Salvage``."""
@@ -378,6 +389,9 @@ class StoredSalvage:
 
     def add(self, change: LostChange) -> None:
         self._store.add(self._tasks, change)
+
+    def add_lost_lock(self, inode: int, pid: int) -> None:
+        self._store.add_lost_lock(self._tasks, inode, pid)
 
     def withdraw(self, inode: int) -> None:
         self._store.withdraw(self._tasks, inode)

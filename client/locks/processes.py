@@ -108,6 +108,10 @@ class LockingProcesses:
                 self.by_pid[lock.pid].held.remove(lock)
                 self._changed(lock)
 
+    def holders(self, inode: int) -> list[int]:
+        """The ids of the processes that hold locks on a file."""
+        return sorted({lock.pid for lock in self._held.get(inode, ())})
+
     def ended(self, inode: int) -> set[Process]:
         """Record that the servers have no locks of this mount on a file. Returns the processes that
         may have made changes under them."""

@@ -27,6 +27,7 @@ from ..coda.disconnected.backlog import Backlog
 from ..coda.disconnected.connectivity import Order
 from ..coda.disconnected.phases import State
 from ..fuse import mountinfo
+from ..fuse.callers import command_of
 from ..fuse.directory_modes import CONNECTED_MODE
 from ..fuse.kernel_driver import MountTarget
 from ..fuse.logged_device import AccessSink
@@ -99,7 +100,8 @@ class Clients:
         self.notifier.recorded(self._earlier)
         self.salvage: dict[str, SalvageStore] = {}
         """By the id of a member cluster. Here and in arguments, the mounted cluster's is empty."""
-        self._add_store("", SalvageStore(ports_in("/"), locate, request.point, request.root))
+        store = SalvageStore(ports_in("/"), locate, request.point, request.root, None, command_of)
+        self._add_store("", store)
         self.cache_locks: dict[str, int] = {}
         """The descriptor that locks each cache directory, by ``client_name``."""
         self.all: list[Client] = []
@@ -250,6 +252,7 @@ class Clients:
                 request.point,
                 MOUNT_POINT,
                 new,
+                command_of,
             )
             self._add_store(cluster, store)
             self.counters.add_member(cluster)

@@ -61,6 +61,7 @@ class SessionLocks:
         self._file_cache = file_cache
         self._kernel = kernel
         self._write_back = backend.write_back
+        self._salvage = backend.salvage
         self._processes = open_files.processes
         self.on_loss: list[Callable[[], None]] = []
         """Called when locks are lost."""
@@ -156,6 +157,8 @@ class SessionLocks:
         for inode in sorted(locked):
             recorder.record(inode, "lock lost")
             log.warning("the locks on inode %d are lost", inode)
+            for pid in self._processes.holders(inode):
+                self._salvage.add_lost_lock(inode, pid)
             if (file := self._files.peek(inode)) is not None:
                 # Appends that are waiting compare this count, and fail.
                 file.lock_losses += 1

@@ -50,8 +50,8 @@ def salvage(
     the unsent files to DESTINATION/files/, under their original paths, and lists all changes in
     DESTINATION/changes.txt. Files of which only parts were saved go to DESTINATION/fragments/.
     Without DESTINATION, the caches are only listed. With CACHE, the list has each lost change,
-    conflict copy, merged directory, restriction of permissions and file that waits for space, with
-    its remedy.
+    conflict copy, merged directory, restriction of permissions, lost lock and file that waits for
+    space, with its remedy.
 
     The command needs neither a server nor access to the cluster. The cache may be in use or
     damaged, and only --discard changes it.

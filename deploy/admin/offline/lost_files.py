@@ -10,7 +10,7 @@ from ....client.salvage import Outcome
 from ....client.salvage_format import Piece, SavedChange
 from ....fs.codec import checksum
 
-_APPLIED = (Outcome.COPIED, Outcome.MERGED, Outcome.RESTRICTED, Outcome.CONTESTED)
+_WITHOUT_LOST_DATA = frozenset(Outcome) - {Outcome.LOST, Outcome.WAITING}
 
 
 class LostFile:
@@ -73,7 +73,7 @@ def lost_files(batches: Iterable[SavedBatch]) -> list[LostFile]:
         changes = [
             ((saved.batch.writer, one.inode), one)
             for one in saved.batch.changes
-            if one.outcome not in _APPLIED
+            if one.outcome not in _WITHOUT_LOST_DATA
         ]
         for key, change in changes:
             if key in latest and latest[key].is_overwritten_by(change):
