@@ -12,6 +12,7 @@ import shutil
 import socket
 import stat
 import subprocess
+from pathlib import Path
 
 from ...fs.errors import Code, TideError
 from ..options import LABELS, AccessTimes, MountOptions
@@ -19,6 +20,8 @@ from . import helper_process, mountinfo
 
 DEVICE = "/dev/fuse"
 SELINUX = "/sys/fs/selinux"
+APPARMOR_ENABLED = "/sys/module/apparmor/parameters/enabled"
+APPARMOR_PROFILE = "/etc/apparmor.d/fusermount3"
 USERS_SHOWN = 5
 BUSY_ATTEMPTS = 40
 """The mount of an ordinary user is busy during each call of its replayer (`client/notify/`)."""
@@ -160,7 +163,7 @@ def _attach_as_root(point: str, name: str, options: MountOptions) -> int:
         _mount(mountinfo.source_of(name), point, mountinfo.TYPE, flags_of(options), ",".join(data))
     except OSError as error:
         os.close(device)
-        raise _refused(point, _describe(error)) from None
+        raise refusal(point, _describe(error)) from None
     return device
 
 
@@ -214,14 +217,31 @@ def _attach_as_user(point: str, name: str, options: MountOptions) -> int:
         _, descriptors, _, _ = socket.recv_fds(parent_end, 1, 1)
         _, stderr = process.communicate()
     if not descriptors:
-        raise _refused(point, stderr.strip() or f"{mountinfo.FUSERMOUNT} gives no reason")
+        raise refusal(point, stderr.strip() or f"{mountinfo.FUSERMOUNT} gives no reason")
     os.set_inheritable(descriptors[0], False)
     os.set_blocking(descriptors[0], False)
     return descriptors[0]
 
 
-def _refused(point: str, reason: str) -> TideError:
+def refusal(point: str, reason: str) -> TideError:
+    """The error for a mount that the kernel or fusermount3 has refused."""
+    if os.geteuid() != 0 and _confines_fusermount():
+        reason += (
+            f". If that is AppArmor's refusal: {APPARMOR_PROFILE} permits mounts only below a few"
+            " directories. Choose a mount point below your home directory, /mnt or /tmp, or have"
+            " root add rules for this one to /etc/apparmor.d/local/fusermount3"
+        )
     return TideError(Code.NOT_PERMITTED, f"{point} cannot be mounted: {reason}")
+
+
+def _confines_fusermount() -> bool:
+    """Whether AppArmor is enabled and has a profile for fusermount3, as on Ubuntu from 25.04 on.
+    Its refusal is a plain EACCES, and only root can read its log or the list of loaded profiles."""
+    try:
+        os.stat(APPARMOR_PROFILE)
+        return Path(APPARMOR_ENABLED).read_text().strip() == "Y"
+    except OSError:
+        return False
 
 
 # --- unmounting ----------------------------------------------------------------------------------

@@ -73,6 +73,28 @@ def test_a_missing_device_or_fusermount_is_reported(monkeypatch, tmp_path):
     assert "install fuse3" in str(failed.value)
 
 
+@pytest.mark.parametrize(
+    ("enabled", "has_profile", "has_hint"),
+    [("Y", True, True), ("N", True, False), ("Y", False, False)],
+)
+def test_a_refusal_names_apparmor_where_it_confines_fusermount(
+    monkeypatch, tmp_path, enabled, has_profile, has_hint
+):
+    helper = tmp_path / "fusermount3"
+    helper.write_text("#!/bin/sh\necho 'mount failed: Permission denied' >&2; exit 1\n")
+    helper.chmod(0o755)
+    (tmp_path / "enabled").write_text(f"{enabled}\n")
+    if has_profile:
+        (tmp_path / "profile").touch()
+    monkeypatch.setattr(module.os, "geteuid", lambda: 1234)
+    monkeypatch.setattr(mountinfo, "FUSERMOUNT", str(helper))
+    monkeypatch.setattr(module, "APPARMOR_ENABLED", str(tmp_path / "enabled"))
+    monkeypatch.setattr(module, "APPARMOR_PROFILE", str(tmp_path / "profile"))
+    with pytest.raises(TideError, match="Permission denied") as failed:
+        attach(str(tmp_path), "x", parse_options([]))
+    assert ("AppArmor" in str(failed.value)) == has_hint
+
+
 @pytest.mark.mount
 @pytest.mark.requires("root")
 def test_the_device_does_not_block_and_is_not_inherited(tmp_path):
