@@ -15,7 +15,7 @@ from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ..options import DriverName, MountOptions
 from ..vfs.interface import FileSystem, KernelCaches
-from .attach import attach, check_rights, fuse_options
+from .attach import attach, check_rights, fuse_options, refusal
 from .callers import can_inspect_all
 from .kernel_driver import KernelDriver, MountTarget
 from .notifications import KernelNotifier
@@ -123,13 +123,16 @@ def _open_pyfuse3(file_system: FileSystem, target: MountTarget) -> Opened:
     options = set(fuse_options(name, target.options))
     with _capture_stderr() as captured:
         try:
-            return Opened(
-                Pyfuse3Driver(file_system, target.point, options, invalidation), invalidation
+            driver = Pyfuse3Driver(
+                file_system,
+                target.point,
+                options,
+                invalidation,
+                sessions=target.options.mode.sessions,
             )
+            return Opened(driver, invalidation)
         except (RuntimeError, OSError) as error:
-            raise TideError(
-                Code.NOT_PERMITTED, f"{target.point} cannot be mounted: {captured() or error}"
-            ) from None
+            raise refusal(target.point, captured() or str(error)) from None
 
 
 @contextlib.contextmanager

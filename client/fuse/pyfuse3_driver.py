@@ -29,6 +29,7 @@ from ..servers.future import settled
 from ..vfs.interface import Caller, FileSystem, Known, LeasedCaches, NewAttributes, Opened
 from .callers import process_of, user_of
 from .notifications import UNMOUNTED, PageQueue
+from .pyfuse3_pages import MappableFiles
 from .st_ino import inode_of, st_ino_of
 from .translation import (
     FORMAT_BITS,
@@ -145,11 +146,15 @@ class Operations(pyfuse3.Operations):
     enable_writeback_cache = False
     enable_acl = True
 
-    def __init__(self, file_system: FileSystem, nodes: Nodes) -> None:
+    def __init__(
+        self, file_system: FileSystem, invalidation: "Invalidation", mappable: MappableFiles
+    ) -> None:
         super().__init__()
         self._vfs = file_system
-        self._nodes = nodes
-        self._inode = nodes.inode
+        self._invalidation = invalidation
+        self._mappable = mappable
+        self._nodes = invalidation.nodes
+        self._inode = invalidation.nodes.inode
         self.counters = file_system.counters
         self._listed: dict[int, int] = {}  # directory handle -> its inode
         self._synchronous: set[int] = set()
@@ -230,7 +235,11 @@ class Operations(pyfuse3.Operations):
 
     @_translated
     async def getattr(self, inode: int, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
-        return self._stat(await settled(self._vfs.getattr(self._inode(inode), None)))
+        known = await settled(self._vfs.getattr(self._inode(inode), None))
+        if self._mappable.hides_change(known.attributes):
+            await self._invalidation.invalidate_inode_and_wait(known.attributes.inode)
+        self._mappable.sent(known.attributes)
+        return self._stat(known)
 
     @_translated
     async def setattr(
@@ -296,7 +305,7 @@ class Operations(pyfuse3.Operations):
         opened = await settled(
             self._vfs.open(self._inode(inode), flags, kill_privileges=ctx.uid != 0)
         )
-        return self._file_info(opened, flags, ctx)
+        return self._file_info(self._inode(inode), opened, flags, ctx)
 
     @_translated
     async def create(
@@ -306,11 +315,12 @@ class Operations(pyfuse3.Operations):
             self._inode(parent_inode), name, stat.S_IMODE(mode), flags, _caller(ctx)
         )
         known, opened = await settled(made)
-        return self._file_info(opened, flags, ctx), self._stat(known)
+        return self._file_info(known.attributes.inode, opened, flags, ctx), self._stat(known)
 
     def _file_info(
-        self, opened: Opened, flags: int, context: pyfuse3.RequestContext
+        self, inode: int, opened: Opened, flags: int, context: pyfuse3.RequestContext
     ) -> pyfuse3.FileInfo:
+        opened = self._mappable.opened(inode, opened, flags)
         if opened.direct_io and context.uid != 0:
             self._unprivileged.add(opened.handle)
         if opened.direct_io and flags & os.O_DSYNC:
@@ -344,6 +354,7 @@ class Operations(pyfuse3.Operations):
     async def release(self, fh: int) -> None:
         self._unprivileged.discard(fh)
         self._synchronous.discard(fh)
+        self._mappable.released(fh)
         await settled(self._vfs.release(fh))
 
     @_translated
@@ -465,11 +476,15 @@ class Pyfuse3Driver:
         mount_point: str,
         options: set[str],
         invalidation: Invalidation,
+        *,
+        sessions: bool,
     ) -> None:
-        """Mount. Raises OSError or RuntimeError if libfuse fails; its reason is on stderr."""
+        """Mount. Raises OSError or RuntimeError if libfuse fails; its reason is on stderr.
+        ``sessions`` is that of the ``Mode``."""
         self._invalidation = invalidation
         self._detached = False
-        pyfuse3.init(Operations(file_system, invalidation.nodes), mount_point, options)
+        operations = Operations(file_system, invalidation, MappableFiles(sessions=sessions))
+        pyfuse3.init(operations, mount_point, options)
 
     async def serve_forever(self) -> None:
         """Serve the kernel until it unmounts or ``unmount`` is called."""

@@ -31,6 +31,14 @@ both_drivers = pytest.mark.parametrize(
     "driver", ["kernel", pytest.param("pyfuse3", marks=NEEDS_PYFUSE3)]
 )
 
+both_drivers_in_ci = pytest.mark.parametrize(
+    "driver_name",
+    [DriverName.KERNEL, pytest.param(DriverName.PYFUSE3, marks=[pytest.mark.full, pytest.mark.ci])],
+    indirect=True,
+    ids=str,
+)
+"""For tests with the fixture ``driver_name``, which leaves pyfuse3 to the full tier."""
+
 PYFUSE3_CANNOT = {
     "locks": "locks are local to one mount, so a shared database can be corrupted. `tidefs mount`"
     " and `tidefs status` warn of that",
@@ -44,7 +52,6 @@ PYFUSE3_CANNOT = {
     "privileges": "the kernel clears the bit with a chmod before the write",
     "xattr flags": "the check and the change are not atomic",
     "ioctl": "ioctl fails with ENOSYS instead of ENOTTY",
-    "mappings of direct files": "a shared mapping of a direct I/O file fails with ENODEV",
     "listings": "the kernel does not cache directory listings",
     "directories' modes": "the consistency mode of the mount applies to all directories",
     "interrupts": "a signal does not end a request that waits for the servers",

@@ -25,6 +25,7 @@ from tidefs.fs import linux
 from tidefs.fs.errors import TideError, first_error
 from tidefs.tests.mount.drivers import (
     Mount,
+    both_drivers_in_ci,
     errno_of,
     libc_errno,
     mounted,
@@ -324,7 +325,7 @@ with mmap.mmap(file, 6) as mapped:
     assert mount.file_system.root.names[b"file"][1].data == b"13\0\0\x002"
 
 
-@needs("mappings of direct files")
+@both_drivers_in_ci
 async def test_direct_io(mount: Mount) -> None:
     mount.file_system.direct_io = True
     content = os.urandom(1 << 20)

@@ -8,9 +8,9 @@ from tidefs.client.options import DriverName
 from tidefs.tests import tiers
 from tidefs.tests.conftest import LiveCluster, Stage
 from tidefs.tests.mount import posix_suite
-from tidefs.tests.mount.drivers import privileged_options
+from tidefs.tests.mount.drivers import both_drivers_in_ci, privileged_options
 
-pytestmark = [pytest.mark.mount, pytest.mark.smoke]
+pytestmark = [pytest.mark.mount, pytest.mark.smoke, both_drivers_in_ci]
 here, pair = posix_suite.here, posix_suite.pair
 globals().update({name: test for name, test in vars(posix_suite).items() if name[:5] == "test_"})
 
