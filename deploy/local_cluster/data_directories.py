@@ -199,15 +199,20 @@ def is_lost(member_directory: Path) -> bool:
         return not (member_directory / DATA / IDENTITY).exists()
 
 
-def lacks_all_disks(member_directory: Path) -> bool:
-    """Whether the directories of all disks of a chunkserver are empty or missing."""
+def disks_of(member_directory: Path) -> list[str]:
+    """The data directory of a member, and the directories of its further disks."""
     paths = [str(member_directory / DATA)]
     with suppress(OSError, ValueError):
         table = msgspec.json.decode(
             (member_directory / TABLE_FILE).read_bytes(), type=disk_table.DiskTable
         )
         paths += [one.path for one in table.disks if one.path]
-    return all(disk_format.is_blank(RealDisk(path)) for path in paths)
+    return paths
+
+
+def lacks_all_disks(member_directory: Path) -> bool:
+    """Whether the directories of all disks of a chunkserver are empty or missing."""
+    return all(disk_format.is_blank(RealDisk(path)) for path in disks_of(member_directory))
 
 
 def is_fenced(member_directory: Path) -> bool:

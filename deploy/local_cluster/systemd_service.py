@@ -10,11 +10,13 @@ import pwd
 import re
 import shlex
 import sys
+from collections.abc import Iterable
 from pathlib import Path
 
 from ..exits import Exit, Failure
 from .cluster import open_cluster, resolved
 from .cluster_directory import CLUSTER_FILE, os_failures, write_safely
+from .data_directories import disks_of
 from .processes import command_line
 
 MARKER = "# Written by `tidefs install-helpers --systemd`. For changes use `systemctl edit`."
@@ -30,6 +32,8 @@ Description=TideFS servers in {description} (supervised)
 Wants=network-online.target
 After=network-online.target
 RequiresMountsFor={mounted}
+# Disks with nofail or _netdev can be mounted late. A failed disk must not prevent the start.
+After={disk_mounts}
 StartLimitIntervalSec=0
 
 [Service]
@@ -169,23 +173,36 @@ def sleep_unit_text() -> str:
 def unit_name(directory: Path) -> str:
     """``tidefs-`` and the absolute path, escaped as by ``systemd-escape --path`` (systemd.unit(5),
     "String Escaping for Inclusion in Unit Names"). A hash replaces the end of a long name."""
-    path = os.fsencode(directory).strip(b"/")
-    escaped = re.sub(rb"^\.|[^A-Za-z0-9:_./]", lambda found: b"\\x%02x" % found[0][0], path)
-    name = escaped.decode().replace("/", "-") or "-"
+    name = _path_in_name(directory)
     if len(name) > ESCAPED_NAME_MAX:
-        digest = hashlib.sha256(path).hexdigest()[:HASH_DIGITS]
+        digest = hashlib.sha256(os.fsencode(directory).strip(b"/")).hexdigest()[:HASH_DIGITS]
         name = f"{name[: ESCAPED_NAME_MAX - HASH_DIGITS - 1]}-{digest}"
     return f"tidefs-{name}.service"
 
 
-def unit_text(directory: Path, user: str, group: str) -> str:
-    """The unit that runs `tidefs up --foreground`."""
+def _path_in_name(directory: Path) -> str:
+    path = os.fsencode(directory).strip(b"/")
+    escaped = re.sub(rb"^\.|[^A-Za-z0-9:_./]", lambda found: b"\\x%02x" % found[0][0], path)
+    return escaped.decode().replace("/", "-") or "-"
+
+
+def _mount_units(disks: Iterable[str]) -> list[str]:
+    """The units of all mounts that could contain these directories (systemd.mount(5)). An order
+    after a unit that does not exist has no effect. WantsMountsFor= would need systemd 256."""
+    paths = {Path(spelling) for disk in disks for spelling in (disk, os.path.realpath(disk))}
+    names = {_path_in_name(point) for path in paths for point in (path, *path.parents)}
+    return [f"{name}.mount" for name in sorted(names) if len(name) <= ESCAPED_NAME_MAX]
+
+
+def unit_text(directory: Path, disks: Iterable[str], user: str, group: str) -> str:
+    """The unit that runs `tidefs up --foreground`, after the mounts of the servers' ``disks``."""
     # Only command lines take C-style escapes. An ancestor stands in for a path that needs them.
     mounted = next(one for one in (directory, *directory.parents) if _is_plain(str(one)))
     return _TEMPLATE.format(
         marker=MARKER,
         description=_escaped(str(directory)),
         mounted=_quoted(str(mounted)),
+        disk_mounts=" ".join(_mount_units(disks)),
         user=user,
         group=group,
         command=_exec_start("up", "--foreground", "--no-create", str(directory)),
@@ -226,14 +243,17 @@ _MARKERS = MARKER.encode(), SLEEP_MARKER.encode(), BACKUP_MARKER.encode(), MIRRO
 
 def install_service(directory: Path, unit_directory: Path) -> list[str]:
     """Write the unit file, and return the messages for the administrator."""
-    directory = open_cluster(directory).directory
+    cluster = open_cluster(directory)
+    directory, members = cluster.directory, map(cluster.member_directory, cluster.file.members)
+    disks = [disk for member in members for disk in disks_of(member)]
     path = unit_directory / unit_name(directory)
     user, group = owner_of(directory)
-    write_unit(path, unit_text(directory, user, group))
+    write_unit(path, unit_text(directory, disks, user, group))
     return [
         f"wrote {path}; the servers will run as user {user}",
         "start it now and at each boot:"
         f"  systemctl daemon-reload && systemctl enable --now {shlex.quote(path.name)}",
+        "repeat this command after you add a disk, so that the service waits for its mount",
     ]
 
 

@@ -8,10 +8,12 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from tidefs.chunkserver.disks.table import DiskRecord, DiskTable
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED
+from tidefs.deploy.local_cluster.data_directories import TABLE_FILE
 from tidefs.deploy.local_cluster.systemd_service import unit_name
 
 with_systemd = pytest.mark.requires(programs=["systemd-analyze"])
@@ -57,6 +59,38 @@ def test_systemd_accepts_the_unit_and_reads_the_path(tmp_path, units, name, dump
     [command] = [line for line in dump.splitlines() if "Command Line:" in line]
     assert command.removesuffix('"').endswith(f"{tmp_path}/{dumped}")
     assert "up --foreground --no-create" in command
+
+
+@pytest.fixture
+def unit_with_disks(tmp_path, units):
+    """The unit of a cluster with a further disk, and with a data directory behind a link."""
+    directory = created(tmp_path / "tide")
+    table = DiskTable("cluster", 1, 1, [DiskRecord("", "0"), DiskRecord("/mnt/sd-b/tidefs", "1")])
+    (directory / "chunk-1" / TABLE_FILE).write_bytes(table.pack())
+    shutil.rmtree(directory / "meta-1/data")
+    (directory / "meta-1/data").symlink_to("/srv/absent/meta")
+    install(directory, units)
+    return units / unit_name(directory)
+
+
+DISK_MOUNTS = {"mnt-sd\\x2db.mount", "mnt-sd\\x2db-tidefs.mount", "srv-absent.mount"}
+
+
+@pytest.mark.ci
+def test_the_service_waits_for_each_disk_and_requires_none(unit_with_disks):
+    lines = unit_with_disks.read_text().splitlines()
+    after = {word for line in lines if line.startswith("After=") for word in line[6:].split()}
+    assert after > DISK_MOUNTS
+    assert not [line for line in lines if line.startswith("Requires") and "mnt" in line]
+
+
+@with_systemd
+@pytest.mark.full
+def test_systemd_reads_the_mounts_of_the_disks(unit_with_disks):
+    verify = ["systemd-analyze", "verify", "--man=no", unit_with_disks]
+    debug = {**os.environ, "SYSTEMD_LOG_LEVEL": "debug"}
+    dump = subprocess.run(verify, env=debug, capture_output=True, text=True, check=True).stdout
+    assert all(f"After: {mount} " in dump for mount in DISK_MOUNTS)
 
 
 @with_systemd
