@@ -32,7 +32,7 @@ else:
     ec = on_demand("cryptography.hazmat.primitives.asymmetric.ec")
 
 SCHEME = "tidefs://"
-_SINCE = datetime(2000, 1, 1, tzinfo=UTC)
+_SINCE = datetime(1970, 1, 1, tzinfo=UTC)  # the time of a machine without a battery for its clock
 _UNTIL = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)  # "no well-defined expiration date"
 
 
@@ -105,15 +105,26 @@ def check_public_key(public_key: bytes) -> ec.EllipticCurvePublicKey:
 def issue(authority: Authority, principal: Principal, public_key: bytes) -> bytes:
     """Issue a certificate, in PEM, for the holder of a key. Raises INVALID for an invalid key."""
     public = check_public_key(public_key)
-    issuer = x509.load_pem_x509_certificate(authority.certificate).subject
+    issuer = x509.load_pem_x509_certificate(authority.certificate)
     uri = x509.UniformResourceIdentifier(uri_of(principal))
     certificate = (
-        _of(_named(f"TideFS {principal.role}"), issuer, public)
+        _of(_named(f"TideFS {principal.role}"), issuer.subject, public)
+        .add_extension(_identifier_of(issuer, authority.key), critical=False)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(x509.SubjectAlternativeName([uri]), critical=False)
         .sign(private_key(authority.key), hashes.SHA256())
     )
     return certificate.public_bytes(serialization.Encoding.PEM)
+
+
+def _identifier_of(issuer: x509.Certificate, key: bytes) -> x509.AuthorityKeyIdentifier:
+    """RFC 5280, section 4.2.1.1. OpenSSL compares it only if the authority has an identifier too
+    (``X509_check_akid``), so an authority without one remains usable."""
+    try:
+        own = issuer.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
+    except x509.ExtensionNotFound:
+        own = x509.SubjectKeyIdentifier.from_public_key(private_key(key).public_key())
+    return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own)
 
 
 def uri_of(principal: Principal) -> str:
@@ -163,6 +174,7 @@ def _of(
         .serial_number(x509.random_serial_number())
         .not_valid_before(_SINCE)
         .not_valid_after(_UNTIL)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
     )
 
 
