@@ -5,12 +5,15 @@ inode of the initial tree is identified by its path, and a new one by its call. 
 is a sequence of *tokens*, each of which one call has written.
 """
 
+from stat import S_IRGRP, S_IROTH, S_ISGID
 from typing import NamedTuple
 
 WORD = 8
 """The length of a short token. A long one repeats its word, and needs a chunk."""
 LONG = 2_100
 ROOT = ""
+OWN_GROUP, OTHER_GROUP = 1_000, 2_000
+"""The caller is in the first. The directory ``s`` gives the second to new files."""
 
 TREE = (
     "write a",
@@ -20,6 +23,11 @@ TREE = (
     "mkdir d 700",
     "write d/c",
     "mkdir e 755",
+    "mkdir s 755",
+    "write s/f",
+    "chmod s/f 640",
+    f"chgrp s {OTHER_GROUP}",
+    "chmod s 2755",
     "mkdir z 755",
     "write z/old",
     "write z/lock",
@@ -50,6 +58,8 @@ CALLS = (
     "chmod d 755",
     "rmdir e",
     "mv a e/a",
+    "write s/f",
+    "rm s/f",
     "patch g",
     "cover g",
     "extend g",
@@ -69,6 +79,17 @@ class Name(NamedTuple):
 class Mode(NamedTuple):
     inode: object
     kind: str = "mode"
+
+
+class Access(NamedTuple):
+    """The value of a ``Mode``."""
+
+    bits: int
+    group: int = OWN_GROUP
+
+    def admits(self, group):
+        """Whether a user of this group, who is not the owner, may read."""
+        return self.bits & (S_IRGRP if group == self.group else S_IROTH)
 
 
 class Data(NamedTuple):
@@ -128,7 +149,7 @@ class Step(NamedTuple):
 
     @property
     def restricts(self):
-        return self.verb == "chmod" and not self.after[Mode(self.inode)] & 0o077
+        return self.verb == "chmod" and not self.after[Mode(self.inode)].bits & 0o077
 
 
 def tokens_of(verb, author):
@@ -155,13 +176,20 @@ def holders(tree):
     return found
 
 
-def public_tokens(tree):
-    """The tokens that other users can read under some path."""
+def readers(tree):
+    """Each token, with each group whose users can read it under some path. 0: any further group."""
+    groups = 0, OWN_GROUP, OTHER_GROUP
+    return {(token, group) for group in groups for token in _readable_tokens(tree, group)}
+
+
+def _readable_tokens(tree, group):
     names = [(key.directory, inode) for key, inode in tree.items() if type(key) is Name]
     reachable = [ROOT]
     for directory in reachable:  # the list grows
         reachable += (
-            inode for parent, inode in names if parent == directory and tree[Mode(inode)] & 0o004
+            inode
+            for parent, inode in names
+            if parent == directory and tree[Mode(inode)].admits(group)
         )
     return {token for inode in reachable for token in tree.get(Data(inode), ())}
 
@@ -184,7 +212,9 @@ def step(tree, call, author):
     if inode is None:
         _require(verb in ("write", "fill", "mkdir"))
         inode = after[name] = author
-        after[Mode(inode)] = int(argument or "644", 8)
+        parent = tree.get(Mode(name.directory), Access(0))
+        group = parent.group if parent.bits & S_ISGID else OWN_GROUP
+        after[Mode(inode)] = Access(int(argument or "644", 8), group)
         after |= {} if verb == "mkdir" else {Data(inode): tokens_of(verb, author)}
         subjects.add(name)
     elif verb in ("rm", "rmdir", "mv", "ln"):
@@ -200,9 +230,10 @@ def step(tree, call, author):
             _require(replaced != inode)
             after[target], above = inode, above + more
             subjects.update(filter(None, (target, replaced)))
-    elif verb == "chmod":
-        _require(tree[Mode(inode)] != int(argument, 8))
-        after[Mode(inode)] = int(argument, 8)
+    elif verb in ("chmod", "chgrp"):
+        new = {"bits": int(argument, 8)} if verb == "chmod" else {"group": int(argument)}
+        after[Mode(inode)] = tree[Mode(inode)]._replace(**new)
+        _require(after[Mode(inode)] != tree[Mode(inode)])
     else:
         _require(verb != "mkdir" and Data(inode) in tree)
         after[Data(inode)] = _written(tree[Data(inode)], verb, tokens_of(verb, author))

@@ -23,7 +23,7 @@ from .local_disk import (
     differences,
     holders,
     play,
-    public_tokens,
+    readers,
 )
 from .world import GARBAGE
 
@@ -240,10 +240,10 @@ def _check_saves(facts):
 
 def _check_readers(facts):
     """The local mount shows other users only what its own calls show them on a local disk."""
-    allowed = set().union(*(public_tokens(step.after) for step in facts.steps))
+    allowed = set().union(*(readers(step.after) for step in facts.steps))
     for before, after in pairwise(facts.run.moments):
-        allowed |= public_tokens(before.tree)
-        shown = public_tokens(after.tree) - allowed if after.is_local else ()
+        allowed |= readers(before.tree)
+        shown = readers(after.tree) - allowed if after.is_local else ()
         assert not shown, f"access widens: {sorted(shown)}"
 
 

@@ -3,7 +3,7 @@
 from random import Random
 
 import pytest
-from tidefs.client.modlog import enclosures
+from tidefs.client.modlog import enclosures, rule
 from tidefs.client.modlog.decisions import Drop
 from tidefs.client.modlog.lock_files import Claims
 from tidefs.client.modlog.log import Record, WriteBackLog
@@ -13,7 +13,7 @@ from tidefs.metaserver.state.operations import reintegrate
 from tidefs.tests.tiers import exhaustive, full, seeds
 
 from .cases import FULL_CLUSTER, FULL_SALVAGE, Case, all_cases, random_case
-from .check import check
+from .check import check, check_once
 from .local_disk import CALLS
 
 PARTS = 457
@@ -144,6 +144,11 @@ DEFECTS = {
         case_of("chmod d 755", "write d/c"),
         "access widens",
     ),
+    "a conflict copy ignores the group of its directory": (
+        [(rule, "mode_of_copy", lambda _original: lambda original, _directory: original.mode)],
+        case_of("write s/f", "write s/f"),
+        "access widens",
+    ),
     "a released lock is not listed": (
         [(Claims, "unreviewed", returns([]))],
         case_of("mkdir n 755; rmdir n", "mkdir n 755; rmdir n"),
@@ -194,3 +199,9 @@ async def test_a_seeded_defect_is_found(autojump_clock, monkeypatch, defect):
 )
 async def test_rare_cases(autojump_clock, case):
     assert await check(case)
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("remote", ["write s/f", "rm s/f", "rm s/f; write s/f"])
+async def test_a_conflict_in_a_set_group_id_directory(autojump_clock, remote):
+    assert await check_once(case_of("write s/f", remote))

@@ -36,9 +36,22 @@ from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
 from . import local_disk
 from .cases import FULL_CLUSTER, FULL_SALVAGE, LATE_REMOTE, LOST_REPLY
-from .local_disk import APPENDS, BYSTANDER, LONG, TREE, WORD, Data, Mode, Name, bytes_of, tokens_of
+from .local_disk import (
+    APPENDS,
+    BYSTANDER,
+    LONG,
+    OWN_GROUP,
+    TREE,
+    WORD,
+    Access,
+    Data,
+    Mode,
+    Name,
+    bytes_of,
+    tokens_of,
+)
 
-CALLER = Caller(1000, 1000, 7, 0)
+CALLER = Caller(1000, OWN_GROUP, 7, 0)
 HOLDER = 2_000
 SYNC_S, MOMENT_S = 0.01, 0.1
 """A sync of the salvage store takes time, and requests take none."""
@@ -359,7 +372,7 @@ async def run(case):
 def _enter(tree, names, directory, entry, data):
     inode = names.get(entry.attributes.inode, entry.attributes.inode)
     tree[Name(names.get(directory, directory), entry.name.decode())] = inode
-    tree[Mode(inode)] = entry.attributes.mode & 0o777
+    tree[Mode(inode)] = Access(entry.attributes.mode, entry.attributes.gid)
     if data is not None:
         tree[Data(inode)] = tokens_in(data)
 
@@ -427,8 +440,9 @@ async def _make(vfs, call, author, *, is_locked=False):
     elif verb == "ln":
         target = await _entry(vfs, argument)
         await change(target[0], vfs.link, inode, *target)
-    elif verb == "chmod":
-        await change(inode, vfs.setattr, inode, NewAttributes(mode=int(argument, 8)), None)
+    elif verb in ("chmod", "chgrp"):
+        new = {"mode": int(argument, 8)} if verb == "chmod" else {"gid": int(argument)}
+        await change(inode, vfs.setattr, inode, NewAttributes(**new), None)
     else:
         flags = os.O_WRONLY | (os.O_APPEND if verb in APPENDS else 0)
         if not inode:

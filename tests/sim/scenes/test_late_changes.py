@@ -441,6 +441,21 @@ def test_a_large_file_that_was_overwritten_whole_becomes_a_copy():
     play(scene)
 
 
+@pytest.mark.parametrize(("group", "mode_of_copy"), [(CALLER.gid, 0o640), (CALLER.gid + 1, 0o600)])
+def test_a_copy_is_not_readable_by_another_group_of_its_directory(group, mode_of_copy):
+    async def scene(stage):
+        user, other = await two_mounts(stage)
+        await user.change(A, NewAttributes(mode=0o640))
+        await user.change((), NewAttributes(mode=0o2777, gid=group))
+        async with outage(stage):
+            await rewrite(user, b"mine")
+            await rewrite(other, b"theirs")
+        (path,) = copies(await agreed(stage, user, other))
+        assert ((await other.look(path)).gid, await mode_of(other, path)) == (group, mode_of_copy)
+
+    play(scene)
+
+
 @pytest.mark.parametrize("mode", BUFFERING_MODES)
 def test_a_rewritten_file_that_another_mount_has_removed_returns(mode):
     async def scene(stage):
