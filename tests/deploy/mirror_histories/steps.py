@@ -284,8 +284,10 @@ class History:
             self.counts["switch"] += 1
 
     async def _rehearse(self, target):
+        """The health before the rehearsal counts: a finding that it causes excuses nothing."""
+        was_healthy = self.oracle.is_healthy_standby(target)
         result = await self._run(["mirror", "promote", target, "--dry-run"])
-        if self.oracle.is_healthy_standby(target):
+        if was_healthy:
             self.oracle.check_rehearsal(target, result)
         return result
 

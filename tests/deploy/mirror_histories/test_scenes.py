@@ -94,7 +94,11 @@ def test_the_promotion_of_a_second_standby_warns_of_the_first():
         await history.round(source, second)
         await history.promote(first)
         await history.round(first, source, "--overwrite")
+        assert history.copy(first, "v").is_active
+        assert not history.copy(source, "v").is_active
+        warnings = history.oracle.checked["a warning of two active copies"]
         await history.promote(second)
+        assert history.oracle.checked["a warning of two active copies"] > warnings
 
     assert play(1, script)["promotion"] == 2
 

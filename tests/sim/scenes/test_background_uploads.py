@@ -117,14 +117,22 @@ def test_related_changes_wait(run: Run) -> None:
     run(scene)
 
 
-def test_an_editor_saves_again_and_again_beside_an_upload(run: Run) -> None:
+HOLDS_THE_BACKUP = pytest.mark.xfail(
+    strict=True,
+    raises=pytest.RaisesGroup(AssertionError, flatten_subgroups=True),
+    reason="O_EXCL sends the rename first, so the removal of the backup waits for the upload",
+)
+
+
+@pytest.mark.parametrize("exclusive", [False, pytest.param(True, marks=HOLDS_THE_BACKUP)])
+def test_an_editor_saves_again_and_again_beside_an_upload(run: Run, exclusive: bool) -> None:
     async def scene(laptop: Laptop) -> None:
         user = laptop.user
         await leave_with(laptop, "text")
         await laptop.write_offline(LARGE)
         for size in (1, 2):
             await user.rename(path("text"), path("text~"), 0)
-            await put(user, b"x" * size, path("text"), exclusive=False)
+            await put(user, b"x" * size, path("text"), exclusive=exclusive)
             await user.unlink(path("text~"))
             await user.change((), NewAttributes(atime_ns=size, mtime_ns=size))
             assert await rest_is_sent(laptop) == {"text": size}
@@ -135,6 +143,23 @@ def test_an_editor_saves_again_and_again_beside_an_upload(run: Run) -> None:
             await user.mkdir(path(f"marker{size}"), 0o755)
             assert await rest_is_sent(laptop) == {"text": size}
         await all_arrive(laptop, {"big": LARGE, "text": b"xxx"})
+
+    run(scene)
+
+
+def test_an_editor_saves_through_mkstemp_beside_an_upload(run: Run) -> None:
+    """A creation with O_EXCL waits for the servers, but not for the upload."""
+
+    async def scene(laptop: Laptop) -> None:
+        user = laptop.user
+        await leave_with(laptop, "text")
+        await laptop.write_offline(CONTENT)
+        await rest_is_sent(laptop)
+        for size in (1, 2, 3):
+            await put(user, b"x" * size, path(f".text.{size}"), exclusive=True)
+            await user.rename(path(f".text.{size}"), path("text"), 0)
+            assert await rest_is_sent(laptop) == {"text": size}
+        await all_arrive(laptop, {"big": CONTENT, "text": b"xxx"})
 
     run(scene)
 
@@ -160,17 +185,21 @@ def test_a_change_that_becomes_related_while_it_is_planned_waits(run: Run, monke
     run(scene)
 
 
-def test_a_small_save_overtakes_many_uploads(run: Run) -> None:
+@pytest.mark.parametrize("exclusive", [False, True])
+def test_a_small_save_overtakes_many_uploads(run: Run, exclusive: bool) -> None:
     async def scene(laptop: Laptop) -> None:
         files = {str(one): CONTENT[one : one + 900 * KIB] for one in range(JOBS_MAX + 1)}
         laptop.bytes_per_s //= 2
         laptop.order(Order.DISCONNECT)
         for name, data in files.items():
-            await put(laptop.user, data, path(name), exclusive=False)
+            await put(laptop.user, data, path(name), exclusive=exclusive)
             laptop.order(Order.NONE)
             await rest_is_sent(laptop)
         await put(laptop.user, b"1", path("small"))
-        assert await rest_is_sent(laptop) == {"small": 1}
+        found = await rest_is_sent(laptop)
+        if exclusive:  # such a file arrives before its data: "Lock files" in docs/spec/offline.md
+            found = {name: size for name, size in found.items() if size}
+        assert found == {"small": 1}
         assert len(orphans(laptop.stage.cluster)) == JOBS_MAX
         await all_arrive(laptop, {**files, "small": b"1"})
 
