@@ -230,7 +230,7 @@ class LmdbStores:
             if name == DIRECTORY or name.startswith(_NEW):
                 await self._disk.remove_large(name)
         # A new name each time: lmdb 2 remembers the path under which an environment was opened, and
-        # does not open it twice, even if the first one has moved (its OfflineLog, 2.0.0 and 3.0.0).
+        # does not open it twice, even if the first one has moved (its ChangeLog, 2.0.0 and 3.0.0).
         self._created += 1
         new = f"{_NEW}-{self._created}"
         self._disk.make_directory(f"{new}/{_DATABASE}")
