@@ -8,6 +8,7 @@ import click
 import trio
 from msgspec.structs import replace
 
+from ..fs import local_paths
 from ..fs.access.serving import secured
 from ..fs.errors import TideError, first_error
 from ..fs.messages.hello import CHUNKSERVER
@@ -61,7 +62,7 @@ async def _format(config_path: str) -> None:
     config.check(config_path)
     identity = Identity(config.cluster, CHUNKSERVER, config.server)
     table_file = _with_table_file(config, config_path).disk_table
-    had_disk = await trio.Path(table_file).exists()
+    had_disk = local_paths.exists(table_file)
     await format_data(RealDisk, RealRandomness(), identity, config.data, table_file, had_disk)
 
 

@@ -136,6 +136,11 @@ class Commands(click.Group):
             if unexpected is None and isinstance(first, TideError | Failure):
                 raise _with_remedy(first) from group
             raise
+        except PermissionError as error:
+            if error.filename is None:
+                raise
+            message = f"{error.filename}: {error.strerror}; check its permissions"
+            raise Failure(Exit.MISSING_PREREQUISITE, message) from None
         except KeyboardInterrupt:
             raise Failure(Exit.INTERRUPTED, "interrupted") from None
 

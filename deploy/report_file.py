@@ -3,13 +3,14 @@
 import os
 from pathlib import Path
 
+from ..fs import local_paths
 from .exits import Exit, Failure
 
 
 def check_writable(report: Path) -> None:
     """Check that the report can be written, before any time is spent on tests."""
     directory = report.absolute().parent
-    if not directory.is_dir():
+    if not local_paths.is_directory(directory):
         raise Failure(
             Exit.MISSING_PREREQUISITE,
             f"--report: the directory {directory} does not exist; create it first",

@@ -10,6 +10,7 @@ import sys
 import threading
 from contextlib import suppress
 
+from . import local_paths
 from .log import OneLine
 from .messages.health import InternalErrors
 
@@ -26,7 +27,8 @@ class _Counter(logging.Handler):
         self.errors: InternalErrors | None = None
         self.setFormatter(OneLine(" ".join(["tidefs", *sys.argv[1:]])))
         path = os.path.realpath("/proc/self/fd/2")
-        self._log = os.fsencode(path).decode(errors="replace") if os.path.isfile(path) else ""
+        is_file = local_paths.is_file(path, if_unknown=False)
+        self._log = os.fsencode(path).decode(errors="replace") if is_file else ""
 
     def emit(self, record: logging.LogRecord) -> None:
         if not record.exc_info:

@@ -14,6 +14,7 @@ import stat
 import subprocess
 from pathlib import Path
 
+from ...fs import local_paths
 from ...fs.errors import Code, TideError
 from ..options import LABELS, AccessTimes, MountOptions
 from . import helper_process, mountinfo
@@ -118,7 +119,7 @@ def flags_of(options: MountOptions) -> int:
 
 def labels_of(options: MountOptions) -> list[str]:
     """The SELinux options. Like mount(8), this omits them on a system without SELinux."""
-    if not os.path.isdir(SELINUX):
+    if not local_paths.is_directory(SELINUX, if_unknown=False):
         return []
     return [f"{label}={value}" for label in LABELS if (value := getattr(options, label))]
 

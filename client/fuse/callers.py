@@ -24,6 +24,7 @@ from pathlib import Path
 
 import trio
 
+from ...fs import local_paths
 from ...fs.attributes import Attributes
 from ...fs.limits import KERNEL_REPLY_POLL_US
 from ...fs.permissions import User
@@ -186,7 +187,7 @@ def is_thread_of(thread: int, process: int) -> bool:
     if thread == process or not (thread and process):
         return thread == process
     if _tgkill is None or processes_directory() != "/proc":
-        return Path(f"{directory_of(process)}/task/{thread}").exists()
+        return local_paths.exists(f"{directory_of(process)}/task/{thread}")
     return _tgkill(process, thread, 0) == 0 or ctypes.get_errno() != errno.ESRCH
 
 
@@ -223,7 +224,7 @@ def has_inherited(thread: int, opener: int) -> bool:
     """
     if thread == opener or not (thread and opener):
         return False
-    return exists(opener) and not Path(f"{directory_of(thread)}/task/{opener}").exists()
+    return exists(opener) and not local_paths.exists(f"{directory_of(thread)}/task/{opener}")
 
 
 def lineage(thread: int) -> Iterator[int]:
@@ -377,8 +378,8 @@ def can_inspect_all(namespaces: Iterable[str] = ("pid", "user")) -> bool:
             and all(
                 (own / "ns" / kind).stat().st_ino == _FIRST_NAMESPACES[kind] for kind in namespaces
             )
-            and (own / "syscall").exists()
-            and not (_YAMA_SCOPE.exists() and _YAMA_SCOPE.read_text().strip() == "3")
+            and local_paths.exists(own / "syscall")
+            and not (local_paths.exists(_YAMA_SCOPE) and _YAMA_SCOPE.read_text().strip() == "3")
             and os.uname().machine in _NAMELESS_CALLS
         )
     except OSError:
@@ -450,7 +451,8 @@ class Callers:
         if stat:
             return stat[0] in b"STtZX"
         # With hidepid (proc(5)), a missing thread may exist, and process 1 is missing too.
-        return not os.path.exists(directory_of(thread)) and bool(stat_fields(directory_of(1)))
+        is_missing = not local_paths.exists(directory_of(thread), if_unknown=True)
+        return is_missing and bool(stat_fields(directory_of(1)))
 
     def may_hold(self, thread: int) -> bool | None:
         """Inspect a thread that waits for the attributes of a directory. True: it may hold the

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import trio
 
+from ...fs import local_paths
 from ...fs.errors import Code, TideError
 from ..servers.counters import Counters
 
@@ -49,7 +50,7 @@ class AccessFile:
         self._ends_within_line = False
         try:
             self._directory = os.open(real.parent, os.O_PATH | os.O_DIRECTORY)
-            if not real.is_fifo():  # the reader of a FIFO may come later
+            if not local_paths.is_fifo(real):  # the reader of a FIFO may come later
                 self._open(path, _FLAGS)
             elif not os.access(real, os.W_OK):
                 raise OSError(errno.EACCES, os.strerror(errno.EACCES))

@@ -7,6 +7,7 @@ from enum import Enum
 from pathlib import Path
 from typing import NamedTuple
 
+from ...fs import local_paths
 from ...fs.attributes import Kind
 from ...fs.errors import TideError
 from ...fs.messages.meta import Publish
@@ -157,9 +158,8 @@ class CacheContents:
         try:
             image = JournalImage((self.directory / JOURNAL).read_bytes())
         except OSError as error:
-            is_expected = (
-                self.directory.name.endswith(OFFLINE_SUFFIX)
-                and (self.directory / DIRECTORY).exists()
+            is_expected = self.directory.name.endswith(OFFLINE_SUFFIX) and local_paths.exists(
+                self.directory / DIRECTORY
             )
             if is_expected or not isinstance(error, FileNotFoundError):
                 self.problems.append(f"the journal cannot be read: {error.strerror}")

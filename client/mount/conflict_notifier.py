@@ -13,6 +13,7 @@ from pathlib import Path
 
 import trio
 
+from ...fs import local_paths
 from ...fs.errors import TideError
 from ...fs.rpc.backoff import exact_delay
 from ..coda.disconnected.conflicts import Conflict
@@ -138,7 +139,7 @@ class ConflictNotifier:
         size_bytes = 0
         for path in list(self._recorded)[:PATHS_MAX]:
             source = self._recorded.pop(path)
-            if source is None or os.path.lexists(source):
+            if source is None or local_paths.exists(source, follow_symlinks=False, if_unknown=True):
                 taken.append(path)
                 size_bytes += len(os.fsencode(path))
             if size_bytes >= PATHS_MAX_BYTES:

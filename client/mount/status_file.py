@@ -20,7 +20,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from ...fs import linux
+from ...fs import linux, local_paths
 from ...fs.errors import Code, TideError
 from ...fs.messages.health import InternalErrors
 from ...fs.messages.meta import Position
@@ -441,7 +441,7 @@ def runtime_directory() -> Path:
 @contextlib.contextmanager
 def runtime_directory_restored() -> Iterator[None]:
     """Remove the runtime directory after the block if it is new and empty."""
-    existed = _runtime_path().exists()
+    existed = local_paths.exists(_runtime_path())
     try:
         yield
     finally:

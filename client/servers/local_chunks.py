@@ -148,13 +148,17 @@ class LocalChunks:
             self._checks += 1
             for handle in list(self._chunks):
                 chunk = self._chunks.get(handle)
-                if chunk and (
-                    self._checks >= chunk.last_check or not self._disk.exists(chunk.path)
-                ):
+                if chunk and (self._checks >= chunk.last_check or not self._is_present(chunk.path)):
                     self.forget(handle)
                     self._reads.pop(handle, None)
                     # the close has freed the blocks, which is slow
                     await trio.lowlevel.checkpoint()
+
+    def _is_present(self, path: str) -> bool:
+        try:
+            return self._disk.exists(path)
+        except TideError:  # the chunkserver can still serve the chunk
+            return False
 
     def close(self) -> None:
         """Close all files."""

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote
 
+from ...fs import local_paths
 from ...fs.errors import Code, TideError
 from ...fs.process.identity import LOCK
 from ...fs.process.process import locked
@@ -163,8 +164,12 @@ def directories_in(parent: Path) -> list[Path]:
 
 def is_cache(directory: Path) -> bool:
     """Whether a mount has used the directory as its cache. A damaged cache may lack any file."""
-    has = {name for name in (LOCK, "identity", "c", "journal") if os.path.lexists(directory / name)}
-    if os.path.lexists(directory / QUARANTINE):
+    has = {
+        name
+        for name in (LOCK, "identity", "c", "journal")
+        if local_paths.exists(directory / name, follow_symlinks=False, if_unknown=False)
+    }
+    if local_paths.exists(directory / QUARANTINE, follow_symlinks=False, if_unknown=False):
         has.add(QUARANTINE)
     is_named = "%2F" in directory.name
     return {"identity", "c"} <= has or (bool(has) and is_named) or has_lost_changes(directory)

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import click
 
+from ...fs import local_paths
 from ...fs.access.keyring import limits_in
 from ...fs.process.quantities import format_size
 from ...fs.snapshot_inodes import NAME
@@ -80,9 +81,9 @@ def clone(source: str, target: str, volume: str | None) -> None:
 def split_source(text: str) -> tuple[str, str | None]:
     """Split DIR[@SNAPSHOT]. Both may contain ``@``, so the longest existing DIR is meant."""
     cuts = [at for at in range(text.rfind("/") + 1, len(text)) if text[at] == "@"]
-    if not os.path.isdir(text):
+    if not local_paths.is_directory(text, if_unknown=False):
         for at in reversed(cuts):
-            if os.path.isdir(text[:at]):
+            if local_paths.is_directory(text[:at], if_unknown=False):
                 if not text[at + 1 :]:
                     raise Failure(Exit.USAGE, f"{text} names no snapshot: add one, or omit the @")
                 return text[:at], text[at + 1 :]
@@ -93,7 +94,7 @@ def _live_directory(path: Path) -> SnapshotDirectory:
     try:
         return mounted.directory_at(path)
     except Failure:
-        if os.fsencode(path.parent.name) != NAME or not path.is_dir():
+        if os.fsencode(path.parent.name) != NAME or not local_paths.is_directory(path):
             raise
         meant = shell_word(f"{path.parent.parent}/@{path.name}")
         raise Failure(Exit.FAILURE, f"{path} is a snapshot: name it as {meant}") from None

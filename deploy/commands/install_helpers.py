@@ -6,6 +6,7 @@ from pathlib import Path
 import click
 from click.core import ParameterSource
 
+from ...fs import local_paths
 from ..admin.leader.target import Target, source_without_cluster
 from ..exits import Exit, Failure
 from ..local_cluster.cluster_directory import os_failures
@@ -143,7 +144,7 @@ def _change_links(directory: Path, *, undo: bool) -> None:
     programs = Path(sysconfig.get_path("scripts"))
     for name, program in LINKS.items():
         _check_ours(directory / name, program)
-        if not undo and not (programs / program).exists():
+        if not undo and not local_paths.exists(programs / program):
             raise Failure(
                 Exit.MISSING_PREREQUISITE,
                 f"{programs / program} is missing: reinstall this version of TideFS",
@@ -159,13 +160,13 @@ def _change_links(directory: Path, *, undo: bool) -> None:
 def _check_ours(link: Path, program: str) -> None:
     """Failure(BUSY) if the path exists and is not a link to a TideFS helper."""
     with os_failures(link.parent):
-        exists = link.is_symlink() or link.exists()
-        if exists and not (link.is_symlink() and link.readlink().name == program):
+        exists = local_paths.is_symlink(link) or local_paths.exists(link)
+        if exists and not (local_paths.is_symlink(link) and link.readlink().name == program):
             raise Failure(Exit.BUSY, f"{link} was not created by TideFS: move it away")
 
 
 def _link(link: Path, program: Path) -> None:
-    if link.is_symlink():
+    if local_paths.is_symlink(link):
         if link.readlink() == program:
             click.echo(f"{link} already exists")
             return
@@ -175,6 +176,6 @@ def _link(link: Path, program: Path) -> None:
 
 
 def _remove(link: Path) -> None:
-    if link.is_symlink():
+    if local_paths.is_symlink(link):
         link.unlink()
         click.echo(f"removed {link}")

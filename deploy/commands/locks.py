@@ -1,11 +1,11 @@
 """``tidefs locks``: list file locks, their holders and their waiters."""
 
-import os
 import shlex
 from pathlib import Path
 
 import click
 
+from ...fs import local_paths
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.mounts.call import is_in_tidefs, mount_of
@@ -42,7 +42,8 @@ def _target(source: str) -> Target:
         return Target(source)
     except Failure:
         path = Path(source)
-        if not (is_in_tidefs(path) and os.path.exists(source)) or is_cluster(path):
+        is_in_mount = is_in_tidefs(path) and local_paths.exists(source, if_unknown=False)
+        if not is_in_mount or is_cluster(path):
             raise
         point, inside = mount_of(source)
         if inside == "/":

@@ -24,6 +24,7 @@ from ...client.mount.point import free_point
 from ...client.mount.snapshot_xattr import snapshot_shown
 from ...client.mount.unmount import until_unmounted
 from ...client.options import MountOptions, parse_options
+from ...fs import local_paths
 from ...fs.errors import TideError
 from .. import probes
 from ..admin.leader.sources import Source, check_exists, parse_source
@@ -101,7 +102,7 @@ def mount(
         probes.refuse_mounts(probes.fuse_prerequisites())
         trio.run(free_point, mount_point)
         return
-    cgroups = CGROUPS.read_text(errors="replace") if CGROUPS.exists() else ""
+    cgroups = CGROUPS.read_text(errors="replace") if local_paths.exists(CGROUPS) else ""
     with _only_if(verbose), _quiet_unless(verbose):
         arguments = [source_text, mount_point, *(f"-o{word}" for word in kept)]
         # libmount finds its own options of a mount, such as _netdev, only under the same source

@@ -12,6 +12,7 @@ import click
 from ...client.mount.request import MountRequest
 from ...client.mount.status_file import log_name, runtime_directory
 from ...client.options import MountOptions
+from ...fs import local_paths
 from ...fs.access.keyring import Keyring, keyring_directory
 from ..admin.leader.member_clusters import applicant_with
 from ..admin.leader.sources import Source
@@ -110,7 +111,7 @@ def serve_in_background(
         reader, writer = os.pipe()
         stack.callback(os.close, reader)
         with os_failures(log.parent):
-            log_start_bytes = log.stat().st_size if log.exists() else 0
+            log_start_bytes = log.stat().st_size if local_paths.exists(log) else 0
         words = ["mount", *arguments, "--foreground", "--ready-descriptor", str(writer)]
         try:
             process = spawn(words, Path("/"), log, keep=[writer], new_session=new_session)

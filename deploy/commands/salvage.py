@@ -15,6 +15,7 @@ from ...client.mount.status_file import status_of
 from ...client.salvage import Outcome
 from ...client.salvage_record import by_outcome
 from ...client.wholefile.cache_dir import all_directories, directories_in, is_cache
+from ...fs import local_paths
 from ...fs.ports.disk_real import RealDisk
 from ...fs.process.quantities import format_size
 from ..admin.offline import unsent_work
@@ -193,7 +194,8 @@ def _export(cache: Cache, destination: Path, *, as_json: bool) -> None:
         fields = {"files": export.files, "bytes": export.size_bytes, "problems": export.problems}
         print_json({"cache": str(cache.directory), **fields, "fragments": export.fragments})
     else:
-        whole = f"{FILES.decode()}/, and " if (destination / FILES.decode()).is_dir() else ""
+        has_files = local_paths.is_directory(destination / FILES.decode())
+        whole = f"{FILES.decode()}/, and " if has_files else ""
         click.echo(
             f"exported {count(export.files, 'file')} ({format_size(export.size_bytes)}) to"
             f" {click.format_filename(destination)}: see {whole}{LIST.decode()} for all changes."

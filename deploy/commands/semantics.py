@@ -11,6 +11,7 @@ import click
 import trio
 
 from ...client.modes import MODES
+from ...fs import local_paths
 from ...fs.ports.clock import RealClock
 from .. import probes
 from ..admin.leader.sources import HELP
@@ -278,7 +279,7 @@ def _check_paths(paths: Sequence[Path], excluded: dict[str, object]) -> None:
 
 
 def _target(source: str, kill_leader: bool) -> Target:
-    if source.lower().endswith(".txt") and not os.path.isdir(source):
+    if source.lower().endswith(".txt") and not local_paths.is_directory(source, if_unknown=False):
         raise Failure(
             Exit.USAGE, f"{source} is not a cluster; for an experiment, put --file before it"
         )

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import trio
 
+from ...fs import local_paths
 from ...fs.access.identity_files import AUTHORITY, CERTIFICATE, KEY
 from ...fs.access.identity_network import renew_directory
 from ...fs.access.keyring import Keyring, keyring_directory
@@ -116,7 +117,7 @@ def adopt_identity(directory: Path, addresses: Sequence[str]) -> str:
     """Copy the identity in a mounted Secret into the keyring, where it is private and can be
     renewed. Returns the cluster's id."""
     authority, certificate, key = (
-        path.read_bytes() if (path := directory / file).exists() else b"" for file in FILES
+        path.read_bytes() if local_paths.exists(path := directory / file) else b"" for file in FILES
     )
     holder = holder_of(certificate)
     is_complete = certificates_in(authority) and is_key_of(certificate, key)

@@ -22,6 +22,7 @@ import trio
 from msgspec.structs import asdict, replace
 
 from ...chunkserver.config import ChunkserverConfig
+from ...fs import local_paths
 from ...fs.access.identity_files import AUTHORITY, AUTHORITY_KEY, CERTIFICATE, KEY, IdentityFiles
 from ...fs.errors import TideError
 from ...fs.ids import ServerId, server_name
@@ -84,13 +85,13 @@ class Claim:
 
     def number(self) -> int:
         """The number of an unformatted claim, which is the same after an interruption."""
-        if not (self._directory / NUMBER).exists():
+        if not local_paths.exists(self._directory / NUMBER):
             write_secrets(self._directory, [(NUMBER, str(new_server_id()).encode())])
         return int((self._directory / NUMBER).read_bytes())
 
     def forget_number(self) -> None:
         """Delete the number, so that a claim whose data directory is lost counts as a new claim."""
-        if (self._directory / NUMBER).exists():
+        if local_paths.exists(self._directory / NUMBER):
             (self._directory / NUMBER).unlink()
             # This write syncs the directory, and with it the deletion.
             self.set_published(self.published())
@@ -117,13 +118,13 @@ class Claim:
     def protect_keys(self) -> None:
         """Undo the kubelet's ``chmod g+rw`` for ``fsGroup``: a server refuses such a key."""
         for path in (self.identity / KEY, self.identity / AUTHORITY_KEY):
-            if path.exists() and path.stat().st_mode & 0o077:
+            if local_paths.exists(path) and path.stat().st_mode & 0o077:
                 path.chmod(0o600)
 
     def published(self) -> bytes:
         """The certificate of the last authority that was on both this claim and the Secret."""
         path = self._directory / PUBLISHED
-        return path.read_bytes() if path.exists() else b""
+        return path.read_bytes() if local_paths.exists(path) else b""
 
     def set_published(self, certificate: bytes) -> None:
         """Record that this claim and the Secret have this authority."""

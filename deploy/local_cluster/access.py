@@ -12,6 +12,7 @@ from pathlib import Path
 import trio
 from msgspec.structs import replace
 
+from ...fs import local_paths
 from ...fs.access.identity_files import (
     AUTHORITY,
     AUTHORITY_KEY,
@@ -131,7 +132,7 @@ def identify_owner(directory: Path, cluster: str, sockets: Path) -> None:
         Principal(cluster, CLIENT, OWNER),
         IdentityFiles(identity_directory, directory / ACCESS),
     )
-    if own is None and joined.exists():
+    if own is None and local_paths.exists(joined):
         own = (joined / CERTIFICATE).read_bytes(), (joined / KEY).read_bytes()
     if own is not None:
         store_identity(sockets, *own)
@@ -160,7 +161,7 @@ def fetch_identity(directory: Path, cluster: str, member: Member, addresses: Seq
     key. Failure if no metaserver issues one."""
     own = directory / member.name / IDENTITY
     if _files(directory).text(AUTHORITY_KEY) or all(
-        (own / one).exists() for one in (KEY, CERTIFICATE)
+        local_paths.exists(own / one) for one in (KEY, CERTIFICATE)
     ):
         return
     try:
@@ -180,7 +181,7 @@ def fetch_identity(directory: Path, cluster: str, member: Member, addresses: Seq
 def machine_number(directory: Path, cluster: str) -> int | None:
     """Return the access number of an invited machine; None if its servers need no access record."""
     certificate = directory / ACCESS / cluster / CERTIFICATE
-    if _files(directory).text(AUTHORITY_KEY) or not certificate.exists():
+    if _files(directory).text(AUTHORITY_KEY) or not local_paths.exists(certificate):
         return None
     holder = holder_of(certificate.read_bytes())
     return None if holder is None else holder.number

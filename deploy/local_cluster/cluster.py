@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from ...client.mount.status_file import runtime_directory
+from ...fs import local_paths
 from ...fs.access.keyring import IDENTITY
 from ...fs.discovery.members_file import read_known_members
 from ...fs.errors import Code
@@ -147,7 +148,7 @@ class Cluster:
     def restore_identity(self) -> None:
         """Recreate the identity beside the sockets if it was deleted, for example with the runtime
         directory, so that commands can reach other machines without a server start."""
-        if self.file.secured and not self.identity.exists() and self.has_remote():
+        if self.file.secured and not local_paths.exists(self.identity) and self.has_remote():
             self.identify_commands()
 
     def identify_commands(self) -> None:
@@ -415,7 +416,7 @@ class Cluster:
         """The directory with the sockets: ``run``, or the target of that link."""
         run = self.directory / "run"
         with os_failures(self.directory):
-            return Path(os.readlink(run)) if run.is_symlink() else run
+            return Path(os.readlink(run)) if local_paths.is_symlink(run) else run
 
     @property
     def identity(self) -> Path:
@@ -428,9 +429,11 @@ class Cluster:
         run = self.directory / "run"
         longest = max((len(member.name) for member in self.file.members), default=0) + len(".sock")
         with os_failures(self.directory):
-            if run.is_symlink() and not Path(os.readlink(run)).parent.is_dir():
+            if local_paths.is_symlink(run) and not local_paths.is_directory(
+                Path(os.readlink(run)).parent
+            ):
                 run.unlink()  # the runtime directory was removed when its user logged out
-            if not run.is_symlink():
+            if not local_paths.is_symlink(run):
                 if len(os.fsencode(run)) + 1 + longest <= SOCKET_PATH_MAX_BYTES:
                     run.mkdir(mode=0o700, exist_ok=True)
                     return
@@ -442,7 +445,7 @@ class Cluster:
                         " servers: set XDG_RUNTIME_DIR to a private directory with a shorter path"
                         " or, if that variable is unset, TMPDIR",
                     )
-                if run.exists():  # the directory was moved, and its path is longer than before
+                if local_paths.exists(run):  # the directory was moved to a longer path
                     shutil.rmtree(run)
                 run.symlink_to(short)
             target = Path(os.readlink(run))
@@ -518,7 +521,7 @@ class Cluster:
 def open_cluster(directory: Path) -> Cluster:
     """The cluster in a directory; Failure(FOREIGN) when there is none."""
     directory = resolved(directory)
-    if os.path.isfile(directory):
+    if local_paths.is_file(directory, if_unknown=False):
         raise Failure(Exit.FOREIGN, f"{directory} is not a directory; name the cluster directory")
     if not find_cluster(directory):
         raise Failure(

@@ -31,6 +31,7 @@ from pathlib import Path
 
 import trio
 
+from ...fs import local_paths
 from ...fs.errors import Code, TideError
 from ...fs.ports import ballast
 from ...fs.ports.disk_real import RealDisk
@@ -68,11 +69,7 @@ def os_failures(directory: Path, remedy: str = "") -> Iterator[None]:
 def is_cluster(directory: Path) -> bool:
     """Whether there is a cluster in the directory."""
     with os_failures(directory):
-        try:
-            (directory / CLUSTER_FILE).stat()  # in Python 3.14, ``exists`` hides EACCES
-        except (FileNotFoundError, NotADirectoryError):
-            return False
-        return True
+        return local_paths.exists(directory / CLUSTER_FILE)
 
 
 def find_cluster(directory: Path) -> bool:
@@ -81,14 +78,14 @@ def find_cluster(directory: Path) -> bool:
     if is_cluster(directory):
         return True
     with os_failures(directory):
-        if not directory.exists():
-            if not directory.parent.is_dir():
+        if not local_paths.exists(directory):
+            if not local_paths.is_directory(directory.parent):
                 raise Failure(
                     Exit.FOREIGN,
                     f"{directory}: its parent directory does not exist; create it first",
                 )
             return False
-        if not directory.is_dir():
+        if not local_paths.is_directory(directory):
             raise Failure(
                 Exit.FOREIGN, f"{directory} is not a directory; give a directory, or a new name"
             )
@@ -117,7 +114,7 @@ def _foreign_entries(directory: Path) -> list[str]:
 
 
 def _is_prepared(path: Path, pattern: str) -> bool:
-    return bool(re.fullmatch(pattern, path.name) and path.is_dir()) and all(
+    return bool(re.fullmatch(pattern, path.name) and local_paths.is_directory(path)) and all(
         one.name == LOST_FOUND or _is_prepared(one, "data") for one in path.iterdir()
     )
 

@@ -26,6 +26,7 @@ import msgspec
 import trio
 
 from ...client.fuse import mountinfo
+from ...fs import local_paths
 from ...fs.ids import ServerId, server_name
 from ...fs.imports import on_demand
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
@@ -120,16 +121,16 @@ def rename_new(directory: Path, members: Sequence[Member]) -> None:
     with os_failures(directory):
         for member in members:
             made = directory / _new_name(member.server)
-            if made.exists() and (directory / member.name).exists():
+            if local_paths.exists(made) and local_paths.exists(directory / member.name):
                 _move_into(made, directory / member.name)
-            elif made.exists():
+            elif local_paths.exists(made):
                 made.rename(directory / member.name)
 
 
 def _move_into(made: Path, member_directory: Path) -> None:
     """Move a new data directory into an existing directory. Can be repeated after a crash."""
     source, data = made / DATA, member_directory / DATA
-    if (source / IDENTITY).exists():
+    if local_paths.exists(source / IDENTITY):
         data.mkdir(exist_ok=True)
         for directory in (data, member_directory):
             directory.chmod(0o700)
@@ -169,8 +170,10 @@ def retire(directory: Path, name: str) -> Path | None:
     missing, or must stay in place."""
     old, points = directory / name, {one.point for one in mountinfo.mounts()}
     with os_failures(directory):
-        is_fixed = any(str(one) in points or one.is_symlink() for one in (old, old / DATA))
-        if is_fixed or not old.exists() or is_adopted(old):
+        is_fixed = any(
+            str(one) in points or local_paths.is_symlink(one) for one in (old, old / DATA)
+        )
+        if is_fixed or not local_paths.exists(old) or is_adopted(old):
             return None
         target = old.rename(_retired_path(directory, name))
         _sync(directory)
@@ -181,8 +184,9 @@ def vacate(directory: Path, name: str) -> Path | None:
     """Like ``retire``, for a name that a new member gets. Failure if its disk is unusable."""
     retired = retire(directory, name)
     with os_failures(directory):
-        for path in filter(os.path.lexists, (directory / name, directory / name / DATA)):
-            path.chmod(0o700)
+        for path in (directory / name, directory / name / DATA):
+            if local_paths.exists(path, follow_symlinks=False):
+                path.chmod(0o700)
     return retired
 
 
@@ -196,7 +200,7 @@ def is_adopted(member_directory: Path) -> bool:
 def is_lost(member_directory: Path) -> bool:
     """Whether the data directory of a member is missing."""
     with os_failures(member_directory):
-        return not (member_directory / DATA / IDENTITY).exists()
+        return not local_paths.exists(member_directory / DATA / IDENTITY)
 
 
 def disks_of(member_directory: Path) -> list[str]:
@@ -216,13 +220,14 @@ def lacks_all_disks(member_directory: Path) -> bool:
 
 
 def is_fenced(member_directory: Path) -> bool:
-    """Whether a recovery has replaced the group of a member, which must not run again."""
-    return os.path.exists(member_directory / DATA / fence_mark.PATH)
+    """Whether a recovery has replaced the group of a member, which must not run again. A server
+    checks its own mark when it starts."""
+    return local_paths.exists(member_directory / DATA / fence_mark.PATH, if_unknown=False)
 
 
 def _retired_path(directory: Path, name: str) -> Path:
     names = (f"{_RETIRED}{name}" + (f"-{number}" if number > 1 else "") for number in count(1))
-    return next(directory / one for one in names if not (directory / one).exists())
+    return next(directory / one for one in names if not local_paths.exists(directory / one))
 
 
 def _new_name(server: int) -> str:

@@ -13,6 +13,7 @@ from pathlib import Path
 import msgspec
 
 from ...client.mount.status_file import began
+from ...fs import local_paths
 from .cluster import Cluster, make_directory, open_cluster, open_or_create
 from .cluster_directory import Echo, locked, os_failures, other_owner, write_safely
 from .cluster_file import EMBEDDED
@@ -66,7 +67,7 @@ def clear_keep_running(directory: Path) -> None:
 def keeps_running(directory: Path) -> bool:
     """Whether the cluster keeps running while it is unused."""
     with os_failures(directory):
-        return (directory / KEEP_FILE).exists()
+        return local_paths.exists(directory / KEEP_FILE)
 
 
 def stop_if_unused(cluster: Cluster, echo: Echo) -> None:

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ...client.mount.sd_notify import extend_start
-from ...fs import linux
+from ...fs import linux, local_paths
 from ...fs.limits import START_TIMEOUT_MS
 from ...fs.ports import ballast
 from ...fs.ports.clock import RealClock
@@ -83,7 +83,7 @@ def spawn_server(role: str, name: str, directory: Path) -> Spawned:
     ballast.refill(str(directory.parent))
     with os_failures(directory):
         ready.unlink(missing_ok=True)
-        log_start_bytes = log.stat().st_size if log.exists() else 0
+        log_start_bytes = log.stat().st_size if local_paths.exists(log) else 0
     process = spawn([role, "--config", str(config)], directory, log)
     with os_failures(directory):
         (directory / "pid").write_text(f"{process.pid}\n")
@@ -108,7 +108,7 @@ def pid_of_server(role: str, directory: Path) -> int | None:
 
 def has_pid_file(directory: Path) -> bool:
     """Whether the server in ``directory`` was started, and no command has stopped it since."""
-    return (directory / "pid").exists()
+    return local_paths.exists(directory / "pid")
 
 
 def remove_pid_file(directory: Path) -> None:
@@ -187,7 +187,7 @@ def wait_ready(starting: list[Spawned], echo: Echo) -> dict[str, Failure]:
     progress = {one.name: StartProgress(one.process.pid) for one in starting}
     extended_ns = began
     while waiting := [
-        one for one in starting if one.name not in failures and not one.ready.exists()
+        one for one in starting if one.name not in failures and not local_paths.exists(one.ready)
     ]:
         for one in waiting:
             if failure := _failure_of(one, progress[one.name].stalled_ms(elapsed_ms(began))):

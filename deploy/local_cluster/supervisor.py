@@ -24,6 +24,7 @@ from pathlib import Path
 import msgspec
 
 from ...client.mount.status_file import began
+from ...fs import local_paths
 from ...fs.errors import TideError
 from ...fs.limits import START_TIMEOUT_MS
 from ...fs.messages.health import WARNING, Alert
@@ -244,7 +245,9 @@ class Supervisor:
             self._echo(f"adopted {member.name} (pid {pid})")
             server.pid, server.child, server.ready_ms = pid, None, None
             server.progress = StartProgress(pid, now_ms)
-        if server.ready_ms is None and (self.cluster.member_directory(member) / "ready").exists():
+        if server.ready_ms is None and local_paths.exists(
+            self.cluster.member_directory(member) / "ready"
+        ):
             server.ready_ms = now_ms
         assert server.progress is not None, "it is set with the pid"
         if server.ready_ms is not None or server.progress.stalled_ms(now_ms) > START_TIMEOUT_MS:

@@ -12,6 +12,7 @@ from itertools import count
 from pathlib import Path
 from typing import Literal, NamedTuple
 
+from ...fs import local_paths
 from ..exits import Exit, Failure
 from .cluster_directory import os_failures
 from .systemd_service import (
@@ -132,7 +133,7 @@ def _installed(kind: Kind, unit_directory: Path) -> list[Job]:
     with os_failures(unit_directory):
         for path in sorted(unit_directory.glob(f"{kind}-tidefs*.service")):
             name = re.fullmatch(rf"{kind}-tidefs(-\d+|)\.service", path.name)
-            if name and not path.is_symlink():
+            if name and not local_paths.is_symlink(path):
                 text = os.fsdecode(path.read_bytes())
                 if text.startswith(marker):
                     jobs.append(Job(kind, name[1], run_arguments(text)))

@@ -13,6 +13,7 @@ import sys
 from collections.abc import Iterable
 from pathlib import Path
 
+from ...fs import local_paths
 from ..exits import Exit, Failure
 from .cluster import open_cluster, resolved
 from .cluster_directory import CLUSTER_FILE, os_failures, write_safely
@@ -299,7 +300,7 @@ def remove_unit(name: str, unit_directory: Path) -> list[str]:
         return [f"{path} does not exist: nothing to remove"]
     with os_failures(unit_directory):
         links = [one / path.name for one in sorted(unit_directory.glob("*.wants"))]
-        removed = [*filter(Path.is_symlink, links), path]
+        removed = [*filter(local_paths.is_symlink, links), path]
         for one in removed:
             one.unlink()
     return [
@@ -311,9 +312,9 @@ def remove_unit(name: str, unit_directory: Path) -> list[str]:
 def check_ours(path: Path) -> bool:
     """Whether the unit exists. Failure(BUSY) if it is masked or was not written by TideFS."""
     with os_failures(path.parent):
-        if not path.is_symlink() and not path.exists():
+        if not local_paths.is_symlink(path) and not local_paths.exists(path):
             return False
-        if path.is_symlink() or not path.read_bytes().startswith(_MARKERS):
+        if local_paths.is_symlink(path) or not path.read_bytes().startswith(_MARKERS):
             raise Failure(Exit.BUSY, f"{path} was not created by TideFS: move it away")
     return True
 

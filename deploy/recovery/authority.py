@@ -6,6 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from ...fs import local_paths
 from ...fs.access.identity_files import AUTHORITY, AUTHORITY_KEY, CERTIFICATE, KEY, PINS
 from ...fs.access.trust import succession_statement
 from ...fs.messages.authority import Phase, Succession
@@ -55,7 +56,7 @@ def trusted_in(directory: Path) -> Trusted:
     """Read the authority files of a directory. Missing files count as empty."""
     with os_failures(directory):
         certificates, key, pins = (
-            path.read_bytes() if (path := directory / name).exists() else b""
+            path.read_bytes() if local_paths.exists(path := directory / name) else b""
             for name in (AUTHORITY, AUTHORITY_KEY, PINS)
         )
     authorities = certificates_in(certificates)
@@ -133,5 +134,5 @@ class Keys(NamedTuple):
                     key = public_key_of((identity / KEY).read_bytes())
                     certificate = issue(signer, Principal(self.cluster, *server), key)
                     write_secrets(identity, [(CERTIFICATE, certificate)])
-            if (invited := self.access / self.cluster).exists():
+            if local_paths.exists(invited := self.access / self.cluster):
                 shutil.rmtree(invited)

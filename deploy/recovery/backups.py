@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import trio
 
+from ...fs import local_paths
 from ...fs.errors import Code, TideError
 from ...fs.messages.meta import GetStatus
 from ...fs.messages.recovery import ReadBackup, RecordBackup, ReleaseBackup
@@ -158,9 +159,9 @@ def _check_replaceable(path: Path) -> None:
     """Failure unless the path is new, empty or a backup: a mistyped name must not destroy a
     file."""
     with os_failures(path):
-        if not path.parent.is_dir():
+        if not local_paths.is_directory(path.parent):
             raise Failure(Exit.USAGE, f"{path.parent} is not a directory: create it first")
-        if not os.path.lexists(path):
+        if not local_paths.exists(path, follow_symlinks=False):
             return
         if stat.S_ISREG(path.lstat().st_mode):
             with path.open("rb") as file:

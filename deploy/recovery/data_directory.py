@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 import trio
 
+from ...fs import local_paths
 from ...fs.messages.hello import METASERVER
 from ...fs.messages.locations import ServerAddress
 from ...fs.messages.recovery import LogEnd
@@ -77,7 +78,7 @@ class DataDirectory:
 
     def check_vacant(self) -> None:
         """Raise FOREIGN_FOLDER unless a backup can be restored into the directory."""
-        if os.path.lexists(self._path):
+        if local_paths.exists(self._path, follow_symlinks=False, if_unknown=True):
             founding.check_vacant(self._disk, self._path)
 
     async def restore(

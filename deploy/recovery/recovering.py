@@ -8,6 +8,7 @@ from typing import NamedTuple
 import trio
 from msgspec.structs import replace
 
+from ...fs import local_paths
 from ...fs.errors import Code, TideError
 from ...fs.limits import START_TIMEOUT_MS
 from ...fs.messages.hello import METASERVER
@@ -108,7 +109,7 @@ async def _wait_started(cluster: Cluster) -> None:
     with trio.move_on_after(START_TIMEOUT_MS / 1000):
         while True:
             running = names.intersection(cluster.running())
-            if all((cluster.directory_of(name) / "ready").exists() for name in running):
+            if all(local_paths.exists(cluster.directory_of(name) / "ready") for name in running):
                 return
             await trio.sleep(POLL_S)
 

@@ -7,6 +7,7 @@ from pathlib import Path
 import trio
 from msgspec.structs import replace
 
+from ...fs import local_paths
 from ...fs.access.identity_files import AUTHORITY, AUTHORITY_KEY, PINS
 from ...fs.access.identity_network import renew_directory
 from ...fs.access.keyring import Keyring, credentials_in
@@ -117,7 +118,7 @@ def _check_accepted(cluster: Cluster, addresses: Sequence[str]) -> MemberStatus:
 def _renew_machine(cluster: Cluster, addresses: Sequence[str]) -> None:
     """Renew the identity of an invited machine that has no server left to do that."""
     machine = cluster.directory / access.ACCESS / cluster.file.cluster
-    if machine.exists():
+    if local_paths.exists(machine):
         trio.run(renew_directory, real_ports(), machine, addresses)
         access.adopt_authority(cluster.directory, cluster.file.cluster)
 

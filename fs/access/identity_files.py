@@ -21,6 +21,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
+from .. import local_paths
 from ..errors import Code, TideError
 from ..messages.authority import Renew, Renewal
 from ..ports.disk import Disk
@@ -121,7 +122,9 @@ class IdentityFiles(NamedTuple):
         with self._failures():
             listed = _optional(self.access / COMMAND_IDENTITIES).split(b"\0")
             found = [self.access / os.fsdecode(one) for one in listed if one]
-            return [IdentityFiles(one, one) for one in found if (one / CERTIFICATE).exists()]
+            return [
+                IdentityFiles(one, one) for one in found if local_paths.exists(one / CERTIFICATE)
+            ]
 
     @contextmanager
     def _failures(self) -> Iterator[None]:

@@ -21,6 +21,7 @@ from pathlib import Path
 import msgspec
 import trio
 
+from .. import local_paths
 from ..errors import Code, TideError
 from ..limits import CONNECT_TIMEOUT_MS
 from ..messages.access import OWNER, Enrolled
@@ -108,7 +109,7 @@ class Keyring:
         )
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         listed = directory / "addresses"
-        known = listed.read_text().splitlines() if listed.exists() else []
+        known = listed.read_text().splitlines() if local_paths.exists(listed) else []
         addresses = "".join(f"{address}\n" for address in dict.fromkeys([*at, *known]))
         for name, content in (
             ("addresses", b""),  # hides the identity until all its files are replaced
@@ -129,7 +130,7 @@ class Keyring:
 
 def limits_in(directory: Path | None) -> Limits:
     """The restrictions on the identity in a directory."""
-    if directory is None or not (directory / LIMITS).exists():
+    if directory is None or not local_paths.exists(directory / LIMITS):
         return Limits()
     return msgspec.json.decode((directory / LIMITS).read_bytes(), type=Limits)
 
@@ -171,7 +172,7 @@ class ClientNetwork:
         self._secure: IdentityNetwork | None = None
         self._secured = trio.Event()
         self._is_enrolled = False
-        if own is not None and os.path.exists(own):
+        if own is not None and local_paths.exists(own, if_unknown=False):
             load_cryptography()
 
     async def connect(self, address: str) -> Stream:
@@ -202,7 +203,7 @@ class ClientNetwork:
 
     def _find(self, address: str) -> Credentials | None:
         if self._own is not None:
-            return credentials_in(self._own) if self._own.exists() else None
+            return credentials_in(self._own) if local_paths.exists(self._own) else None
         return self._keyring.find(address)
 
 

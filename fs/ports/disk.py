@@ -91,7 +91,9 @@ class Disk(Protocol):
         """Open for reading and writing; with ``create``, create the file if it does not exist."""
         ...
 
-    def exists(self, path: str) -> bool: ...
+    def exists(self, path: str) -> bool:
+        """Whether a name exists. Raises TideError if a permission to find out is lacking."""
+        ...
 
     def names(self, path: str) -> list[str]:
         """The names in a directory, sorted."""

@@ -17,7 +17,7 @@ from typing import NoReturn, TypeVar
 
 import trio
 
-from .. import linux
+from .. import linux, local_paths
 from ..buffers import REUSED_MIN_BYTES, unzeroed
 from ..codec import Buffer
 from ..errors import Code, TideError
@@ -349,7 +349,13 @@ class RealDisk:
             raise translate(error, "opening", full) from None
 
     def exists(self, path: str) -> bool:
-        return os.path.lexists(self._full(path))
+        full = self._full(path)
+        try:
+            return local_paths.exists(full, follow_symlinks=False)
+        except PermissionError as error:
+            raise translate(error, "examining", full) from None
+        except OSError:  # a failed device, which the next read or write reports
+            return False
 
     def names(self, path: str) -> list[str]:
         full = self._full(path)

@@ -14,6 +14,7 @@ from typing import TypeVar
 
 import msgspec
 
+from .. import local_paths
 from ..errors import Code, TideError
 from .quantities import parse_duration, parse_size
 
@@ -75,7 +76,11 @@ def _expanded(value: object, name: str, key: str) -> object:
     directory; a server whose data is there keeps using it."""
     if isinstance(value, list):
         return [_expanded(one, name, key) for one in value]
-    if not isinstance(value, str) or not value.startswith("~") or os.path.exists(value):
+    if (
+        not isinstance(value, str)
+        or not value.startswith("~")
+        or local_paths.exists(value, if_unknown=False)
+    ):
         return value
     path = value if "\0" in value else os.path.expanduser(value)
     if path.startswith("~"):

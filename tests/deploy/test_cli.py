@@ -1,5 +1,6 @@
 """The command line: each mistake gives a one-line error and an exit code, and creates nothing."""
 
+import errno
 import json
 import os
 import re
@@ -16,6 +17,7 @@ from tidefs.deploy import probes
 from tidefs.deploy.cli import COMMANDS, tidefs
 from tidefs.deploy.exits import MEANINGS, Exit, failure_of
 from tidefs.deploy.local_cluster.cluster import Cluster
+from tidefs.fs import local_paths
 from tidefs.fs.errors import Code, TideError
 from tidefs.tests.capabilities import require
 from tidefs.tests.tidy.packages import ROOT
@@ -318,3 +320,12 @@ def test_the_port_of_another_program_has_a_remedy():
         finally:
             server.shutdown()
     assert "check the address" in said
+
+
+def test_a_path_that_cannot_be_examined_is_named(tmp_path, monkeypatch):
+    def denied(path, **_):
+        raise PermissionError(errno.EACCES, "Permission denied", str(path))
+
+    monkeypatch.setattr(local_paths, "is_directory", denied)  # root may examine every path
+    words = "semantics", tmp_path / "tide", "--report", tmp_path / "closed/page.html"
+    assert ": Permission denied; check" in refused(Exit.MISSING_PREREQUISITE, *words)

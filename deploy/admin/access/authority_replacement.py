@@ -5,6 +5,7 @@ from pathlib import Path
 
 import trio
 
+from ....fs import local_paths
 from ....fs.access.identity_files import IdentityFiles
 from ....fs.access.keyring import Keyring, keyring_directory
 from ....fs.errors import Code, TideError
@@ -152,7 +153,7 @@ def _owner_key(target: Target) -> bytes:
     if directory is None:
         found = filter(None, map(Keyring(keyring_directory()).find, target.addresses))
         directory = next((Path(one.certificate).parent for one in found), None)
-    if directory is None or not directory.exists():
+    if directory is None or not local_paths.exists(directory):
         return b""
     own = IdentityFiles(directory, directory).read().own()
     return own.key if own.principal.number == OWNER else b""

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from ....chunkserver.config import ChunkserverConfig
+from ....fs import local_paths
 from ....fs.access.identity_files import (
     AUTHORITY,
     AUTHORITY_KEY,
@@ -59,7 +60,7 @@ def _check_not_replaced(directory: Path, cluster: str) -> None:
     """Failure if this user's identity shows that the authority in ``directory`` was, or is being,
     replaced."""
     own = keyring_directory() / cluster
-    if not (own / PINS).exists():
+    if not local_paths.exists(own / PINS):
         return
     trusted = IdentityFiles(own, own).read()
     if trusted.pins or trusted.authorities != [access.authority(directory).encode()]:

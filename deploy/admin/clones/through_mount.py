@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from ....fs import local_paths
 from ...exits import Exit, Failure
 from ...interruption import interruption
 from ..mounts.call import sync
@@ -88,7 +89,7 @@ def _build(
         work.restore(found)
         sync(tree.parent)  # the mount reports a refusal of a buffered change only here
     except OSError as error:
-        if not snapshot.exists():
+        if not local_paths.exists(snapshot):
             raise order.snapshot_removed() from None
         if error.errno == errno.EACCES and Path(error.filename or "").is_relative_to(snapshot):
             path = Path(error.filename).relative_to(snapshot)

@@ -8,6 +8,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import NamedTuple
 
+from ....fs import local_paths
 from ....fs.access.keyring import Keyring, Limits, keyring_directory, limits_in
 from ....fs.errors import Code, TideError
 from ....fs.messages.access import ANY_USER
@@ -106,7 +107,7 @@ def member_target(contact: Contact, applicant: Applicant = OWNER, volume: str = 
             f" directory: {_publishing(contact)}",
         )
     identity = keyring_directory() / os.path.basename(contact.cluster)
-    if contact.is_secured and not os.path.exists(identity / "key.pem"):
+    if contact.is_secured and not local_paths.exists(identity / "key.pem", if_unknown=True):
         raise TideError(Code.ACCESS_DENIED, lacks_access(contact, applicant, volume))
     try:
         pinned = ConnectionSettings(contact.cluster, identity)

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import trio
 
+from ....fs import local_paths
 from ....fs.access.keyring import Keyring, keyring_directory
 from ....fs.access.tokens import Token, enrol, parse_token
 from ....fs.errors import TideError
@@ -59,7 +60,7 @@ async def _redeem(token: Token, addresses: Sequence[str]) -> None:
     keyring, digest = Keyring(directory), sha256(token.secret).hexdigest().encode()
     async with _locked(directory):
         own = keyring.directory_for(addresses)
-        if own and (own / REDEEMED).exists() and (own / REDEEMED).read_bytes() == digest:
+        if own and local_paths.exists(own / REDEEMED) and (own / REDEEMED).read_bytes() == digest:
             return
         enrolled = await enrol(real_ports(), addresses, token, keyring)
         (directory / enrolled.cluster / REDEEMED).write_bytes(digest)

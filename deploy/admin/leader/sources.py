@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ....client.mount.probe import check_answers
+from ....fs import local_paths
 from ...exits import Exit, Failure
 from ...local_cluster.cluster_directory import CLUSTER_FILE, is_cluster
 
@@ -83,7 +84,9 @@ def unwrapped(text: str) -> str:
 def _check_not_mistyped(text: str, reason: str = "") -> None:
     """Failure(USAGE) for a path that was probably meant as an address or a token, unless it holds
     a cluster. A new local file system would receive the files that belong on the servers."""
-    if text.startswith(_EXPLICIT_PATH) or os.path.exists(os.path.join(text, CLUSTER_FILE)):
+    if text.startswith(_EXPLICIT_PATH) or local_paths.exists(
+        os.path.join(text, CLUSTER_FILE), if_unknown=False
+    ):
         return
     first = "".join(text.partition("/")[0].split())
     found = next((why for pattern, why in _MISTAKES if pattern.fullmatch(first)), None)

@@ -10,6 +10,7 @@ from typing import TypeVar
 import trio
 
 from ....client.fuse import mountinfo
+from ....fs import local_paths
 from ....fs.access.keyring import Keyring, keyring_directory
 from ....fs.discovery.members import Readdress
 from ....fs.discovery.members_file import MembersFile, read_known_members
@@ -51,7 +52,7 @@ class Target:
         self._identity = Keyring(keyring_directory()).directory_for(self.addresses)
         if pinned is not None:
             self._identity = (
-                pinned.identity if pinned.identity and pinned.identity.exists() else None
+                pinned.identity if pinned.identity and local_paths.exists(pinned.identity) else None
             )
         self._server_addresses: dict[str, dict[int, ServerAddress]] = {
             METASERVER: {},

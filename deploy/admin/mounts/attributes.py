@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Any
 
 from ....client.mount.probe import read_xattr
+from ....fs import local_paths
 from ....fs.messages.own_snapshots import OMITTED_XATTR
 from ...console import on_one_line
 from ...exits import Exit, Failure
@@ -36,7 +37,7 @@ def warn_of_omitted_volumes(directory: str, say: Callable[[str], None]) -> None:
 
 def _reason(path: str, error: OSError) -> str:
     if error.errno in (errno.ENODATA, errno.EOPNOTSUPP):
-        if os.path.ismount(path) or not os.path.exists(path):
+        if os.path.ismount(path) or not local_paths.exists(path, if_unknown=False):
             return f"{path} is not in a TideFS mount"
         return (
             f"{path} is not in a TideFS mount, or its mount runs an older version: mount it again"

@@ -3,6 +3,7 @@
 import msgspec
 
 from ....client.mount.request import Route
+from ....fs import local_paths
 from ....fs.access.keyring import Keyring, keyring_directory, limits_in
 from ....fs.errors import Code, TideError
 from ....fs.messages.referrals import Contact
@@ -26,7 +27,7 @@ class Routes:
                 identity,
                 target.memory(),
                 Keyring(keyring_directory()).access_of(
-                    identity if identity and identity.exists() else None
+                    identity if identity and local_paths.exists(identity) else None
                 ),
                 limits_in(identity).read_only,
             )

@@ -15,7 +15,7 @@ from ....client.coda.disconnected.conflicts import Action
 from ....client.coda.disconnected.conflicts import Kind as Why
 from ....client.coda.disconnected.file_sets import SUFFIXES
 from ....client.permissions import Permissions
-from ....fs import acl
+from ....fs import acl, local_paths
 from ....fs.attributes import Kind
 from ....fs.errors import Code, TideError
 from ....fs.messages.mount import (
@@ -315,7 +315,7 @@ class Resolution:
         empty."""
         state, files, preserved = self._state, self._files, self._preserved
         self._check_found(state.name)
-        if preserved is not None and not preserved.is_file():
+        if preserved is not None and not local_paths.is_file(preserved):
             raise self._unresolved(f"{preserved} has been deleted. Write the file again", BOTH)
         if state.name.inode and (
             state.name.kind != Kind.FILE or (not preserved and state.name.size)
@@ -351,7 +351,9 @@ class Resolution:
         name, copy = self._state.name, self._state.copy
         if copy is None:
             return (
-                name.kind == Kind.FILE and self._preserved is not None and self._preserved.is_file()
+                name.kind == Kind.FILE
+                and self._preserved is not None
+                and local_paths.is_file(self._preserved)
             )
         return name.kind == copy.kind == Kind.FILE and name != copy
 

@@ -9,6 +9,7 @@ from itertools import count
 from pathlib import Path
 from typing import NamedTuple
 
+from ....fs import local_paths
 from ....fs.codec import decode
 from ....fs.errors import TideError
 from ....fs.messages.trash import INDEX_XATTR, IndexEntry, TrashIndex
@@ -52,7 +53,7 @@ def resolved(path: Path) -> Path:
         path = Path(os.path.abspath(path))
     except FileNotFoundError:  # the working directory itself was deleted
         path = Path(os.path.normpath(os.path.join(os.environ.get("PWD", "/"), path)))
-    return path.resolve() if path.is_dir() else path.parent.resolve() / path.name
+    return path.resolve() if local_paths.is_directory(path) else path.parent.resolve() / path.name
 
 
 def search(
@@ -100,7 +101,9 @@ def purge(found: Found, progress: Callable[[int], None]) -> tuple[int, int]:
         try:
             (os.rmdir if item.entry.is_directory else os.unlink)(item.path)
         except OSError:
-            if item.entry.is_deleted and os.path.lexists(item.path):
+            if item.entry.is_deleted and local_paths.exists(
+                item.path, follow_symlinks=False, if_unknown=True
+            ):
                 kept += 1
         else:
             if item.entry.is_deleted:

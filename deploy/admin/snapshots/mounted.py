@@ -13,6 +13,7 @@ from ....client.fuse import mountinfo
 from ....client.fuse.st_ino import inode_of, member_inode_of
 from ....client.mount import status_file
 from ....client.mount.snapshot_xattr import snapshot_shown
+from ....fs import local_paths
 from ....fs.errors import Code, TideError
 from ....fs.messages.referrals import InMember
 from ....fs.messages.snapshots import Schedule, Snapshots
@@ -76,7 +77,7 @@ class SnapshotDirectory(NamedTuple):
     def snapshot(self, name: str) -> Path:
         """Like ``within``. Failure if there is no snapshot of this name."""
         path = self.within(name)
-        if name in ("", ".", "..") or "/" in name or not path.is_dir():
+        if name in ("", ".", "..") or "/" in name or not local_paths.is_directory(path):
             message = f"{self.path} has no snapshot {name}: `tidefs snapshot list` shows them"
             raise Failure(Exit.FAILURE, message)
         st_ino = path.stat().st_ino
@@ -94,7 +95,7 @@ def directory_at(path: Path) -> SnapshotDirectory:
         status = path.stat()
     except OSError as error:
         raise Failure(Exit.FAILURE, f"{path}: {error.strerror}") from None
-    if mount is None or not path.is_dir():
+    if mount is None or not local_paths.is_directory(path):
         raise Failure(Exit.FAILURE, f"{path} is not a directory: name the one that it is in")
     member = member_at(path)
     inode = inode_of(status.st_ino) if member is None else member.inode

@@ -15,6 +15,8 @@ from fsspec import AbstractFileSystem
 from fsspec.implementations.cache_metadata import CacheMetadata
 from fsspec.implementations.cached import CachingFileSystem
 
+from ....fs import local_paths
+
 
 class _Target:
     """The attribute ``fs`` of a cache. Caches of other file systems are unaffected."""
@@ -34,7 +36,8 @@ def _move_storage(cache: Any, key: object) -> None:
     with suppress(FileExistsError):
         os.mkdir(writable)
         shutil.copymode(cache.storage[-1], writable)  # several users may share the storage
-    cache.storage = [*filter(os.path.isdir, read_only), writable]
+    usable = [path for path in read_only if local_paths.is_directory(path, if_unknown=False)]
+    cache.storage = [*usable, writable]
     cache._metadata = CacheMetadata(cache.storage)
     cache.load_cache()
 

@@ -19,6 +19,7 @@ from fsspec.mapping import FSMap
 from fsspec.spec import make_instance
 from fsspec.utils import check_contained
 
+from ....fs import local_paths
 from ....fs.access.keyring import Keyring, keyring_directory
 from ....fs.ids import ROOT
 from ..connect.connecting import CONNECT_TIMEOUT_S, TIMEOUT_S, check_top, disk_cache_path
@@ -401,7 +402,7 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
         **options: Any,
     ) -> None:
         lpath = LocalFileSystem._strip_protocol(lpath)
-        if os.path.isdir(lpath):
+        if local_paths.is_directory(lpath):
             self.makedirs(rpath, exist_ok=True)
             return
         with open(lpath, "rb", 0) as local:

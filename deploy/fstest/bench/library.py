@@ -8,6 +8,8 @@ from functools import cache
 from pathlib import Path
 from typing import IO
 
+from ....fs import local_paths
+
 LIBRARY = Path(sysconfig.get_path("stdlib"))
 _LEFT_OUT = {"__pycache__", "site-packages", "dist-packages"}
 
@@ -19,7 +21,7 @@ def library_files(size_max_bytes: int) -> list[Path]:
     for directory, subdirectories, names in os.walk(LIBRARY):
         subdirectories[:] = set(subdirectories) - _LEFT_OUT
         for path in (Path(directory, name) for name in names):
-            if not path.is_symlink() and path.stat().st_size <= size_max_bytes:
+            if not local_paths.is_symlink(path) and path.stat().st_size <= size_max_bytes:
                 found.append(path.relative_to(LIBRARY))
     return sorted(found)
 

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from ....fs import local_paths
 from ...console import on_one_line
 from ...exits import Exit, Failure
 
@@ -28,7 +29,7 @@ def remount(command: str, directory: Path) -> bool:
     device = directory.stat().st_dev
     with _watched(directory) as was_unmounted:
         _run(command)
-        if not directory.is_dir():
+        if not local_paths.is_directory(directory):
             raise Failure(
                 Exit.FAILURE,
                 f"{directory} is missing after the remount command: the command must mount the same"

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from ....fs import local_paths
 from ....fs.errors import TideError
 from ....fs.limits import TRASH_MS
 from ....fs.messages.snapshots import SetTrash
@@ -55,7 +56,7 @@ def remove(setting: Setting) -> Check:
 def _remove_files(top: Path) -> list[str]:
     """Return the directories that remain because of snapshots (docs/spec/snapshots.md)."""
     try:
-        if os.path.lexists(top):
+        if local_paths.exists(top, follow_symlinks=False, if_unknown=False):
             remove_tree(top)
     except OSError as error:
         if error.errno != errno.ENOTEMPTY or not _with_snapshots(top):

@@ -13,7 +13,7 @@ from pathlib import Path
 import trio
 
 from ....chunkserver.storage.recovery import BOOT
-from ....fs import linux
+from ....fs import linux, local_paths
 from ....fs.limits import GIB
 from ....fs.ports.disk_real import RealDisk
 from ....fs.ports.randomness import RealRandomness
@@ -151,5 +151,5 @@ class Disk:
         current = RealDisk("/").boot_id().encode()
         earlier = str(uuid.UUID(bytes=RealRandomness().bytes(16))).encode()
         for path in (self._data / BOOT, self._data / MARKER_PATH):
-            if current and path.exists():
+            if current and local_paths.exists(path):
                 path.write_bytes(path.read_bytes().replace(current, earlier))

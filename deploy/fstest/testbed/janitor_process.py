@@ -21,7 +21,7 @@ from ....client.fuse import mountinfo
 from ....client.fuse.attach import detach, process_ids
 from ....client.mount import status_file
 from ....client.mount.watchdog import abort
-from ....fs import linux
+from ....fs import linux, local_paths
 from ....fs.errors import TideError
 from ...exits import Failure, failure_of
 from ...interruption import SIGNALS
@@ -140,7 +140,7 @@ class CleanUp:
         if self._cluster is not None and self._duties.disturbed:
             with _reported(f"restart {', '.join(self._duties.disturbed)}"):
                 self._restore_servers(self._cluster)
-        if not self._layout.cluster.exists():
+        if not local_paths.exists(self._layout.cluster):
             with _reported("leave the file system in order"):
                 self._leave_file_system()
         self._kill_all()
@@ -231,7 +231,7 @@ class CleanUp:
         if self._mounts():
             return
         run = self._layout.cluster / "run"
-        if run.is_symlink():  # the sockets are in the runtime directory
+        if local_paths.is_symlink(run):  # the sockets are in the runtime directory
             shutil.rmtree(run.readlink(), ignore_errors=True)
         shutil.rmtree(self._layout.scratch)
 

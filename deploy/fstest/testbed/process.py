@@ -11,7 +11,7 @@ from pathlib import Path
 
 import trio
 
-from ....fs import linux
+from ....fs import linux, local_paths
 from ....fs.process.proc_stat import stat_fields
 from ...local_cluster.processes import last_log_line
 from .layout import LOG
@@ -40,7 +40,7 @@ class Process:
 
     def skip_log(self) -> None:
         """Ignore what was logged before the test."""
-        self._scanned_bytes = self.log.stat().st_size if self.log.exists() else 0
+        self._scanned_bytes = self.log.stat().st_size if local_paths.exists(self.log) else 0
 
     def follow(self, pid: int, child: subprocess.Popen[bytes] | None = None) -> None:
         """Record the process that now runs. ``child``: given if this process has started it."""

@@ -11,6 +11,7 @@ from ....client.fuse.attach import attach
 from ....client.fuse.mountinfo import Mount, mount_at
 from ....client.mount.status_file import status_of
 from ....client.options import MountOptions
+from ....fs import local_paths
 from ....fs.log import WarningLimiter
 from ...console import count
 from ...local_cluster.processes import elapsed_ms, now_ns, wait_for_end
@@ -45,7 +46,7 @@ class MountService:
     def run(self, ready_file: Path | None, stop_timeout_ms: int) -> None:
         """Serve until the service is stopped and has no clients."""
         is_ready = is_settled = False
-        while not self._entry.stopping.exists() and os.getppid() == self._init:
+        while not local_paths.exists(self._entry.stopping) and os.getppid() == self._init:
             services = roster.running(self._entry.directory)
             # While another service runs, it may complete a mount at any time.
             is_alone = services == [self._entry]
@@ -99,7 +100,7 @@ class MountService:
                     mount.point,
                 )
                 return ""
-            if self._entry.stopping.exists():
+            if local_paths.exists(self._entry.stopping):
                 return "this mount service is stopping"
             try:
                 self._publisher.take_over(mount.point, lock)
@@ -143,5 +144,7 @@ class MountService:
             ]:
                 del ending[mount]
                 with locked(mount.point):
-                    if mount_at(mount.point) is None and os.path.isdir(mount.point):
+                    if mount_at(mount.point) is None and local_paths.is_directory(
+                        mount.point, if_unknown=False
+                    ):
                         os.close(attach(mount.point, "ended", MountOptions()))

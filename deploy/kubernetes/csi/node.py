@@ -6,6 +6,7 @@ from typing import Any
 
 from grpc import StatusCode
 
+from ....fs import local_paths
 from . import arguments, roster, rpc, spec
 from .errors import CallError
 from .jobs import Jobs
@@ -21,7 +22,7 @@ class Forwarder:
 
     def _forward(self, name: str, request: Any, wait_s: float) -> Any:
         for service in roster.running(self._directory):
-            if service.socket.exists():  # a new service may still be starting
+            if local_paths.exists(service.socket):  # a new service may still be starting
                 return rpc.call(service.socket, name, request, wait_s)
         raise CallError(
             StatusCode.UNAVAILABLE,

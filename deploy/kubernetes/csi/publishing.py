@@ -20,6 +20,7 @@ from ....client.mount.caches import survey
 from ....client.mount.unmount import unmount
 from ....client.options import parse_options
 from ....client.wholefile.cache_dir import directories_in, unregister
+from ....fs import local_paths
 from ....fs.errors import Code, TideError
 from ....fs.limits import DISK_CACHE_BYTES
 from ...admin.mounts.client import connection_of
@@ -216,7 +217,7 @@ def _remove_cache(directory: Path) -> bool:
     needed = [one for one in survey(directories_in(directory)) if one.has_work]
     for cache in needed:
         log.warning("%s", "; ".join(cache.notices))
-    if not needed and directory.exists():
+    if not needed and local_paths.exists(directory):
         shutil.rmtree(directory)
         unregister(str(directory))
     return not needed

@@ -17,6 +17,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
+from ....fs import local_paths
 from ...local_cluster.cluster_directory import os_failures
 
 
@@ -56,7 +57,7 @@ class ServiceFiles(NamedTuple):
 def running(directory: Path) -> list[ServiceFiles]:
     """The running services, the current one first."""
     found = [entry for entry in _entries(directory) if entry.is_running()]
-    return sorted(found, key=lambda entry: (entry.stopping.exists(), -entry.number))
+    return sorted(found, key=lambda entry: (local_paths.exists(entry.stopping), -entry.number))
 
 
 @contextmanager

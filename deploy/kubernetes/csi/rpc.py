@@ -18,6 +18,7 @@ from urllib.parse import quote
 
 import grpc
 
+from ....fs import local_paths
 from ...exits import Exit, Failure
 from . import spec
 from .errors import CallError, call_error
@@ -101,7 +102,7 @@ def _check_free(path: Path) -> None:
             raise Failure(
                 Exit.BUSY, f"another process listens on {path}: stop it, or use another endpoint"
             )
-    if os.path.lexists(path) and not path.is_socket():
+    if local_paths.exists(path, follow_symlinks=False) and not local_paths.is_socket(path):
         raise Failure(Exit.CONFIG, f"{path} exists and is not a socket: use another endpoint")
 
 

@@ -14,7 +14,7 @@ from itertools import count
 from pathlib import Path
 from typing import NamedTuple
 
-from .....fs import linux
+from .....fs import linux, local_paths
 from .....fs.errors import TideError
 from .....fs.limits import INLINE_MAX_BYTES
 from .....fs.messages.own_snapshots import NONCE_BYTES, CreateOwnSnapshot, RemoveOwnSnapshot
@@ -210,7 +210,7 @@ class Clones(Workload):
     @classmethod
     def clean(cls, setting: Setting) -> None:
         top = Path(setting.mounts[0].point, setting.directory, CLONES)
-        for directory in top.iterdir() if top.is_dir() else ():
+        for directory in top.iterdir() if local_paths.is_directory(top) else ():
             remove_snapshots(directory)
 
 

@@ -4,6 +4,7 @@ import os
 import re
 import threading
 
+from .....fs import local_paths
 from ...testbed.process_group import ending, with_output
 from ...testbed.time_source import now_s
 from ..checkers.exposure import AFTERMATH_S
@@ -198,6 +199,6 @@ def anchored(command: str, origin: str) -> str:
     """Make a command that begins with the relative path of a program in ``origin`` run that
     program. The path could not be valid in the empty directory of a run."""
     first = re.match(r"\s*([\w.][\w.+-]*/[\w./+-]+)(?=$|[\s;&|<>])", command)
-    if first and origin and os.path.isfile(os.path.join(origin, first[1])):
+    if first and origin and local_paths.is_file(os.path.join(origin, first[1]), if_unknown=False):
         return f'"${ORIGIN}"/{command.lstrip()}'
     return command

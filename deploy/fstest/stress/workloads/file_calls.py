@@ -16,6 +16,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from .....fs import local_paths
+
 
 def remove_tree(top: Path) -> None:
     """Remove ``top`` with its contents, whatever their permissions."""
@@ -25,7 +27,7 @@ def remove_tree(top: Path) -> None:
         top.chmod(stat.S_IRWXU)
         for directory, names, _ in os.walk(top):
             for path in (Path(directory, name) for name in names):
-                if not path.is_symlink():
+                if not local_paths.is_symlink(path):
                     path.chmod(stat.S_IRWXU)
         shutil.rmtree(top)
 

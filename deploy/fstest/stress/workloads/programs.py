@@ -1,7 +1,6 @@
 """Runs other programs under faults, and the workloads of fio and stress-ng."""
 
 import errno
-import os
 import re
 import tempfile
 import threading
@@ -14,6 +13,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import NamedTuple
 
+from .....fs import local_paths
 from ...testbed.process_group import ending, running, with_output
 from ...testbed.time_source import now_s
 from ..checkers import excused
@@ -208,7 +208,7 @@ class JobRunner:
             races = errno.ENOENT, errno.ENOTEMPTY
             what = f"rm -r {directory.name}"
             with suppress(OSError), worker.operation(what, races, counted=False):
-                if os.path.lexists(directory):
+                if local_paths.exists(directory, follow_symlinks=False, if_unknown=False):
                     remove_tree(directory)
                 self._leftovers[worker].remove(directory)
 

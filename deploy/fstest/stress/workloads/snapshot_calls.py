@@ -5,6 +5,7 @@ import os
 from pathlib import Path
 from typing import Any
 
+from .....fs import local_paths
 from .....fs.errors import TideError
 from .....fs.messages.base import Request
 from ....admin.snapshots import mounted as snapshots
@@ -40,7 +41,7 @@ def relay(worker: Worker, directory: Path, what: str, request: Request[Any]) -> 
 def remove_snapshots(directory: Path) -> None:
     """Remove all snapshots of a directory, if it exists. A machine with limited access can find the
     directory only through a mount."""
-    if directory.is_dir():
+    if local_paths.is_directory(directory):
         subject = snapshots.directory_at(directory)
         names = [os.fsdecode(one.name) for one in snapshots.listed(subject).snapshots]
         snapshots.remove(subject, names)

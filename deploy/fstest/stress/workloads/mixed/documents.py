@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ......client.coda.disconnected.conflicts import Kind
+from ......fs import local_paths
 from ......fs.messages.mount import ConflictEntry
 from ....testbed.time_source import now_s
 from ...checkers import excused
@@ -167,7 +168,7 @@ class Listed(NamedTuple):
     def kept(self) -> list[bytes]:
         """The refused data in the mount's cache directory, if there is any."""
         file = Path(self.entry.file)
-        return [file.read_bytes()] if self.entry.file and file.is_file() else []
+        return [file.read_bytes()] if self.entry.file and local_paths.is_file(file) else []
 
 
 def listed_by(actor: Actor, setting: Setting) -> list[Listed]:

@@ -16,7 +16,7 @@ from enum import Enum
 from pathlib import Path
 from typing import NamedTuple, NewType
 
-from ......fs import linux
+from ......fs import linux, local_paths
 from .descriptions import Times, describe_data, describe_inode, describe_tree, describe_xattrs
 
 
@@ -117,7 +117,7 @@ class Calls:
         self._require_free(slot)
         path = self._top / name
         if self._is_foreign and flags & os.O_DIRECT:
-            if self._is_oracle and os.path.isdir(path):
+            if self._is_oracle and local_paths.is_directory(path, if_unknown=False):
                 raise LeftOutError(Omission.DIRECT)
             flags &= ~os.O_DIRECT
         self._files[slot] = os.open(path, flags, 0o666)
@@ -232,7 +232,7 @@ class Calls:
             self._is_oracle
             and self._is_shared
             and changes_parent
-            and any(map(os.path.isdir, paths))
+            and any(local_paths.is_directory(path, if_unknown=False) for path in paths)
         ):
             raise LeftOutError(Omission.MOVED_DIRECTORY)
         if flags not in _RENAMES:
