@@ -130,7 +130,7 @@ def test_a_lost_lock_costs_other_programs_nothing(mode, stores):
         tree = await agreed(stage, user, other)
         assert (tree[A], tree[B]) == (OLD, b"new")
         assert not {(b"b.new",), (b"index.lock",)} & tree.keys()
-        assert stores[0].listed() == [(Outcome.LOST, "unlink")]
+        assert stores[0].listed() == [(Outcome.LOCK_LOST, "lock"), (Outcome.LOST, "unlink")]
 
     play(scene)
 
