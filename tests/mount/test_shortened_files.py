@@ -28,9 +28,10 @@ def copy_of(path: Path, call: str) -> bytes:
 
 @pytest.mark.parametrize("call", COPIES)
 @pytest.mark.parametrize(
-    ("old_size", "size"), [(1_000, 500), (1_000, 0), (8 * MIB, 100_000), (500, 100_000)]
+    ("old_size", "size"), [(1_000, 500), (1_000, 0), (8 * MIB, 140_000), (500, 100_000)]
 )
 def test_a_copy_after_an_open_has_the_new_length(standing, call, old_size, size):
+    """At 140,000 bytes, read-ahead requests the last byte and a range beyond it concurrently."""
     here, there = (directory / "file" for directory in standing.pair("--mode", "nfs"))
     here.touch()
     there.write_bytes(b"o" * old_size)
