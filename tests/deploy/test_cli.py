@@ -322,6 +322,7 @@ def test_the_port_of_another_program_has_a_remedy():
     assert "check the address" in said
 
 
+@pytest.mark.ci
 def test_a_path_that_cannot_be_examined_is_named(tmp_path, monkeypatch):
     def denied(path, **_):
         raise PermissionError(errno.EACCES, "Permission denied", str(path))

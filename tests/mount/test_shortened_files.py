@@ -4,12 +4,13 @@ import os
 from pathlib import Path
 
 import pytest
+from tidefs.fs import linux
 from tidefs.fs.limits import MIB
 
 pytestmark = [pytest.mark.mount, pytest.mark.ci]
 
 COPIES = {
-    "copy_file_range": lambda source, target: os.copy_file_range(source, target, 64 * MIB),
+    "copy_file_range": lambda source, target: linux.copy_file_range(source, target, 64 * MIB),
     "sendfile": lambda source, target: os.sendfile(target, source, None, 64 * MIB),
 }
 
