@@ -69,13 +69,13 @@ class SalvageStore:
         point: str = "",
         root: int = ROOT,
         above: EntrySource | None = None,
-        command_of: Callable[[int], str] = lambda pid: "",
+        processes: str = "",
     ) -> None:
         """``ports.disk`` is the root directory of the machine. ``locate`` returns the absolute path
         of the cache directory, which need not exist, or raises TideError. ``above`` has the
-        entries that lead from ``root`` into a member cluster. ``command_of`` returns the name of a
-        process, which is empty if it is unknown."""
-        self._command_of = command_of
+        entries that lead from ``root`` into a member cluster. ``processes``: the proc file system
+        that has the names of the holders of locks, if any."""
+        self._processes = processes
         self._above = above
         self.failure = ""
         """How many changes could not be saved, and why; empty if all were."""
@@ -140,8 +140,10 @@ class SalvageStore:
     def add_lost_lock(self, tasks: trio.Nursery, inode: int, pid: int) -> None:
         """See ``Salvage``."""
         holder = f"process {pid}" if pid else "a process outside the mount's pid namespace"
-        if pid and (command := self._command_of(pid)):
-            holder += f" ({command})"
+        if pid and self._processes:
+            with suppress(OSError):  # the process has ended, or is hidden
+                command = Path(self._processes, str(pid), "comm").read_bytes().strip()
+                holder += f" ({command.decode(errors='backslashreplace')})"
         cause = TideError(Code.DEVICE_ERROR, f"it was held by {holder}")
         self.add(tasks, LostChange(inode, "lock", cause, outcome=Outcome.LOCK_LOST))
 

@@ -68,7 +68,7 @@ def _status(thread: int, field: bytes) -> list[bytes]:
         status = Path(f"{directory_of(thread)}/status").read_bytes()
     except OSError:
         return []
-    return (b"\n" + status).partition(b"\n%s:" % field)[2].partition(b"\n")[0].split()
+    return status.partition(b"\n%s:" % field)[2].partition(b"\n")[0].split()
 
 
 # --- whether the thread is terminating -----------------------------------------------------------
@@ -104,11 +104,6 @@ def process_of(thread: int) -> int:
     """The process id of a thread; 0 if unknown. The result is cached, since Linux reuses an id only
     after all others (kernel/pid.c, ``idr_alloc_cyclic``)."""
     return next(map(int, _status(thread, b"Tgid")), thread)
-
-
-def command_of(thread: int) -> str:
-    """The name of a thread's command; empty if it is not readable."""
-    return b" ".join(_status(thread, b"Name")).decode(errors="backslashreplace")
 
 
 def user_of(thread: int, uid: int, gid: int) -> User:

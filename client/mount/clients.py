@@ -27,7 +27,7 @@ from ..coda.disconnected.backlog import Backlog
 from ..coda.disconnected.connectivity import Order
 from ..coda.disconnected.phases import State
 from ..fuse import mountinfo
-from ..fuse.callers import command_of
+from ..fuse.callers import processes_directory
 from ..fuse.directory_modes import CONNECTED_MODE
 from ..fuse.kernel_driver import MountTarget
 from ..fuse.logged_device import AccessSink
@@ -100,7 +100,9 @@ class Clients:
         self.notifier.recorded(self._earlier)
         self.salvage: dict[str, SalvageStore] = {}
         """By the id of a member cluster. Here and in arguments, the mounted cluster's is empty."""
-        store = SalvageStore(ports_in("/"), locate, request.point, request.root, None, command_of)
+        store = SalvageStore(
+            ports_in("/"), locate, request.point, request.root, None, processes_directory()
+        )
         self._add_store("", store)
         self.cache_locks: dict[str, int] = {}
         """The descriptor that locks each cache directory, by ``client_name``."""
@@ -252,7 +254,7 @@ class Clients:
                 request.point,
                 MOUNT_POINT,
                 new,
-                command_of,
+                processes_directory(),
             )
             self._add_store(cluster, store)
             self.counters.add_member(cluster)
