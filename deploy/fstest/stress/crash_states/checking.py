@@ -1,6 +1,5 @@
 """Runs the check in the crash states of a run. Only for a worker thread of trio."""
 
-import os
 import random
 import tempfile
 from collections.abc import Callable
@@ -10,6 +9,7 @@ from pathlib import Path
 import trio
 
 from .....client.modes import mode_named
+from .....fs import local_paths
 from ....console import count
 from ...testbed.process_group import Reaper
 from ..model import CannotContinueError, Verdict
@@ -141,7 +141,7 @@ class _Checker:
             _create(tree, output, top)
             return self._commands.check(self._reaper)
         finally:
-            if os.path.lexists(top):
+            if local_paths.exists(top, follow_symlinks=False, if_unknown=False):
                 remove_tree(top)
 
     def _retain(self, search: Search, state: State, crash: Crash) -> str:
