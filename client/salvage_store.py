@@ -69,7 +69,7 @@ class SalvageStore:
         point: str = "",
         root: int = ROOT,
         above: EntrySource | None = None,
-        processes: str = "",
+        processes: os.PathLike[str] | None = None,
     ) -> None:
         """``ports.disk`` is the root directory of the machine. ``locate`` returns the absolute path
         of the cache directory, which need not exist, or raises TideError. ``above`` has the
@@ -140,7 +140,7 @@ class SalvageStore:
     def add_lost_lock(self, tasks: trio.Nursery, inode: int, pid: int) -> None:
         """See ``Salvage``."""
         holder = f"process {pid}" if pid else "a process outside the mount's pid namespace"
-        if pid and self._processes:
+        if pid and self._processes is not None:
             with suppress(OSError):  # the process has ended, or is hidden
                 command = Path(self._processes, str(pid), "comm").read_bytes().strip()
                 holder += f" ({command.decode(errors='backslashreplace')})"

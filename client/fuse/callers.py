@@ -48,6 +48,13 @@ def processes_directory() -> str:
     return _Processes.directory
 
 
+class ProcessesDirectory:
+    """``processes_directory`` as a path, for objects that are created before a takeover ends."""
+
+    def __fspath__(self) -> str:
+        return _Processes.directory
+
+
 def pid_namespace() -> int:
     """The inode number that identifies the pid namespace of this process (namespaces(7)); 0 if the
     kernel has no such namespaces."""

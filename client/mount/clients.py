@@ -27,7 +27,7 @@ from ..coda.disconnected.backlog import Backlog
 from ..coda.disconnected.connectivity import Order
 from ..coda.disconnected.phases import State
 from ..fuse import mountinfo
-from ..fuse.callers import processes_directory
+from ..fuse.callers import ProcessesDirectory
 from ..fuse.directory_modes import CONNECTED_MODE
 from ..fuse.kernel_driver import MountTarget
 from ..fuse.logged_device import AccessSink
@@ -101,7 +101,7 @@ class Clients:
         self.salvage: dict[str, SalvageStore] = {}
         """By the id of a member cluster. Here and in arguments, the mounted cluster's is empty."""
         store = SalvageStore(
-            ports_in("/"), locate, request.point, request.root, None, processes_directory()
+            ports_in("/"), locate, request.point, request.root, None, ProcessesDirectory()
         )
         self._add_store("", store)
         self.cache_locks: dict[str, int] = {}
@@ -254,7 +254,7 @@ class Clients:
                 request.point,
                 MOUNT_POINT,
                 new,
-                processes_directory(),
+                ProcessesDirectory(),
             )
             self._add_store(cluster, store)
             self.counters.add_member(cluster)
