@@ -20,6 +20,11 @@ _AT_FDCWD = -100
 _PR_SET_CHILD_SUBREAPER = 36
 """include/uapi/linux/fcntl.h"""
 
+_STATX_MNT_ID_UNIQUE = 0x4000
+_STATX_BYTES = 0x100
+_STX_MNT_ID_OFFSET = 0x90
+"""include/uapi/linux/stat.h. The structure begins with ``stx_mask``."""
+
 _PIDFD_SEND_SIGNAL = 424
 _PIDFD_OPEN = 434
 """include/uapi/asm-generic/unistd.h. Numbers from 424 on are the same on all architectures except
@@ -103,6 +108,16 @@ def fallocate(descriptor: int, mode: int, offset: int, length: int) -> None:
 def syncfs(descriptor: int) -> None:
     """syncfs(2), which no CPython has."""
     _call("syncfs", ctypes.c_int, descriptor)
+
+
+def unique_mount_id(path: str) -> int:
+    """The id of the mount of a path, which no other mount has had since the boot (statx(2),
+    STATX_MNT_ID_UNIQUE). OSError before Linux 6.8, whose ids are reused."""
+    found = ctypes.create_string_buffer(_STATX_BYTES)
+    _call("statx", ctypes.c_int, _AT_FDCWD, os.fsencode(path), 0, _STATX_MNT_ID_UNIQUE, found)
+    if not ctypes.c_uint32.from_buffer(found).value & _STATX_MNT_ID_UNIQUE:
+        raise OSError(errno.ENOSYS, "this kernel has no unique ids of mounts")
+    return ctypes.c_uint64.from_buffer(found, _STX_MNT_ID_OFFSET).value
 
 
 def become_subreaper() -> None:

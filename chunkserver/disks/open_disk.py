@@ -283,6 +283,9 @@ class MonitoredDisk:
     def boot_id(self) -> str:
         return self._disk.boot_id()
 
+    def mount_id(self) -> str:
+        return self._disk.mount_id()
+
 
 class _MonitoredFile:
     def __init__(self, disk: MonitoredDisk, path: str, file: File) -> None:

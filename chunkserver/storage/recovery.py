@@ -18,7 +18,7 @@ import trio
 from ...fs.chunk_blocks import BLOCK_BYTES, block_sum, blocks_below
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle
-from ...fs.ports.disk import Disk, File
+from ...fs.ports.disk import Disk, File, page_cache_id
 from ...fs.ports.replace_file import replace_file
 from .chunk import Chunk
 from .chunk_format import (
@@ -50,7 +50,7 @@ class Start(NamedTuple):
     """The state that recovery finds at startup."""
 
     records: dict[int, list[Record]]  # the records of the journal by chunk
-    crashed: bool  # the machine was restarted since the last run
+    crashed: bool  # unsynced writes of the last run may be lost
 
 
 async def load(disk: Disk, table: ChunkTable, journal: Journal) -> Start:
@@ -76,23 +76,24 @@ def _clear_staged(disk: Disk) -> None:
 
 
 async def _machine_crashed(disk: Disk) -> bool:
-    """Whether the machine has rebooted since ``save_boot_id``. True if that is unknown."""
-    if not disk.boot_id() or not disk.exists(BOOT):
+    """Whether the machine has rebooted since ``save_page_cache_id``, or the disk was mounted again.
+    True if that is unknown."""
+    if not page_cache_id(disk) or not disk.exists(BOOT):
         return True
     file = disk.open(BOOT)
     found = await file.read(0, file.size())
     file.close()
-    return found != disk.boot_id().encode()
+    return found != page_cache_id(disk).encode()
 
 
-async def save_boot_id(disk: Disk) -> None:
-    """Store the boot id, from which the next start can tell that the machine did not crash."""
+async def save_page_cache_id(disk: Disk) -> None:
+    """Store the id from which the next start can tell that no unsynced write was lost."""
     try:
-        await replace_file(disk, BOOT, [disk.boot_id().encode()])
+        await replace_file(disk, BOOT, [page_cache_id(disk).encode()])
     except TideError as error:
         if error.code is not Code.NO_SPACE:
             raise
-        log.warning("the boot id cannot be saved, so the next start assumes a crash: %s", error)
+        log.warning("`%s` cannot be saved, so the next start assumes a crash: %s", BOOT, error)
 
 
 async def rebuild_journaled(
@@ -244,7 +245,7 @@ class Inventory:
         self._crashed = True
 
     async def run(self, crashed: bool) -> None:
-        """Read all headers. ``crashed``: the machine was restarted since the last run."""
+        """Read all headers. ``crashed``: see ``Start``."""
         self._crashed = crashed
         handles = iter(sorted(self._table.unindexed))
 
@@ -256,12 +257,12 @@ class Inventory:
             for _ in range(READERS):
                 nursery.start_soon(reader)
         if self._rebuilt:
-            # The headers must record possible losses before the boot id is saved, because the next
+            # The headers must record possible losses before the id is saved, because the next
             # start then assumes that there was no crash.
             await self._checkpointer.flush(idle_ns=0)
             log.info("chunks with unsynced bytes that were checked: %d", self._rebuilt)
         if crashed:
-            await save_boot_id(self._disk)
+            await save_page_cache_id(self._disk)
         self.complete.set()
 
     async def load(self, handle: ChunkHandle) -> None:

@@ -126,6 +126,18 @@ class Disk(Protocol):
         """An id that changes with each boot, after which unsynced writes may have been lost."""
         ...
 
+    def mount_id(self) -> str:
+        """An id that changes, within one boot, whenever the file system is mounted again, which
+        drops its cached pages too. Empty if it is unknown."""
+        ...
+
+
+def page_cache_id(disk: Disk) -> str:
+    """An id that stays the same only while nothing can have dropped the unsynced writes to the
+    disk. Empty if that is unknown."""
+    ids = disk.boot_id(), disk.mount_id()
+    return " ".join(ids) if all(ids) else ""
+
 
 def preallocate(disk: Disk, file: File, end: int, size: int) -> None:
     """Preallocate a log file from its ``end`` up to ``size``, which makes syncs faster. If that

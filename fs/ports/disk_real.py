@@ -428,6 +428,20 @@ class RealDisk:
             return file.read().strip()
         return ""
 
+    def mount_id(self) -> str:
+        # These file systems create a directory in sysfs at each mount (``ext4_register_sysfs``,
+        # ``xfs_mountfs``), and sysfs does not reuse inode numbers (``__kernfs_new_node``). Unlike
+        # the id of a mount, that number is the same in a container that is started again.
+        with contextlib.suppress(OSError):
+            device = os.stat(self._root).st_dev
+            link = os.readlink(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}")
+            for kind in ("ext4", "xfs"):
+                with contextlib.suppress(FileNotFoundError):
+                    return f"{kind}-{os.stat(f'/sys/fs/{kind}/{os.path.basename(link)}').st_ino}"
+        with contextlib.suppress(OSError):
+            return f"mount-{linux.unique_mount_id(self._root)}"
+        return ""
+
     def _full(self, path: str) -> str:
         assert not path.startswith("/"), path
         assert ".." not in path.split("/"), path

@@ -1,13 +1,14 @@
 """Recovery: opens the log and a state that matches it, and determines what has to be replayed.
 
-The working copy of the state is used if the machine has not rebooted since the copy was opened,
-otherwise the newest valid checkpoint. The log is authoritative, with one exception: a checkpoint
-that was received from the leader and is not installed yet replaces a log that was too far behind,
-or differed from the leader's.
+The working copy of the state is used if nothing can have dropped its unsynced pages, and no start
+has failed with it. Otherwise the newest valid checkpoint is used. The log is authoritative, with
+one exception: a checkpoint that was received from the leader and is not installed yet replaces a
+log that was too far behind, or differed from the leader's.
 """
 
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from typing import NamedTuple
 
 from ...fs.errors import Code, TideError
@@ -46,10 +47,9 @@ async def recover(
     """
     checkpoints = Checkpoints(disk, cluster)
     found = await checkpoints.found()
-    store = await stores.open_trusted()
+    store, applied_index = await _open_working_copy(stores)
     try:
         phase_ended("opening the working copy")
-        applied_index = State(store.kv).totals.applied_index if store else 0
         oplog = await _open_log(
             disk, cluster, found, store is not None, applied_index, segment_bytes
         )
@@ -71,12 +71,30 @@ async def recover(
             phase_ended("restoring the state")
         state = State(store.kv)
         _check_reach(state, oplog)
-    except BaseException:
+    except BaseException as error:
         if store is not None:
+            # The copy may be the only proof that the log lacks records, so the next start must not
+            # rebuild it. A commit makes it trusted.
+            if isinstance(error, TideError):
+                with suppress(TideError):
+                    store.commit()
             store.close()
         raise
     newest_index = found[0].manifest.index if found else 0
     return Recovered(oplog, store, state, checkpoints, newest_index, stores)
+
+
+async def _open_working_copy(stores: Stores) -> tuple[Store | None, int]:
+    """The trusted working copy and its applied index, unless that copy is unreadable."""
+    store = await stores.open_trusted()
+    if store is None:
+        return None, 0
+    try:
+        return store, State(store.kv).totals.applied_index
+    except Exception as error:  # damaged pages can cause any error, in LMDB or in a decoder
+        log.warning("the working copy is rebuilt, because it cannot be read: %s", error)
+        store.close()
+        return None, 0
 
 
 async def _open_log(

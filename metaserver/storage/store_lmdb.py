@@ -15,7 +15,7 @@ import trio
 from ...fs.codec import pack
 from ...fs.errors import Code, TideError
 from ...fs.messages.base import Message
-from ...fs.ports.disk import Disk
+from ...fs.ports.disk import Disk, page_cache_id
 from ...fs.ports.disk_real import translate
 from ..state.keys import TOTALS
 from ..state.tables.catalog import applied_index_in
@@ -39,11 +39,13 @@ log = logging.getLogger(__name__)
 
 
 class _Marker(Message):
-    """Written when a working copy is complete: it is valid for this cluster until the next boot."""
+    """Written when a working copy is complete: it is valid for this cluster, and only while the
+    page cache retains it. Nothing is synced, and LMDB promises integrity without syncs only if the
+    writes keep their order (MDB_NOSYNC in lmdb.h)."""
 
     format: int
     cluster: str
-    boot_id: str
+    page_cache: str
 
 
 class _Trust:
@@ -118,7 +120,9 @@ class LmdbStore:
 
     def commit(self) -> None:
         self._kv.commit()
-        self._started()
+        if self._starting:
+            self._starting = False
+            self._trust.settle()
 
     def copy_bytes(self) -> int:
         return self._kv.used_bytes()
@@ -151,13 +155,8 @@ class LmdbStore:
         with self._reading():
             return await trio.to_thread.run_sync(self._kv.examine, reader, _yield_or_cancel)
 
-    def _started(self) -> None:
-        if self._starting:
-            self._starting = False
-            self._trust.settle()
-
     def close(self) -> None:
-        self._started()  # a start-up failure that gets here was not caused by this copy
+        # Without a commit, the copy stays suspect: it may have made the start fail.
         self._closing = True
         if not self._readers:
             self._kv.close()
@@ -179,11 +178,12 @@ class LmdbStores:
     def __init__(self, disk: Disk, directory: str, cluster: str) -> None:
         self._disk = disk
         self._directory = directory
-        self._marker = pack(_Marker(_FORMAT, cluster, disk.boot_id()))
+        self._page_cache = page_cache_id(disk)
+        self._marker = pack(_Marker(_FORMAT, cluster, self._page_cache))
         self._created = 0
 
     async def open_trusted(self) -> LmdbStore | None:
-        if not self._disk.exists(MARKER_PATH):
+        if not (self._page_cache and self._disk.exists(MARKER_PATH)):
             return None
         file = self._disk.open(MARKER_PATH)
         try:

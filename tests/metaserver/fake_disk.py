@@ -88,6 +88,9 @@ class FakeDisk:
     def lacks_inodes(self) -> bool:
         return False
 
+    def mount_id(self) -> str:
+        return "mount-1"
+
     def boot_id(self) -> str:
         return self.boot
 

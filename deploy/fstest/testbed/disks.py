@@ -6,18 +6,13 @@ import os
 import shutil
 import struct
 import subprocess
-import uuid
 from contextlib import suppress
 from pathlib import Path
 
 import trio
 
-from ....chunkserver.storage.recovery import BOOT
-from ....fs import linux, local_paths
+from ....fs import linux
 from ....fs.limits import GIB
-from ....fs.ports.disk_real import RealDisk
-from ....fs.ports.randomness import RealRandomness
-from ....metaserver.storage.store_lmdb import MARKER_PATH
 from ... import probes
 from ...exits import Exit, Failure
 
@@ -122,7 +117,6 @@ class Disk:
         self._point.mkdir(mode=0o700)
         await self._wait_until_released()
         await self._mount()
-        self._age_boot_ids()
         await trio.to_thread.run_sync(self._sync)
 
     async def _wait_until_released(self) -> None:
@@ -144,12 +138,3 @@ class Disk:
                 if path.read_bytes().rstrip(b"\n") == os.fsencode(self._image):
                     return True
         return False
-
-    def _age_boot_ids(self) -> None:
-        """A server detects a reboot by comparing the kernel's boot id with the one that it has
-        stored. The kernel's id cannot change, so the stored one does."""
-        current = RealDisk("/").boot_id().encode()
-        earlier = str(uuid.UUID(bytes=RealRandomness().bytes(16))).encode()
-        for path in (self._data / BOOT, self._data / MARKER_PATH):
-            if current and local_paths.exists(path):
-                path.write_bytes(path.read_bytes().replace(current, earlier))

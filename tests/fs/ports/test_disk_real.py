@@ -2,6 +2,7 @@
 
 import errno
 import os
+import subprocess
 
 import pytest
 import trio
@@ -226,3 +227,16 @@ def test_space_and_boot_id(disk):
     space = disk.space()
     assert 0 < space.free_bytes <= space.total_bytes
     assert len(disk.boot_id()) == 36
+
+
+@pytest.mark.requires("mounts")
+def test_each_mount_of_a_file_system_has_its_own_id(tmp_path):
+    ids = []
+    for _ in range(2):
+        subprocess.run(["mount", "-t", "tmpfs", "none", tmp_path], check=True)
+        try:
+            ids += [RealDisk(str(tmp_path)).mount_id() for _ in range(2)]
+        finally:
+            subprocess.run(["umount", tmp_path], check=True)
+    assert ids[0] == ids[1]
+    assert ids[0] != ids[2] or not ids[0]  # unknown before Linux 6.8

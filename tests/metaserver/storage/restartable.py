@@ -24,7 +24,10 @@ CLUSTER = "cluster"
 class BootDisk(RealDisk):
     """A real directory on a machine that can be restarted."""
 
-    boot = "first"
+    boot = mount = "first"
+
+    def mount_id(self) -> str:
+        return self.mount
 
     def boot_id(self) -> str:
         return self.boot

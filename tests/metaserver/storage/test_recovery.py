@@ -2,6 +2,7 @@
 refused."""
 
 import logging
+import mmap
 
 import lmdb
 import pytest
@@ -23,9 +24,9 @@ BEGINNING = 3
 """The records of every new log: the leader's no-op, the configuration, and the cluster id."""
 
 
-def on_disk(directory, boot="first") -> Server:
+def on_disk(directory, boot="first", mount="first") -> Server:
     disk = BootDisk(str(directory))
-    disk.boot = boot
+    disk.boot, disk.mount = boot, mount
     return Server(disk, LmdbStores(disk, str(directory), CLUSTER))
 
 
@@ -275,13 +276,18 @@ async def test_the_working_copy_survives_the_process(nursery, tmp_path):
     assert len(again.names()) == 35
 
 
-async def test_after_a_restart_of_the_machine_the_log_is_replayed(nursery, tmp_path):
-    server = await on_disk(tmp_path).start(nursery)
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [({}, {"boot": "second"}), ({}, {"mount": "second"}), ({"mount": ""}, {"mount": ""})],
+    ids=["reboot", "mounted again", "unknown mount"],
+)
+async def test_if_pages_may_have_been_dropped_the_log_is_replayed(nursery, tmp_path, before, after):
+    server = await on_disk(tmp_path, **before).start(nursery)
     await server.fill("a", 30)
     server.driver.commit()
     digest = server.contents()
     server.stop()
-    again = await on_disk(tmp_path, boot="second").start(nursery)
+    again = await on_disk(tmp_path, **after).start(nursery)
     assert again.replayed == 30 + BEGINNING
     assert again.contents() == digest
 
@@ -324,6 +330,19 @@ async def test_a_working_copy_that_cannot_be_opened_is_rebuilt(nursery, tmp_path
     again = await on_disk(tmp_path).start(nursery)
     assert len(again.names()) == 30
     assert "working copy" in caplog.text
+
+
+async def test_a_working_copy_with_torn_pages_is_rebuilt(nursery, tmp_path, caplog):
+    server = await on_disk(tmp_path).start(nursery)
+    await server.fill("a", 30)
+    server.driver.commit()
+    server.stop()
+    database = tmp_path / "working" / "database" / "data.mdb"
+    pages = database.read_bytes()
+    database.write_bytes(pages[: 2 * mmap.PAGESIZE].ljust(len(pages), b"\0"))  # only the roots
+    again = await on_disk(tmp_path).start(nursery)
+    assert len(again.names()) == 30
+    assert "working copy is rebuilt" in caplog.text
 
 
 async def test_a_working_copy_ahead_of_the_log_is_refused(nursery, tmp_path):
@@ -412,3 +431,4 @@ async def test_the_working_copy_is_not_reused_after_a_crash_during_start_up(tmp_
     store = await stores.open_trusted()
     assert store is not None
     store.close()
+    assert await stores.open_trusted() is None, "a start has failed with it"

@@ -326,7 +326,9 @@ class Server(Process):
         super().stop(machine=machine)
         if machine:
             seed = f"{self.cluster.seed} {self.host} crash {self.cluster.new_life()}"
-            self.disk.crash(SimulatedRandomness(seed))
+            # In half of the cases only the disk drops out, which a server must notice as well.
+            reboots = bool(SimulatedRandomness(f"{seed} boot").below(2))
+            self.disk.crash(SimulatedRandomness(seed), reboots=reboots)
         else:
             self.disk.kill()
         if machine and self.data_start is not None:

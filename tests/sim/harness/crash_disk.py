@@ -236,7 +236,7 @@ class CrashDisk:
         self.lives = 0
         self.dead = False
         self._randomness = randomness
-        self._boots = 1
+        self._boots = self._mounts = 1
         self._files: dict[str, Inode] = {}
         self._directories: set[str] = {""}
         self._stable_files: dict[str, Inode] = {}
@@ -347,6 +347,9 @@ class CrashDisk:
     def boot_id(self) -> str:
         return f"boot-{self._boots}"
 
+    def mount_id(self) -> str:
+        return f"mount-{self._mounts}"
+
     # --- faults ------------------------------------------------------------------------------
 
     def kill(self) -> None:
@@ -355,10 +358,12 @@ class CrashDisk:
         self.dead = False
         self._writes_left = None
 
-    def crash(self, randomness: Randomness) -> None:
-        """Simulate a power loss and a reboot with the content of stable storage."""
+    def crash(self, randomness: Randomness, *, reboots: bool = True) -> None:
+        """Simulate a power loss and a reboot with the content of stable storage. Without
+        ``reboots``, only the disk has dropped out, and is mounted again."""
         self.kill()
-        self._boots += 1
+        self._boots += reboots
+        self._mounts = 1 if reboots else self._mounts + 1
         for change in self._changes[: randomness.below(len(self._changes) + 1)]:
             self._make_stable(change)
         self._changes.clear()

@@ -178,6 +178,9 @@ class WatchedDisk:
     def lacks_inodes(self) -> bool:
         return self._disk.lacks_inodes()
 
+    def mount_id(self) -> str:
+        return self._disk.mount_id()
+
     def boot_id(self) -> str:
         self.check()
         return self._disk.boot_id()

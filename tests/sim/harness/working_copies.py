@@ -1,12 +1,12 @@
 """A simulation of the working copy that a metaserver stores in LMDB.
 
-Committed data survives the process and is reused at the next start. A crash of the machine (a new
-boot id) discards it.
+Committed data survives the process and is reused at the next start. A crash of the machine or of
+its disk discards it.
 """
 
 from collections.abc import Sequence
 
-from tidefs.fs.ports.disk import Disk
+from tidefs.fs.ports.disk import Disk, page_cache_id
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.storage.increment import Increment
 from tidefs.metaserver.storage.store_memory import MemoryStore, MemoryStores
@@ -17,7 +17,7 @@ class Kept:
 
     def __init__(self) -> None:
         self.pairs: list[tuple[bytes, bytes]] = []
-        self.boot_id = ""
+        self.page_cache = ""
 
 
 class KeptStore(MemoryStore):
@@ -29,8 +29,8 @@ class KeptStore(MemoryStore):
         self._kept = kept
 
     def commit(self) -> None:
-        boot_id = self._disk.boot_id()  # raises in a killed process, which commits nothing
-        self._kept.pairs, self._kept.boot_id = list(self.kv.scan(b"")), boot_id
+        page_cache = page_cache_id(self._disk)  # raises in a killed process, which commits nothing
+        self._kept.pairs, self._kept.page_cache = list(self.kv.scan(b"")), page_cache
 
     def close(self) -> None:
         """Commit the pending changes."""
@@ -46,7 +46,7 @@ class KeptStores(MemoryStores):
         self._kept = kept
 
     async def open_trusted(self) -> MemoryStore | None:
-        if self._kept.boot_id != self._disk.boot_id():
+        if self._kept.page_cache != page_cache_id(self._disk):
             return None
         kv = MemoryKeyValue()
         for key, value in self._kept.pairs:
@@ -60,5 +60,5 @@ class KeptStores(MemoryStores):
         return self._keeping(await super().open_empty())
 
     def _keeping(self, store: MemoryStore) -> MemoryStore:
-        self._kept.boot_id = ""
+        self._kept.page_cache = ""
         return KeptStore(self._disk, store.kv, self._kept)
