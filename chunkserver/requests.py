@@ -295,6 +295,11 @@ class Service:
         if request.cut > CHUNK_BYTES:
             raise TideError(Code.INVALID, f"truncation at {request.cut} exceeds the chunk size")
         entry = self._store.entry(request.handle)
+        is_unclean = entry is not None and entry.suspect and request.only_if_clean
+        if entry and is_unclean and request.version_min <= entry.version < request.version:
+            self._on_chunk_changed(request.handle)
+            detail = f"chunk {request.handle:016x} may have lost writes in a crash of the machine"
+            raise TideError(Code.OUT_OF_ORDER, detail)
         await self._store.set_version(
             request.handle, request.version_min, request.version, request.cut
         )

@@ -154,9 +154,12 @@ GROUPS = (
             Check(
                 "CHUNKS_UNAVAILABLE",
                 ERROR,
-                "Chunks have no replica on a working disk of a running chunkserver",
+                "Chunks have no replica on a working disk of a running chunkserver, or only"
+                " replicas that have lost power, while a better one may return. The finding names"
+                " the first files",
                 "Start the chunkservers that are down. Repair or mount failed disks, and run"
-                " `tidefs disk add`. For the disks of a lost chunkserver, run `tidefs disk adopt`",
+                " `tidefs disk add`. For the disks of a lost chunkserver, run `tidefs disk adopt`."
+                " To stop waiting for a better replica, remove its chunkserver or its disk",
             ),
             Check(
                 "CHUNKS_LOST",

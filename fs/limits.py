@@ -231,10 +231,12 @@ servers."""
 WRITE_BACK_FREE_MIN_BYTES = 1 * GIB
 """The free space that the chunkservers must have for a client to buffer writes under a write lease.
 With less, writers wait for the servers."""
+PARKED_AFTER_MS = 5_000
+"""How long the other changes of a mount wait behind buffered data that has no reachable replica."""
 PARKED_RETRY_MS = 2_000
-"""The pause between attempts to store buffered data for which the chunkservers had no space."""
+"""The pause between attempts to store buffered data that has no space or no reachable replica."""
 PARKED_LEASE_MS = 60_000
-"""How long other clients wait for buffered data for which the chunkservers have no space.
+"""How long other clients wait for buffered data that has no space or no reachable replica.
 Afterwards they can use and delete the file without that data."""
 WRITE_BACK_SPACE_TTL_MS = 1_000
 """How long a client relies on the reported free space when it decides whether to buffer writes."""

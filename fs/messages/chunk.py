@@ -289,6 +289,8 @@ class SetVersion(Request[Done]):
     version_min: int
     version: int
     cut: int
+    only_if_clean: Since2[bool] = False
+    """OUT_OF_ORDER if the replica is not clean. A new version makes it clean."""
 
 
 @method(0x0221)

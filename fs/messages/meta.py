@@ -365,6 +365,9 @@ class GetLayout(Request[Layout]):
     exclusive: Since2[bool] = False
     """With ``write``: the grant of an existing chunk is new, and ends before another session can
     write the chunk. IN_USE: another session may have uncommitted writes."""
+    nowait: Since2[bool] = False
+    """With ``write``: NO_REPLICA in place of UNAVAILABLE, which the sender would only repeat, if a
+    chunk has no reachable replica although other chunks can be written."""
 
 
 @method(0x010C)

@@ -23,6 +23,7 @@ from dataclasses import dataclass
 import trio
 
 from ...fs.errors import Code, TideError
+from ...fs.ids import version_of
 from ...fs.limits import HANDLES_PER_RESERVATION
 from ...fs.messages.base import Message
 from ...fs.messages.chunk import ChunkReport, Heartbeat, Register, ReportBad
@@ -38,7 +39,7 @@ from ..state.entries import AdmitServer, HandlesReserved, ReserveHandles
 from ..state.machine import State
 from ..state.records import FIRST_ALIAS
 from .copy_on_write import ChunkCloner, PendingTruncations
-from .locations import Chunkserver, Chunkservers, Damage
+from .locations import Chunkserver, Chunkservers, ClusterFacts, Damage
 from .replica_table import ReplicaTable
 from .replicas import ChunkserverConnections, Deletion
 from .reservations import HandleAllocator, Reservation, Reservations, VersionCounter
@@ -68,7 +69,8 @@ class ChunkManager:
         self._state = state
         self._driver = driver
         self._clock = clock
-        self.servers = Chunkservers(config.chunkserver_dead * 10**6, config.domain_label)
+        facts = ClusterFacts(state.chunkservers, self._replica_count, version_of(term, 0))
+        self.servers = Chunkservers(config.chunkserver_dead * 10**6, config.domain_label, facts)
         self.servers.drain(state.draining())
         self.connections = ChunkserverConnections()
         hold_ns = DUPLICATE_HOLD_TIMEOUTS * config.chunkserver_dead * 10**6
@@ -104,6 +106,10 @@ class ChunkManager:
         self._settled = trio.Event()
         self._is_late = False
         self._registered = trio.Event()
+
+    def _replica_count(self, handle: int) -> int:
+        chunk = self._state.chunk(handle)
+        return 0 if chunk is None else self._state.replica_count_for(handle, chunk)
 
     def _copy_on_write(self, handle: int) -> Awaitable[Grant]:
         return self._cloner.clone_for_write(handle)

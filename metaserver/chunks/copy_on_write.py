@@ -20,8 +20,10 @@ from ...fs.ids import ChunkVersion
 from ...fs.limits import CHUNK_BYTES
 from ...fs.messages.chunk import CloneChunk, Cloned
 from ..replication.driver import Driver
+from ..state.ancestry import may_be_in_snapshot
 from ..state.entries import CopyOnWrite, GrantChunk
 from ..state.machine import State
+from ..state.paths import shown_path
 from ..state.records import Alias, ChunkRecord
 from ..state.tables.chunks import NO_CUT
 from .locations import Chunkservers, Replica
@@ -205,16 +207,16 @@ class PendingTruncations:
             after = some[-1][0]
             await trio.lowlevel.checkpoint()
 
-    async def apply(self, volume: int) -> None:
-        """Apply the pending truncations in a volume. Raises UNAVAILABLE or NO_SPACE if a chunk
-        cannot be written."""
+    async def apply(self, directory: int, *, with_paths: bool) -> None:
+        """Apply the pending truncations below a directory. Raises UNAVAILABLE or NO_SPACE if a
+        chunk cannot be written; ``with_paths``: that error names the path of its file."""
         await self.all_examined.wait()
         for count, handle in enumerate(sorted(self._suspects), start=1):
             chunk = self._state.tables.chunks.record_or_alias(handle)
             if chunk is None or not self._hides_bytes(handle, chunk):
                 self._suspects.discard(handle)
-            elif chunk.volume == volume and not self._state.has_no_name(chunk.inode):
-                await self._apply_one(handle, chunk)
+            elif may_be_in_snapshot(self._state.tables, chunk.inode, directory):
+                await self._apply_one(handle, chunk, with_path=with_paths)
             if count % CHUNKS_PER_SLICE == 0:
                 await trio.lowlevel.checkpoint()
 
@@ -225,15 +227,17 @@ class PendingTruncations:
         )
         return cut != NO_CUT and file is not None and file.size > chunk.index * CHUNK_BYTES + cut
 
-    async def _apply_one(self, handle: int, chunk: ChunkRecord) -> None:
+    async def _apply_one(self, handle: int, chunk: ChunkRecord, *, with_path: bool) -> None:
         if self._grants.is_lost(self._state.tables.chunks.data_of(handle)):
             return  # a grant would recreate the chunk and hide the loss
         try:
             await self._grants.obtain(handle)
         except TideError as error:
             if error.code is not Code.LAYOUT_CHANGED:  # otherwise the chunk has left its file
-                why = f"inode {chunk.inode} must be truncated on its replicas before a snapshot"
-                remedy = (
-                    "free space" if error.code is Code.NO_SPACE else "start the chunkservers"
-                ) + f", or delete that file, which `find MOUNT -inum {chunk.inode}` names"
-                raise error.copy(f"{why} of its volume ({remedy}): {error.detail}") from None
+                path = shown_path(self._state.tables, chunk.inode) if with_path else None
+                file = path or f"inode {chunk.inode}"
+                remedy = "free space" if error.code is Code.NO_SPACE else "start the chunkservers"
+                remedy += ", or delete that file"
+                remedy += "" if path else f", which `find MOUNT -inum {chunk.inode}` names"
+                why = f"{file} must be truncated on its replicas before a snapshot"
+                raise error.copy(f"{why} ({remedy}): {error.detail}") from None

@@ -166,6 +166,10 @@ class RankedChunks:
         """The number of chunks with this rank."""
         return len(self._chunks.get(rank, ()))
 
+    def some(self, rank: int, most: int) -> list[int]:
+        """The lowest handles with this rank."""
+        return self._chunks.get(rank, HandleSet()).lowest(most)
+
     def put(self, handle: int, rank: int) -> None:
         """Add a chunk, or change its rank."""
         self.discard(handle)

@@ -100,6 +100,8 @@ class Layouts:
                 self._exclude_others(request, session)
                 return Answer(self._layout(request, draft, right))
             for handle in draft.unready:
+                if request.nowait:
+                    self._chunks.grants.check_reachable(handle)
                 await self._chunks.grants.obtain(handle, session)
         raise TideError(Code.UNAVAILABLE, f"inode {request.inode} keeps changing: try again")
 

@@ -4,7 +4,7 @@ The table is held in memory only: chunkservers report these facts when they regi
 they change (GFS section 2.6.2). Pure: the caller passes the time.
 """
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from ...fs.labels import value_of
@@ -17,7 +17,10 @@ from .handle_sets import HandleSet
 from .placement import Candidate, Site
 from .replica_table import HeldReplicas, Replica, ReplicaTable
 
-__all__ = ["Chunkserver", "Chunkservers", "Damage", "Replica"]
+__all__ = ["Chunkserver", "Chunkservers", "ClusterFacts", "Damage", "Replica"]
+
+
+INTACT, UNCLEAN, DAMAGED = range(3)
 
 
 class Damage(NamedTuple):
@@ -25,6 +28,16 @@ class Damage(NamedTuple):
 
     version: int
     offset: int
+
+
+class ClusterFacts(NamedTuple):
+    """What the table needs to know about replicas that no server has reported."""
+
+    admitted: Callable[[], Iterable[int]] = tuple
+    """Returns the ids of all chunkservers, including those that this leader has not seen."""
+    replica_count: Callable[[int], int] = lambda handle: 0
+    first_version: int = 0
+    """The lowest chunk version of this term. Only a server that has registered has a later one."""
 
 
 class Chunkserver:
@@ -110,6 +123,12 @@ class Chunkserver:
             and handle not in self.replicas
         )
 
+    def flaw(self, handle: int) -> int:
+        """The state of its replica. A greater number is worse."""
+        if handle in self.damaged:
+            return DAMAGED
+        return INTACT if self.replicas[handle].clean else UNCLEAN
+
     def begin_report(self) -> None:
         self._reported = HandleSet()
 
@@ -136,10 +155,15 @@ class Chunkserver:
 class Chunkservers:
     """All chunkservers, and the holders of each chunk."""
 
-    def __init__(self, dead_ns: int, domain_label: str = "") -> None:
+    def __init__(
+        self, dead_ns: int, domain_label: str = "", facts: ClusterFacts | None = None
+    ) -> None:
         """``dead_ns``: a server that is silent for longer is down, even if connected.
         ``domain_label``: servers with the same value of this label form a failure domain."""
         self._dead_ns = dead_ns
+        self._facts = facts or ClusterFacts()
+        self.reverted: set[int] = set()
+        """The servers that have gone back in time, until they register (`reverted.py`)."""
         self._domain_label = domain_label
         self._servers: dict[int, Chunkserver] = {}
         self._draining: frozenset[int] = frozenset()
@@ -168,6 +192,7 @@ class Chunkservers:
         server = self._servers.get(address.server)
         if server is None:
             server = self._servers[address.server] = Chunkserver(address, self._table)
+        self.reverted.discard(address.server)
         server.address = address
         server.labels = labels
         server.domain = value_of(labels, self._domain_label)
@@ -358,6 +383,14 @@ class Chunkservers:
         return True
 
     def good(self, handle: int, version_min: int) -> list[Chunkserver]:
+        """The servers whose replicas may be read, copied and given a new version: ``best``, unless
+        those replicas have lost power and a better one is ``awaited``. A new version would make
+        them clean, and then the better replica stale."""
+        best = self.best(handle, version_min)
+        is_unclean = bool(best) and best[0].flaw(handle) == UNCLEAN
+        return [] if is_unclean and self.awaited(handle, version_min) else best
+
+    def best(self, handle: int, version_min: int) -> list[Chunkserver]:
         """The servers that are up and have a replica of at least that version, sorted by id.
 
         Damaged or unclean replicas count only while no better replica is available: most blocks of
@@ -371,6 +404,33 @@ class Chunkservers:
         undamaged = [server for server in current if handle not in server.damaged]
         clean = [server for server in undamaged if server.replicas[handle].clean]
         return clean or undamaged or current
+
+    def awaited(self, handle: int, version_min: int) -> list[int]:
+        """The servers that may return with a better replica than all that are up. They are awaited
+        until they return or are removed, because only they may have the committed data."""
+        best = self.best(handle, version_min)
+        if not best or (flaw := best[0].flaw(handle)) == INTACT:
+            return []
+        current = [
+            server
+            for server in self.holders(handle)
+            if server.replicas[handle].version >= version_min
+        ]
+        awaited = {server.server for server in current if server.flaw(handle) < flaw}
+        if len(current) < self._facts.replica_count(handle):
+            awaited.update(
+                server
+                for server in self._facts.admitted()
+                if self._may_hold_unreported(server, handle, version_min)
+            )
+        return sorted(awaited - self.reverted)
+
+    def _may_hold_unreported(self, server: int, handle: int, version: int) -> bool:
+        found = self._servers.get(server)
+        if found is not None and found.has_failed_disk:
+            return handle not in found.replicas
+        is_unknown = found is None or (not found.reported and found.may_hold(handle))
+        return is_unknown and version < self._facts.first_version
 
     def intact(self, handle: int, version_min: int) -> list[Chunkserver]:
         """The servers that are up and have a clean, undamaged replica of at least that version."""

@@ -15,7 +15,7 @@ leader logs the newest version, which makes the other replicas stale.
 """
 
 import logging
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from itertools import islice
 from typing import NamedTuple
@@ -38,7 +38,7 @@ from .handle_sets import HandleSet
 from .locations import Chunkserver, Chunkservers
 from .replica_check import files_with_any
 from .replica_mover import ReplicaMover
-from .rereplication import need_of
+from .rereplication import UnderReplicated, need_of
 from .rereplicator import Rereplicator
 from .write_grants import Grants
 
@@ -48,6 +48,7 @@ BUSY_INTERVAL_MS = 1_000
 """The interval between passes while there are changes."""
 FULL_SCAN_INTERVAL_MS = 24 * 3_600_000
 SEARCHED_AT_ONCE = 20
+UNAVAILABLE_LISTED = 20
 CHUNKS_PER_SLICE = 100
 """The number of chunks to process before yielding to other tasks."""
 
@@ -65,6 +66,10 @@ class ReplicationSummary(NamedTuple):
     """How many of them have no replica on any server, although all servers are up."""
     lost_in: list[int]
     """Inodes of files with lost chunks."""
+    some_unavailable: Sequence[int] = ()
+    """The handles of the first unavailable chunks, without those that are ``waiting``."""
+    waiting: Sequence[int] = ()
+    """The unavailable chunks whose replicas have lost power, and that wait for a better one."""
 
 
 class Maintenance:
@@ -111,6 +116,7 @@ class Maintenance:
         self._replica_counts: dict[int, int] = {}
         """The replica count of each volume (0: the cluster), as of the last full scan."""
         self._full_scan_ns = 0
+        self._waiting: set[int] = set()
         self._lost: list[int] = []
         self._lost_in: list[int] = []
         self._lost_since: tuple[int, bool] | None = None
@@ -124,7 +130,10 @@ class Maintenance:
         chunks = min(self._summary.chunks, self._state.totals.chunks)
         lost = min(self._summary.lost, chunks)
         unavailable = min(self._summary.unavailable, chunks - lost)
-        return ReplicationSummary(chunks, unavailable, lost, self._summary.lost_in if lost else [])
+        lost_in = self._summary.lost_in if lost else []
+        return self._summary._replace(
+            chunks=chunks, unavailable=unavailable, lost=lost, lost_in=lost_in
+        )
 
     @property
     def held_chunks(self) -> int:
@@ -163,6 +172,8 @@ class Maintenance:
         if replica_counts != self._replica_counts or age_ns >= FULL_SCAN_INTERVAL_MS * 10**6:
             self._replica_counts, self._full_scan_ns = replica_counts, self._clock.now_ns()
             await self._scan_all()
+        # The awaited server may have been removed, or have returned without a replica.
+        self._chunks.servers.changed.update(HandleSet(self._waiting))
         while some := self._chunks.servers.changed.take(CHUNKS_PER_SLICE):
             for handle in some:
                 self._examine(handle, self._state.chunk(handle))
@@ -193,6 +204,7 @@ class Maintenance:
         """Queue the work that a chunk needs."""
         servers, under_replicated = self._chunks.servers, self._rereplicator.under_replicated
         self._chunks.truncations.examine(handle, chunk)
+        self._waiting.discard(handle)
         if chunk is None:
             under_replicated.discard(handle)
             self.moving.discard(handle)
@@ -205,6 +217,9 @@ class Maintenance:
         if not servers.is_fully_replicated(handle, chunk.version, wanted):
             need = need_of(handle, chunk.version, holders, wanted, _never)
             self._unsettled.examine(handle, chunk)
+            if servers.best(handle, chunk.version) and not servers.good(handle, chunk.version):
+                self._waiting.add(handle)
+                need = UnderReplicated(0, handle, wanted, (), tuple(one.server for one in holders))
         elif chunk.in_doubt:
             self._unsettled.examine(handle, chunk)
         if need is None:
@@ -230,8 +245,15 @@ class Maintenance:
             self._lost_since = conditions if is_certain else None
             self._lost_in = await files_with_any(self._state, self._lost)
         lost = len(self._lost)
+        explained = self._waiting.union(self._lost)
+        some = under_replicated.some_unavailable(len(explained) + UNAVAILABLE_LISTED)
         self._summary = ReplicationSummary(
-            len(under_replicated), under_replicated.unavailable - lost, lost, self._lost_in
+            len(under_replicated),
+            under_replicated.unavailable - lost,
+            lost,
+            self._lost_in,
+            [handle for handle in some if handle not in explained],
+            sorted(self._waiting),
         )
 
     async def _find_lost(self) -> list[int]:

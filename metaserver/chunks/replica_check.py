@@ -127,7 +127,7 @@ async def files_only_on(state: State, servers: Chunkservers, leaving: Iterable[i
     for count, handle in enumerate(_suspects(state, servers, leaving_ids)):
         chunk = state.chunk(handle)
         if chunk is not None and all(
-            holder.server in leaving_ids for holder in servers.good(handle, chunk.version)
+            holder.server in leaving_ids for holder in servers.best(handle, chunk.version)
         ):
             found.append(handle)
         if count % CHUNKS_PER_SLICE == 0:

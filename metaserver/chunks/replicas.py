@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
 import trio
+from msgspec.structs import replace
 
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkVersion, ServerId, server_name
@@ -101,7 +102,7 @@ class ChunkserverConnections:
 REQUEST_TIMEOUT_MS = 3_000
 SYNC_TIMEOUT_MS = 10_000
 COPY_TIMEOUT_MS = 60_000
-REFUSALS = frozenset({Code.NO_CHUNK, Code.STALE_VERSION})
+REFUSALS = frozenset({Code.NO_CHUNK, Code.STALE_VERSION, Code.OUT_OF_ORDER})
 """The errors that prove that a server has not accepted a version."""
 
 
@@ -152,6 +153,10 @@ class Replicas:
         """Set a version on these servers. ``quietly``: refusals are expected, and are not
         logged."""
         taken = VersionOutcome([], [], [])
+        # A server that has restarted may not have reported its replica as unclean yet.
+        holders = [one for one in self._servers.holders(request.handle) if one.server in servers]
+        if all(holder.replicas[request.handle].clean for holder in holders):
+            request = replace(request, only_if_clean=True)
         outcomes = await self._connections.call_all(servers, request, REQUEST_TIMEOUT_MS)
         for server in servers:
             outcome = outcomes[server]

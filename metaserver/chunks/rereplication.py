@@ -159,6 +159,10 @@ class UnderReplicatedChunks:
         """The number of chunks without a good replica on a server that is up."""
         return self._chunks.count(0)
 
+    def some_unavailable(self, most: int) -> list[int]:
+        """The first of the ``unavailable`` chunks."""
+        return self._chunks.some(0, most)
+
     def put(self, need: UnderReplicated) -> None:
         """Add or update an under-replicated chunk."""
         self.discard(need.handle)

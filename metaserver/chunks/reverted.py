@@ -65,6 +65,7 @@ class RevertedServers:
         """Expect a verification on this connection."""
         log.warning("chunkserver %016x has gone back in time", peer.remote.server)
         self._verifying[peer.remote.server] = peer, 0
+        self._servers.reverted.add(peer.remote.server)
 
     async def verify(self, peer: Peer, request: VerifyReplicas) -> ReplicasVerified:
         """Answer a ``VerifyReplicas``."""
@@ -100,7 +101,7 @@ class RevertedServers:
         handle, chunk = replica.handle, self._state.chunk(replica.handle)
         if chunk is None or not self._is_current(replica):
             return _Verdict.HARMLESS
-        others = [one.server for one in self._servers.good(handle, chunk.version)]
+        others = [one.server for one in self._servers.best(handle, chunk.version)]
         if not others:
             return _Verdict.ALONE if self._have_others_reported() else _Verdict.POSTPONED
         digests = await self._grants.replicas.digests(handle, chunk.version, others)

@@ -18,7 +18,7 @@ import trio
 from msgspec.structs import replace
 
 from ...fs.errors import Code, TideError
-from ...fs.ids import ROOT, ChunkVersion
+from ...fs.ids import ROOT, ChunkVersion, ServerId, server_name
 from ...fs.messages.chunk import Origin, SetVersion
 from ...fs.ports.randomness import Randomness
 from ..replication.driver import Driver
@@ -314,6 +314,15 @@ class Grants:
         """
         return not self._servers.holders(handle) and self.have_all_reported()
 
+    def check_reachable(self, handle: int) -> None:
+        """Raise NO_REPLICA if a chunk must wait for its own servers, unlike other chunks."""
+        handle = self._state.tables.chunks.data_of(handle)
+        chunk = self._state.chunk(handle)
+        if chunk is None or self._servers.good(handle, chunk.version) or self.is_lost(handle):
+            return
+        if len(self._servers.up()) >= self.minimum(handle):
+            raise TideError(Code.NO_REPLICA, f"no chunkserver with {name_of(handle)} is up")
+
     def have_all_reported(self) -> bool:
         """Whether all chunkservers are up and have reported their chunks. A failed disk counts as
         unreported."""
@@ -366,7 +375,8 @@ class Grants:
         request = SetVersion(handle, version_min, version, cut)
         accepted, absent, outdated = await self._take(request, candidates)
         if reservation is not None and chunk is None and not accepted:
-            if not (absent or outdated or not (candidates or reservation.servers)):
+            # Its servers are not awaited if they are down: the writer still has all the data.
+            if candidates and not (absent or outdated):
                 raise self._too_few(handle, 0)  # a server that does not reply may have the chunk
             await self.replicas.delete(handle, version_min - 1, outdated)
             return self.place_fresh(reservation)
@@ -590,7 +600,7 @@ class Grants:
     async def settle(self, handle: int) -> None:
         """Fence late writes to an unsettled chunk, make its replicas identical, and log the result.
 
-        Readers wait for this, so one replica suffices unless a better one may become stale. Data
+        Readers wait for this, so one replica suffices unless a better one may return. Data
         past the end of the file is cut by the next grant, or when the file grows.
         """
         async with self.exclusively(handle):
@@ -603,8 +613,8 @@ class Grants:
         chunk = self._state.chunk(handle)
         assert chunk is not None
         version, servers = await self.equalize(handle, chunk.version)
-        are_best = self._servers.intact(handle, version) or self._is_damaged(handle)
-        if not (servers and (are_best or len(servers) >= self.minimum(handle))):
+        self._check_none_awaited(handle)
+        if not servers:
             raise TideError(Code.UNAVAILABLE, f"{name_of(handle)} has no intact replica")
         for server in servers:
             self._servers.holds(server, handle, Replica(version, clean=True))
@@ -619,6 +629,14 @@ class Grants:
         if accepted:
             await self._log(request)
         return accepted
+
+    def _check_none_awaited(self, handle: int) -> None:
+        """Call before a version is logged, which makes the replicas of all other servers stale."""
+        chunk = self._state.chunk(handle)
+        if chunk is not None and (awaited := self._servers.awaited(handle, chunk.version)):
+            names = ", ".join(server_name(ServerId(server)) for server in awaited)
+            detail = f"{name_of(handle)} waits for chunkserver {names}, whose replica may be better"
+            raise TideError(Code.UNAVAILABLE, detail)
 
     def _is_damaged(self, handle: int) -> bool:
         """Whether all servers are up, and every current replica is damaged."""
@@ -644,6 +662,7 @@ class Grants:
     def check_enough(self, handle: int, count: int) -> None:
         """Raise UNAVAILABLE if ``count`` replicas are too few for a write, or NO_SPACE if full
         servers are the cause."""
+        self._check_none_awaited(handle)
         if count < self.minimum(handle):
             raise self._too_few(handle, count)
         self._refused_as_full.pop(handle, None)

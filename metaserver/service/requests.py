@@ -385,7 +385,8 @@ class Service:
 
     async def _create_snapshot(self, request: CreateSnapshot, caller: Caller) -> Answer:
         """Answer a ``CreateSnapshot``. A retry is recognised by its nonce."""
-        return Answer(await self._leader.snapshots.create(request))
+        limited = self._authorization.limits(caller.peer) is not None
+        return Answer(await self._leader.snapshots.create(request, with_paths=not limited))
 
     def _change_as_owner(self, request: own_snapshots.OwnerChange, caller: Caller) -> Answered:
         return self._owners.change(request, self._authorization.limits(caller.peer))

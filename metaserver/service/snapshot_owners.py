@@ -86,7 +86,8 @@ class SnapshotOwners:
 
         async with self._within_limits(request, access, added):
             change = CreateSnapshot(request.inode, request.name, request.nonce)
-            return Answer(await self._creator.create(change))
+            sees_all = access is None and request.uid == SUPERUSER
+            return Answer(await self._creator.create(change, with_paths=sees_all))
 
     async def _schedule(self, request: SetOwnSchedule, access: Access | None) -> Answer:
         directory = request.inode

@@ -22,7 +22,6 @@ import trio
 
 from ...fs.codec import unpack
 from ...fs.errors import Code, TideError
-from ...fs.ids import ROOT
 from ...fs.messages.own_snapshots import ScheduleState
 from ...fs.messages.snapshots import CreateSnapshot, RemoveSnapshot, Schedule, SetSchedule
 from ...fs.ports.clock import Clock
@@ -31,6 +30,7 @@ from ..sessions.coherence import Coherence
 from ..sessions.leases import NO_SESSION
 from ..state import keys
 from ..state.machine import State
+from ..state.paths import shown_path
 from .snapshots import SnapshotCreator
 
 RUN_INTERVAL_S = 30
@@ -39,7 +39,6 @@ STALLED_AFTER_S = 30
 SCHEDULES_AT_ONCE = 500
 PROBLEMS_LISTED = 10
 """The most problems that the status lists. One more sentence gives the total."""
-PATH_DEPTH_MAX = 100
 
 _REMEDIES = {
     Code.NO_SPACE: "`tidefs snapshot list SOURCE` shows all snapshots and their space",
@@ -161,7 +160,7 @@ class SnapshotScheduler:
         failure = None
         for name in found.to_create:
             try:
-                await self._creator.create(CreateSnapshot(directory, name, name))
+                await self._creator.create(CreateSnapshot(directory, name, name), with_paths=False)
             except TideError as error:
                 if error.code is not Code.EXISTS:  # otherwise a user has taken this period's name
                     failure = error
@@ -227,18 +226,7 @@ class SnapshotScheduler:
         }
 
     def _path(self, directory: int) -> str:
-        """The path of a directory, for a message. Before the migration there are no back
-        references, so only the inode number is shown."""
-        names: list[bytes] = []
-        inode = directory
-        while inode != ROOT:
-            link = next(self._state.tables.back_references.of(inode), None)
-            if link is None or len(names) == PATH_DEPTH_MAX:
-                return f"the directory with inode {directory}"
-            names.append(link.name)
-            inode = link.directory
-        path = (b"/" + b"/".join(reversed(names))).decode(errors="backslashreplace")
-        return path if path.isprintable() else ascii(path)
+        return shown_path(self._state.tables, directory) or f"the directory with inode {directory}"
 
 
 # --- snapshot retention --------------------------------------------------------------------------

@@ -50,13 +50,13 @@ class SnapshotCreator:
         self._chunks = chunks
         self._capabilities = capabilities
 
-    async def create(self, request: CreateSnapshot) -> Snapshot:
-        """Answer a ``CreateSnapshot``."""
+    async def create(self, request: CreateSnapshot, *, with_paths: bool) -> Snapshot:
+        """Answer a ``CreateSnapshot``. ``with_paths``: an error may name the path of any file."""
         self._state.precheck(request)
-        volume = self._state.volume_of(request.directory).root
         await self._chunks.wait_settled()
-        await self._chunks.truncations.apply(volume)  # apply most before clients are blocked
-        async with self._frozen(request, volume) as floor:
+        # Most truncations are applied before clients are blocked.
+        await self._chunks.truncations.apply(request.directory, with_paths=with_paths)
+        async with self._frozen(request, with_paths=with_paths) as floor:
             created = await self._driver.perform(replace(request, floor=floor))
         assert isinstance(created, Snapshot)
         return created
@@ -67,7 +67,7 @@ class SnapshotCreator:
         with trio.move_on_after(timeout_s) as timeout:
             await self._driver.until(lambda: not self._state.tables.chunks.has_detached())
             self._state.precheck(PinChunks(run))
-            async with self._frozen(PinChunks(run), None) as floor:
+            async with self._frozen(PinChunks(run), with_paths=False) as floor:
                 timeout.deadline = math.inf  # the entry must not be applied after the pause
                 await trio.lowlevel.checkpoint_if_cancelled()
                 await self._driver.perform(PinChunks(run, self._chunks.handles.take(), floor))
@@ -76,15 +76,16 @@ class SnapshotCreator:
 
     @asynccontextmanager
     async def _frozen(
-        self, request: CreateSnapshot | PinChunks, volume: int | None
+        self, request: CreateSnapshot | PinChunks, *, with_paths: bool
     ) -> AsyncIterator[int]:
         """Stop all writes, and yield the write floor. The caller must propose its entry at once."""
         async with self._coherence.block_write_leases():
             with self._coherence.changing(NO_SESSION, request) as pending:
                 while True:
-                    await self._coherence.wait_free(pending)
+                    await self._coherence.wait_free(pending, with_paths=with_paths)
                     await trio.sleep(self._unreachable_for_s())
-                    async with self._truncated(volume), self._chunks.grants.paused() as floor:
+                    truncated = self._truncated(request, with_paths=with_paths)
+                    async with truncated, self._chunks.grants.paused() as floor:
                         await self._capabilities.end_writes()
                         await self._set_floor(floor)
                         # A chunkserver may have gone down, or a session got a write lease.
@@ -94,13 +95,16 @@ class SnapshotCreator:
                             return
 
     @asynccontextmanager
-    async def _truncated(self, volume: int | None) -> AsyncIterator[None]:
-        """Within this context, no file of the volume extends past a pending truncation."""
-        if volume is None:
+    async def _truncated(
+        self, request: CreateSnapshot | PinChunks, *, with_paths: bool
+    ) -> AsyncIterator[None]:
+        """Within this context, no file of a snapshot extends past a pending truncation, and no
+        other file enters its directory."""
+        if isinstance(request, PinChunks):
             yield
             return
         async with self._coherence.block_resizing():
-            await self._chunks.truncations.apply(volume)
+            await self._chunks.truncations.apply(request.directory, with_paths=with_paths)
             yield
 
     def _unreachable_for_s(self) -> float:

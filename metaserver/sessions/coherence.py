@@ -36,6 +36,7 @@ from ...fs.messages.meta import (
     Change,
     Commit,
     GetLayout,
+    Link,
     Publish,
     Punch,
     ReadDirectory,
@@ -47,8 +48,11 @@ from ...fs.messages.meta import (
 from ...fs.messages.modlog import Reintegrate
 from ...fs.messages.quotas import SetQuota
 from ...fs.messages.referrals import LinkVolume
+from ...fs.messages.replace import Replace
 from ...fs.messages.roles import SetRole
 from ...fs.messages.snapshots import CreateSnapshot, RemoveSnapshot
+from ...fs.messages.tails import GetKeptTail
+from ...fs.messages.trash import Restore, RestoreEntries
 from ...fs.messages.volumes import CreateVolume, MountVolume, RemoveVolume, SetVolume
 from ..replication.driver import Driver
 from ..state.entries import JoinMove, PinChunks
@@ -87,8 +91,9 @@ _OF_SCOPES = (SetVolume, SetQuota, RemoveVolume)
 lease."""
 _OF_ALL = (*_OF_SCOPES, CreateSnapshot, PinChunks, JoinMove, SetRole)
 _OF_VOLUMES = (*_OF_ALL, CreateVolume, MountVolume, LinkVolume)
-_OF_SIZES = (SetAttributes, Commit, Publish, Punch, ShareData, Reintegrate)
-"""The changes that can alter the size of a file."""
+_OF_NAMES = (Rename, Link, Replace, Restore, RestoreEntries)
+_OF_SIZES = (SetAttributes, Commit, Publish, Punch, ShareData, Reintegrate, *_OF_NAMES)
+"""The changes that can alter the size of a file, or bring a file below a directory."""
 
 
 class DelayedAnswer(Answer):
@@ -185,8 +190,8 @@ class Coherence:
 
     @asynccontextmanager
     async def block_resizing(self) -> AsyncIterator[None]:
-        """Within this context, no file changes its size. The body must not wait for a client, which
-        may have to commit a file before it answers."""
+        """Within this context, no file changes its size or gets another name. The body must not
+        wait for a client, which may have to commit a file before it answers."""
         self._size_barriers += 1
         try:
             # The barrier stops only new proposals. Changes that are logged will still be applied.
@@ -271,13 +276,10 @@ class Coherence:
         of_all = isinstance(change, _OF_ALL)
         return self._tails.of_change(pending.session, change, inodes, of_all=of_all)
 
-    async def _wait_for_tails(self, tails: list[TailRecord]) -> None:
-        self._tails.check_not_stuck(tails)
-        await self._recover(tails)
-
-    async def wait_free(self, pending: PendingChange) -> None:
+    async def wait_free(self, pending: PendingChange, *, with_paths: bool = False) -> None:
         """Recall conflicting leases until the change is free. The caller must then propose it at
-        once. Raises BUSY if the change needs the size of a file that cannot be recovered now."""
+        once. Raises BUSY if the change needs the size of a file that cannot be recovered now;
+        ``with_paths``: that error may name the file's path."""
         while True:
             # During each wait, the names may have come to refer to other inodes.
             self._extend_write_set(pending)
@@ -285,7 +287,9 @@ class Coherence:
             if obstacle is None:
                 return
             if obstacle is Obstacle.TAILS:
-                await self._wait_for_tails(self._tails_of(pending))
+                tails = self._tails_of(pending)
+                self._tails.check_not_stuck(tails, with_path=with_paths)
+                await self._recover(tails)
                 continue
             read = self._read_set(pending.change)
             ahead = self._removed_next(pending) if obstacle is Obstacle.LEASES else ()
@@ -445,6 +449,9 @@ class Coherence:
     def _read_now(self, session: int, request: Request[Any], answer: Answering) -> Answered:
         """Answer a read without waiting, or raise _ObstructedError."""
         writes = type(request) is GetLayout and request.write
+        if self._tails.stuck and isinstance(request, GetLayout | GetKeptTail) and request.nowait:
+            tails = self._tails.of_read(session, (request.inode,), needs_size=True)
+            self._tails.check_not_stuck(tails, code=Code.NO_REPLICA)
         self._check_readable(session, read_set(self._state, request), writes=writes)
         result = answer()
         # Only the reply shows which inodes it describes, such as the target of a name. Another

@@ -17,7 +17,9 @@ from ...fs.messages.locks import SetLock
 from ...fs.messages.meta import Link, Rename, Unlink
 from ...fs.messages.roles import SetRole
 from ...fs.messages.snapshots import CreateSnapshot
+from ..state.ancestry import may_be_in_snapshot
 from ..state.entries import JoinMove
+from ..state.paths import shown_file
 from ..state.tables.catalog import Tables
 from ..state.tables.tails import TailRecord
 from ..state.volume_rules import volume_of
@@ -57,11 +59,10 @@ class TailGate:
         """The tails that obstruct a change of these inodes. ``of_all``: it concerns every write
         lease. The leader's other changes, such as the recovery, do not depend on sizes."""
         if of_all:
-            copied = self._copied_volume(change)
             return [
                 tail
                 for tail in self.open.values()
-                if tail.token not in self.stuck or volume_of(self._tables, tail.inode) == copied
+                if tail.token not in self.stuck or self._needs_size(change, tail)
                 if tail.token not in self.lost
             ]
         if session == NO_SESSION:
@@ -70,22 +71,28 @@ class TailGate:
         writes = needs_size and not isinstance(change, SetLock)
         return self.of_read(session, inodes, needs_size=needs_size, writes=writes)
 
-    def _copied_volume(self, change: Request[Any]) -> int | None:
-        """The volume whose sizes a change makes final. A metadata backup contains the open tails
-        and pins their chunks, so it makes none final."""
+    def _needs_size(self, change: Request[Any], tail: TailRecord) -> bool:
+        """Whether a change makes the size of a file final. A metadata backup contains the open
+        tails and pins their chunks, so it makes none final."""
         if isinstance(change, CreateSnapshot):
-            return volume_of(self._tables, change.directory)
-        return change.root if isinstance(change, JoinMove | SetRole) else None
+            return may_be_in_snapshot(self._tables, tail.inode, change.directory)
+        if isinstance(change, JoinMove | SetRole):
+            return volume_of(self._tables, tail.inode) == change.root
+        return False
 
-    def check_not_stuck(self, tails: Iterable[TailRecord]) -> None:
-        """Raise BUSY for a stuck tail, so that its request holds nothing while it waits."""
+    def check_not_stuck(
+        self, tails: Iterable[TailRecord], *, code: Code = Code.BUSY, with_path: bool = False
+    ) -> None:
+        """Raise an error for a stuck tail, so that its request holds nothing while it waits."""
         for tail in tails:
             if tail.token in self.stuck:
-                raise TideError(Code.BUSY, stuck_reason(tail), delay_ms=RETRY_MS)
+                file = shown_file(self._tables, tail.inode) if with_path else ""
+                raise TideError(code, stuck_reason(tail, file), delay_ms=RETRY_MS)
 
 
-def stuck_reason(tail: TailRecord) -> str:
+def stuck_reason(tail: TailRecord, file: str = "") -> str:
     return (
-        f"the size of inode {tail.inode} is unknown: its writer has gone, and no chunkserver with"
-        f" chunk {tail.handle:016x} answers. Start those chunkservers; `tidefs status` lists them"
+        f"the size of {file or f'inode {tail.inode}'} is unknown: its writer has gone, and no"
+        f" chunkserver with chunk {tail.handle:016x} answers. Start those chunkservers; `tidefs"
+        " status` lists them, and the file"
     )

@@ -107,3 +107,13 @@ class Ancestry:
         self.steps += 1
         links = self._tables.back_references.of(inode, Link(after, keys.NUMBER_MAX, b""))
         return next((link.directory for link in links), 0)
+
+
+def may_be_in_snapshot(tables: Tables, inode: int, directory: int) -> bool:
+    """Whether a snapshot of the directory, if created now, could contain the file. Before the
+    migration, nothing tells where a file is, except its volume."""
+    file, top = tables.inodes.get(inode), tables.inodes.get(directory)
+    if file is None or top is None or file.volume != top.volume or not file.links:
+        return False
+    ancestry = Ancestry(tables, directory, volume=top.volume)
+    return not tables.totals.migrated_index or ancestry.of(file) is not Reach.OUTSIDE

@@ -214,8 +214,10 @@ class _Walk:
         self._has_slash = raw.endswith(b"/")
         self._ahead: _Run = deque()
         self._links = 0
+        self._needs_size = False
 
     async def run(self, root: Root, follow: Follow) -> ResolvedPath:
+        self._needs_size = follow is not Follow.NEVER  # unlike a removal or a rename
         names, directories = self._names, [await self._start(root)]
         while names:
             name, (cluster, directory) = names.popleft(), directories[-1]
@@ -250,7 +252,7 @@ class _Walk:
     async def _start(self, root: Root) -> Directory:
         try:
             if self._leased is None:
-                found, self._ahead = await _look_up(*root, self._names)
+                found, self._ahead = await _look_up(*root, self._names, self._needs_size)
             else:
                 found = (await settled(self._leased.vfs.getattr(root.inode, None))).attributes
         except TideError as error:
@@ -264,7 +266,9 @@ class _Walk:
     async def _cross(self, referral: Attributes) -> Directory:
         self.prefix = self.prefix or tuple(self._given[: len(self._given) - self._given_left])
         self._leased = None
-        directory, self._ahead = await cross(self._clusters, referral, self._names)
+        directory, self._ahead = await cross(
+            self._clusters, referral, self._names, self._needs_size
+        )
         return directory
 
     async def _follow_link(self, directories: list[Directory], link: Attributes) -> None:
@@ -291,7 +295,9 @@ class _Walk:
             return None  # the caller knows which other errors take precedence
         if self._leased is not None:
             return (await settled(self._leased.vfs.lookup(directory.inode, name))).attributes
-        _, self._ahead = await _look_up(cluster, directory.inode, [name, *self._names])
+        _, self._ahead = await _look_up(
+            cluster, directory.inode, [name, *self._names], self._needs_size
+        )
         if self._ahead:
             return self._ahead.popleft()
         # Sent alone, the request is repeated after a temporary error, or raises a final one.
@@ -299,12 +305,12 @@ class _Walk:
 
 
 async def cross(
-    clusters: Clusters, referral: Attributes, names: Iterable[bytes] = ()
+    clusters: Clusters, referral: Attributes, names: Iterable[bytes] = (), needs_size: bool = False
 ) -> tuple[Directory, _Run]:
     """The root of the volume to which a referral leads, and some inodes on a path from there."""
     opened, location = await clusters.follow(referral)
     try:
-        root, ahead = await _look_up(opened.cluster, location.root, names)
+        root, ahead = await _look_up(opened.cluster, location.root, names, needs_size)
     except TideError as error:
         if error.code is not Code.STALE_HANDLE or error.data.is_moved:
             raise
@@ -313,15 +319,19 @@ async def cross(
 
 
 async def _look_up(
-    cluster: Cluster, directory: int, names: Iterable[bytes]
+    cluster: Cluster, directory: int, names: Iterable[bytes], needs_size: bool
 ) -> tuple[Attributes, _Run]:
-    """The attributes of a directory, and of some of the inodes on a path from there."""
-    plain = islice(takewhile(_is_plain, names), COMPOUND_STEPS_MAX - 1)
+    """The attributes of a directory, and of some of the inodes on a path from there.
+
+    A lookup does not wait for a size that is being recovered (`docs/design/synced-appends.md`). So
+    with ``needs_size``, a last step queries the last inode, as the kernel does for stat(2)."""
+    plain = list(islice(takewhile(_is_plain, names), COMPOUND_STEPS_MAX - 2))
     steps = [_step(GetAttributes(directory)), *(_step(Lookup(CURRENT, one)) for one in plain)]
-    reply = await cluster.vfs.core.meta.call(Compound(steps))
+    waiting = [_step(GetAttributes(CURRENT))] if needs_size and plain else []
+    reply = await cluster.vfs.core.meta.call(Compound(steps + waiting))
     if not reply.outcomes:
         return (await settled(cluster.vfs.getattr(directory, None))).attributes, deque()
-    first, *others = reply.outcomes
+    first, *others = reply.outcomes[: len(steps)]
     found: _Run = deque(
         cluster.with_local_writes(from_wire(EntryReply, one.fields).attributes) for one in others
     )

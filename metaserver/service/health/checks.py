@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 
 from ....fs.messages.health import Alert
 from ..leader import Leader
@@ -54,7 +55,7 @@ FOR_LIMITED: dict[Check, Check] = {
     servers.check_chunkservers: servers.check_chunkservers,
     servers.check_addresses: servers.check_addresses,
     servers.check_disks: _names_only(servers.check_disks),
-    data.check_replicas: data.check_replicas,
+    data.check_replicas: partial(data.check_replicas, with_paths=False),
     data.check_lost: _names_only(data.check_lost),
     data.check_damage: data.check_damage,
     servers.check_internal_errors: _names_only(servers.check_internal_errors),

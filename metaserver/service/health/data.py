@@ -1,6 +1,6 @@
 """Health checks of the stored data: replicas, damage, space, snapshots, backups, recoveries."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 import trio
 
@@ -11,7 +11,9 @@ from ....fs.messages.health import ERROR, NOTICE, WARNING, Alert, from_sentence
 from ....fs.messages.hello import CHUNKSERVER
 from ....fs.messages.recovery import RECOVERY_HOLD
 from ....fs.process.quantities import format_size
+from ...chunks.maintenance import UNAVAILABLE_LISTED
 from ...chunks.placement import SPACE_PARTS
+from ...state.paths import shown_file
 from ...state.tables.recovery import EXPIRED, FOR_SPACE, NOT_PINNED
 from ...state.tables.servers import is_replica_count_chosen
 from ...state.versions import CLUSTER_SETTINGS
@@ -21,10 +23,13 @@ from ..replica_count import followers, machine_count
 from ..server_list import inode_list, server_title
 from .servers import down_chunkservers
 
+FILES_LISTED = 5
 
-def check_replicas(leader: Leader) -> Iterator[Alert]:
+
+def check_replicas(leader: Leader, *, with_paths: bool = True) -> Iterator[Alert]:
     """The findings about replicas."""
     yield from _missing(leader)
+    yield from _unavailable(leader, with_paths=with_paths)
     yield from _count(leader)
     yield from _placement(leader)
 
@@ -42,13 +47,49 @@ def _missing(leader: Leader) -> Iterator[Alert]:
             if is_planned
             else "wait for re-replication, which needs enough running chunkservers with free space",
         )
-    if missing.unavailable:
+
+
+def _unavailable(leader: Leader, *, with_paths: bool) -> Iterator[Alert]:
+    missing = leader.maintenance.summary
+    if (absent := missing.unavailable - len(missing.waiting)) > 0:
+        files = _files(leader, missing.some_unavailable, absent) if with_paths else ""
+        cause = f"{absent} chunks have no replica on any server that is up{files}"
+        yield Alert("CHUNKS_UNAVAILABLE", ERROR, cause, _remedy_for_unavailable(leader))
+    if awaited := _awaited(leader, missing.waiting):
+        count = len(missing.waiting)
+        files = _files(leader, missing.waiting, count) if with_paths else ""
         yield Alert(
             "CHUNKS_UNAVAILABLE",
             ERROR,
-            f"{missing.unavailable} chunks have no replica on any server that is up",
-            _remedy_for_unavailable(leader),
+            f"the replicas of {count} chunks have lost power, and wait for {awaited}, which may"
+            f" have newer data{files}",
+            f"{_remedy_for_unavailable(leader)}. If the data there is gone for good, run `tidefs"
+            " chunkserver remove` or `tidefs disk remove`, which loses only unsynced overwrites",
         )
+
+
+def _awaited(leader: Leader, handles: Sequence[int]) -> str:
+    """The servers for which these chunks wait."""
+    awaited: set[int] = set()
+    for handle in handles[:UNAVAILABLE_LISTED]:
+        if (chunk := leader.state.chunk(handle)) is not None:
+            awaited.update(leader.chunks.servers.awaited(handle, chunk.version))
+    return " and ".join(
+        server_title(CHUNKSERVER, server.server, server.address.host)
+        for server in leader.chunks.all_servers()
+        if server.server in awaited
+    )
+
+
+def _files(leader: Leader, handles: Sequence[int], count: int) -> str:
+    """The files of the first of ``count`` chunks, in parentheses."""
+    state, listed = leader.state, handles[:UNAVAILABLE_LISTED]
+    chunks = ((handle, state.chunk(handle)) for handle in listed)
+    inodes = sorted({state.file_with(handle, chunk) for handle, chunk in chunks if chunk})
+    shown = [shown_file(state.tables, inode) for inode in inodes[:FILES_LISTED]]
+    if len(inodes) > len(shown) or count > len(listed):
+        shown.append("and more, which `tidefs fsck SOURCE` lists")
+    return f" (in {', '.join(shown)})" if inodes else ""
 
 
 def _remedy_for_unavailable(leader: Leader) -> str:

@@ -1,0 +1,28 @@
+"""The paths of inodes, for messages. Pure.
+
+A path may name a private directory, so a machine with limited access is shown none.
+"""
+
+from ...fs.ids import ROOT
+from .tables.catalog import Tables
+
+DEPTH_MAX = 100
+
+
+def shown_path(tables: Tables, inode: int) -> str | None:
+    """The path of an inode's primary link, safe for a terminal. None if the inode is deleted or
+    too deep, or before the migration, which adds the back references."""
+    names: list[bytes] = []
+    while inode != ROOT:
+        link = next(tables.back_references.of(inode), None)
+        if link is None or len(names) == DEPTH_MAX:
+            return None
+        names.append(link.name)
+        inode = link.directory
+    path = (b"/" + b"/".join(reversed(names))).decode(errors="backslashreplace")
+    return path if path.isprintable() else ascii(path)
+
+
+def shown_file(tables: Tables, inode: int) -> str:
+    """A file for a message: its path, or else its inode number."""
+    return shown_path(tables, inode) or f"inode {inode}"
