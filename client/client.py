@@ -147,7 +147,8 @@ class Client:
     @property
     def lacks_space(self) -> bool:
         """Whether written data waits for free space on the chunkservers."""
-        return bool(self.vfs.core.write_back.log.parked)
+        errors = self.vfs.core.write_back.log.parked.values()
+        return any(error.code is Code.NO_SPACE for error in errors)
 
     @property
     def write_back_state(self) -> WriteBackState:

@@ -94,7 +94,8 @@ async def fetch_layout(
 ) -> Layout:
     """Fetch the locations of chunks: see GetLayout."""
     volume = backend.write_back.volume_of_new(inode)
-    request = GetLayout(inode, first, count, write, volume, grows_to, exclusive)
+    nowait = write and backend.write_back.may_park(inode)
+    request = GetLayout(inode, first, count, write, volume, grows_to, exclusive, nowait)
     reply, is_new = None, write and session is None and backend.write_back.log.is_new(inode)
     if write and not first:
         is_alone = is_new and backend.write_back.transmission.staging.inodes == {inode}

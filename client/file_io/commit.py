@@ -1,8 +1,14 @@
-"""Commits written data, which makes it part of the file."""
+"""Commits written data, which makes it part of the file.
+
+A Commit is durable at once, but a chunkserver syncs pushed data only seconds later. So *growth*,
+the data past the committed size or in a new chunk, is synced before its Commit is sent. After a
+power loss, the file would otherwise have zeros that nobody wrote. ext4 orders data and metadata in
+the same way (`data=ordered` in Documentation/admin-guide/ext4.rst). Overwrites wait for no sync.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -12,9 +18,10 @@ from msgspec.structs import replace
 
 from ...fs.attributes import Attributes
 from ...fs.codec import Buffer
+from ...fs.concurrent_calls import each
 from ...fs.errors import Code, TideError
 from ...fs.flight_recorder import recorder
-from ...fs.limits import CALL_TIMEOUT_MS, CHUNK_BYTES, INLINE_MAX_BYTES
+from ...fs.limits import CALL_TIMEOUT_MS, CHUNK_BYTES, INLINE_MAX_BYTES, SYNCS_IN_FLIGHT_MAX
 from ...fs.messages.meta import (
     RETURN_GRANTS_VERSION,
     Commit,
@@ -27,7 +34,9 @@ from ...fs.messages.meta import (
 from ..cache.intervals import END_OF_FILE_MAX, IntervalSet
 from ..modlog.log import Staged
 from ..servers.inflight import UnansweredError
+from ..servers.retry import Retry
 from .backend import Backend, under_locks
+from .dirty_ranges import UnsyncedChunk
 from .file import File
 from .push import Pusher, release_reservation
 from .write_state import Written
@@ -106,8 +115,9 @@ class Committer:
         file.writes.changes.commit_failed()
         file.writes.changes.redo(0, END_OF_FILE_MAX)
 
-    async def commit(self, file: File) -> None:
-        """Commit the data that was pushed."""
+    async def commit(self, file: File, retry: Retry) -> None:
+        """Commit the data that was pushed. Nothing is committed if a replica fails to sync: the
+        data is then dirty again (``changes.redone``)."""
         file.check_not_lost()
         self._pusher.void_reservations(file)
         if not file.writes.changes.pushed and not file.writes.written:
@@ -118,6 +128,9 @@ class Committer:
             file.writes.changes.dirty.intersects(*promoted) for promoted in file.writes.promoted
         )
         attempt, request = self._chunks(file)
+        growth = _unsynced_growth(file, attempt)
+        if growth and not await self._sync_growth(file, attempt, growth, retry):
+            return
         try:
             reply = await self._send_changes(file, request)
         except BaseException as error:
@@ -126,6 +139,38 @@ class Committer:
                 await self._commit_prefix(file, request)
             raise
         self._stored(file, attempt, request, reply)
+
+    async def _sync_growth(
+        self, file: File, attempt: _Attempt, growth: list[UnsyncedChunk], retry: Retry
+    ) -> bool:
+        """Sync these chunks. Return False after a failure, which ends the attempt.
+
+        Unlike fsync(2), this needs no repair of its own, because uncommitted data is still cached.
+        A loss of earlier, committed writes remains for fsync(2) to find."""
+        failures: dict[int, TideError] = {}
+
+        async def sync(chunk: UnsyncedChunk) -> None:
+            index = chunk.location.index
+            try:
+                await self._backend.chunks.sync(chunk.location, chunk.since)
+            except TideError as error:
+                failures[index] = error
+            else:
+                span = index * CHUNK_BYTES, (index + 1) * CHUNK_BYTES
+                file.writes.unsynced.confirm(file.writes.changes.only_committing(*span))
+
+        try:
+            await each(sync, growth, SYNCS_IN_FLIGHT_MAX)
+        except BaseException:
+            file.writes.commit_failed(attempt.written)
+            raise
+        if not failures:
+            return True
+        file.writes.commit_failed(attempt.written)
+        for index in failures:
+            self._pusher.give_up_grant(file, index)
+        await self._pusher.before_retry(file, None, failures[min(failures)], retry)
+        return False
 
     async def _report_resent(self, file: File) -> None:
         """Invalidate the data that other clients may have read while resent data was missing."""
@@ -136,10 +181,13 @@ class Committer:
             await self.report_overwrite(file, file.server_mtime_ns)
         file.writes.unsynced.was_resent = False
 
-    def stage(self, file: File, inline_base: int) -> Staged:
+    def stage(self, file: File, inline_base: int, retry: Retry) -> Awaitable[Staged | None]:
         """Build the Commit for the pushed data of a file under a write lease, for the write-back
-        log."""
+        log. None: as for ``commit``, the data is dirty again.
+
+        The result must be awaited, but needs no lock: a writer can continue during the sync."""
         attempt, request = self._chunks(file)
+        growth = _unsynced_growth(file, attempt)
         session = self._backend.meta.session
         # The record in the log has the time of the write.
         request = replace(request, inline_base=inline_base, data_changed=True, written_ns=None)
@@ -157,7 +205,12 @@ class Committer:
                 size = max(attributes.size, file.server_size)
                 file.see_own(replace(attributes, size=size), file.version)
 
-        return Staged(request, done, done_again)
+        async def synced() -> Staged | None:
+            if growth and not await self._sync_growth(file, attempt, growth, retry):
+                return None
+            return Staged(request, done, done_again)
+
+        return synced()
 
     def _chunks(self, file: File) -> tuple[_Attempt, Commit]:
         attempt = _begin(file)
@@ -296,6 +349,17 @@ class Committer:
         file.see_own(reply.attributes, attempt.base)
         self._backend.absorb(reply.attributes, own=True)
         file.settle_all(attempt.ranges)
+
+
+def _unsynced_growth(file: File, attempt: _Attempt) -> list[UnsyncedChunk]:
+    """The chunks to sync before a Commit, each with the oldest version of its uncommitted data."""
+    unsynced = file.writes.unsynced
+    return [
+        UnsyncedChunk(unsynced.chunks[index].location, written.version)
+        for index, written in attempt.written.items()
+        if index in unsynced.chunks
+        and unsynced.ranges.intersects(file.growth_start(index), (index + 1) * CHUNK_BYTES)
+    ]
 
 
 def _written_ns(file: File) -> int | None:

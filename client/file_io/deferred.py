@@ -7,11 +7,13 @@ creates the file is sent; ``stage`` builds its Commit.
 
 from collections.abc import Awaitable, Callable
 
+import trio
+
 from ...fs.attributes import Attributes, ctime_after_write
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
-from ...fs.limits import INLINE_MAX_BYTES, WRITE_BACK_LOG_MAX_BYTES
-from ...fs.messages.meta import Commit, Patch
+from ...fs.limits import INLINE_MAX_BYTES, PARKED_AFTER_MS, WRITE_BACK_LOG_MAX_BYTES
+from ...fs.messages.meta import Commit, Link, Patch, Rename
 from ..modlog.log import Staged
 from .backend import Backend
 from .file import File
@@ -165,24 +167,45 @@ class DeferredWrites:
         if not self._write_back.log.is_new(file.inode):
             file.writes.hold_in(session)
         try:
-            return await self._stage(file, before.data_version, again)
+            return await self._stage_patiently(file, before.data_version, again, session)
         except TideError as error:
             if error.is_deleted and self._write_back.log.is_new(file.inode):
                 # The inode number belongs to the log, and is valid as long as the log is.
                 detail = f"no server knows that inode {file.inode} is about to be created"
                 raise TideError(Code.INVALID, detail) from error
-            if error.code is Code.NO_SPACE:
+            if error.code in (Code.NO_SPACE, Code.NO_REPLICA):
                 self._park(file, error)
                 return None
             if error.code not in FINAL_ERRORS and file.lost is None:
                 raise
             return error
 
+    async def _stage_patiently(
+        self, file: File, inline_base: int, again: bool, session: int
+    ) -> Staged:
+        """Raise NO_REPLICA only after the time that a restart of a chunkserver takes, and only if
+        the log has no rename or link of the file, which parked data would make a lost change."""
+        retry, until_s = self._backend.retry(), trio.current_time() + PARKED_AFTER_MS / 1000
+        while True:
+            try:
+                return await self._stage(file, inline_base, again)
+            except TideError as error:
+                if error.code is not Code.NO_REPLICA:
+                    raise
+                if session != self._backend.meta.session:  # the replay decides about late data
+                    raise TideError(Code.SESSION_EXPIRED, f"session {session}") from error
+                requests = self._write_back.log.requests_for(file.inode)
+                is_named = any(isinstance(request, Rename | Link) for request in requests)
+                if trio.current_time() >= until_s and not is_named:
+                    raise
+                await retry.pause(error)
+
     async def _stage(self, file: File, inline_base: int, again: bool) -> Staged:
         if again:
             async with file.writes.lock, Quiesced(file.writes):
                 self._writer.pusher.void_reservations(file, all_sessions=True)
                 self._writer.pusher.redo_all(file)
+        retry = self._backend.retry()
         while True:
             async with file.writes.lock, Quiesced(file.writes):
                 before = file.writes.changes.redone
@@ -194,5 +217,8 @@ class DeferredWrites:
                     file.writes.end_staging()
                 # Otherwise a failure has made pushed data dirty again, and the Commit would lack
                 # it.
-                if file.writes.changes.redone == before:
-                    return self._writer.committer.stage(file, inline_base)
+                if file.writes.changes.redone != before:
+                    continue
+                staging = self._writer.committer.stage(file, inline_base, retry)
+            if (staged := await staging) is not None:
+                return staged

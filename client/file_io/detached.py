@@ -62,11 +62,10 @@ class DetachedWrites:
         for offset, data in pieces:
             file.write(offset, data, attributes.mtime_ns)
         try:
-            await self._writer.push_synced(file)
+            staged = await self._writer.stage_synced(file, attributes.data_version)
         except BaseException:
             self._discard(file)
             raise
-        staged = self._writer.committer.stage(file, attributes.data_version)
 
         def done(applied: Attributes | None) -> None:
             if applied is None:

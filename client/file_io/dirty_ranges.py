@@ -96,6 +96,16 @@ class Unsynced:
             self.forget(location.index)
             self.retained = []
 
+    def confirm(self, ranges: Iterable[Range]) -> None:
+        """Record that all replicas have synced these ranges, but not necessarily the others."""
+        for start, end in ranges:
+            self.ranges.remove(start, end)
+            self.release(start, end)
+            for index in range(start // CHUNK_BYTES, -(-end // CHUNK_BYTES)):
+                chunk = self.chunks.get(index)
+                if chunk and chunk.since and not (index in self.lost or self.ranges_of(index)):
+                    del self.chunks[index]
+
     def ranges_of(self, index: int) -> list[Range]:
         """The unsynced ranges that this client wrote to a chunk."""
         return self.ranges.within(index * CHUNK_BYTES, (index + 1) * CHUNK_BYTES)
@@ -182,6 +192,14 @@ class Changes:
     def pinned_ranges(self, start: int = 0, end: int = END_OF_FILE_MAX) -> IntervalSet:
         """The changed bytes of a range."""
         return IntervalSet(piece for ranges in self._sets() for piece in ranges.within(start, end))
+
+    def only_committing(self, start: int, end: int) -> list[Range]:
+        """The parts of a range that are in the Commit in flight, and were not written again."""
+        ranges = IntervalSet(self.committing.within(start, end))
+        for later in (self.dirty, self.pushing, self.pushed):
+            for begin, stop in later.within(start, end):
+                ranges.remove(begin, stop)
+        return list(ranges)
 
     def write(self, start: int, end: int) -> None:
         """Record that an application has written a range."""

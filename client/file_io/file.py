@@ -21,7 +21,7 @@ from ...fs.attributes import Attributes, was_only_invalidated
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.flight_recorder import recorder
-from ...fs.limits import CACHE_BLOCK_BYTES, INLINE_MAX_BYTES
+from ...fs.limits import CACHE_BLOCK_BYTES, CHUNK_BYTES, INLINE_MAX_BYTES
 from ..cache.attributes import may_share_data
 from ..cache.blocks import BlockCache
 from ..cache.intervals import END_OF_FILE_MAX, IntervalSet, Range
@@ -198,12 +198,6 @@ class File:
         return self.inline is True and (self._writes is None or self._writes.inline_base is None)
 
     @property
-    def moves_to_chunks(self) -> bool:
-        """Whether the next Commit deletes inline data, which is on stable storage in the inode."""
-        writes = self._writes
-        return writes is not None and writes.inline_base is not None and self.server_size > 0
-
-    @property
     def is_blank(self) -> bool:
         """Whether the file has no local state beyond what the servers have."""
         has_data = self.data.valid.bytes or self.data.unverified.bytes
@@ -223,6 +217,12 @@ class File:
         if writes.lock.locked() and not (writes.is_staging and end <= self.server_size):
             return False
         return holds_append_lock or not writes.appending.locked()
+
+    def growth_start(self, index: int) -> int:
+        """The offset from which the file has no committed data in the chunk with this index. Data
+        from there on is *growth*, which is synced before its Commit: see `commit.py`."""
+        first = index * CHUNK_BYTES
+        return first if index in self.writes.reserved else max(first, self.server_size)
 
     def check_not_lost(self) -> None:
         """Raise TideError if the changes must not be sent."""

@@ -154,16 +154,17 @@ class Pusher:
         self._window = backend.write_back.window
         self.grants = HeldGrants(backend)
 
-    async def push(self, file: File, ranges: Sequence[Range]) -> None:
-        """Push ranges of one chunk, already marked as ``pushing``, to all its replicas."""
+    async def push(self, file: File, ranges: Sequence[Range], *, is_last: bool = False) -> None:
+        """Push ranges of one chunk, already marked as ``pushing``, to all its replicas.
+        ``is_last``: the caller excludes all other pushes, and a Commit follows."""
         index = ranges[0][0] // CHUNK_BYTES
         if file.writes.once is None:
-            await self._push(file, index, ranges)
+            await self._push(file, index, ranges, is_last)
         else:
             async with file.writes.once.turns[index]:
-                await self._push(file, index, ranges)
+                await self._push(file, index, ranges, is_last)
 
-    async def _push(self, file: File, index: int, ranges: Sequence[Range]) -> None:
+    async def _push(self, file: File, index: int, ranges: Sequence[Range], is_last: bool) -> None:
         retry = self._backend.retry()
         await self.prepare(file)
         while True:
@@ -176,10 +177,13 @@ class Pusher:
                 slot = await self._slot(file, index)
                 # The session may have expired during the wait for the grant.
                 self._check_held(file)
-                sync = _is_all_to_sync(file, ranges)
+                # The Commit of growth waits for a sync, which this request can carry.
+                sync = _is_all_to_sync(file, ranges) or (
+                    is_last and ranges[-1][1] > file.growth_start(index)
+                )
                 good = await self._send(file, slot, ranges, sync=sync)
             except TideError as error:
-                await self._before_retry(file, slot, error, retry)
+                await self.before_retry(file, slot, error, retry)
             else:
                 # Data that went to a chunk or version that is no longer current is sent again.
                 if good:
@@ -188,6 +192,10 @@ class Pusher:
                         if not sync:
                             file.writes.unsynced.note(slot.location, start, end)
                         file.writes.changes.arrived(start, end)
+                    if sync and file.writes.unsynced.chunks:
+                        file.writes.unsynced.confirm(ranges)
+                        if is_last:
+                            file.writes.unsynced.synced_at(slot.location)
                     return
 
     async def resend(self, file: File, slot: Slot, retry: Retry) -> list[Range] | None:
@@ -214,7 +222,7 @@ class Pusher:
                 sent += ranges
         except TideError as error:
             if error.code is not Code.IN_USE:
-                await self._before_retry(file, slot, error, retry)
+                await self.before_retry(file, slot, error, retry)
                 return None
         self.unreserve(file, slot.location.index)  # a chunk that was created again needs no Commit
         return sent
@@ -232,7 +240,7 @@ class Pusher:
         was_lost_again = slot.location.fresh and slot.location.version != location.version
         return None if was_lost_again or session != self._backend.meta.session else slot
 
-    async def _before_retry(
+    async def before_retry(
         self, file: File, slot: Slot | None, error: TideError, retry: Retry
     ) -> None:
         """Return when a failed write may be repeated, or raise TideError."""
@@ -264,26 +272,6 @@ class Pusher:
             raise TideError(
                 Code.SESSION_EXPIRED, f"another session held the lease on inode {file.inode}"
             )
-
-    async def push_head(self, file: File) -> bool:
-        """Push the data that replaces a file's inline data, before its first chunks are committed.
-        Returns False if part of that data is still being pushed."""
-        if file.writes.inline_base is None:
-            return True
-        while head := file.writes.changes.dirty.within(0, INLINE_MAX_BYTES):
-            start, end = head[0]
-            # Two pushes of one byte could arrive in either order.
-            if file.writes.changes.pushing.intersects(start, end):
-                return False
-            file.writes.changes.take(start, end)
-            try:
-                await self.push(file, [(start, end)])
-            except BaseException:
-                file.writes.changes.failed(start, end)
-                raise
-            finally:
-                file.writes.push_ended()
-        return not file.writes.changes.pushing.intersects(0, INLINE_MAX_BYTES)
 
     async def prepare(self, file: File) -> None:
         """Move a file's inline data to chunk 0, before its first chunk is written."""
@@ -490,6 +478,12 @@ class Pusher:
         again."""
         file.layout.forget_slot(slot)
         self.redo(file, slot.location.index)
+
+    def give_up_grant(self, file: File, index: int) -> None:
+        """Like ``lose``, for whichever slot the chunk has."""
+        if (slot := file.layout.writable(index)) is not None:
+            file.layout.forget_slot(slot)
+        self.redo(file, index)
 
     def redo(self, file: File, index: int) -> None:
         """Mark the uncommitted data of a chunk for another push."""

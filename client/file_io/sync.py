@@ -103,7 +103,7 @@ class Syncer:
         """After a replica failed, get a new grant. Committed data is written again only if all
         replicas have lost it, because that write could undo the write of another client."""
         index, unsynced = chunk.location.index, file.writes.unsynced
-        self._give_up_grant(file, index)
+        self._pusher.give_up_grant(file, index)
         if error.code is Code.OUT_OF_ORDER:
             unsynced.lost[index] = error.detail or error.code.name
             file.writes.set_once(None)
@@ -128,12 +128,6 @@ class Syncer:
             unsynced.lost[index] = "no server has the chunk"
         else:
             unsynced.chunks[index] = chunk.at(location)
-
-    def _give_up_grant(self, file: File, index: int) -> None:
-        if (slot := file.layout.writable(index)) is not None:
-            self._pusher.lose(file, slot)
-        else:
-            self._pusher.redo(file, index)
 
     async def _write_again(self, file: File, slot: Slot, retry: Retry) -> None:
         """Replace the lost writes to a chunk. Raises DEVICE_ERROR if some are not cached."""

@@ -67,7 +67,7 @@ class Appended(NamedTuple):
 
 
 class Parked(Protocol):
-    """Deferred data that waits for free space: see `client/vfs/parked_data.py`."""
+    """Deferred data that waits for space or a replica: see `client/vfs/parked_data.py`."""
 
     error: TideError
     size: int

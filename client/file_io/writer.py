@@ -3,15 +3,14 @@
     write ── 1 MiB in a row is dirty ──> push to chunkservers ── 16 MiB pushed ──> Commit
     close, fsync ──> push all ──> (fsync: SyncChunk on every replica) ──> Commit
 
+A Commit that extends the file first syncs the new data (`commit.py`), and leaves no gap in it.
+
 On a fast link (`write_window.py`), sequential data is pushed in up to 4 MiB, and deferred data is
 committed after up to 32 MiB. On a slow link, a write waits for the unsent data of its file.
 
 Data stays in the cache until its Commit is acknowledged, so it can be pushed again after any
 earlier failure (of a replica, a layout, or a session with its reservations). A small file is stored
 in its inode: its dirty ranges are the patches of one Commit.
-
-Inline data is on stable storage, in the operation log. When it moves to a chunk, the chunk is
-synced before the Commit that deletes the data from the inode.
 
 A flush, a Commit and a truncation hold ``writes.lock``. Pushes do not: several run
 concurrently, and a flush or truncation first blocks new pushes and waits for those in flight
@@ -38,6 +37,7 @@ from ...fs.limits import (
 )
 from ...fs.messages.meta import RETURN_GRANTS_VERSION, Node, SetAttributes
 from ..cache.intervals import Range
+from ..modlog.log import Staged
 from ..salvage import LostChange
 from ..servers.pace import QUEUE_MS
 from ..servers.retry import Retry
@@ -58,7 +58,7 @@ else:
 
 COMMIT_BEHIND_BYTES = DIRTY_MAX_BYTES // 4
 ABANDON_TIMEOUT_MS = 1_000
-HANDLED_BY_FLUSH = frozenset({Code.LAYOUT_CHANGED, Code.SESSION_EXPIRED})
+HANDLED_BY_FLUSH = frozenset({Code.LAYOUT_CHANGED, Code.SESSION_EXPIRED, Code.NO_REPLICA})
 """Errors that are not reported to applications, because the data is still cached. A flush, which
 excludes pushes, fetches the current state of the file and rewrites the data."""
 
@@ -211,8 +211,7 @@ class Writer:
                 if file.has_deferred:
                     self._backend.write_back.schedule.hurry()
                 else:
-                    async with file.writes.lock:
-                        await self._commit_behind(file)
+                    await self._commit_behind(file)
         except TideError as error:
             if error.code not in HANDLED_BY_FLUSH:
                 file.writes.fail(error)
@@ -225,13 +224,15 @@ class Writer:
 
     async def _commit_behind(self, file: File) -> None:
         """Commit the pushed data while the application continues to write."""
-        before = file.writes.changes.redone
-        # The Commit deletes the inline data, so its replacement must be complete and synced.
-        if await self.pusher.push_head(file):
-            if file.moves_to_chunks:
-                await self._syncer.sync(file)
-            if file.writes.changes.redone == before:
-                await self.committer.commit(file)
+        writes, changes = file.writes, file.writes.changes
+        # The Commit extends the file to the end of the pushed data, and deletes inline data. If
+        # this machine then failed, any unsent data in that range would read as zeros.
+        grown = 0 if writes.inline_base is not None else file.server_size, changes.pushed.end
+        if changes.dirty.intersects(*grown):
+            await self._flush(file, sync=False)
+        elif not changes.pushing.intersects(*grown):  # else the end of that push tries again
+            async with writes.lock:
+                await self.committer.commit(file, self._backend.retry())
 
     async def flush_forever(self) -> None:
         """Flush files that have been dirty for a while, so that a crash of this machine loses
@@ -249,7 +250,7 @@ class Writer:
     async def _flush_quietly(self, file: File) -> None:
         try:
             with self._stoppable(file):
-                await self._flush(file, sync=False)
+                await self._flush(file, sync=False, waits=False)
         except TideError as error:
             file.writes.fail(error)
         finally:
@@ -329,8 +330,8 @@ class Writer:
         await self._flush(file, sync=False)
         file.writes.clear_failure()
 
-    async def _flush(self, file: File, *, sync: bool) -> None:
-        async with self._without_deferred(file):
+    async def _flush(self, file: File, *, sync: bool, waits: bool = True) -> None:
+        async with self._without_deferred(file, waits=waits):
             try:
                 await self._flush_locked(file, sync=sync)
             except TideError as error:
@@ -375,23 +376,27 @@ class Writer:
             return
         before = file.writes.changes.redone
         await self.push_all(file)
-        if sync or file.moves_to_chunks:
+        if sync:
             await self._syncer.sync(file, retry)
         # After a replica has failed, pushed data is dirty again. A Commit now could extend the file
         # over data that its chunks lack.
         if file.writes.changes.redone == before:
-            await self.committer.commit(file)
+            await self.committer.commit(file, retry)
 
-    async def push_synced(self, file: File) -> None:
-        """Put all changes of a file that no other task uses on stable storage, uncommitted."""
-        before = None
+    async def stage_synced(self, file: File, inline_base: int) -> Staged:
+        """Put all changes of a file that no other task uses on stable storage, and return their
+        Commit."""
+        before, retry = None, self._backend.retry()
         while before != file.writes.changes.redone:
             before = file.writes.changes.redone
             await self.push_all(file)
             await self._syncer.sync(file)
+        staged = await self.committer.stage(file, inline_base, retry)
+        assert staged is not None, "no growth is left to sync"
+        return staged
 
     async def push_all(self, file: File) -> None:
-        """Push all dirty data, several requests at a time."""
+        """Push all dirty data, several requests at a time. The caller excludes other pushes."""
         if not file.writes.changes.dirty:
             return
         # Errors are collected: raised in the nursery, one would cancel the other pushes, and reach
@@ -411,7 +416,7 @@ class Writer:
             for start, end in ranges:
                 file.writes.changes.take(start, end)
         if len(todo) == 1:
-            await self._push(file, todo[0])
+            await self._push(file, todo[0], is_last=True)
             return
         async with trio.open_nursery() as nursery:
             for ranges in todo:
@@ -419,9 +424,9 @@ class Writer:
         if failures:
             raise failures[0]
 
-    async def _push(self, file: File, ranges: list[Range]) -> None:
+    async def _push(self, file: File, ranges: list[Range], *, is_last: bool = False) -> None:
         try:
-            await self.pusher.push(file, ranges)
+            await self.pusher.push(file, ranges, is_last=is_last)
         # Also on cancellation: ``Quiesced`` would wait forever for ranges left in ``pushing``.
         except BaseException:
             for start, end in ranges:
@@ -563,14 +568,17 @@ class Writer:
             await self.committer.invalidate_others(file)
 
     @asynccontextmanager
-    async def _without_deferred(self, file: File) -> AsyncIterator[None]:
-        """Flush the file's deferred writes, then lock it and suspend its pushes."""
+    async def _without_deferred(self, file: File, *, waits: bool = True) -> AsyncIterator[None]:
+        """Flush the file's deferred writes, then lock it and suspend its pushes. ``waits``: for the
+        replica of parked data, as every call does that needs a chunkserver."""
         while True:
             # The log is sent without the lock, because staging its data takes that lock.
             if file.has_deferred:
                 await self._backend.write_back.flusher.flush()
-            if file.parked is not None:
-                raise TideError(file.parked.error.code, file.parked.error.detail)
+            if (parked := file.parked) is not None:
+                if not (waits and parked.error.code is Code.NO_REPLICA):
+                    raise TideError(parked.error.code, parked.error.detail)
+                await parked.store()
             async with file.writes.lock:
                 # A write may have been deferred during either wait.
                 if not file.has_deferred:

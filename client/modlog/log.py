@@ -471,7 +471,8 @@ class WriteBackLog:
         self.kept: dict[int, int] = {}
         """The files with buffered data that needs chunks, each with its number of records."""
         self.parked: dict[int, TideError] = {}
-        """The files whose data waits for space outside the log. Each counts once in ``kept``."""
+        """The files whose data waits outside the log, for space or for a replica. Each counts once
+        in ``kept``."""
         self._transferred: set[int] = set()
         """The files whose user or group has changed after a buffered write."""
         self._written: dict[int, Record] = {}
@@ -664,6 +665,14 @@ class WriteBackLog:
             else:
                 used.update(directory.inode for directory in record.after[1:3])
         return found[::-1]
+
+    def requests_for(self, inode: int) -> list[Change[Any]]:
+        """The changes that name an inode, other than its buffered writes."""
+        return [
+            record.request
+            for record in self._records
+            if record.request is not None and any(after.inode == inode for after in record.after)
+        ]
 
     def park(self, inode: int, error: TideError) -> list[Record]:
         """Let the buffered data of a file outlive its records, and return these."""

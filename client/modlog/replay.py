@@ -71,6 +71,9 @@ class Replay:
         """The requests in progress, which must not wait for the log."""
         self.mispredicted: set[int] = set()
         """The inodes to drop from the caches once the log has no change of them."""
+        self.set_aside: set[int] = set()
+        """The files whose data is parked while their size is unknown. Not even their mtime can be
+        sent, so their records leave the log without a request."""
         self._meta = meta
         self._log = log
         self._leases = leases
@@ -102,7 +105,9 @@ class Replay:
         return list(takewhile(fits, records))
 
     def _is_alone(self, record: Record) -> bool:
-        return self._meta.cluster_version < TRANSACTIONS_VERSION or self._needs_lease(record)
+        if self._meta.cluster_version < TRANSACTIONS_VERSION:
+            return True
+        return self._needs_lease(record) or record.after[0].inode in self.set_aside
 
     def _needs_lease(self, record: Record) -> bool:
         """Whether a change writes to the existing chunks of a file."""
@@ -146,11 +151,16 @@ class Replay:
 
     async def _learn_tails(self, batch: Sequence[Record], session: int) -> None:
         """Learn what the leader has recovered of these files, before their versions are compared.
-        The recovery would otherwise count as the change of another client."""
+        The recovery would otherwise count as the change of another client.
+
+        Raises NO_REPLICA if the recovery waits, and the log has only writes to that file. The batch
+        then consists of the first of those."""
         for inode in (inode for record in batch for inode in self.rule.inodes_of(record)):
             if (tail := self._tails.late.get(inode)) is not None and tail.kept is None:
+                nowait = self._needs_lease(batch[0]) and batch[0].file.inode == inode
+                nowait = nowait and not self._log.requests_for(inode)
                 try:
-                    tail.closed(await self._call(GetKeptTail(inode, tail.token), session))
+                    tail.closed(await self._call(GetKeptTail(inode, tail.token, nowait), session))
                 except TideError as error:
                     if error.code not in _GONE and not is_volume_closed(error):
                         raise

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -34,6 +35,8 @@ SYNCS_AFTER_RECALL = 6
 """A tail costs two log entries, which a file that other clients keep using would not regain."""
 SYNCS_AFTER_REFUSAL = 64
 COUNTED_FILES_MAX = 1_024
+IDLE_S = 1.5
+"""A tail is closed after one to two such periods without a Commit of its file."""
 
 log = logging.getLogger(__name__)
 
@@ -56,6 +59,8 @@ class Tails:
         self._nursery = nursery
         self._syncs_left: dict[int, int] = {}
         """By inode, the number of synced appends until its tail is opened."""
+        self._unused: set[Tail] = set()
+        """The open tails without a Commit in the current period of ``IDLE_S``."""
         self._opening: dict[int, list[Record] | None] = {}
         """The requests in progress, each with the Commits since; None if it is retired already."""
 
@@ -96,12 +101,25 @@ class Tails:
         finally:
             commits = self._opening.pop(inode)
         if session == self._meta.session:
-            self.open[inode] = one_tail.Tail(inode, session, chunk, opened)
+            tail = self.open[inode] = one_tail.Tail(inode, session, chunk, opened)
             self.retired.pop(inode, None)
             for record in commits or ():  # the servers may have applied them after the request
                 self.committed(record)
             if commits is None:
                 self.retire(inode)
+            await self._close_when_idle(tail)
+
+    async def _close_when_idle(self, tail: Tail) -> None:
+        """If this mount dies with an open tail, even stat(2) of the file needs its replicas."""
+        while self.open.get(tail.inode) is tail:
+            self._unused.add(tail)
+            await trio.sleep(IDLE_S)
+            is_idle = tail in self._unused and not self._log.touches(tail.inode)
+            if is_idle and self.open.get(tail.inode) is tail:
+                self.recalled([tail.inode])
+                with suppress(TideError):  # the next period tries again
+                    await self.close_retired()
+        self._unused.discard(tail)
 
     # --- the log
 
@@ -118,6 +136,7 @@ class Tails:
         tail = self.open.get(after.inode) or self.late.get(after.inode)
         if tail is not None and record.before is not None:
             tail.committed(record.before, after)
+            self._unused.discard(tail)
 
     def after_batch(self) -> None:
         """Forget the late tails that no change needs."""
@@ -127,7 +146,7 @@ class Tails:
         """Record the end of the session. The leader recovers its tails."""
         for inode, tail in self.open.items():
             tail.retire()
-            if tail.is_ahead and self._log.touches(inode):
+            if self._log.touches(inode):
                 self.late[inode] = tail
         self.open.clear()
         self.retired.clear()

@@ -35,6 +35,7 @@ from .stale_locks import StaleLocks
 from .tails import Tails
 
 if TYPE_CHECKING:
+    from ..file_io.file import File
     from . import replay as replaying
     from .replay import Replay
 else:
@@ -87,6 +88,9 @@ class WriteBackUsers(Protocol):
 
     def lost(self, record: Record, cause: TideError) -> None:
         """Report a change that was not applied."""
+
+    def park(self, file: File, error: TideError) -> None:
+        """Retain the buffered data of a file outside the log."""
 
     async def store_parked(self, request: Rename | Link) -> None:
         """Store the parked data of the file that a request names, or raise TideError."""
@@ -228,7 +232,23 @@ class Transmission:
             await self._send_plain(_Batch(records, {}, None, is_of_replay=False), session)
         elif replay.rule.loss(records[0]):
             self._drop_lost(replay, records)
-        elif selected := await replay.select(records, session):
+        elif records[0].request is None and records[0].file.inode in replay.set_aside:
+            self._drop(replay, [(records[0], None)])
+        else:
+            await self._send_late(replay, records, session)
+
+    async def _send_late(self, replay: Replay, records: Sequence[Record], session: int) -> None:
+        try:
+            selected = await replay.select(records, session)
+        except TideError as error:
+            if error.code is not Code.NO_REPLICA:
+                raise
+            await end_if_stopped()
+            if records[0].loss is None:  # its lock may have been lost meanwhile
+                replay.set_aside.add(records[0].file.inode)
+                self._users.park(records[0].file, error)
+            return
+        if selected:
             await end_if_stopped()
             await self._send_plain(_Batch(selected, {}, replay.guards(selected)), session)
         else:

@@ -318,6 +318,11 @@ class WriteBack:
             self.log.is_new(inode) or inode in self.log.parked
         )
 
+    def may_park(self, inode: int) -> bool:
+        """Whether the log has data for existing chunks, and so must not wait for their replicas.
+        Mode ``coda`` moves such data to its offline log."""
+        return inode in self.log.kept and not (self._only_whole_files or self.log.is_new(inode))
+
     def volume_of_new(self, inode: int) -> int:
         """The volume of an unsent new inode; the root volume for any other inode."""
         return self._view.scope(inode).volume if self.log.is_new(inode) else ROOT

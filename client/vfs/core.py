@@ -25,6 +25,7 @@ from ..cache.dentries import CachedNames, Places
 from ..feed.closes import CloseReports, FeedLink
 from ..file_io.backend import Backend
 from ..file_io.deferred import DeferredWrites
+from ..file_io.file import File
 from ..file_io.file_table import FileTable
 from ..file_io.read import Reader
 from ..file_io.writeback_errors import WritebackErrors
@@ -191,13 +192,7 @@ class Core:
         self.leases = Leases(meta, self.metadata, self.write_back, file_cache, exist=mode.leases)
         self.reader = Reader(self.backend, self.files.blocks.capacity_bytes)
         self.writer = Writer(self.backend, self.files, self.leases.reacquire_write_lease)
-        self.deferred_writes = DeferredWrites(
-            self.backend,
-            self.writer,
-            lambda file, error: parked_data.ParkedData(
-                self.backend, self.metadata, self.leases, self.writer, file, error
-            ),
-        )
+        self.deferred_writes = DeferredWrites(self.backend, self.writer, self.park)
         self.stage: Stage = self.deferred_writes.stage
         self.write_leases = WriteLeases(
             meta, clock, nursery, self.metadata, self.leases, self.write_back, exclusive
@@ -345,6 +340,9 @@ class Core:
     @cached_property
     def detached(self) -> Detached:
         return detaching.DetachedWrites(self.backend, self.writer)
+
+    def park(self, file: File, error: TideError) -> None:
+        parked_data.ParkedData(self.backend, self.metadata, self.leases, self.writer, file, error)
 
     async def store_parked(self, request: Rename | Link) -> None:
         await parked_data.store_named(self.meta, self.files, request)

@@ -1,8 +1,9 @@
-"""Retains deferred data for which the chunkservers have no space, and stores it once they have.
+"""Retains deferred data that has no space or no reachable replica, and stores it later.
 
-Such data is *parked*: it leaves the write-back log, so that deletions are not queued behind it. The
-log carries only its mtime, and accepts no changes until nothing is parked. The file still counts as
-having deferred writes. Any call that needs them on the servers makes an attempt to store them.
+Such data is *parked*: it leaves the write-back log, so that deletions and the changes of other
+files are not queued behind it. The log carries at most its mtime, and accepts no changes until
+nothing is parked. The file still counts as having deferred writes. Any call that needs them on the
+servers makes an attempt to store them. It fails for lack of space, but waits for a replica.
 
 A recall waits for the data, but only for a limited time, because the other client may want to
 delete the file, or to list its directory. The data is then treated as after the expiry of a
@@ -25,6 +26,7 @@ from ...fs.attributes import was_rewritten
 from ...fs.errors import Code, TideError
 from ...fs.limits import PARKED_LEASE_MS, PARKED_RETRY_MS
 from ...fs.messages.meta import GetAttributes, Link, Lookup, Rename, RenameFlags
+from ...fs.messages.tails import GetKeptTail
 from ..file_io.backend import Backend
 from ..file_io.file import File
 from ..file_io.file_table import FileTable
@@ -32,6 +34,7 @@ from ..file_io.write_state import Quiesced
 from ..file_io.writer import HANDLED_BY_FLUSH, Writer
 from ..salvage import LostChange, Outcome
 from ..servers.interface import MetaServers
+from ..servers.retry import Retry
 from .leases import Leases
 from .metadata import Metadata
 
@@ -67,12 +70,15 @@ class ParkedData:
         self.is_reported = False
         self._base = records[0].before
         """The last attributes under the write lease."""
+        replay = backend.write_back.transmission.begin_replay()
+        self._mtime_ns = records[-1].after[0].mtime_ns if file.inode in replay.set_aside else None
+        """None: the log carries the mtime."""
         self.owners = frozenset(owner for one in records for owner in one.owners)
         self._return_at = trio.current_time() + PARKED_LEASE_MS / 1000
         file.parked = self
         waiting = LostChange(file.inode, "write", error, file.changed_data(), file.size)
         backend.salvage.add(waiting._replace(outcome=Outcome.WAITING))
-        log.warning("the last writes to inode %d wait for free space: %s", file.inode, error)
+        log.warning("the last writes to inode %d cannot be stored yet: %s", file.inode, error)
         backend.nursery.start_soon(self._store_eventually)
 
     async def _store_eventually(self) -> None:
@@ -102,17 +108,18 @@ class ParkedData:
             await self._drop(None)
         while not self.over.is_set():
             try:
-                await self._attempt()
+                await self._attempt(retry)
             except TideError as error:
                 if error.code in _FINAL:
-                    is_missed = file.openings or not error.is_deleted
+                    is_synced = file.writes.tail is not None and file.writes.tail.is_complete
+                    is_missed = (file.openings or not error.is_deleted) and not is_synced
                     await self._drop(error if is_missed else None)
                 elif error.code in HANDLED_BY_FLUSH:
                     await retry.pause(error)
                 else:
                     raise
 
-    async def _attempt(self) -> None:
+    async def _attempt(self, retry: Retry) -> None:
         file, meta = self._file, self._backend.meta
         if not meta.is_linked:
             raise TideError(self.error.code, self.error.detail)
@@ -123,12 +130,12 @@ class ParkedData:
             if self.over.is_set() or not self._table.may_finish(file.inode):
                 return
             try:
-                await self._send(meta.session)
+                await self._send(meta.session, retry)
             except BaseException:
                 self._writer.pusher.redo_all(file)  # the servers may discard what has arrived
                 raise
 
-    async def _send(self, session: int) -> None:
+    async def _send(self, session: int, retry: Retry) -> None:
         file, writer = self._file, self._writer
         await self._revalidate(session)
         redone = file.writes.changes.redone
@@ -137,8 +144,10 @@ class ParkedData:
         await self._revalidate(session)
         if file.writes.changes.redone != redone:
             return
-        staged, stored = writer.committer.stage(file, self._base.data_version), None
-        request = replace(staged.request, mtime_ns=self._base.mtime_ns)
+        staged, stored = await writer.committer.stage(file, self._base.data_version, retry), None
+        if staged is None:
+            return
+        request = replace(staged.request, mtime_ns=self._mtime_ns or self._base.mtime_ns)
         try:
             stored = (await self._backend.meta.call(request, session=session)).attributes
         finally:
@@ -154,6 +163,9 @@ class ParkedData:
             raise TideError(Code.STALE_HANDLE, f"inode {file.inode} was deleted")
         if file.writes.held_in != session:
             tail = file.writes.tail
+            if tail is not None and tail.kept is None and tail.session != session:
+                request = GetKeptTail(file.inode, tail.token)
+                tail.closed(await self._backend.meta.call(request, session=session))
             if was_rewritten(base if tail is None else tail.rebased(base), now):
                 detail = f"inode {file.inode} was changed by another client meanwhile"
                 raise TideError(Code.STALE_VERSION, detail)

@@ -289,8 +289,9 @@ class Recalls:
                 await self._open_files.announce([inode])
                 if file.parked is not None:
                     await file.parked.before_return()
-                with _logged_errors(inode):
-                    await self._writer.write_back(file)
+                if file.parked is None:
+                    with _logged_errors(inode):
+                        await self._writer.write_back(file)
             # Only now: the flush finishes under the recalled lease. A request for a new one would
             # wait for this answer, which waits for the flush.
             self._table.returned(inode, state.generation, state.connection)

@@ -100,8 +100,8 @@ class Uploader:
     async def prepare(self, file: File, container: Container, *, sync: bool) -> Upload:
         """Send the earlier contents that are still in the write-back log."""
         tail = self._tails.of(container)
-        # If the old contents may be on stable storage, the new contents must get there first.
-        sync = sync or container.kept or (file.server_size > 0 and tail is None)
+        # New contents are on stable storage before they replace the old ones, or their size.
+        sync = sync or container.kept or tail is None
         await self._writer.store_deferred(file, None if container.size else 0)
         return Upload(file, container, tail, sync)
 
