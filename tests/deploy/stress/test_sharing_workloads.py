@@ -76,6 +76,16 @@ def test_damaged_appends_are_detected(tmp_path, monkeypatch, damage, guarantee):
         assert violated(round_.check) == guarantee
 
 
+def test_a_fault_excuses_a_missing_record_but_no_zeros():
+    mount, line = Mount("m1", "", "strict"), appended.record(1, 10)
+    step = Step("m1", "append", 1.0)
+    append = appended.Append(1, len(line), step, Change(mount, 1.0, failed=True))
+    checker = appended.AppendChecker([append], "strict", Exposure())
+    assert checker.check(appended.Contents("log", b"", step)) == 0
+    with pytest.raises(ViolationError, match="are no record"):
+        checker.check(appended.Contents("log", bytes(len(line)), step))
+
+
 @pytest.mark.parametrize(("mode", "is_retained"), [("strict", True), ("nfs", False)])
 def test_full_disks_excuse_no_loss_of_data_that_strict_has_accepted(mode, is_retained):
     full = Fault("disk-full", "", 0, 10, fills_disk=True)

@@ -104,13 +104,13 @@ class AppendChecker:
     def _check_gaps(
         self, file: Contents, gaps: list[tuple[int, bytes]], missing: list[Append]
     ) -> None:
-        """A lost record can leave zeros. Only a failure of storage can leave a part of it."""
+        """A failure of storage can leave a part of a record, but no fault leaves zeros."""
         lost = [append for append in missing if self._may_be_lost(append)]
         spare = sum(append.size for append in lost)
         may_tear = any(self._exposure.storage_faults(append.change) for append in lost)
         for offset, gap in gaps:
             spare -= len(gap)
-            if spare < 0 or (any(gap) and not may_tear):
+            if spare < 0 or 0 in gap or (gap and not may_tear):
                 detail = (
                     f"{len(gap)} bytes at offset {offset} of {file.name} are no record:"
                     f" {gap[:40]!r}"

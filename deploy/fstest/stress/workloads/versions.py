@@ -1,8 +1,8 @@
 """What a file may contain after a fault has lost some of its changes. Pure.
 
-Writes are lost individually, as on a local disk (docs/spec/guarantees.md, "Write-back"), so
-each byte can come from a different version. A version counts as zeros beyond its end, because the
-new size of a file can survive without the new data.
+Overwrites are lost individually, as on a local disk (docs/spec/guarantees.md, "Write-back"), so
+each byte can come from a different version. A version has no bytes beyond its end, not even zeros,
+because the new size of a file never survives without the new data ("File data").
 """
 
 from collections.abc import Sequence
@@ -40,7 +40,8 @@ def first_foreign_byte(versions: Sequence[bytes], found: bytes) -> int | None:
     foreign = int.from_bytes(b"\1" * size, "little")
     for version in versions:
         difference = (number ^ int.from_bytes(version[:size], "little")).to_bytes(size, "little")
-        foreign &= int.from_bytes(difference.translate(_IS_NONZERO), "little")
+        differs = difference[: len(version)].translate(_IS_NONZERO).ljust(size, b"\1")
+        foreign &= int.from_bytes(differs, "little")
     return foreign.to_bytes(size, "little").index(1) if foreign else None
 
 

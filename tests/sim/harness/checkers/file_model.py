@@ -6,10 +6,12 @@ Each write is a *layer* above the *stable* data. A layer is
 - PUBLISHED after close: visible to all clients, but possibly only in page caches;
 - SYNCED after fsync: durable under every fault.
 
-A fault makes layers *shaky*: a byte in such a layer may have its old or its new value, or zero
-after a power failure. An fsync makes the layer certain again if the writer still had the file open.
-If the file was closed, or a close or fsync of the layer failed, the range stays shaky until it is
-rewritten.
+A fault makes layers *shaky*: a byte in such a layer may have its old or its new value. An fsync
+makes the layer certain again if the writer still had the file open. If the file was closed, or a
+close or fsync of the layer failed, the range stays shaky until it is rewritten.
+
+A byte that has extended the file has no old value: either the file ends before it, or it has its
+new value (docs/spec/guarantees.md, "File data").
 """
 
 from dataclasses import dataclass, field
@@ -62,14 +64,15 @@ class Level(IntEnum):
 
 @dataclass
 class Layer:
-    """One write. ``lost``: no later fsync makes it certain; ``zero``: bytes may read as zero."""
+    """One write. ``lost``: no later fsync makes it certain. ``growth``: the positions that the
+    file can have only by this write."""
 
     offset: int
     data: bytes
     level: Level = Level.DIRTY
     shaky: bool = False
     lost: bool = False
-    zero: bool = False
+    growth: range = range(0)
 
     @property
     def end(self) -> int:
@@ -104,7 +107,9 @@ class FileModel:
 
     def write(self, offset: int, data: bytes) -> None:
         end = offset + len(data)
-        self.layers.append(Layer(offset, data))
+        self._before_resize()
+        growth = range(max(offset, self.size), end) if self.sizes is None else range(0)
+        self.layers.append(Layer(offset, data, growth=growth))
         self.size = max(self.size, end)
         if self.sizes is not None:
             grown = {(max(least, end), max(most, end)) for least, most in self.sizes}
@@ -112,6 +117,7 @@ class FileModel:
 
     def cut(self, size: int) -> None:
         """Record an acknowledged truncation, which is in the operation log."""
+        self._before_resize()
         for layer in self.layers:
             layer.data = layer.data[: max(0, size - layer.offset)]
         self.layers = [layer for layer in self.layers if layer.data]
@@ -119,6 +125,15 @@ class FileModel:
         self.size = self.durable_size = size
         self.sizes = None
         self.unsettled = False
+
+    def _before_resize(self) -> None:
+        """While the size is unknown, a change may extend the file over a write that is lost."""
+        if self.sizes is not None:
+            self._end_growth(min(least for least, _ in self.sizes))
+
+    def _end_growth(self, size: int) -> None:
+        for layer in self.layers:
+            layer.growth = range(layer.growth.start, min(layer.growth.stop, size))
 
     def published(self) -> None:
         """A close was acknowledged."""
@@ -134,7 +149,7 @@ class FileModel:
         for layer in self.layers:
             if not layer.lost:
                 layer.level = Level.SYNCED
-                layer.shaky = layer.zero = False
+                layer.shaky = False
         self._fold()
 
     # --- faults --------------------------------------------------------------------------------
@@ -143,13 +158,14 @@ class FileModel:
         """Record a failed write, close or fsync: the state of all unsynced data is unknown."""
         for layer in self._unsynced():
             layer.shaky = layer.lost = True
+        self._end_growth(self.durable_size)
         self.sizes = self._possible_sizes() | {(self.size, self.size)}
         self.unsettled = True
 
     def servers_lost_power(self, *, held_open: bool) -> None:
         """Record the crash of a chunkserver machine. ``held_open``: an fsync may still follow."""
         for layer in self._unsynced():
-            layer.shaky = layer.zero = True
+            layer.shaky = True
             layer.lost = layer.lost or not held_open
 
     def client_died(self) -> None:
@@ -175,6 +191,8 @@ class FileModel:
         allowed = self.sizes or {(self.size, self.size)}
         if not any(least <= size <= most for least, most in allowed):
             return f"the size is {size}, allowed is {sorted(allowed)}"
+        if self.sizes is not None:
+            self._end_growth(size)
         if self.unsettled:
             self.size = size
         elif self.sizes is not None:
@@ -210,7 +228,9 @@ class FileModel:
         found = self.stable.read(offset, length)
         for layer in self.layers:
             begin, end = max(layer.offset, offset), min(layer.end, offset + length)
-            if begin < end and not layer.lost:
+            if layer.lost:
+                begin, end = max(begin, layer.growth.start), min(end, layer.growth.stop)
+            if begin < end:
                 found[begin - offset : end - offset] = layer.data[
                     begin - layer.offset : end - layer.offset
                 ]
@@ -250,10 +270,8 @@ class FileModel:
         for layer in self.layers:
             if layer.covers(position):
                 byte = layer.data[position - layer.offset]
-                if not layer.shaky:
-                    allowed = {byte}
-                else:
-                    allowed |= {byte, 0} if layer.zero else {byte}
+                is_certain = not layer.shaky or position in layer.growth
+                allowed = {byte} if is_certain else allowed | {byte}
         return allowed
 
     def _fold(self) -> None:

@@ -53,23 +53,36 @@ def test_published_bytes_survive_the_client_but_not_a_power_failure():
     assert file.see_size(4) is None
     assert file.see_bytes(0, 4, b"old!") is not None
     file.servers_lost_power(held_open=False)
-    for seen in (b"oNEW", b"old!", b"oNd\0"):
+    for seen in (b"oNEW", b"old!", b"oNd!"):
         assert file.see_bytes(0, 4, seen) is None, seen
     assert file.see_bytes(0, 4, b"oXEW") is not None
     assert file.see_bytes(0, 4, b"\0NEW") is not None
+    assert file.see_bytes(0, 4, b"oNE\0") is not None
+
+
+def test_a_write_that_has_extended_the_file_never_reads_as_zeros():
+    file = file_with((0, b"head"), (6, b"tail"))
+    file.servers_lost_power(held_open=False)
+    file.client_died()
+    assert file.see_size(8) is None
+    assert file.see_bytes(0, 9, b"head\0\0ta") is None
+    for seen in (b"he\0d\0\0ta", b"head\0\0t\0"):
+        assert file.see_bytes(0, 9, seen) is not None, seen
+    file.cut(10)
+    assert file.see_bytes(8, 2, b"\0\0") is None, "the hole of a later call"
 
 
 def test_an_fsync_after_a_power_failure_makes_open_bytes_certain():
-    file = file_with((0, b"data"))
+    file = file_with((0, b"...."), (0, b"data"))
     file.servers_lost_power(held_open=True)
-    assert file.see_bytes(0, 4, b"d\0ta") is None
+    assert file.see_bytes(0, 4, b"d.ta") is None
     file.synced()
-    assert file.see_bytes(0, 4, b"d\0ta") is not None
+    assert file.see_bytes(0, 4, b"d.ta") is not None
     file.write(0, b"more")
     file.published()
     file.servers_lost_power(held_open=False)
     file.synced()
-    assert file.see_bytes(0, 4, b"da\0e") is None, "nobody held it: an fsync cannot bring it back"
+    assert file.see_bytes(0, 4, b"dare") is None, "nobody held it: an fsync cannot bring it back"
     file.write(0, b"over")
     file.synced()
     assert file.all_synced()
