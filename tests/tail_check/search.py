@@ -16,12 +16,14 @@ VERSION_MAX = 40
 
 
 class Bounds(NamedTuple):
-    """The writer makes ``calls`` calls of these ``kinds``: log (append and fsync), append, sync and
-    truncate. The other client makes ``other_calls``, each a read or an append.
+    """The writer makes ``calls`` calls of these ``kinds``: log (append and fsync), append, sync,
+    overwrite (of uncommitted data) and truncate. The other client makes ``other_calls``, each a
+    read or an append.
 
     Each of the ``faults`` happens at most as often as it is listed. The writer: crash, pause (its
-    session expires), drop (a Commit), unclosed (``CloseTail`` fails). A replica: kill, power, down
-    (for good), timeout. The leader: failover, repair (a copy to a spare or stale replica).
+    session expires), drop (a Commit), unclosed (``CloseTail`` fails). A replica: kill, power (of
+    its machine, or of its disk alone), down (for good), timeout. The leader: failover, repair (a
+    copy to a spare or stale replica).
     """
 
     calls: int
@@ -117,12 +119,13 @@ def _check(world):
         return
     size, history = world.metadata.file.size, world.history
     for replica in world.current:
-        assert history.synced.issubset(replica.disk[:size]), "a synced byte is lost"
-        assert history.synced.issubset(replica.data[:size]), "a synced byte is lost"
-        content = replica.data[:size].ljust(size, b"\0")
-        letters = [one for at, one in enumerate(content) if one or at not in history.at_risk]
-        assert history.written.issuperset(letters), "a byte appears that nobody wrote"
-        assert len(set(letters)) == len(letters), "an append appears twice"
+        for content in (replica.disk[:size], replica.data[:size]):
+            # An overwrite may have replaced a synced letter.
+            assert history.synced.issubset(content + content.lower()), "a synced byte is lost"
+        for content in (replica.disk[:size], replica.data[:size]):
+            is_written = history.written.issuperset(content.ljust(size, b"\0"))
+            assert is_written, "a byte appears that nobody wrote"
+            assert len(set(content.lower())) == size, "an append appears twice"
     assert size >= history.size, "the size goes back"
 
 

@@ -13,12 +13,14 @@ from tidefs.metaserver.state.entries import CutTail, KeepTail
 from tidefs.metaserver.state.operations.registry import OPERATIONS
 
 from ..sim.mutations.mutation import patching
+from . import writer
 from .search import Bounds, ViolationError, explore
 
 QUICK, CI, FULL = pytest.mark.smoke, (pytest.mark.full, pytest.mark.ci), pytest.mark.full
 EXHAUSTIVE = pytest.mark.exhaustive
 
 ANY = "log append sync truncate"
+OVERWRITE = Bounds(2, "log overwrite", "pause", other_calls=1, replicas=1)
 CONFIGURATIONS = {
     "crash": (Bounds(1, faults="crash power"), QUICK),
     "return": (Bounds(1, faults="pause", other_calls=1), QUICK),
@@ -27,6 +29,8 @@ CONFIGURATIONS = {
     "any-calls": (Bounds(3, ANY, "crash"), CI),
     "repair": (Bounds(1, faults="crash repair down", spares=1), CI),
     "drop-return": (Bounds(2, faults="drop pause"), CI),
+    "overwrite": (OVERWRITE, CI),
+    "unsynced-append": (Bounds(2, "append", "crash power"), CI),
     "truncation": (Bounds(3, "log truncate", "timeout crash"), FULL),
     "power-loss": (Bounds(1, faults="crash power power failover"), FULL),
     "three-replicas": (Bounds(1, faults="crash power timeout", replicas=3), FULL),
@@ -136,6 +140,16 @@ DEFECTS = {
         patching(tail_phases, "entry", _one_more_byte),
         Bounds(1, faults="crash"),
         UNWRITTEN,
+    ),
+    "a Commit precedes the sync of its data": (
+        patching(writer, "has_unsynced_growth", lambda _: lambda _: False),
+        Bounds(1, "append", "crash power"),
+        UNWRITTEN,
+    ),
+    "an overwrite of synced data counts as synced": (
+        patching(Tail, "written", lambda _: lambda self, start, end: None),
+        OVERWRITE,
+        LOST,
     ),
     "a grant cuts an open tail": (_cuts_open_tails, Bounds(2, faults="timeout crash"), LOST),
     "a read passes an open tail": (

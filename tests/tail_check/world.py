@@ -1,4 +1,5 @@
-"""The state of the whole model. The file has one chunk, and each append is one unique letter."""
+"""The state of the whole model. The file has one chunk, and each append is one unique letter. An
+overwrite turns a letter into its capital."""
 
 from enum import Enum, auto
 from typing import NamedTuple
@@ -122,8 +123,6 @@ class History(NamedTuple):
     written: frozenset = frozenset(FIRST_DATA)
     synced: frozenset = frozenset(FIRST_DATA)
     size: int = 1
-    at_risk: frozenset = frozenset()
-    """The offsets that were committed without a sync, where a power loss may leave zeros."""
 
 
 class World(NamedTuple):

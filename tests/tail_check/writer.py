@@ -72,6 +72,9 @@ def _call_steps(world, bounds):
         yield None, f"the writer appends {letter} and syncs", _syncing(_appended(world, letter))
     if "sync" in bounds.kinds and writer.synced < len(writer.data):
         yield None, "the writer syncs", _syncing(world)
+    if "overwrite" in bounds.kinds and writer.writing is None and writer.staged is None:
+        for at in range(writer.committed, len(writer.data)):
+            yield None, f"the writer overwrites offset {at}", _overwritten(world, at)
     is_idle = not (writer.has_changes or writer.writing or writer.must_close)
     if "truncate" in bounds.kinds and is_idle and len(writer.data) > 1:
         yield from _truncation_steps(world, len(writer.data) - 1)
@@ -81,6 +84,17 @@ def _appended(world, letter):
     data = world.writer.data
     world = _tail_after(world, "written", len(data), len(data) + 1).with_writer(data=data + letter)
     return world.with_history(written=world.history.written | set(letter))
+
+
+def _overwritten(world, at):
+    writer = world.writer
+    capital = writer.data[at : at + 1].upper()
+    world = _tail_after(world, "written", at, at + 1).with_writer(
+        data=writer.data[:at] + capital + writer.data[at + 1 :],
+        pushed=min(at, writer.pushed),
+        synced=min(at, writer.synced),
+    )
+    return world.with_history(written=world.history.written | set(capital))
 
 
 def _syncing(world):
@@ -111,7 +125,6 @@ def _truncation_steps(world, size):
             written=history.written - gone,
             synced=history.synced - gone,
             size=size,
-            at_risk=history.at_risk - {size},
         ).with_writer(
             known=reply.attributes,
             data=writer.data[:size],
@@ -142,7 +155,17 @@ def _flush_steps(world):
         write = Write(writer.grant, writer.pushed, writer.data[writer.pushed :], False, None)
         yield None, f"the writer sends {write}", _sent(world, write)
     elif writer.has_changes and writer.staged is None and not writer.must_close:
-        yield None, "the writer sends its Commit", world.with_writer(staged=(size, writer.grant))
+        if has_unsynced_growth(writer):
+            write = Write(writer.grant, writer.synced, writer.data[writer.synced :], True, None)
+            yield None, f"the writer sends {write}", _sent(world, write)
+        else:
+            staged = size, writer.grant
+            yield None, "the writer sends its Commit", world.with_writer(staged=staged)
+
+
+def has_unsynced_growth(writer):
+    """See `client/file_io/commit.py`."""
+    return writer.synced < len(writer.data)
 
 
 def _offer(world):
@@ -240,8 +263,6 @@ def _commit_step(world):
     world = _tail_after(world, "committed", writer.known, predicted).with_writer(
         known=reply.attributes, committed=size, pushed=max(size, writer.pushed), is_refused=False
     )
-    unsynced = range(max(writer.synced, writer.committed), size)
-    world = world.with_history(at_risk=world.history.at_risk.union(unsynced))
     return None, f"the size {size} is committed", _returned_if_done(world)
 
 
@@ -317,6 +338,8 @@ def _replayed(world, writer):
     letters = b"".join(writer.data[start:end] for start, end in ranges)
     # The other letters are neither written again nor reported as lost, so they must be durable.
     taken = set(writer.data[writer.committed :]) - set(letters)
+    if letters != letters.lower():  # only appends are merged; other data gets a conflict copy
+        letters = b""
     world = _on_top(world, letters).with_history(synced=world.history.synced | taken)
     if writer.owed is None:
         return world
