@@ -66,6 +66,13 @@ class FileModel:
         self.informed &= {mount}
         self._at_risk_since_s.setdefault(mount, now_s())
 
+    def note_hole(self, end: int) -> None:
+        """Record that the last change has filled the file with zeros up to ``end``, if a fault had
+        left it shorter."""
+        shortest = min(self.versions, key=len)
+        if self.in_doubt and len(shortest) < end:
+            self.versions.insert(-1, resized(shortest, end))
+
     def at_risk(self, mounts: list[Mount]) -> list[Change]:
         """The oldest unsynced change of each mount that has one."""
         since_s = self._at_risk_since_s
@@ -178,7 +185,8 @@ class Access:
         by_name = self._has_current_paths and self._rng.random() < 0.5
         target = self._path if by_name else self._open("O_RDWR")
         end = self.file.base + size
-        with self._change(f"truncate to {end} bytes", resized(self.file.contents, size)):
+        contents = resized(self.file.contents, size)
+        with self._change(f"truncate to {end} bytes", contents, hole_end=size):
             os.truncate(target, end)
 
     def allocate(self) -> None:
@@ -206,7 +214,8 @@ class Access:
             data, descriptor = self._rng.randbytes(length), self._open("O_RDWR")
             what = f"write {self._range(offset, length)} through a mapping"
             contents = overwritten(self.file.contents, offset, data)
-            with suppress(OSError), self._change(what, contents, UNSUPPORTED, syncs=True):
+            change = self._change(what, contents, UNSUPPORTED, syncs=True, hole_end=offset)
+            with suppress(OSError), change:
                 file_calls.write_mapped(descriptor, data, self.file.base + offset, self._scratch)
 
     def read_mapped(self) -> None:
@@ -287,7 +296,8 @@ class Access:
             size, end = os.fstat(descriptor).st_size - file.base, max(map(len, file.versions))
         if size < end:
             contents = overwritten(file.contents, end, b"x")
-            with self._change(f"write {self._range(end, 1)}, fsync", contents, syncs=True):
+            what = f"write {self._range(end, 1)}, fsync"
+            with self._change(what, contents, syncs=True, hole_end=end):
                 file_calls.write_all(descriptor, b"x", file.base + end)
                 os.fsync(descriptor)
             if any(self._read("O_RDWR", size, end - size)):
@@ -343,14 +353,14 @@ class Access:
         (offset, length), descriptor = self._extent(), self._open(kind)
         data = self._rng.randbytes(length)
         contents = overwritten(self.file.contents, offset, data)
-        with self._change(
-            f"write {self._range(offset, length)} with {kind}", contents, syncs=kind == "O_DSYNC"
-        ):
+        what = f"write {self._range(offset, length)} with {kind}"
+        with self._change(what, contents, syncs=kind == "O_DSYNC", hole_end=offset):
             file_calls.write_all(descriptor, data, self.file.base + offset)
 
     def _fallocate(self, verb: str, mode: int, offset: int, length: int, contents: bytes) -> None:
         descriptor, what = self._open("O_RDWR"), f"{verb} {self._range(offset, length)}"
-        with suppress(OSError), self._change(what, contents, UNSUPPORTED):
+        hole_end = 0 if mode else offset + length
+        with suppress(OSError), self._change(what, contents, UNSUPPORTED, hole_end=hole_end):
             fallocate(descriptor, mode, self.file.base + offset, length)
 
     def _inner_extent(self) -> tuple[int, int]:
@@ -428,15 +438,27 @@ class Access:
 
     @contextmanager
     def _change(
-        self, what: str, contents: bytes, expected: Collection[int] = (), *, syncs: bool = False
+        self,
+        what: str,
+        contents: bytes,
+        expected: Collection[int] = (),
+        *,
+        syncs: bool = False,
+        hole_end: int = 0,
     ) -> Iterator[None]:
+        """``hole_end``: the size up to which the call extends a shorter file with zeros."""
         self.file.change(self._mount, contents)
         try:
             with self._operation(what, expected, reports=True, syncs=syncs):
                 yield
         except OSError:
             self.file.retract()
+            hole_end = 0
             raise
+        finally:
+            if hole_end:
+                self.file.note_faults(self._worker.log)
+                self.file.note_hole(hole_end)
 
     def _range(self, offset: int, length: int) -> str:
         return f"{length} bytes at {self.file.base + offset}"
