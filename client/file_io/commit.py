@@ -141,7 +141,7 @@ class Committer:
         self._stored(file, attempt, request, reply)
 
     async def _sync_growth(
-        self, file: File, attempt: _Attempt, growth: list[UnsyncedChunk], retry: Retry
+        self, file: File, attempt: _Attempt, growth: list[UnsyncedChunk], retry: Retry | None
     ) -> bool:
         """Sync these chunks. Return False after a failure, which ends the attempt.
 
@@ -169,7 +169,8 @@ class Committer:
         file.writes.commit_failed(attempt.written)
         for index in failures:
             self._pusher.give_up_grant(file, index)
-        await self._pusher.before_retry(file, None, failures[min(failures)], retry)
+        failure = failures[min(failures)]
+        await self._pusher.before_retry(file, None, failure, retry or self._backend.retry())
         return False
 
     async def _report_resent(self, file: File) -> None:
@@ -181,9 +182,9 @@ class Committer:
             await self.report_overwrite(file, file.server_mtime_ns)
         file.writes.unsynced.was_resent = False
 
-    def stage(self, file: File, inline_base: int, retry: Retry) -> Awaitable[Staged | None]:
+    def stage(self, file: File, inline_base: int, retry: Retry | None) -> Awaitable[Staged | None]:
         """Build the Commit for the pushed data of a file under a write lease, for the write-back
-        log. None: as for ``commit``, the data is dirty again.
+        log. None: as for ``commit``, the data is dirty again. ``retry`` is None in a first attempt.
 
         The result must be awaited, but needs no lock: a writer can continue during the sync."""
         attempt, request = self._chunks(file)

@@ -185,7 +185,7 @@ class DeferredWrites:
     ) -> Staged:
         """Raise NO_REPLICA only after the time that a restart of a chunkserver takes, and only if
         the log has no rename or link of the file, which parked data would make a lost change."""
-        retry, until_s = self._backend.retry(), trio.current_time() + PARKED_AFTER_MS / 1000
+        retry, until_s = None, 0.0
         while True:
             try:
                 return await self._stage(file, inline_base, again)
@@ -194,6 +194,9 @@ class DeferredWrites:
                     raise
                 if session != self._backend.meta.session:  # the replay decides about late data
                     raise TideError(Code.SESSION_EXPIRED, f"session {session}") from error
+                if retry is None:
+                    retry = self._backend.retry()
+                    until_s = trio.current_time() + PARKED_AFTER_MS / 1000
                 requests = self._write_back.log.requests_for(file.inode)
                 is_named = any(isinstance(request, Rename | Link) for request in requests)
                 if trio.current_time() >= until_s and not is_named:
@@ -205,7 +208,7 @@ class DeferredWrites:
             async with file.writes.lock, Quiesced(file.writes):
                 self._writer.pusher.void_reservations(file, all_sessions=True)
                 self._writer.pusher.redo_all(file)
-        retry = self._backend.retry()
+        retry = None
         while True:
             async with file.writes.lock, Quiesced(file.writes):
                 before = file.writes.changes.redone
@@ -222,3 +225,4 @@ class DeferredWrites:
                 staging = self._writer.committer.stage(file, inline_base, retry)
             if (staged := await staging) is not None:
                 return staged
+            retry = retry or self._backend.retry()

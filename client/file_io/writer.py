@@ -386,12 +386,12 @@ class Writer:
     async def stage_synced(self, file: File, inline_base: int) -> Staged:
         """Put all changes of a file that no other task uses on stable storage, and return their
         Commit."""
-        before, retry = None, self._backend.retry()
+        before = None
         while before != file.writes.changes.redone:
             before = file.writes.changes.redone
             await self.push_all(file)
             await self._syncer.sync(file)
-        staged = await self.committer.stage(file, inline_base, retry)
+        staged = await self.committer.stage(file, inline_base, None)
         assert staged is not None, "no growth is left to sync"
         return staged
 

@@ -105,21 +105,21 @@ async def test_unchanged_chunks_are_not_checked(autojump_clock, leader, monkeypa
 async def test_a_lost_server_is_noticed_soon_and_its_return_as_well(autojump_clock, leader):
     leader.lose(2)
     await trio.sleep(1.1)
-    assert leader.maintenance.summary == (CHUNKS, 0, 0, [])
+    assert leader.maintenance.summary[:4] == (CHUNKS, 0, 0, [])
     leader.register(2)
     await trio.sleep(1.1)
-    assert leader.maintenance.summary == (0, 0, 0, [])
+    assert leader.maintenance.summary[:4] == (0, 0, 0, [])
 
 
 async def test_summary_never_counts_more_chunks_than_exist(autojump_clock, leader):
     for server in (1, 2, 3):
         leader.lose(server)
     await trio.sleep(1.1)
-    assert leader.maintenance.summary == (CHUNKS, CHUNKS, 0, [])
+    assert leader.maintenance.summary[:4] == (CHUNKS, CHUNKS, 0, [])
     for left in (2, 0):
         leader.cluster.do(SetAttributes(leader.inode, size=left * CHUNK_BYTES))
         assert leader.cluster.state.totals.chunks == left
-        assert leader.maintenance.summary == (left, left, 0, [])
+        assert leader.maintenance.summary[:4] == (left, left, 0, [])
 
 
 async def test_chunks_that_cannot_gain_replicas_are_not_rechecked(

@@ -414,7 +414,7 @@ async def test_only_replica_is_read_even_if_damaged(tmp_path, nursery):
     assert numbers(read) == {11}
 
 
-async def test_unclean_replica_is_used_only_if_there_is_no_clean_one(server):
+async def test_unclean_replica_is_not_used_while_a_clean_one_may_return(server):
     servers = await chunkservers(server)
     client, inode, place = await written_file(server, servers)
     for one in servers[:2]:
@@ -424,10 +424,8 @@ async def test_unclean_replica_is_used_only_if_there_is_no_clean_one(server):
     await servers[2].report()
     unclean = await again(server, servers[2])
 
-    async def only():
-        return numbers((await client.layout(inode))[0]) == {unclean.number}
-
-    await eventually(only)
+    assert not unclean.peer.closed
+    assert numbers((await client.layout(inode))[0]) == set()
     await again(server, servers[0])
 
     async def clean():

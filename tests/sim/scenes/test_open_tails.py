@@ -7,6 +7,7 @@ import pytest
 import trio
 from tidefs.client.file_io import writer
 from tidefs.client.modlog import flusher, schedule
+from tidefs.client.modlog.tails import SYNCS_AFTER_RECALL
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
@@ -365,7 +366,7 @@ def test_a_snapshot_of_its_volume_waits_without_blocking_other_files():
         other = await stage.mount("c1")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(administer, stage, SNAPSHOT)
-            await stage.seen("size of inode")
+            await stage.seen("size of /log")
             with trio.fail_after(2):
                 await save(other, OTHER, HEAD)
                 await other.sync_directory(())
@@ -392,6 +393,7 @@ def test_a_cut_off_writer_that_is_idle_is_recovered_without_a_change():
         await until(lambda: logger.logged_size == len(logger.data))
         with cut_off(stage):
             await until(lambda: not tables(stage).tails.open)
+        await logger.sync(SYNCS_AFTER_RECALL)  # the mount has retired the idle tail too
         await logger.get_ahead()
         stage.kill("c0")
         assert await contents(await stage.mount("c1"), LOG) == logger.data
