@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Container, Iterable, Sequence
 from itertools import takewhile
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 import trio
 from msgspec.structs import replace
@@ -35,7 +35,6 @@ from .stale_locks import StaleLocks
 from .tails import Tails
 
 if TYPE_CHECKING:
-    from ..file_io.file import File
     from . import replay as replaying
     from .replay import Replay
 else:
@@ -89,7 +88,7 @@ class WriteBackUsers(Protocol):
     def lost(self, record: Record, cause: TideError) -> None:
         """Report a change that was not applied."""
 
-    def park(self, file: File, error: TideError) -> None:
+    def park(self, file: Any, error: TideError) -> None:
         """Retain the buffered data of a file outside the log."""
 
     async def store_parked(self, request: Rename | Link) -> None:
