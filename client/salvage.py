@@ -15,7 +15,7 @@ class Outcome(IntEnum):
     LOST = 0
     """It was not applied."""
     WAITING = 1
-    """Its data waits for space on the chunkservers. It is lost if its client ends."""
+    """Its data waits for space or for a replica. It is lost if its client ends."""
     COPIED = 2
     """Its file is a conflict copy."""
     MERGED = 3

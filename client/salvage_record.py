@@ -18,7 +18,7 @@ CAUSE_SHOWN_CHARACTERS = 400
 
 NOUNS = {
     Outcome.LOST: ("lost change", "lost changes"),
-    Outcome.WAITING: ("file that waits for space", "files that wait for space"),
+    Outcome.WAITING: ("file that waits to be stored", "files that wait to be stored"),
     Outcome.COPIED: ("conflict copy", "conflict copies"),
     Outcome.MERGED: ("merged directory", "merged directories"),
     Outcome.RESTRICTED: ("restriction of permissions", "restrictions of permissions"),
@@ -27,7 +27,10 @@ NOUNS = {
 }
 REMEDIES = {
     Outcome.LOST: "check the file, and repeat the change if you still need it",
-    Outcome.WAITING: "delete files or add a disk, and do not kill the mount",
+    Outcome.WAITING: (
+        "do not kill the mount. For space, delete files or add a disk; for a replica, start the"
+        " chunkservers"
+    ),
     Outcome.COPIED: "compare the versions, and delete what you do not need",
     Outcome.MERGED: "check that the entries of both machines belong together",
     Outcome.RESTRICTED: "check the permissions, and widen them with chmod if they are too strict",

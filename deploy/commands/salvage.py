@@ -51,8 +51,8 @@ def salvage(
     the unsent files to DESTINATION/files/, under their original paths, and lists all changes in
     DESTINATION/changes.txt. Files of which only parts were saved go to DESTINATION/fragments/.
     Without DESTINATION, the caches are only listed. With CACHE, the list has each lost change,
-    conflict copy, merged directory, restriction of permissions, lost lock and file that waits for
-    space, with its remedy.
+    conflict copy, merged directory, restriction of permissions, lost lock and waiting file, with
+    its remedy.
 
     The command needs neither a server nor access to the cluster. The cache may be in use or
     damaged, and only --discard changes it.
@@ -142,7 +142,7 @@ def _print_list(found: list[Cache], cache: str | None, *, as_json: bool) -> None
 
 def _discard(found: list[Cache], *, yes: bool, as_json: bool) -> None:
     """Empty the quarantines. What a mount saves during the confirmation is retained, and so is the
-    only durable copy of data that waits for space."""
+    only durable copy of data that waits to be stored."""
     chosen = [one for one in found if one.has_discardable]
     if found and not chosen:
         notices = on_one_line("; ".join(found[0].notices))
