@@ -70,7 +70,7 @@ class ChunkManager:
         self._driver = driver
         self._clock = clock
         facts = ClusterFacts(state.chunkservers, self._replica_count, version_of(term, 0))
-        self.servers = Chunkservers(config.chunkserver_dead * 10**6, config.domain_label, facts)
+        self.servers = Chunkservers(facts, config.chunkserver_dead * 10**6, config.domain_label)
         self.servers.drain(state.draining())
         self.connections = ChunkserverConnections()
         hold_ns = DUPLICATE_HOLD_TIMEOUTS * config.chunkserver_dead * 10**6

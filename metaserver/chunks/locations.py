@@ -33,10 +33,10 @@ class Damage(NamedTuple):
 class ClusterFacts(NamedTuple):
     """What the table needs to know about replicas that no server has reported."""
 
-    admitted: Callable[[], Iterable[int]] = tuple
+    admitted: Callable[[], Iterable[int]]
     """Returns the ids of all chunkservers, including those that this leader has not seen."""
-    replica_count: Callable[[int], int] = lambda handle: 0
-    first_version: int = 0
+    replica_count: Callable[[int], int]
+    first_version: int
     """The lowest chunk version of this term. Only a server that has registered has a later one."""
 
 
@@ -155,13 +155,11 @@ class Chunkserver:
 class Chunkservers:
     """All chunkservers, and the holders of each chunk."""
 
-    def __init__(
-        self, dead_ns: int, domain_label: str = "", facts: ClusterFacts | None = None
-    ) -> None:
+    def __init__(self, facts: ClusterFacts, dead_ns: int, domain_label: str = "") -> None:
         """``dead_ns``: a server that is silent for longer is down, even if connected.
         ``domain_label``: servers with the same value of this label form a failure domain."""
         self._dead_ns = dead_ns
-        self._facts = facts or ClusterFacts()
+        self._facts = facts
         self.reverted: set[int] = set()
         """The servers that have gone back in time, until they register (`reverted.py`)."""
         self._domain_label = domain_label

@@ -11,7 +11,7 @@ from tidefs.tests.tidy.packages import ROOT
 pytestmark = pytest.mark.timeout(900)
 
 SEMANTICS, STRESS = (
-    (ROOT / f"docs/guide/{name}.md").read_text() for name in ("semantics", "stress")
+    (ROOT / "docs" / page).read_text() for page in ("guide/semantics.md", "guide/stress.md")
 )
 EXAMPLES = dict(re.findall(r"```console\n\$ (.*?)\n(.*?)```", SEMANTICS + STRESS, re.S))
 SAVED = dict(re.findall(r"as `(\w+\.txt)`:\n\n```text\n(.*?)```", SEMANTICS, re.S))

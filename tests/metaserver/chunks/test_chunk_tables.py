@@ -11,6 +11,7 @@ from tidefs.metaserver.chunks.placement import Candidate, place
 from tidefs.metaserver.chunks.rereplication import CopyOrder, need_of, next_copies
 from tidefs.metaserver.chunks.reservations import HandleAllocator, Reservations, VersionCounter
 from tidefs.metaserver.state.records import ChunkRecord
+from tidefs.tests.metaserver.chunks.facts import ALL_KNOWN
 
 # --- handles -------------------------------------------------------------------------------------
 
@@ -111,7 +112,7 @@ def test_same_seed_gives_same_placement():
 
 
 def known(*numbers):
-    servers = Chunkservers(dead_ns=100)
+    servers = Chunkservers(ALL_KNOWN, dead_ns=100)
     for number in numbers:
         servers.register(ServerAddress(number, f"h{number}", []), 1, 20 * GIB, 10 * GIB, 0)
         servers.report(number, [], last=True)

@@ -10,6 +10,7 @@ from tidefs.fs.messages.base import Done
 from tidefs.fs.messages.locations import ServerAddress
 from tidefs.metaserver.chunks.locations import Chunkservers, Replica
 from tidefs.metaserver.chunks.replicas import DELETED_AT_ONCE, Deletion
+from tidefs.tests.metaserver.chunks.facts import ALL_KNOWN
 
 SERVERS = (1, 2)
 MANY = range(1, 3 * DELETED_AT_ONCE + 2)
@@ -29,7 +30,7 @@ class Peer:
 
 class Place:
     def __init__(self):
-        self.servers = Chunkservers(dead_ns=1)
+        self.servers = Chunkservers(ALL_KNOWN, dead_ns=1)
         for server in SERVERS:
             self.servers.register(ServerAddress(server, "", []), 1, 1, 1, 0)
             for handle in MANY:

@@ -7,13 +7,14 @@ from tidefs.fs.limits import GIB
 from tidefs.fs.messages.chunk import ChunkReport
 from tidefs.fs.messages.locations import ServerAddress
 from tidefs.metaserver.chunks.locations import Chunkservers, Damage, Replica
+from tidefs.tests.metaserver.chunks.facts import ALL_KNOWN
 
 SERVERS = (1, 2, 3, 4)
 HANDLES = (*range(60, 70), 1 << 40)
 
 
 def known():
-    servers = Chunkservers(dead_ns=100)
+    servers = Chunkservers(ALL_KNOWN, dead_ns=100)
     for number in SERVERS:
         servers.register(ServerAddress(number, f"h{number}", []), 1, 20 * GIB, 10 * GIB, 0)
         servers.report(number, [], last=True)

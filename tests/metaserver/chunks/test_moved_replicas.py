@@ -7,12 +7,13 @@ from tidefs.fs.messages.chunk import ChunkReport
 from tidefs.fs.messages.locations import ServerAddress
 from tidefs.metaserver.chunks.garbage_collection import ChunkView, GarbageCollector
 from tidefs.metaserver.chunks.locations import Chunkservers
+from tidefs.tests.metaserver.chunks.facts import ALL_KNOWN
 
 
 @pytest.mark.parametrize("clean", [True, False])
 @pytest.mark.parametrize("has_copy", [True, False])
 def test_nothing_is_surplus_until_the_former_owner_has_reported(clean, has_copy):
-    servers, chunk = Chunkservers(10**9), SimpleNamespace(version=5)
+    servers, chunk = Chunkservers(ALL_KNOWN, 10**9), SimpleNamespace(version=5)
     view = ChunkView(servers, lambda _: chunk, lambda _: False, lambda _: (), lambda *_: 1)
 
     def register(number):

@@ -14,13 +14,14 @@ from tidefs.metaserver.chunks.replica_mover import (
     rank_of,
     uneven_pairs,
 )
+from tidefs.tests.metaserver.chunks.facts import ALL_KNOWN
 
 SPACE = 100 * GIB
 
 
 def servers(*racks, used=None, hosts=None):
     """Register one server per item of ``racks``, numbered from 1. An empty item means no label."""
-    known = Chunkservers(dead_ns=100, domain_label="rack")
+    known = Chunkservers(ALL_KNOWN, dead_ns=100, domain_label="rack")
     for number, rack in enumerate(racks, start=1):
         labels = ("disk=ssd", f"rack={rack}") if rack else ()
         host = hosts[number - 1] if hosts else f"h{number}"

@@ -12,6 +12,7 @@ from tidefs.metaserver.chunks.placement import place
 from tidefs.metaserver.chunks.replica_mover import uneven_pairs
 from tidefs.metaserver.service.health.servers import check_disks
 from tidefs.metaserver.service.trash_purger import TrashPurger
+from tidefs.tests.metaserver.chunks.facts import ALL_KNOWN
 
 
 @pytest.mark.parametrize(
@@ -25,7 +26,7 @@ from tidefs.metaserver.service.trash_purger import TrashPurger
     ],
 )
 def test_each_finding_names_host_path_and_cause(state, cause, free_bytes, expected):
-    servers = Chunkservers(dead_ns=1)
+    servers = Chunkservers(ALL_KNOWN, dead_ns=1)
     servers.register(ServerAddress(9, "alpha", []), 1, 1000, 1000, 0)
     servers.set_disks(9, [DiskStatus("/mnt/sdb", "1", state, cause, 1000, free_bytes, 10, 3)])
     leader = SimpleNamespace(chunks=SimpleNamespace(servers=servers))
@@ -42,7 +43,7 @@ def test_each_finding_names_host_path_and_cause(state, cause, free_bytes, expect
     ("free_mib", "is_purged"), [((0, 60), True), ((0, 200), False), ((30, 30), False)]
 )
 def test_the_trash_is_purged_for_a_full_disk_whose_chunks_cannot_move(free_mib, is_purged):
-    servers = Chunkservers(dead_ns=1)
+    servers = Chunkservers(ALL_KNOWN, dead_ns=1)
     servers.register(ServerAddress(9, "alpha", []), 1, 600 * MIB, sum(free_mib) * MIB, 0)
     servers.set_disks(9, [DiskStatus("/", "1", OK, "", 300 * MIB, n * MIB, 1, 1) for n in free_mib])
     keeper = SimpleNamespace(
@@ -52,7 +53,7 @@ def test_the_trash_is_purged_for_a_full_disk_whose_chunks_cannot_move(free_mib, 
 
 
 def test_a_server_without_inodes_is_no_target():
-    servers = Chunkservers(dead_ns=1)
+    servers = Chunkservers(ALL_KNOWN, dead_ns=1)
     for number, free_bytes in ((1, 1000), (2, 200)):
         servers.register(ServerAddress(number, "alpha", []), 1, 1000, free_bytes, 0)
     assert list(uneven_pairs(servers.up()))

@@ -15,6 +15,7 @@ from tidefs.metaserver.chunks.rereplication import due_need
 from tidefs.metaserver.service import maintenance_windows
 from tidefs.metaserver.state.entries import ChooseReplicaCount, SetWindows
 from tidefs.metaserver.state.versions import CLUSTER_SETTINGS
+from tidefs.tests.metaserver.chunks.facts import ALL_KNOWN
 from tidefs.tests.metaserver.group_live import LiveGroup
 from tidefs.tests.metaserver.live import FakeChunkserver, Metaserver, eventually, until
 from tidefs.tests.metaserver.placing import again, chunkservers, numbers, refused, written_file
@@ -97,7 +98,7 @@ async def test_nothing_is_rebalanced_until_maintenance_stops(server):
     [(3, 2, 1, 0), (3, 1, 1, 1), (3, 1, 2, 1), (2, 1, 1, 0), (4, 2, 1, 1)],
 )
 def test_a_chunk_at_risk_is_replicated_despite_maintenance(wanted, up, away, missing):
-    servers = Chunkservers(dead_ns=100)
+    servers = Chunkservers(ALL_KNOWN, dead_ns=100)
     for number in range(1, up + away + 1):
         servers.register(ServerAddress(number, f"h{number}", []), 1, GIB, GIB, 0)
         servers.report(number, [ChunkReport(7, 1, True)], last=True)

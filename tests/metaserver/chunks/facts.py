@@ -1,0 +1,6 @@
+"""For tables of chunkservers without a cluster."""
+
+from tidefs.metaserver.chunks.locations import ClusterFacts
+
+ALL_KNOWN = ClusterFacts(admitted=tuple, replica_count=lambda handle: 0, first_version=0)
+"""No server exists beyond those that the test registers."""
