@@ -432,9 +432,27 @@ async def test_an_unlinked_file_works_until_it_is_closed(autojump_clock, cluster
         assert not cluster.chunks
 
 
+async def synced_file(cluster, mount, size=3 * MIB):
+    """Only overwrites are committed without a sync."""
+    inode, handle = await new_file(mount)
+    await mount.write(handle, 0, b"0" * size)
+    await mount.fsync(handle, False)
+    cluster.syncs.clear()
+    return inode, handle
+
+
+async def test_growth_is_synced_before_its_commit(autojump_clock, cluster, on):
+    async with on("nfs") as mount:
+        _, handle = await new_file(mount)
+        await mount.write(handle, 0, b"a" * 3 * MIB)
+        await mount.flush(handle)
+        (chunk,) = cluster.chunks.values()
+        assert chunk.synced == b"a" * 3 * MIB
+
+
 async def test_fsync_syncs_what_was_pushed_before(autojump_clock, cluster, on):
     async with on("nfs") as mount:
-        inode, handle = await new_file(mount)
+        inode, handle = await synced_file(cluster, mount)
         await mount.write(handle, 0, b"a" * 3 * MIB)
         await mount.flush(handle)
         assert cluster.syncs == []
@@ -473,7 +491,7 @@ async def refused(awaitable):
 async def test_fsync_reports_data_lost_in_a_power_failure_once(autojump_clock, cluster, on):
     """As with NFSv3's write verifier: data evicted from the cache cannot be resent."""
     async with on("nfs") as mount:
-        inode, handle = await new_file(mount)
+        inode, handle = await synced_file(cluster, mount)
         await mount.write(handle, 0, b"a" * 3 * MIB)
         await mount.flush(handle)
         cluster.crash_machine()
@@ -517,7 +535,7 @@ async def test_uncommitted_data_is_pushed_again_after_a_power_failure(autojump_c
 async def test_fsync_completes_if_the_lost_data_was_truncated_away(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         inode, handle = await new_file(mount)
-        await mount.write(handle, 0, b"a" * MIB)
+        await mount.write(handle, 0, b"a" * 2 * MIB)
         await mount.fsync(handle, False)
         await mount.write(handle, MIB, b"b" * MIB)
         await mount.flush(handle)
@@ -530,7 +548,7 @@ async def test_fsync_completes_if_the_lost_data_was_truncated_away(autojump_cloc
 
 async def test_fsync_of_a_file_that_others_wrote(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
-        inode, handle = await new_file(first)
+        inode, handle = await synced_file(cluster, first)
         await first.write(handle, 0, b"a" * 3 * MIB)
         await first.flush(handle)
         opened = await second.open(inode, os.O_RDONLY)
@@ -671,7 +689,7 @@ async def test_a_release_flushes_what_a_mapping_wrote_after_the_close(autojump_c
         assert isinstance(cluster.calls[-1], meta.Commit)
 
 
-async def test_a_commit_of_a_later_chunk_does_not_truncate_pushes_in_flight(
+async def test_no_commit_extends_a_file_over_pushes_in_flight(
     autojump_clock, cluster, on, small
 ):
     """Of several concurrent pushes, one to the next chunk may arrive first."""
@@ -693,7 +711,7 @@ async def test_a_commit_of_a_later_chunk_does_not_truncate_pushes_in_flight(
                 await mount.write(handle, offset, data[offset : offset + piece])
                 await trio.sleep(0.1)
             commits = [call for call in cluster.calls if isinstance(call, meta.Commit)]
-            assert max(commit.size for commit in commits) > chunk
+            assert all(commit.size <= 2 * piece for commit in commits)
             late.set()
             await mount.flush(handle)
             assert cluster.content(inode) == data
