@@ -35,14 +35,23 @@ class FailedWriters:
         self._has_work = trio.Event()
 
     async def returned(self, session: int, inodes: Sequence[int], *, failed: bool) -> None:
-        """Handle ``ReturnGrants``."""
-        writers = self._state.writers
-        handles = [one for inode in sorted({*inodes}) for one in writers.chunks_of(session, inode)]
-        for at in range(0, len(handles), WRITERS_DROPPED_MAX):
-            some = handles[at : at + WRITERS_DROPPED_MAX]
-            await self._driver.perform(
-                AddWriter(FAULT, some) if failed else DropWriter(session, some, failed=False)
-            )
+        """Handle ``ReturnGrants``.
+
+        After a failure, a file without leases is invalidated before the reply, because nothing else
+        makes the next open wait for that. ``run`` handles the others: the sender may be unable to
+        answer a recall until it has the reply.
+        """
+        chunks_of = self._state.writers.chunks_of
+        chunks = [(inode, one) for inode in sorted({*inodes}) for one in chunks_of(session, inode)]
+        for at in range(0, len(chunks), WRITERS_DROPPED_MAX):
+            some = chunks[at : at + WRITERS_DROPPED_MAX]
+            handles = [handle for _, handle in some]
+            if not failed:
+                await self._driver.perform(DropWriter(session, handles, failed=False))
+            elif self._leases.conflicts(NO_SESSION, (inode for inode, _ in some)):
+                await self._driver.perform(AddWriter(FAULT, handles))
+            else:
+                await self._doubt(FAULT, handles, recalls=False)
 
     async def before_close(self, session: int) -> None:
         """Leave no more records than ``EndSession`` deletes."""
