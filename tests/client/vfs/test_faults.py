@@ -90,6 +90,8 @@ async def test_a_crashed_chunkserver_loses_no_synced_data(autojump_clock, cluste
 async def test_a_failed_sync_is_done_again_under_a_new_grant(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         inode, handle = await new_file(mount)
+        await mount.write(handle, 0, b"0" * MIB)
+        await mount.fsync(handle, False)
         await mount.write(handle, 0, b"a" * MIB)
         await mount.flush(handle)
         cluster.weather.sync_failures = [failed(), failed()]

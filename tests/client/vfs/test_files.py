@@ -689,9 +689,7 @@ async def test_a_release_flushes_what_a_mapping_wrote_after_the_close(autojump_c
         assert isinstance(cluster.calls[-1], meta.Commit)
 
 
-async def test_no_commit_extends_a_file_over_pushes_in_flight(
-    autojump_clock, cluster, on, small
-):
+async def test_no_commit_extends_a_file_over_pushes_in_flight(autojump_clock, cluster, on, small):
     """Of several concurrent pushes, one to the next chunk may arrive first."""
     piece, chunk = 64 * KIB, 256 * KIB
     with small(), pytest.MonkeyPatch.context() as patch:

@@ -42,6 +42,8 @@ async def test_the_next_fsync_confirms_the_writes_of_the_predecessor(autojump_cl
     async with on("nfs") as mount:
         inode, handle = await new_file(mount)
         await mount.write(handle, 0, bytes(MIB))
+        await mount.fsync(handle, False)
+        await mount.write(handle, 0, b"a" * MIB)
         await mount.flush(handle)
         before = mount.vfs.core.files.peek(inode).writes.unsynced
         await take_over(mount)

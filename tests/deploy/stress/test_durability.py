@@ -14,7 +14,7 @@ from tidefs.tests.deploy.stress.local_round import local_round
     [
         (2, False, b"NEW!", None),
         (2, False, b"old", SURVIVES),
-        (2, False, b"\0\0\0\0", SURVIVES),
+        (2, False, b"\0\0\0\0", GENUINE),
         (2, False, None, SURVIVES),
         (2, False, b"NEX!", GENUINE),
         (1, False, b"oEd", None),

@@ -56,7 +56,7 @@ async def test_snapshot_that_would_expose_truncated_data_is_refused(server, serv
     for one in servers:
         one.failing.add(chunk.SetVersion)
     error = await refused(Code.UNAVAILABLE, client.call(CreateSnapshot(1, b"one")))
-    assert f"inode {inode}" in error.detail
+    assert error.detail.startswith("/file must be truncated")
 
 
 async def test_a_file_does_not_grow_over_truncated_data_during_a_snapshot(server, servers):

@@ -12,7 +12,17 @@ from tidefs.fs.limits import BUFFERED_FILE_MAX_BYTES
 from tidefs.tests.tiers import full
 
 from ..harness.stage import Stage, play
-from .unsynced_appends import APPEND, MODES, OLD, PATH, TAIL, appended, assert_one_copy, put
+from .unsynced_ends import (
+    APPEND,
+    MODES,
+    OLD,
+    PATH,
+    TAIL,
+    appended,
+    assert_one_copy,
+    overwritten,
+    put,
+)
 
 
 async def overwrite(user):
@@ -62,7 +72,7 @@ def test_a_change_after_an_fsync_that_met_a_fault(mode, fault):
 @pytest.mark.slow
 @pytest.mark.parametrize("change", [overwrite, append, replace, truncate])
 @pytest.mark.parametrize("mode", MODES)
-def test_a_change_at_each_step_of_an_fsync_that_sends_data_again(mode, change):
+def test_a_change_at_each_step_of_an_fsync_after_a_power_loss(mode, change):
     was_last = False
 
     async def scene(stage: Stage) -> None:
@@ -91,53 +101,40 @@ def test_a_change_at_each_step_of_an_fsync_that_sends_data_again(mode, change):
         step += 1
 
 
-@pytest.mark.parametrize("writer", ["c0", "c1"])
-def test_data_of_an_interrupted_fsync_does_not_overwrite_a_later_version(writer):
+@pytest.mark.parametrize("mode", ["afs", "coda"])
+def test_a_published_append_needs_no_resending(mode):
     async def scene(stage: Stage) -> None:
-        users = {"c0": await stage.mount("c0", "coda"), "c1": await stage.mount("c1", "afs")}
-        file = await appended(users["c0"])
+        await appended(await stage.mount("c0", mode))
+        other = await stage.mount("c1", "afs")
+        await other.read_all(PATH)
+        stage.kill("c0")
         cut_the_power(stage)
-
-        async def fsync() -> None:
-            with suppress(TideError):
-                await file.fsync()
-
-        stage.nursery.start_soon(fsync)
-        await stage.seen("c0>", "WriteChunk")
-        with ExitStack() as cut:
-            for server in stage.cluster.servers():
-                cut.enter_context(stage.kept_back("c0", server.host))
-            await trio.sleep(30)
-            expected = await replace(users[writer])
-        await trio.sleep(30)
-        assert (await (await stage.mount("c9")).read_all(PATH))[1] == expected
+        assert (await (await stage.mount("c9")).read_all(PATH))[1] == OLD + TAIL
 
     play(scene)
 
 
 @pytest.mark.parametrize("fault", [full(kill_a_replica), cut_the_power])
 @pytest.mark.parametrize("mode", MODES)
-def test_fsync_reports_exactly_a_loss_of_the_data_of_a_staging_file(mode, fault):
+def test_the_published_data_of_a_staging_file_survives(mode, fault):
     async def scene(stage: Stage) -> None:
         user, data = await stage.mount("c0", mode), b"x" * (BUFFERED_FILE_MAX_BYTES + 1)
         file = await user.create(PATH, 0o644)
         await put(user, os.O_WRONLY, 0, data)
         fault(stage)
-        if fault is cut_the_power:
-            with pytest.raises(TideError, match="lost power"):
-                await file.fsync()
         await file.fsync()
+        assert (await (await stage.mount("c9")).read_all(PATH))[1] == data
 
     play(scene, chunkservers=3, replicas=3)
 
 
 @pytest.mark.parametrize("delay", [3, full(60)])
 @pytest.mark.parametrize("change", [replace, full(overwrite)])
-@pytest.mark.parametrize("mode", ["strict", "afs", "nfs", full("uncached")])
+@pytest.mark.parametrize("mode", ["strict", "nfs", full("uncached")])
 def test_a_delayed_fsync_does_not_overwrite_the_version_of_another_mount(mode, change, delay):
     async def scene(stage: Stage) -> None:
         user, other = await stage.mount("c0", mode), await stage.mount("c1", mode)
-        file = await appended(user)
+        file = await overwritten(user)
         await other.read_all(PATH)
         cut_the_power(stage)
 
@@ -161,11 +158,11 @@ def test_a_delayed_fsync_does_not_overwrite_the_version_of_another_mount(mode, c
     play(scene, chunkservers=3, replicas=3)
 
 
-@pytest.mark.parametrize("mode", ["strict", full("afs"), "nfs", full("uncached")])
+@pytest.mark.parametrize("mode", ["strict", "nfs", full("uncached")])
 def test_resent_data_reaches_a_mount_that_read_while_it_was_lost(mode):
     async def scene(stage: Stage) -> None:
         user, other = await stage.mount("c0", mode), await stage.mount("c1", mode)
-        file = await appended(user)
+        file = await overwritten(user)
         await other.read_all(PATH)
         cut_the_power(stage)
         await trio.sleep(10)
@@ -179,13 +176,13 @@ def test_resent_data_reaches_a_mount_that_read_while_it_was_lost(mode):
 
 
 @pytest.mark.parametrize("fault", [kill_a_replica, cut_the_power])
-@pytest.mark.parametrize("mode", ["strict", "afs", "nfs", "uncached"])
+@pytest.mark.parametrize("mode", ["strict", "nfs", "uncached"])
 def test_a_slow_fsync_does_not_overwrite_the_write_of_another_mount(mode, fault):
     found = []
 
     async def scene(stage: Stage) -> None:
         user, other = await stage.mount("c0", mode), await stage.mount("c1", mode)
-        file = await appended(user)
+        file = await overwritten(user)
         await other.read_all(PATH)
         fault(stage)
 
@@ -209,7 +206,7 @@ def test_a_slow_fsync_does_not_overwrite_the_write_of_another_mount(mode, fault)
 
 
 @pytest.mark.parametrize("mode", ["strict", "nfs", full("uncached")])
-def test_fsync_restores_a_chunk_that_was_never_synced(mode):
+def test_a_new_chunk_survives_two_power_losses(mode):
     async def scene(stage: Stage) -> None:
         user = await stage.mount("c0", mode)
         file = await user.create(PATH, 0o644)
@@ -225,8 +222,8 @@ def test_fsync_restores_a_chunk_that_was_never_synced(mode):
     play(scene)
 
 
-async def never_synced(user):
-    """An open file whose chunk would not survive a power loss."""
+async def created(user):
+    """An open file that nobody has passed to fsync(2)."""
     file = await user.create(PATH, 0o644)
     await put(user, os.O_WRONLY, 0, OLD + TAIL)
     return file
@@ -235,7 +232,7 @@ async def never_synced(user):
 @pytest.mark.crossed
 @pytest.mark.slow
 @pytest.mark.parametrize("commits_late", [False, True])
-@pytest.mark.parametrize("prepare", [appended, full(never_synced)])
+@pytest.mark.parametrize("prepare", [overwritten, full(created)])
 @pytest.mark.parametrize(
     "modes", ["nfs nfs", *map(full, ["uncached uncached", "strict nfs", "nfs strict", "afs nfs"])]
 )
@@ -282,8 +279,7 @@ def test_another_mount_writes_at_each_step_of_resending(modes, prepare, commits_
         assert found[len(OLD) :][:3] == b"new"
         assert all("lost power" in error.detail for error in errors)
         assert errors or found == OLD + b"new" + TAIL[3:]
-        if was_last:  # afs retains no data of a staging file
-            assert bool(errors) == (modes.startswith("afs") and prepare is never_synced)
+        assert not (was_last and errors)
 
     step = 0
     while not was_last:
@@ -295,7 +291,7 @@ def test_another_mount_writes_at_each_step_of_resending(modes, prepare, commits_
 def test_resending_beside_another_writer_needs_leases(mode, is_reported):
     async def scene(stage: Stage) -> None:
         user, other = await stage.mount("c0", mode), await stage.mount("c1", mode)
-        file = await appended(user)
+        file = await overwritten(user)
         await file.fsync()
         still_open = await other.open(PATH)
         await still_open.write(0, b"o")
@@ -316,7 +312,7 @@ def test_resending_beside_another_writer_needs_leases(mode, is_reported):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("mode", "prepare"),
-    [("strict", never_synced), ("nfs", never_synced), ("afs", appended), ("coda", appended)],
+    [("strict", overwritten), ("nfs", overwritten), ("afs", appended), ("coda", appended)],
 )
 def test_a_second_power_loss_at_each_step_of_resending(mode, prepare):
     was_last = False

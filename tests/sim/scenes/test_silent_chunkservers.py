@@ -11,7 +11,13 @@ from tidefs.tests.tiers import full
 
 from ..harness import compose
 from ..harness.stage import Stage, play
-from .unsynced_appends import MODES, OLD, TAIL, appended, assert_one_copy
+from .unsynced_ends import MODES, OLD, PATH, TAIL, assert_one_copy, overwritten
+
+
+async def with_unsynced_end(stage, mode):
+    """A mount with sessions syncs all that it publishes, so another mount writes the end."""
+    await overwritten(await stage.mount("c1", "nfs"))
+    return await (await stage.mount("c0", mode)).open(PATH)
 
 
 async def silence(stage, servers, seconds):
@@ -25,7 +31,7 @@ async def silence(stage, servers, seconds):
 @pytest.mark.parametrize("mode", MODES)
 def test_fsync_of_published_data_waits_for_silent_chunkservers(mode, silent):
     async def scene(stage: Stage) -> None:
-        file = await appended(await stage.mount("c0", mode))
+        file = await with_unsynced_end(stage, mode)
         stage.nursery.start_soon(silence, stage, stage.cluster.chunkservers[:silent], 40)
         await trio.sleep(0.01)
         await file.fsync()
@@ -41,7 +47,7 @@ def test_a_disconnection_ends_the_wait_of_fsync(after_s):
             await trio.sleep(after_s)
             await silence(stage, [stage.leader()], math.inf)
 
-        file = await appended(await stage.mount("c0", "coda"))
+        file = await with_unsynced_end(stage, "coda")
         stage.nursery.start_soon(silence, stage, stage.cluster.chunkservers, math.inf)
         stage.nursery.start_soon(disconnect)
         await trio.sleep(0.01)
@@ -55,7 +61,7 @@ def test_fsync_times_out_on_a_soft_mount(monkeypatch):
     monkeypatch.setattr(compose, "MountOptions", partial(compose.MountOptions, timeout_ms=45_000))
 
     async def scene(stage: Stage) -> None:
-        file = await appended(await stage.mount("c0", "coda"))
+        file = await with_unsynced_end(stage, "coda")
         began_s = trio.current_time()
         with stage.kept_back("c0", "s1"), pytest.raises(TideError, match="soft mount"):
             await file.fsync()

@@ -1,4 +1,4 @@
-"""An open file whose end is committed, but not synced."""
+"""An open file whose end another descriptor has written, and nobody has passed to fsync(2)."""
 
 import os
 
@@ -18,13 +18,22 @@ async def put(user, flags, offset, data):
 
 
 async def appended(user):
-    """An open file whose end is committed, but not synced."""
+    """The end is growth, which its Commit syncs."""
+    return await _with_end(user, OLD, APPEND)
+
+
+async def overwritten(user):
+    """The end is committed, but not synced. Modes with sessions never leave such data."""
+    return await _with_end(user, OLD + b"-" * len(TAIL), os.O_WRONLY)
+
+
+async def _with_end(user, synced, flags):
     file = await user.create(PATH, 0o644)
-    await file.write(0, OLD)
+    await file.write(0, synced)
     await file.close()
     file = await user.open(PATH)
     await file.fsync()
-    await put(user, APPEND, len(OLD), TAIL)
+    await put(user, flags, len(OLD), TAIL)
     return file
 
 
