@@ -20,7 +20,7 @@ from ..admin.leader.paths import shown
 from ..admin.mounts.client import MountClient, ask_mount, with_mount
 from ..admin.offline.conflict_files import ConflictFiles
 from ..admin.offline.conflict_list import all_conflicts, changed_at, conflict_lines
-from ..admin.offline.conflict_resolution import BOTH, OURS, THEIRS, Resolution
+from ..admin.offline.conflict_resolution import BOTH, CHOICES, LOCAL, REMOTE, Resolution
 from ..admin.offline.connection_format import describe_pause
 from ..admin.offline.reintegration import retry_paused, send_unpaused
 from ..console import on_one_line, shell_word
@@ -29,7 +29,7 @@ from .common import json_option, print_json, print_lines
 from .mount_argument import mount_argument
 
 ALL = "all"
-ALIASES = {"local": OURS, "remote": THEIRS}
+ALIASES = {"ours": LOCAL, "theirs": REMOTE}
 """The glossary's names for the released resolutions."""
 
 _number = click.argument("number", metavar="NUMBER", type=int)
@@ -62,8 +62,7 @@ def list_all(mount_point: str, as_json: bool) -> None:
     else:
         print_lines(conflict_lines(found))
         click.echo(
-            f"resolve one with: tidefs conflicts resolve {shell_word(mount_point)} NUMBER"
-            " ours|theirs"
+            f"resolve one with: tidefs conflicts resolve {shell_word(mount_point)} NUMBER {CHOICES}"
         )
     status = ask_mount(mount_point, GetConnection())
     if status.paused:
@@ -95,13 +94,13 @@ def show(mount_point: str, number: int, as_json: bool) -> None:
     if state is not None:
         lines += _versions(files, state)
     elif one.ours:
-        lines.append((OURS, mount_point + one.ours))
+        lines.append((LOCAL, mount_point + one.ours))
     if one.file:
         lines.append(("saved as", one.file))
     lines += [("note", change) for change in changes]
     can_redo = state is not None and state.refused is not None
     has_ours = one.ours or can_redo or (one.file and one.path != "/")
-    choices = f"{OURS}|{THEIRS}|{BOTH}" if has_ours or one.kind == Kind.REMOVE_UPDATE else THEIRS
+    choices = CHOICES if has_ours or one.kind == Kind.REMOVE_UPDATE else REMOTE
     if one.kind == Kind.MOVED:
         lines.append(("note", "to move it elsewhere, use mv before or after resolving"))
     lines.append(("resolve", f"tidefs conflicts resolve {mount_point} {number} {choices}"))
@@ -120,10 +119,10 @@ def _versions(files: ConflictFiles, state: ConflictState) -> list[tuple[str, str
             return "(its directory cannot be found)"
         return f"{files.path(name)}{'' if name.inode else ' (it does not exist)'}"
 
-    lines = [(THEIRS, described(None if state.copy == state.name else state.name))]
+    lines = [(REMOTE, described(None if state.copy == state.name else state.name))]
     lines += [("", described(one.theirs)) for one in state.companions if one.theirs.inode]
     if not state.entry.file:
-        lines.append((OURS, described(state.copy)))
+        lines.append((LOCAL, described(state.copy)))
     return lines + [("", described(one.ours)) for one in state.companions if one.ours.inode]
 
 
@@ -186,23 +185,25 @@ def resolve(mount_point: str, which: tuple[str, ...], program: str | None, force
 
     The COMMAND of --with receives three paths: the local version, the base (their common ancestor)
     and the remote version. It must write the result to the first path and exit with 0; otherwise
-    nothing is changed. The base is empty if it was not preserved, as for files larger than 1 MiB.
+    nothing is changed. Without a base, the second file is empty, and most merges fail. There is no
+    base if both machines created the file, if it was larger than 1 MiB, if the cache lacked space,
+    or if a program began to change the file before the mount noticed that it was offline.
     """
     numbers, choice = (which, "") if program is not None else (which[:-1], which[-1])
     choice = ALIASES.get(choice, choice)
-    if program is None and (choice not in (OURS, THEIRS, BOTH) or not numbers):
+    if program is None and (choice not in (LOCAL, REMOTE, BOTH) or not numbers):
         raise Failure(
             Exit.USAGE,
-            f"give conflict numbers or all, and then {OURS}, {THEIRS}, {BOTH}, or --with COMMAND",
+            f"give conflict numbers or all, and then {LOCAL}, {REMOTE}, {BOTH}, or --with COMMAND",
         )
     if list(numbers) != [ALL] and (wrong := [one for one in numbers if not one.isdecimal()]):
         raise Failure(
             Exit.USAGE,
             f"{on_one_line(wrong[0])} is not a number: give numbers or {ALL}, and then one of"
-            f" {OURS}, {THEIRS}, {BOTH} and --with COMMAND",
+            f" {LOCAL}, {REMOTE}, {BOTH} and --with COMMAND",
         )
     chosen = _chosen(mount_point, numbers)  # not the conflicts that sending is about to cause
-    failures = with_mount(mount_point, _send_paused) if (*numbers, choice) == (ALL, OURS) else []
+    failures = with_mount(mount_point, _send_paused) if (*numbers, choice) == (ALL, LOCAL) else []
     for one in chosen:
         try:
             done = Resolution(ConflictFiles(mount_point), one, force=force).resolve(choice, program)

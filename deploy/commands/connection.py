@@ -8,6 +8,7 @@ from msgspec.structs import asdict
 
 from ...client.coda.disconnected.connectivity import Order
 from ...client.coda.disconnected.salvage import is_refusal
+from ...client.fuse import mountinfo
 from ...client.mount.caches import Cache
 from ...client.salvage_record import first_names
 from ...fs.ids import ROOT
@@ -23,6 +24,7 @@ from ...fs.process.quantities import format_size
 from ..admin.mounts.client import MountClient, ask_mount, with_mount
 from ..admin.offline import unsent_work
 from ..admin.offline.conflict_list import all_conflicts, conflict_lines
+from ..admin.offline.conflict_resolution import CHOICES
 from ..admin.offline.connection_format import describe_backlog, describe_connection, describe_pause
 from ..admin.offline.reintegration import send_unpaused
 from ..console import count, echo, on_one_line, shell_word
@@ -91,7 +93,8 @@ def reconnect(mount_point: str, only_plan: bool, as_json: bool) -> None:
         outcome = with_mount(mount_point, _reconnect)
     except Failure as failure:
         if failure.exit_code == Exit.UNREACHABLE:
-            for line in unsent_work.notices(unsent_work.caches()):
+            point, _ = mountinfo.find(mount_point)  # the failure describes this mount's backlog
+            for line in unsent_work.notices(unsent_work.caches(), except_mounted=[point]):
                 echo(line)
         raise
     caches = unsent_work.caches()
@@ -170,7 +173,9 @@ def _lines(point: str, outcome: _Outcome, stranded: list[Cache]) -> list[str]:
     if refused or outcome.status.only_paused:
         lines += [f"export the files with: tidefs salvage {shell_word(point)} DESTINATION"]
     if outcome.listed:
-        lines += [f"resolve them with: tidefs conflicts resolve {shell_word(point)} NUMBER ..."]
+        lines += [
+            f"resolve them with: tidefs conflicts resolve {shell_word(point)} NUMBER {CHOICES}"
+        ]
     return lines
 
 

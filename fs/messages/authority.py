@@ -97,7 +97,7 @@ class Holder(Message):
 
 class Replacement(Message):
     """The state of a replacement. ``generation``: the number of completed replacements. ``tokens``:
-    the machines with unused tokens. ``demoted``: the machines whose metaserver is not a member.
+    the machines with unused tokens. ``demoted``: the machines with metaservers, but no member.
     ``digest``: a hash of everything that an administrator approves."""
 
     phase: Phase

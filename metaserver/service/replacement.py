@@ -247,11 +247,11 @@ def replacement_in(state: State, group: Configuration, now_s: int, owner: bytes)
         record = records.get(named) or KeyRecord(*named, b"")
         holders.append(Holder(*named, machine, record.key, record.origin, record.stage == stage))
     tokens = [one.name for one in accesses if one.token]
-    demoted = [
-        one.name
-        for one in enrolled
-        if any(role == METASERVER and server not in members for role, server in one.servers)
-    ]
+    metaservers = {
+        access.name: {server for role, server in access.servers if role == METASERVER}
+        for access in enrolled
+    }
+    demoted = [name for name, own in metaservers.items() if own and own.isdisjoint(members)]
     listed = [(one.role, one.number, one.key) for one in holders]
     digest = sha256(pack((trust.authorities, listed, tokens, demoted))).digest()
     return Replacement(rotation.phase, rotation.generation, holders, tokens, demoted, digest)

@@ -54,6 +54,7 @@ def test_a_laptop_is_enrolled_works_and_is_revoked(machines, wait_until):
     refused = laptop.tidefs("mount", f"{wrong}@{plain}", there, check=False)
     assert refused.returncode == Exit.MISSING_PREREQUISITE
     assert "this token was used already, or revoked" in refused.stderr
+    assert "mount with the addresses alone" in refused.stderr
 
     laptop.tidefs("mount", source, there)
     assert (there / "before").read_text() == "open"

@@ -359,4 +359,15 @@ def test_a_server_beside_a_removed_metaserver_follows_a_replacement(stage):
     call("cluster", "remove", alpha, *(f"{one.server:016x}" for one in members))
     done = call("access", "replace-authority", alpha, "--yes", "--force")
     assert not re.search("chunkserver.* missed", done.stdout), done.stdout
+    assert "beta loses its metaserver" in done.stdout
     wait_chunkservers(alpha, 2)
+
+
+def test_a_machine_whose_metaserver_was_replaced_is_not_taken_for_retired(stage):
+    alpha, beta, gamma = founder(stage), stage / "beta", stage / "gamma"
+    add(alpha, join(alpha, beta, "--metaserver"), join(alpha, gamma, "--metaserver"))
+    call("down", gamma, "--force")
+    gamma.rename(stage / "lost")
+    join(alpha, gamma, "--metaserver")
+    call("cluster", "replace", gamma, "meta-1")
+    assert "loses its metaserver" not in call("access", "replace-authority", alpha, "--yes").stdout

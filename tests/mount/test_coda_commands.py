@@ -203,6 +203,7 @@ def test_a_mount_that_starts_offline_continues_to_work(laptop):
     assert done.returncode == Exit.UNREACHABLE
     assert "Connection refused" in done.stderr
     assert "1 change waits" in done.stderr
+    assert "tidefs reconnect" not in done.stderr
     said = laptop.call("umount").stderr
     assert "1 change that no server has yet is safe on this machine" in said
 
@@ -301,6 +302,9 @@ def test_conflicts_are_shown_and_resolved(laptop, office, conflicting):
     assert done.stderr == ""
     assert not os.path.exists(listed[3]["base"])
     os.remove(listed[4]["base"])
+    done = laptop.conflicts("resolve", numbers[4], "--with", "git merge-file", check=False)
+    assert ("base is missing" in done.stderr, "overlap" in done.stderr) == (True, False)
+    assert "NUMBER local|remote|both" in laptop.conflicts("list").stdout
     done = laptop.conflicts("resolve", numbers[4], "--with", "git merge-file --union")
     assert "the base is empty" in done.stderr
     for number, way in zip(numbers, ("ours", "theirs", "both"), strict=False):

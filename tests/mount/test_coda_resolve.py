@@ -289,7 +289,7 @@ def test_messages_about_moves_links_and_wrong_arguments(desk):
     assert r"two\nlines" in desk.run("conflicts list")
     shown = desk.run("conflicts show", listed["by theirs"]["number"])
     assert ("by ours" in shown, f"{desk.here}/by theirs" in shown) == (True, True)
-    assert desk.resolve(listed["by theirs"], "ours", code=1).endswith("with: theirs\n")
+    assert desk.resolve(listed["by theirs"], "ours", code=1).endswith("with: remote\n")
     link = listed["link"]
     lines = desk.run("conflicts diff", link["number"]).splitlines()
     assert lines == [f"-{desk.here}/link -> to theirs", f"+{desk.copy(link)} -> to ours"]

@@ -1,5 +1,4 @@
-"""Resolves one conflict: keeps the local version (ours), the remote one (theirs), both, or a
-merge."""
+"""Resolves one conflict: keeps the local version, the remote one, both, or a merge."""
 
 import os
 import shlex
@@ -31,7 +30,8 @@ from ...exits import Exit, Failure
 from ..leader.paths import shown
 from .conflict_files import ConflictFiles
 
-OURS, THEIRS, BOTH = "ours", "theirs", "both"
+LOCAL, REMOTE, BOTH = "local", "remote", "both"
+CHOICES = f"{LOCAL}|{REMOTE}|{BOTH}"
 
 
 class Resolution:
@@ -67,13 +67,13 @@ class Resolution:
         return [one for one in (*mains, *companions) if one.directory]
 
     def resolve(self, choice: str, program: str | None) -> str:
-        """Apply ``ours``, ``theirs``, ``both`` or a merge command, and mark the conflict as
+        """Apply ``local``, ``remote``, ``both`` or a merge command, and mark the conflict as
         resolved. Returns a message that describes the result."""
-        choices = {OURS: self._keep_ours, THEIRS: self._keep_theirs, BOTH: self._keep_both}
+        choices = {LOCAL: self._keep_ours, REMOTE: self._keep_theirs, BOTH: self._keep_both}
         try:
             done = choices[choice]() if program is None else self._merge(program)
             if self._preserved is not None and choice != BOTH:
-                done += self._drop_preserved(self._preserved, is_sent=choice != THEIRS)
+                done += self._drop_preserved(self._preserved, is_sent=choice != REMOTE)
             self._files.call(SettleConflict(self._entry.number))
         except OSError as error:
             name = f"{error.filename}: " if error.filename else ""
@@ -95,7 +95,7 @@ class Resolution:
         command_line = f"tidefs conflicts {command} {self._files.mount_point} {self._entry.number}"
         raise self._unresolved(
             f"{'; '.join(state.changes)}. Check the current versions ({command_line})",
-            f"the same command and --force, or {BOTH}",
+            f"{BOTH} (retains both versions), or add --force to this command",
         )
 
     def _check_found(self, name: Located) -> None:
@@ -132,7 +132,7 @@ class Resolution:
         has_two = entry.ours not in ("", entry.path)
         return f"{done}, and so does {point}{entry.ours}" if has_two else done
 
-    # --- theirs
+    # --- remote
 
     def _keep_theirs(self) -> str:
         copy = self._state.copy if self._entry.ours else None
@@ -141,7 +141,7 @@ class Resolution:
         state = self._state
         if state.has_our_version:
             raise self._unresolved(
-                f"this machine's version has replaced {self._name}. Keep it", OURS
+                f"this machine's version has replaced {self._name}. Keep it", LOCAL
             )
         if not copy.inode and not state.is_copy_removed:
             raise self._lost_copy()
@@ -155,8 +155,8 @@ class Resolution:
         if state.has_shared_work and copy.inode and not self._force:
             raise self._unresolved(
                 f"{self._files.path(copy)} has data that this machine only moved there, and"
-                f" {THEIRS} would delete it. Move that data back",
-                f"{BOTH}, or {THEIRS} --force",
+                f" {REMOTE} would delete it. Move that data back",
+                f"{BOTH}, or {REMOTE} --force",
             )
         if copy.kind == Kind.DIRECTORY:
             self._remove_tree(copy)
@@ -188,7 +188,7 @@ class Resolution:
             )
         return [NameChange(name)] if name.inode else []
 
-    # --- ours
+    # --- local
 
     def _keep_ours(self) -> str:
         entry = self._entry
@@ -197,9 +197,9 @@ class Resolution:
         state = self._state
         if state.has_own_work and not self._force:
             raise self._unresolved(
-                f"{OURS} would delete {self._name}, which was written on this machine and then"
+                f"{LOCAL} would delete {self._name}, which was written on this machine and then"
                 " moved there by others. Check whether you need it",
-                f"{BOTH}, or {OURS} --force",
+                f"{BOTH}, or {LOCAL} --force",
             )
         if state.copy is not None:
             self._take_name(state.copy)
@@ -213,10 +213,10 @@ class Resolution:
             raise self._unresolved(
                 f"{self._preserved} cannot be sent on its own. Copy it by hand, together with the"
                 " files that belong to it",
-                THEIRS,
+                REMOTE,
             )
         else:
-            raise self._unresolved(f"{entry.detail}. Make the change again by hand", THEIRS)
+            raise self._unresolved(f"{entry.detail}. Make the change again by hand", REMOTE)
         return f"{self._name} is this machine's version"
 
     def _take_name(self, copy: Located) -> None:
@@ -233,7 +233,7 @@ class Resolution:
                 raise self._unresolved(
                     f"{self._name} is this machine's version already, and has other companions."
                     " Check them",
-                    f"{OURS} --force, or {BOTH}",
+                    f"{LOCAL} --force, or {BOTH}",
                 )
             files.change_names([NameChange(one.ours, one.theirs) for one in moved], self._inspected)
             return
@@ -252,11 +252,11 @@ class Resolution:
             files.change_names([NameChange(copy), *after])
         else:
             if Kind.DIRECTORY in (name.kind, copy.kind):
-                before, name = before + self._removal(name, f"{OURS} --force"), _vacated(name)
+                before, name = before + self._removal(name, f"{LOCAL} --force"), _vacated(name)
             files.change_names([*before, NameChange(copy, name), *after], self._inspected)
 
     def _keeps_inode(self, copy: Located) -> bool:
-        """Whether ``ours`` must replace the contents of the remote file and preserve its inode."""
+        """Whether ``local`` must replace the contents of the remote file and preserve its inode."""
         if self._entry.kind == Why.NAME_NAME:  # the two files are unrelated
             return False
         if self._state.name.links > 1 or self._entry.kind == Why.REFUSED:
@@ -387,16 +387,16 @@ class Resolution:
             raise self._unresolved(
                 f"{self._name} is one of a set of files, and --with merges only single files."
                 " Merge the sets with their own program",
-                f"{OURS}, {THEIRS} or {BOTH}",
+                f"{LOCAL}, {REMOTE} or {BOTH}",
             )
         ours, theirs = self.two_files()
         self._check_unchanged()
         with tempfile.TemporaryDirectory(prefix="tidefs-merge-") as directory:
-            given = [Path(directory, name) for name in (OURS, "base", THEIRS)]
+            given = [Path(directory, name) for name in (LOCAL, "base", REMOTE)]
             shutil.copyfile(ours, given[0])
-            self._copy_base(given[1])
+            has_base = self._copy_base(given[1])
             shutil.copyfile(theirs, given[2])
-            _run(program, given)
+            _run(program, given, has_base=has_base)
             now = files.inspect(self._entry.number)
             if (now.name, now.copy) != (state.name, state.copy):
                 raise TideError(Code.LAYOUT_CHANGED, "a version has changed during the merge")
@@ -417,17 +417,18 @@ class Resolution:
                 f" result gets mode {mode:o}"
             )
 
-    def _copy_base(self, path: Path) -> None:
-        """Write the common ancestor to ``path``, or create an empty file if it is unavailable."""
+    def _copy_base(self, path: Path) -> bool:
+        """Write the common ancestor to ``path``; False, and an empty file, if it is unavailable."""
         with suppress(FileNotFoundError):  # the cache has evicted it
             if self._entry.base:
                 shutil.copyfile(self._entry.base, path)
-                return
+                return True
         path.touch()
         echo(
             f"conflict {self._entry.number}: the common ancestor was not preserved, so the base is"
             " empty"
         )
+        return False
 
 
 def _permissions(file: Path) -> Permissions:
@@ -448,7 +449,7 @@ def _explained(error: TideError) -> str:
     return f"{error}. Remove the cause"
 
 
-def _run(program: str, paths: list[Path]) -> None:
+def _run(program: str, paths: list[Path], *, has_base: bool) -> None:
     try:
         arguments = shlex.split(program)
     except ValueError as error:
@@ -460,9 +461,10 @@ def _run(program: str, paths: list[Path]) -> None:
     except OSError as error:
         raise Failure(Exit.MISSING_PREREQUISITE, f"{arguments[0]}: {error.strerror}") from None
     if code:
+        cause = "if the edits overlap" if has_base else "if the base is missing, as it is here"
         raise Failure(
             Exit.FAILURE,
             f"{arguments[0]} exited with code {code}, so nothing is changed. A merge tool fails"
-            " if the edits overlap: use an interactive one, or choose a version with"
+            f" {cause}: use an interactive one, or choose a version with"
             " `tidefs conflicts resolve`",
         )

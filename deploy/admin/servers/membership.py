@@ -391,7 +391,10 @@ def _find(target: Target, selector: str, now: Configuration) -> int:
 
 def _has_left(target: Target, server: int) -> str:
     server_address = target.servers(METASERVER).places.get(server)
-    left = f"{target.name_of(server)} is no longer a member: stop its process"
+    left = (
+        f"{target.name_of(server)} is no longer a member: if its machine still runs, stop its"
+        " process"
+    )
     if server_address is None or not short_name(server_address):
         return left
     name = short_name(server_address)

@@ -103,8 +103,9 @@ def use_token(tables: Tables, request: UseToken, payload: Buffer) -> Perform:
     if found is None:
         raise TideError(
             Code.ACCESS_DENIED,
-            "this token was used already, or revoked, or is mistyped: `tidefs access add`"
-            " gives a new one, or `tidefs invite` for servers",
+            "this token was used already, or revoked, or is mistyped: if this machine has used"
+            " it, mount with the addresses alone. Otherwise `tidefs access add` gives a new one,"
+            " or `tidefs invite` for servers",
         )
     admitted = replace(found, token=b"")
 

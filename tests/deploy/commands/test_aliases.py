@@ -38,7 +38,7 @@ def test_both_names_of_an_option_are_equivalent(path, standard, released, argume
 
 @pytest.mark.parametrize(
     ("choice", "applied"),
-    [("local", "ours"), ("ours", "ours"), ("remote", "theirs"), ("theirs", "theirs")],
+    [("local", "local"), ("ours", "local"), ("remote", "remote"), ("theirs", "remote")],
 )
 def test_both_names_of_a_resolution_are_equivalent(choice, applied, monkeypatch, capsys):
     resolution = SimpleNamespace(resolve=lambda name, program: name)

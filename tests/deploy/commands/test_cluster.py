@@ -440,7 +440,7 @@ class TestRemove:
         result = run("remove", group, group.members[0].id, group.members[4].id)
         assert result.exit_code == 0, result.output
         assert group.voters == [2, 3, 4]
-        assert "stop its process" in result.output
+        assert "if its machine still runs, stop its process" in result.output
 
     @pytest.mark.parametrize(
         ("size", "leaving", "words"),

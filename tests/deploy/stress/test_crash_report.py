@@ -89,7 +89,7 @@ def test_the_test_can_continue_and_retains_each_kind_of_failure_once(judged, tmp
     assert (result["checked"], result["failed"]) == (result["states"], 3)
     remedies = [failure["remedy"] for failure in result["failures"]]
     assert remedies == [f"Call fsync(2) on {name} before call 3." for name in "ab"]
-    assert "8 of 8, 3 failed" in words(outcome)
+    assert "checked 8 of 8, 3 failed" in words(outcome)
     assert "tidefs crash-test --mode strict --keep-going" in words(outcome)
     _, result = report.as_json(judged(script, check))["crash_states"]
     assert (result["failed"], result["checked"] < result["states"]) == (1, True)

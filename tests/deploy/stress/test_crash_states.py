@@ -214,7 +214,7 @@ def test_many_states_are_sampled_and_the_verdict_says_so(tmp_path):
     done = subprocess.run(
         [*TIDEFS, "crash-test", *program.options()], capture_output=True, check=True
     )
-    assert re.search(rb"certain +passed +1,000 of 1,000 sampled\n", done.stdout)
+    assert re.search(rb"certain +passed +checked 1,000 of 1,000 sampled\n", done.stdout)
     assert done.stdout.endswith(b"Passed: the check succeeds in a sample of the crash states.\n")
 
 

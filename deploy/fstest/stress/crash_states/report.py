@@ -50,7 +50,7 @@ def lines(outcome: CrashOutcome) -> list[str]:
     ]
     blocks = [
         wrapped([recorded] if outcome.calls else []),
-        tabulated(Table(["after a crash", "verdict", "states checked"], rows)),
+        tabulated(Table(["after a crash", "verdict", "crash states"], rows)),
         *(_failure(title, failure) for failure, title in _titled_failures(outcome).items()),
         ["UNKNOWN", *indented_text(outcome.obstacle)] if outcome.obstacle else [],
         ["Not covered:", *wrapped(_not_covered(outcome), INDENT)] if has_passed else [],
@@ -93,7 +93,7 @@ def _coverage(judgement: Judgement, outcome: CrashOutcome) -> str:
         return "none"
     sampled = " sampled" * _is_sampled(judgement)
     failed = f", {judgement.failed:,} failed" if outcome.keeps_going and judgement.failed else ""
-    return f"{judgement.checked:,} of {judgement.states:,}{sampled}{failed}"
+    return f"checked {judgement.checked:,} of {judgement.states:,}{sampled}{failed}"
 
 
 def _titled_failures(outcome: CrashOutcome) -> dict[FailedState, str]:
