@@ -16,6 +16,7 @@ import pytest
 import tidefs
 import trio
 from tidefs.deploy.fstest.testbed.disks import Disk
+from tidefs.tests.deploy.stress.crash_programs import provide_redis_server
 from tidefs.tests.depth import deep
 from tidefs.tests.mount.lock_processes import client_pid
 from tidefs.tests.mount.synced_files import SETTINGS, Log, kill, writing
@@ -84,7 +85,7 @@ def with_disks(cluster, stack):
 
 def work_until_the_cut(cluster, disks, mount, directory, chance):
     """Kill the servers and the client in the middle of the work, without their unsynced pages."""
-    stage, pids = cluster.directory.parent, [*cluster.pids().values(), client_pid(mount)]
+    stage, pids = cluster.directory.parent, [*cluster.pids().values(), client_pid(cluster, mount)]
     socket, load = stage / "redis", ("-t", "set", "-r", "1000", "-d", "200", "-c", "1", "-l")
     with (
         redis(directory, socket),
@@ -115,9 +116,10 @@ def check(directory, files, socket):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.requires("loop", programs=["redis-server", "redis-cli", "redis-benchmark", "tar"])
+@pytest.mark.requires("loop", programs=["redis-cli"])
 @pytest.mark.parametrize("machines", [1, 3])
-def test_each_file_is_a_prefix_of_what_was_written(make_cluster, stage, machines):
+def test_each_file_is_a_prefix_of_what_was_written(make_cluster, stage, monkeypatch, machines):
+    provide_redis_server(stage, monkeypatch)
     files, chance = make_archive(stage / "archive.tar"), random.Random(machines)
     cluster = make_cluster(
         metaservers=machines, chunkservers=machines, replicas=machines, **SETTINGS
@@ -145,7 +147,7 @@ def test_the_api_shows_no_size_that_is_unknown(make_cluster):
     log = Log(mount)
     with writing(mount, 0, log) as writer:
         writer.wait_for(20)
-        kill([client_pid(mount), *cluster.pids("chunkserver").values()])
+        kill([client_pid(cluster, mount), *cluster.pids("chunkserver").values()])
     with tidefs.connect(cluster.directory, timeout=10) as files:
         with pytest.raises(OSError, match="size of inode"):
             files.stat(Log.NAME)
