@@ -87,6 +87,10 @@ async def assert_new(stage):
 
 async def sync(stage):
     file = await stored(await stage.mount("c0"))
+    # The chain syncs data that extends a file. Only this sync connects to each replica.
+    await file.write(0, OLD)
+    await trio.sleep(6)
+    await file.fsync()
     await file.write(0, NEW)
     await trio.sleep(6)
     return file.fsync

@@ -58,7 +58,7 @@ def journal_of_three():
 
 async def test_a_record_in_doubt_may_be_missing():
     journal, a, b, c = journal_of_three()
-    for data, uses in ((c + a + b, 0), (a + c, 1), (a + c + bytes(50), 1)):
+    for data, uses in ((c + a + b, 0), (a + c, 1)):
         exposure = Exposure()
         journal.check(data, exposure)
         assert len(exposure.ledger.usages()) == uses
@@ -71,6 +71,7 @@ async def test_no_fault_excuses_wrong_records():
         a + c + a: "twice",
         a[:40] + c: "record 0 is not in",
         a[:10] + b[10:20] + a[20:] + c: "record 0 is not in",
+        a + c + bytes(50): "50 bytes at offset 100",
         a + bytes(51) + c: "51 bytes at offset 50",
         a + bytes(1) + c + b: "1 bytes at offset 50",
         b + c + a: "before the earlier record",
