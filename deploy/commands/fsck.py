@@ -12,7 +12,7 @@ from ..admin.leader.group_view import GroupObserver
 from ..admin.leader.leader_client import LeaderClient
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
-from ..console import count, echo
+from ..console import count, echo, on_one_line
 from ..fsck.report import Report
 from ..fsck.run import Options, Run
 from .common import json_option, print_json, print_lines, source_argument
@@ -82,6 +82,7 @@ def _lines(report: Report) -> list[str]:
     more = len(report.findings) - SHOWN_MAX
     if more > 0:
         lines.append(f"  and {more:,} more, which --json prints")
+    lines += [f"  unavailable: {on_one_line(file.name())}" for file in report.unavailable_files]
     read = f", {format_size(report.read_bytes)} read" if report.read_bytes else ""
     records = count(report.records, "record")
     return [*lines, f"checked: {records} of metadata, {count(report.chunks, 'chunk')}{read}"]
@@ -91,6 +92,8 @@ def _verdict(report: Report) -> str:
     wrong = sum(not one.repaired for one in report.findings)
     repaired = len(report.findings) - wrong
     parts = []
+    if report.unavailable_files:
+        parts.append(f"{count(len(report.unavailable_files), 'file')} unavailable")
     if report.damaged_blocks:
         parts.append(
             f"{count(report.damaged_blocks, 'damaged block')} found,"

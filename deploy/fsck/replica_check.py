@@ -39,8 +39,9 @@ class ReplicaCheck:
         """The inodes of files whose chunks are newer than the recovered metadata."""
         self.are_servers_down = False
         """Set by the caller, from the states of the chunkservers."""
-        self.unavailable: set[int] = set()
-        """The chunks whose only intact replicas may be on servers that have not reported."""
+        self.unavailable: dict[int, int] = {}
+        """The chunks whose only intact replicas are, or may be, on servers or disks that are down:
+        by handle, the inode of one of their files."""
         self.is_complete = True
         """False if the scan stopped because there were too many suspects."""
 
@@ -82,16 +83,18 @@ class ReplicaCheck:
             part = await self._leader.call(CheckCopies(0, asked))
             for handle in asked:
                 self.suspects.pop(handle, None)
+                self.unavailable.pop(handle, None)
             self._add(part)
 
     def _add(self, part: ReplicasChecked) -> None:
-        """Record the suspects in a reply. A leader knows the replicas of a server that is down only
-        if that server has reported to it."""
+        """Record the suspects and the unavailable chunks in a reply. A leader knows the replicas of
+        a server that is down only if that server has reported to it."""
         may_be_elsewhere = self.are_servers_down or not part.has_all_reports
-        for one in filter(_is_suspect, part.found):
-            if may_be_elsewhere and one.inode and not (one.good or one.away):
-                self.unavailable.add(one.handle)
-            else:
+        for one in part.found:
+            is_unavailable = one.inode and not one.good and (one.away or may_be_elsewhere)
+            if is_unavailable:
+                self.unavailable[one.handle] = one.inode
+            if _is_suspect(one) and (one.away or not is_unavailable):
                 self.suspects[one.handle] = one
 
 

@@ -39,6 +39,18 @@ class Skipped(msgspec.Struct):
         return f"{self.thing}: {self.reason}"
 
 
+class UnavailableFile(msgspec.Struct):
+    """A file with a chunk that no running chunkserver has intact, but that is not known to be lost.
+    ``paths``: its names or, if it is deleted, its paths in snapshots."""
+
+    inode: int
+    paths: list[str]
+
+    def name(self) -> str:
+        """Name the file for a message."""
+        return " = ".join(self.paths) or f"deleted inode {self.inode}"
+
+
 class Report(msgspec.Struct):
     """The result of a check. ``healthy``: the check is complete and no errors remain. ``records``
     (of metadata), ``chunks`` and, with ``--read``, ``read_bytes`` count what was checked."""
@@ -53,6 +65,7 @@ class Report(msgspec.Struct):
     damaged_blocks: int = 0
     repaired_blocks: int = 0
     not_covered: list[NotCovered] = []
+    unavailable_files: list[UnavailableFile] = []
 
     def close(self) -> Exit:
         """Compute the totals, and return the exit code."""

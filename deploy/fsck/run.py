@@ -18,7 +18,7 @@ from .checksum_check import ChecksumCheck, Replica, why_not_read
 from .chunk_files import files_of, snapshot_paths
 from .comparison import find_divergences
 from .replica_check import RECHECK_S, ReplicaCheck
-from .report import Finding, Report, Skipped
+from .report import Finding, Report, Skipped, UnavailableFile
 from .state import StateCheck
 
 STUCK_S = 90.0
@@ -76,6 +76,7 @@ class Run:
                 self._skip_if_missed(server)
         if unavailable := len(self._replicas.unavailable):
             self._skip(count(unavailable, "chunk"), messages.UNAVAILABLE)
+            await self._list_unavailable_files()
         await self._describe()
 
     def _skip_if_missed(self, server: ServerStatus) -> None:
@@ -212,6 +213,16 @@ class Run:
             return False
 
     # --- the findings --------------------------------------------------------------------------
+
+    async def _list_unavailable_files(self) -> None:
+        files = await files_of(self._leader, self._replicas.unavailable)
+        inodes = {inode for sharing in files.values() for inode in sharing}
+        paths = await paths_of(self._leader, inodes)
+        paths |= await snapshot_paths(self._leader, inodes - paths.keys())
+        self._report.unavailable_files = sorted(
+            (UnavailableFile(inode, paths.get(inode, [])) for inode in inodes),
+            key=lambda file: (not file.paths, file.paths, file.inode),
+        )
 
     async def _describe(self) -> None:
         reading = self._checksums

@@ -52,7 +52,7 @@ from ..state.read_requests import Answer
 from ..state.versions import DRAINING
 from .leader import Leader
 from .replica_count import highest_count
-from .server_list import inode_list, server_title
+from .server_list import file_list, server_title
 
 
 class ChunkserverAdministration:
@@ -125,10 +125,10 @@ class ChunkserverAdministration:
         elif not request.accept_loss and (
             files := await files_only_on(self._leader.state, self._servers, request.servers)
         ):
-            shown = inode_list(files)
+            shown = file_list(self._leader, files)
             raise TideError(
                 Code.IN_USE,
-                f"{name} may have the last replica of {len(files):,} files (inode {shown}): start"
+                f"{name} may have the last replica of {len(files):,} files ({shown}): start"
                 " it, or give its disks to another chunkserver with `tidefs disk adopt`. Only if"
                 " the disks are lost too, add --accept-loss",
             )
@@ -315,8 +315,8 @@ class DiskRequests:
         }:
             raise TideError(Code.BUSY, "a chunkserver is reporting its replicas", delay_ms=200)
         if files := await files_only_on(self._leader.state, self._servers, [NO_SERVER]):
-            shown = inode_list(files)
+            shown = file_list(self._leader, files)
             raise TideError(
                 Code.WOULD_BLOCK,
-                f"{path} may have the last replica of {len(files):,} files (inode {shown})",
+                f"{path} may have the last replica of {len(files):,} files ({shown})",
             )

@@ -20,7 +20,7 @@ from ..state.entries import SetWindows
 from ..state.read_requests import Answer
 from .leader import Leader
 from .replica_count import highest_count
-from .server_list import all_servers, group_of, inode_list, live_addresses, server_title
+from .server_list import all_servers, file_list, group_of, live_addresses, server_title
 
 
 class MaintenanceMode:
@@ -89,9 +89,8 @@ class MaintenanceMode:
         if left < needed:
             risks.append(f"a write needs {needed} chunkservers, and {left} would be left")
         if files := await files_only_on(state, servers, absent):
-            risks.append(
-                f"{len(files):,} files would have no available replica (inode {inode_list(files)})"
-            )
+            shown = file_list(self._leader, files, "and more")
+            risks.append(f"{len(files):,} files would have no available replica ({shown})")
         return risks
 
     def _answer(self, risks: list[str], unreachable: Collection[int] = ()) -> Answer:

@@ -7,10 +7,13 @@ from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.messages.locations import ServerAddress
 from ...fs.messages.meta import ServerStatus
 from ...fs.ports.clock import elapsed_ns
+from ..state.paths import shown_file
 from .group_status import GroupView
 from .leader import Leader
 
 INODES_SHOWN = 10
+FILES_SHOWN = 5
+MORE_IN_FSCK = "and more, which `tidefs fsck SOURCE` lists"
 
 
 def server_title(role: str, server: int, host: str) -> str:
@@ -21,6 +24,15 @@ def server_title(role: str, server: int, host: str) -> str:
 def inode_list(inodes: Sequence[int]) -> str:
     """Format the first few inode numbers for a message."""
     return ", ".join(map(str, inodes[:INODES_SHOWN])) + ", ..." * (len(inodes) > INODES_SHOWN)
+
+
+def file_list(
+    leader: Leader, inodes: Sequence[int], more: str = MORE_IN_FSCK, *, is_partial: bool = False
+) -> str:
+    """Format the paths of the first few files, for a machine with unlimited access. ``more`` ends
+    the list if it omits files, or if ``inodes`` itself ``is_partial``."""
+    shown = [shown_file(leader.state.tables, inode) for inode in inodes[:FILES_SHOWN]]
+    return ", ".join([*shown, more] if is_partial or len(inodes) > len(shown) else shown)
 
 
 def group_of(leader: Leader) -> GroupView:

@@ -9,6 +9,7 @@ import threading
 from hashlib import sha256
 
 import pytest
+import tidefs
 from tidefs.deploy.admin.leader.rpc_client import run_with_client
 from tidefs.deploy.admin.leader.target import Target
 from tidefs.deploy.exits import Exit
@@ -108,6 +109,42 @@ def test_unreachable_servers_are_reported_as_not_checked(make_cluster, wait_unti
     assert done.stderr.startswith("tidefs: ")
     cluster.up()
     wait_until(lambda: fsck(cluster)[0] == Exit.OK)
+
+
+def test_each_unavailable_file_is_named(make_cluster, wait_until):
+    cluster = make_cluster()
+    source, paths = cluster.directory, [f"/file-{number:02}" for number in range(12)]
+    with tidefs.connect(source) as fs:
+        for path in paths:
+            fs.put(path, os.urandom(300_000))
+        fs.put("inline", b"needs no chunkserver")
+    cluster.call("chunkserver", "add", source)
+    with tidefs.connect(source) as fs:
+        kill(cluster.pids()["chunk-1"])
+        wait_until(lambda: "down" in cluster.call("chunkserver", "list", source).stdout)
+        fs.put("available", os.urandom(300_000))
+
+    def check_report():
+        code, report = fsck(cluster)
+        assert (code, report["findings"]) == (Exit.PARTIAL, [])
+        assert [file["paths"] for file in report["unavailable_files"]] == [[path] for path in paths]
+
+    check_report()
+    verdict, *lines = cluster.call("fsck", source, check=False).stdout.splitlines()
+    assert verdict.endswith("12 files unavailable; no errors found, but the check is incomplete")
+    assert lines[-13:-1] == [f"  unavailable: {path}" for path in paths]
+    refusal = cluster.call("chunkserver", "remove", source, "chunk-1", check=False).stderr
+    assert f"({', '.join(paths[:5])}, and more, which `tidefs fsck SOURCE` lists)" in refusal
+
+    cluster.down()
+    data = source / "chunk-1/data"
+    away = data.rename(source / "away")
+    cluster.call("up", source, check=False)
+    check_report()  # this leader has never heard from the chunkserver
+    away.rename(data)
+    cluster.up()
+    wait_until(lambda: fsck(cluster)[0] == Exit.OK)
+    assert fsck(cluster)[1]["unavailable_files"] == []
 
 
 def test_a_server_that_starts_during_the_check_is_reported_as_skipped(make_cluster, wait_until):

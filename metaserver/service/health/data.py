@@ -13,17 +13,14 @@ from ....fs.messages.recovery import RECOVERY_HOLD
 from ....fs.process.quantities import format_size
 from ...chunks.maintenance import UNAVAILABLE_LISTED
 from ...chunks.placement import SPACE_PARTS
-from ...state.paths import shown_file
 from ...state.tables.recovery import EXPIRED, FOR_SPACE, NOT_PINNED
 from ...state.tables.servers import is_replica_count_chosen
 from ...state.versions import CLUSTER_SETTINGS
 from ..incidents import Incident
 from ..leader import Leader
 from ..replica_count import followers, machine_count
-from ..server_list import inode_list, server_title
+from ..server_list import file_list, inode_list, server_title
 from .servers import down_chunkservers
-
-FILES_LISTED = 5
 
 
 def check_replicas(leader: Leader, *, with_paths: bool = True) -> Iterator[Alert]:
@@ -86,10 +83,7 @@ def _files(leader: Leader, handles: Sequence[int], count: int) -> str:
     state, listed = leader.state, handles[:UNAVAILABLE_LISTED]
     chunks = ((handle, state.chunk(handle)) for handle in listed)
     inodes = sorted({state.file_with(handle, chunk) for handle, chunk in chunks if chunk})
-    shown = [shown_file(state.tables, inode) for inode in inodes[:FILES_LISTED]]
-    if len(inodes) > len(shown) or count > len(listed):
-        shown.append("and more, which `tidefs fsck SOURCE` lists")
-    return f" (in {', '.join(shown)})" if inodes else ""
+    return f" (in {file_list(leader, inodes, is_partial=count > len(listed))})" if inodes else ""
 
 
 def _remedy_for_unavailable(leader: Leader) -> str:

@@ -132,7 +132,7 @@ async def test_a_drain_without_space_is_refused(server):
 
 async def test_only_unneeded_chunkservers_can_be_forgotten(server):
     servers = await in_racks(server, "abcd")
-    client, inode, place = await written_file(server, servers)
+    client, _, place = await written_file(server, servers)
     holders = [one for one in servers if one.number in numbers(place)]
     spare = next(one for one in servers if one not in holders)
     check = ForgetChunkservers([holders[0].number], check_only=True)
@@ -151,7 +151,7 @@ async def test_only_unneeded_chunkservers_can_be_forgotten(server):
     await eventually(all_are_down)
     lost = ForgetChunkservers([one.number for one in holders])
     error = await refused(Code.IN_USE, client.call(lost))
-    assert f"1 files (inode {inode})" in error.detail
+    assert "1 files (/file)" in error.detail
     await client.call(ForgetChunkservers([spare.number]))
     assert len((await client.call(ListChunkservers())).servers) == 3
     await again(server, holders[0])

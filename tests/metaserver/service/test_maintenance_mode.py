@@ -110,7 +110,7 @@ def test_a_chunk_at_risk_is_replicated_despite_maintenance(wanted, up, away, mis
 
 
 async def test_an_outage_is_refused_unless_forced(server):
-    client, inode, _ = await written_file(server, await chunkservers(server))
+    client, _, _ = await written_file(server, await chunkservers(server))
 
     async def reason(code, servers, duration_ms=HOUR_MS):
         return (await refused(code, client.call(StartMaintenance(servers, duration_ms)))).detail
@@ -120,7 +120,7 @@ async def test_an_outage_is_refused_unless_forced(server):
     assert "0 of 1 metaservers" in await reason(Code.IN_USE, [1])
     await client.call(StartMaintenance([11], HOUR_MS))
     assert "a write needs 2 chunkservers" in await reason(Code.IN_USE, [12])
-    assert f"no available replica (inode {inode})" in await reason(Code.IN_USE, [12, 13])
+    assert "no available replica (/file)" in await reason(Code.IN_USE, [12, 13])
     assert (await client.call(meta.GetStatus())).in_maintenance == [11]
     assert (await client.call(StartMaintenance([12], HOUR_MS, force=True))).risks
 
