@@ -134,8 +134,9 @@ def up(
     if lock is not None:
         supervise(cluster, lock)
         return
-    _print_summary(cluster, started)
+    # The summary may fail, for lack of a leader or a reader, and `--format` cannot be repeated.
     removed = [_remove_disk(cluster, name, disk) for name in former for disk in former[name]]
+    _print_summary(cluster, started)
     context.exit(Exit.OK if all(removed) and not started.failures else Exit.PARTIAL)
 
 

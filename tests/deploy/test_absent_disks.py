@@ -9,7 +9,7 @@ import sys
 import pytest
 import tidefs
 from tidefs.deploy.exits import Exit
-from tidefs.tests.conftest import LiveCluster
+from tidefs.tests.conftest import TIDEFS, LiveCluster
 from tidefs.tests.released.source import unpack
 from tidefs.tests.waiting import wait_until
 
@@ -64,6 +64,19 @@ def test_only_the_empty_disk_of_a_chunkserver_is_formatted(make_cluster, stage):
     done = cluster.up("--format", "chunk-1")
     assert "formatted chunk-1; retain its old disk" in done.stderr
     cluster.healthy()
+
+
+def test_the_replaced_disk_is_removed_even_if_nobody_reads_the_summary(make_cluster, stage):
+    cluster = make_cluster(chunkservers=2)
+    cluster.down()
+    (cluster.directory / "chunk-1/data").rename(stage / "failed")
+    reader, writer = os.pipe()
+    os.close(reader)  # as `head` does
+    with open(writer, "wb") as output:
+        command = [*TIDEFS, "up", cluster.directory, "--format", "chunk-1"]
+        subprocess.run(command, stdout=output, check=False)
+    listed = cluster.call("disk", "list", cluster.directory).stdout
+    assert ("chunk-1/data" in listed, "replaced-disk" in listed) == (True, False)
 
 
 def checks(cluster):
