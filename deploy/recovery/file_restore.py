@@ -85,7 +85,7 @@ class FileRestore:
             if 0 < volume.bytes_max < volume.stored_bytes:
                 echo(
                     f"warning: volume {name} exceeds its quota, perhaps because the program has"
-                    " filled sparse files: raise the quota with `tidefs volume set`"
+                    " filled sparse files: raise the quota with `tidefs volume quota`"
                 )
         await self._mark(ROOT, ENDING)
         for root in (*{one.root for one in self._volumes.values()} - {ROOT}, ROOT):

@@ -135,10 +135,12 @@ def _notes(leader: Leader) -> Iterator[str]:
 
 def _quota_notes(volume: Volume) -> Iterator[str]:
     """Notes on the quotas of a volume that are nearly exhausted."""
-    remedy = "delete something, or raise it with `tidefs volume set`"
+    remedy = "delete something, or raise the quota with"
     if volume.bytes_max and volume.stored_bytes >= volume.bytes_max * QUOTA_NEARLY_USED:
         used = f"{format_size(volume.stored_bytes)} of {format_size(volume.bytes_max)}"
-        yield f"volume {volume.name} is nearly full, {used} are used: {remedy}"
+        command = f"`tidefs volume quota SOURCE {volume.name} SIZE`"
+        yield f"volume {volume.name} is nearly full, {used} are used: {remedy} {command}"
     if volume.inodes_max and volume.inodes >= volume.inodes_max * QUOTA_NEARLY_USED:
         used = f"{volume.inodes:,} of {volume.inodes_max:,} files"
-        yield f"volume {volume.name} is nearly full, it has {used}: {remedy}"
+        command = f"`tidefs volume set SOURCE {volume.name} --files N`"
+        yield f"volume {volume.name} is nearly full, it has {used}: {remedy} {command}"

@@ -59,6 +59,7 @@ def test_a_quota_is_enforced_for_all_programs(make_cluster, volume):
     assert (team / "kept").read_bytes() == b"k" * 6 * MIB
     (note,) = cluster.healthy()["notes"]
     assert "volume team is nearly full, 10 MiB of 10 MiB are used" in note
+    assert note.endswith("`tidefs volume quota SOURCE team SIZE`")
     for name in ("big", "copied"):
         (team / name).unlink(missing_ok=True)
     assert run("cp", source, team / "copied").returncode == 1

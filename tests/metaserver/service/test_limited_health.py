@@ -30,5 +30,7 @@ async def test_a_limited_machine_learns_no_disk_and_no_retired_machine(server, m
 
 async def test_a_limited_machine_learns_no_quota_of_others(server):  # noqa: F811
     await server.owner.change(SetVolume(ROOT, Settings(inodes_max=1)))
-    assert "volume root is nearly full" in repr(await server.owner.call(GetStatus()))
+    whole = repr(await server.owner.call(GetStatus()))
+    assert "volume root is nearly full" in whole
+    assert "`tidefs volume set SOURCE root --files N`" in whole
     assert "nearly full" not in repr(await (await server.reach("one user")).call(GetStatus()))
