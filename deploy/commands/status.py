@@ -1,15 +1,18 @@
 """``tidefs status``: show the servers, space, replication and health of a cluster."""
 
+from collections.abc import Iterator
+from dataclasses import replace
 from typing import Any
 
 import click
 
+from ...client.coda.disconnected.phases import State
 from ...fs.messages.health import ERROR, NOTICE
 from ...fs.process.quantities import format_size
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target, authority_of
 from ..admin.offline import unsent_work
-from ..admin.offline.connection_format import describe_connection
+from ..admin.offline.connection_format import describe_backlog, describe_connection
 from ..admin.reports import metrics
 from ..admin.reports.cluster_report import observe_status
 from ..admin.results import Mount, Server, Status
@@ -47,7 +50,7 @@ def status(context: click.Context, source: str, as_json: bool, as_metrics: bool)
         access = _access(target, answers=exit_code in (Exit.OK, Exit.FAILURE))
         shown = [one.mount_point for one in report.mounts if one.connection]
         notices = unsent_work.notices(caches, except_mounted=shown)
-        print_lines(_lines(report, access, notices))
+        print_lines([*_offline_lines(report, target.mount_point), *_lines(report, access, notices)])
     context.exit(exit_code)
 
 
@@ -95,6 +98,14 @@ def _access(target: Target, *, answers: bool) -> str:
     )
 
 
+def _offline_lines(report: Status, mount_point: str) -> Iterator[str]:
+    """The line that precedes the report if SOURCE is the mount point of a disconnected mount."""
+    for mount in report.mounts:
+        connection = mount.connection if mount.mount_point == mount_point else None
+        if connection and connection.state == State.DISCONNECTED.value:
+            yield f"{mount_point}: disconnected, and works offline; {describe_backlog(connection)}"
+
+
 def _lines(report: Status, access: str, notices: list[str]) -> list[str]:
     """Format the report as text."""
     state = "healthy" if report.healthy else "not healthy"
@@ -120,7 +131,7 @@ def _lines(report: Status, access: str, notices: list[str]) -> list[str]:
             f"users    {count(report.sessions, 'session')}",
             *([f"access   {access}"] if access else []),
         ]
-    lines += [_mount_line(mount) for mount in report.mounts]
+    lines += [_mount_line(mount, is_reachable=report.reachable) for mount in report.mounts]
     lines += [f"cache    {notice}" for notice in notices]
     if report.servers:
         heading = ["ROLE", "NAME", "ID", "PID", "STATE", "FREE", "CHUNKS", "ADDRESS", "HOST"]
@@ -147,7 +158,9 @@ def _findings(report: Status) -> list[str]:
     ]
 
 
-def _mount_line(mount: Mount) -> str:
+def _mount_line(mount: Mount, *, is_reachable: bool) -> str:
+    if mount.connection and not is_reachable:  # the first alert says why no server answers
+        mount = replace(mount, connection=replace(mount.connection, trouble=""))
     driver = f", {mount.driver} driver" if mount.driver else ""
     connection = f": {describe_connection(mount.connection)}" if mount.connection else ""
     if mount.connection and mount.connection.refused:

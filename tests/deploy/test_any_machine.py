@@ -8,6 +8,7 @@ import subprocess
 from contextlib import contextmanager
 
 import pytest
+from tidefs.deploy.exits import Exit
 from tidefs.tests.conftest import TIDEFS
 from tidefs.tests.deploy.machines import Machine
 from tidefs.tests.namespaces import Net, run
@@ -166,6 +167,29 @@ def test_each_machine_describes_and_administers_the_whole_cluster(hosts, first, 
     delta.run("chunkserver remove DIR chunk-1")
     assert delta.all_work(6)
     alpha.run("access remove DIR delta")
+
+
+def test_the_status_of_an_offline_mount_begins_with_its_state(hosts, first, wait_until):
+    laptop = hosts[-1]
+    token = re.search(r"mount (\S+) ", first.run("access add DIR laptop").stdout)[1]
+    point = laptop.directory / "files"
+    point.mkdir()
+    laptop.run(f"mount --mode coda {token}", point)
+    assert "works offline" not in laptop.run("status", point).stdout
+    os.listdir(point)
+    laptop.net.set_plugged("laptop", False)
+    try:
+        wait_until(lambda: "disconnected" in laptop.run("stats", point).stdout)
+        (point / "made offline").mkdir()
+        done = laptop.run("status", point, check=False)
+    finally:
+        laptop.net.set_plugged("laptop", True)
+    state, _, alert, *rest = done.stdout.splitlines()
+    assert done.returncode == Exit.UNREACHABLE
+    assert state.startswith(f"{point}: disconnected, and works offline; 1 change waits")
+    assert re.search("NO_LEADER.*network of this machine may be the cause.*start a majority", alert)
+    (mount,) = (line for line in rest if line.startswith("mount "))
+    assert mount.endswith(" old"), "the cause is not repeated"
 
 
 def test_lost_disks_are_replaced_until_no_original_member_is_left(hosts, first, wait_until):

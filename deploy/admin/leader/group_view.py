@@ -108,10 +108,16 @@ class GroupView(NamedTuple):
         """What to do about the members that do not answer."""
         if any(isinstance(one.error, UnresolvedError) for one in self.members):
             return "check the host names, /etc/hosts and the name servers in /etc/resolv.conf"
-        start = "start the others" if self.up() else "start a majority of the metaservers"
+        if self.unreached() and not self.up():
+            return (
+                "the network of this machine may be the cause; also check the addresses and"
+                " firewalls. If the metaservers do not run, start a majority of them"
+            )
         if self.unreached():
-            return f"check the addresses, the network and firewalls, and {start}"
-        return start if self.up() else f"check the address, and {start}"
+            return "check the addresses, the network and firewalls, and start the others"
+        if self.up():
+            return "start the others"
+        return "check the address, and start a majority of the metaservers"
 
     def denial(self) -> TideError | None:
         """The error of a member that denies this machine access, if no member accepts it."""
