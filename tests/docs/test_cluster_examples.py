@@ -17,7 +17,7 @@ from tidefs.tests.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
-HOSTS = {"alpha": 1, "beta": 2, "gamma": 3, "laptop": 4}
+HOSTS = {"alpha": 1, "beta": 2, "gamma": 3, "laptop": 4, "delta": 5}
 """The last number of each address."""
 HOME = "/home/ann"
 COPIED = re.compile(r"\S+@\S+|10\.0\.0\.\d:\d+|\b[0-9a-f]{16}\b")
@@ -77,13 +77,14 @@ def prints_what_is_shown(lab, step, real_values):
 
 def test_the_pages_that_need_several_machines():
     steps = [step for page in GUIDE for step in steps_of(page) if SEVERAL_MACHINES in step.comments]
-    real_values, losses = {}, set()
+    real_values, losses, previous = {}, set(), None
     with ExitStack() as stack:
         lab = Lab(stack)
         for step in steps:
-            if (loss := LOSS.fullmatch(step.comments[-1])) and loss[0] not in losses:
+            if (loss := LOSS.fullmatch(step.comments[-1])) and loss[0] != previous:
                 losses.add(loss[0])
                 lab.lose(*loss.groups())
+            previous = step.comments[-1]
             # Only `status` is repeated: the leader notices a failure or a repair after a while.
             wait_until(lambda step=step: prints_what_is_shown(lab, step, real_values))
         wait_until(lambda: lab.type("alpha", "tidefs status cluster")[0] == 0)
