@@ -8,7 +8,7 @@ import pytest
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.fstest.semantics import scratch_space
 from tidefs.deploy.fstest.semantics.catalogue import BUILT_IN, text_of
-from tidefs.deploy.fstest.semantics.lesson import OPTIONS_NOTE
+from tidefs.deploy.fstest.semantics.lesson import WITHOUT_WRITE_BACK
 from tidefs.deploy.fstest.semantics.steps import Race
 from tidefs.deploy.fstest.testbed.spare_space import Spare
 from tidefs.fs.limits import MIB
@@ -78,7 +78,8 @@ def test_each_close_is_published_only_on_the_temporary_cluster(either_way, make_
         done = either_way(*source, "--json", "--modes=session", "--rounds=1", texts=[text])
         document = json.loads(done.stdout)
         sent = [message["name"] for message in document["results"][0]["messages"]]
-        return sent.count("Publish") == len(names), OPTIONS_NOTE in document["notes"]
+        is_noted = any(f"Sessions use -o {WITHOUT_WRITE_BACK}" in one for one in document["notes"])
+        return sent.count("Publish") == len(names), is_noted
 
     assert run() == (True, True)
     assert run(make_cluster().directory) == (False, False)
