@@ -17,6 +17,8 @@ class Permissions(NamedTuple):
     uid: int
     gid: int
     access_acl: bytes | None
+    has_unknown_acl: bool = False
+    """Whether it may have an ACL that was not read. Only `private_directories.py` considers it."""
 
     @staticmethod
     def of(inode: Attributes, xattrs: Mapping[bytes, bytes]) -> "Permissions":

@@ -8,8 +8,9 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 
 from ...fs.attributes import Attributes
+from ..private_directories import is_private
 from .log import Record
-from .readers import is_private
+from .readers import protection_of
 
 LastSeen = Callable[[int], tuple[Attributes, int] | None]
 """The cached attributes of an inode and its directory (0: unknown), after the whole log."""
@@ -55,6 +56,6 @@ class Enclosures:
                 break
             path[directory], directory = found, self._parent_of(directory)
         above = list(path.values())
-        while above and not is_private(above[-1]):
+        while above and not is_private(protection_of(above[-1])):
             above.pop()
         return tuple(above)

@@ -5,8 +5,6 @@ Both sides are authors. This mount may have written under permissions that anoth
 widened. Another client may have written under permissions that this mount's log widens.
 """
 
-from collections.abc import Sequence
-
 from msgspec.structs import replace
 
 from ...fs import acl
@@ -30,9 +28,9 @@ def has_more_readers(now: Attributes, before: Attributes) -> bool:
     return permissions_of(now).exceeds(permissions_of(before))
 
 
-def is_private(directory: Attributes) -> bool:
-    """Whether a directory may exclude some users."""
-    return directory.has_xattrs or not permissions_of(directory).is_public
+def protection_of(attributes: Attributes) -> Permissions:
+    """For `private_directories.py`. Any extended attribute may be an ACL."""
+    return permissions_of(attributes)._replace(has_unknown_acl=attributes.has_xattrs)
 
 
 def sets_permissions(request: SetAttributes) -> bool:
@@ -95,45 +93,12 @@ def may_merge(ours: list[Attributes], theirs: Attributes, parent: Attributes, fa
     )
 
 
-def loses_protection(file: Attributes, directory: int, new_directory: int, facts: Facts) -> bool:
-    """Whether a file would get more readers through a name in another directory. ``directory``:
-    0 if it is unknown."""
-    if not directory:
-        return True
-    old_path, new_path = _path_of(directory, facts), _path_of(new_directory, facts)
-    remaining = [file, *new_path.values()]
-    return any(
-        all(_admits_more(protection, above) for protection in remaining)
-        for inode, above in old_path.items()
-        if inode not in new_path and is_private(above)
-    )
-
-
-def has_escaped(
-    file: Attributes, directory: int, enclosure: Sequence[Attributes], facts: Facts
-) -> bool:
-    """Whether a file in a directory has readers whom an earlier version of a private directory has
-    excluded: that one has more readers now, or is not above the file any more."""
-    path = _path_of(directory, facts)
-    return any(
-        all(_admits_more(protection, above) for protection in (file, *path.values()))
-        for above in filter(is_private, enclosure)
-        if above.inode not in path or has_more_readers(path[above.inode], above)
-    )
-
-
-def _admits_more(protection: Attributes, directory: Attributes) -> bool:
-    """Whether a file or a directory admits users whom ``directory`` excludes. ACLs are
-    not compared."""
-    return protection.has_xattrs or directory.has_xattrs or has_more_readers(protection, directory)
-
-
-def _path_of(directory: int, facts: Facts) -> dict[int, Attributes]:
-    """A directory and those above it."""
-    path: dict[int, Attributes] = {}
+def protections_above(directory: int, facts: Facts) -> dict[int, Permissions]:
+    """By inode, a directory and those above it, as the servers have them."""
+    path: dict[int, Permissions] = {}
     found = facts.inode(directory)
     while found is not None and found.inode not in path:  # the root is its own parent
-        path[found.inode] = found
+        path[found.inode] = protection_of(found)
         found = facts.entry(found.inode, b"..")
     return path
 

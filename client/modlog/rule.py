@@ -36,6 +36,7 @@ from ...fs.messages.meta import (
 )
 from ..cache.dentries import path_in
 from ..conflict_names import conflict_date, conflict_name
+from ..private_directories import Enclosing, has_escaped, loses_protection
 from ..salvage import LostChange, Outcome, quoted
 from .decisions import Decision, Detach, Drop, Facts, MakeCopy, Merge, Send, Write
 from .enclosures import Enclosures
@@ -43,13 +44,13 @@ from .log import EntryKey, Record, WriteBackLog
 from .outlook import Outlook
 from .readers import (
     OTHERS,
-    has_escaped,
     has_more_readers,
-    loses_protection,
     may_merge,
     merged_permissions,
     mode_of_copy,
     permissions_of,
+    protection_of,
+    protections_above,
     sets_permissions,
 )
 from .versions import Versions, revision
@@ -247,14 +248,25 @@ class Rule:
             if found is None or found.inode != inode or found.links > record.after[0].links:
                 directories = facts.directories_of(inode)
         return directories is None or any(
-            has_escaped(file, directory, enclosure, facts) for directory in directories
+            self._escapes_in(directory, record, file, facts) for directory in directories
         )
+
+    def _escapes_in(self, directory: int, record: Record, file: Attributes, facts: Facts) -> bool:
+        """The same for one of its names, which is in this directory."""
+        path, seen = protections_above(directory, facts), self._enclosures.after[record]
+        enclosure = (Enclosing(protection_of(above), path.get(above.inode)) for above in seen)
+        return has_escaped(enclosure, [protection_of(file), *path.values()])
 
     def _exposes(self, record: Record, facts: Facts) -> bool:
         now = self._now(record.after[0])
         if now is None or not self._moves_their_data(record):
             return False
-        return loses_protection(now, record.old_directory, record.directories[-1].inode, facts)
+        if not record.old_directory:  # it is unknown
+            return True
+        old_path = protections_above(record.old_directory, facts)
+        new_path = protections_above(record.directories[-1].inode, facts)
+        left = (above for inode, above in old_path.items() if inode not in new_path)
+        return loses_protection(left, [protection_of(now), *new_path.values()])
 
     # --- decisions about the first change of the log
 
@@ -465,7 +477,7 @@ class Rule:
         is_free = facts.entry(*entry) is None
         name = entry[1] if is_free else self._free_name(record, entry, facts)
         mode = mode_of_copy(ours, directory)
-        if has_escaped(ours, entry[0], self._enclosures.after[record], facts):
+        if self._escapes_in(entry[0], record, ours, facts):
             mode &= ~OTHERS
         request = Create(entry[0], name, Kind.FILE, mode, ours.uid, ours.gid, 0, True, False)
         notices = self._copy_notices(record, ours.inode, entry, name, facts)

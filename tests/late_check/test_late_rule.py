@@ -3,6 +3,7 @@
 from random import Random
 
 import pytest
+from tidefs.client import private_directories
 from tidefs.client.modlog import enclosures, rule
 from tidefs.client.modlog.decisions import Drop
 from tidefs.client.modlog.lock_files import Claims
@@ -137,6 +138,16 @@ DEFECTS = {
     "no private directory is known": (
         [(enclosures, "is_private", returns(False))],
         case_of("write d/c", "mv d/c a"),
+        "access widens",
+    ),
+    "a directory protects what has left it": (
+        [(private_directories.Enclosing, "still_protects", lambda _: True)],
+        case_of("write d/c", "mv d/c a"),
+        "access widens",
+    ),
+    "any permissions replace a private directory": (
+        [(private_directories, "_admits_more", returns(False))],
+        case_of("mv d/c a", "write d/c"),
         "access widens",
     ),
     "a chmod opens what it has not seen": (

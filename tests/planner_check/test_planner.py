@@ -3,6 +3,7 @@
 from random import Random
 
 import pytest
+from tidefs.client import private_directories
 from tidefs.client.coda.disconnected.offline_log import OfflineLog
 from tidefs.client.coda.planner import privacy
 from tidefs.client.coda.planner.draft import Draft
@@ -62,6 +63,25 @@ async def test_a_seeded_defect_is_found(
     monkeypatch.setattr(*target, defect)
     with pytest.raises(AssertionError, match=message):
         await check(case)
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(
+    ("owner", "name", "defect", "local", "remote"),
+    [
+        (private_directories.Enclosing, "still_protects", True, "write d/c", "chmod d 755"),
+        (private_directories.Enclosing, "still_protects", True, "write d/c", "mv d/c a"),
+        (private_directories, "_admits_more", lambda *_: False, "mv d/c a", "write d/c"),
+    ],
+)
+async def test_a_defect_of_the_shared_rule_of_privacy_is_found(
+    autojump_clock, monkeypatch, owner, name, defect, local, remote
+):
+    case = Case((local,), (remote,))
+    await run(case)
+    monkeypatch.setattr(owner, name, defect)
+    with pytest.raises(AssertionError, match="access widens"):
+        await run(case)
 
 
 @pytest.mark.parametrize(

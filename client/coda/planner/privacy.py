@@ -10,7 +10,8 @@ from enum import Enum, auto
 from ....fs.attributes import Attributes, Kind
 from ....fs.messages.meta import SetAttributes
 from ....fs.replicated_limits import GUARDS_MAX
-from ...permissions import OWNER_ONLY
+from ...permissions import OWNER_ONLY, Permissions
+from ...private_directories import Enclosing, has_escaped, is_private, loses_protection
 from ..disconnected.tree import DEPTH_MAX, path_of
 from .draft import Ask, Draft
 
@@ -39,11 +40,9 @@ def opened_ancestor(draft: Draft, inode: int) -> int:
     above = draft.local.above(inode)
     protecting: list[int] = []
     for at, private in _private(draft, above):
-        now = draft.remote(private)
-        if now is not None and _is_opened(draft, private, now):
-            return private
-        for directory in above[:at]:
-            if (now := draft.remote(directory)) and _has_left(draft, directory, now, private):
+        for directory in (private, *above[:at]):
+            now = draft.remote(directory)
+            if now is not None and has_escaped([_enclosing(draft, private, directory, now)]):
                 return directory
         protecting = above[: at + 1]
     _guard(draft, protecting)
@@ -70,8 +69,8 @@ def may_receive(draft: Draft, inode: int, holder: int) -> bool:
 def lacks_protection(draft: Draft, inode: int, holder: int) -> bool:
     """Whether a private directory above a local inode does not protect the remote ``holder``."""
     private, now = _private(draft, draft.local.above(inode)), draft.existing(holder)
-    return bool(opened_ancestor(draft, inode)) or any(
-        _has_left(draft, holder, now, one) for _, one in private
+    return bool(opened_ancestor(draft, inode)) or has_escaped(
+        _enclosing(draft, directory, holder, now) for _, directory in private
     )
 
 
@@ -96,7 +95,7 @@ def _leaves(draft: Draft, inode: int, above: list[int], new_above: list[int]) ->
     ]
     _guard(draft, left)
     # A directory that another client has moved may be below a private one now.
-    return any(all(one.exceeds(old) for one in new) for old in before) or any(
+    return loses_protection(before, new) or any(
         draft.remote(one) and (entry := draft.entry(one)) and not draft.is_at(one, entry)
         for one in left
     )
@@ -156,7 +155,7 @@ def _has_new_readers(draft: Draft, inode: int) -> bool:
     now = draft.remote(inode)
     return (
         now is not None
-        and _is_opened(draft, inode, now)
+        and _final_permissions(draft, inode).exceeds(draft.last_permissions(inode))
         and draft.permissions(now) != draft.base_permissions(inode)
     )
 
@@ -179,14 +178,24 @@ def _gets_local_permissions(draft: Draft, inode: int, now: Attributes) -> bool:
     )
 
 
-def _is_opened(draft: Draft, inode: int, now: Attributes) -> bool:
-    is_wider = draft.permissions(now).exceeds(draft.last_permissions(inode))
-    return is_wider and not _gets_local_permissions(draft, inode, now)
+def _final_permissions(draft: Draft, inode: int) -> Permissions:
+    """The remote permissions of an inode, unless the log replaces them."""
+    now = draft.remote(inode)
+    if now is None or _gets_local_permissions(draft, inode, now):
+        return draft.last_permissions(inode)
+    return draft.permissions(now)
+
+
+def _enclosing(draft: Draft, private: int, inode: int, now: Attributes) -> Enclosing:
+    """A private directory, as it protects itself or an inode below it on the servers."""
+    has_left = inode != private and _has_left(draft, inode, now, private)
+    final = None if has_left else _final_permissions(draft, private)
+    return Enclosing(draft.last_permissions(private), final)
 
 
 def _private(draft: Draft, directories: list[int]) -> list[tuple[int, int]]:
     cached = ((at, one) for at, one in enumerate(directories) if draft.tree.inode(one))
-    return [(at, one) for at, one in cached if not draft.last_permissions(one).is_public]
+    return [(at, one) for at, one in cached if is_private(draft.last_permissions(one))]
 
 
 def _has_left(draft: Draft, inode: int, now: Attributes, private: int) -> bool:
