@@ -6,7 +6,7 @@ Two reductions keep the number small:
   pair that falls into unrelated parts adds nothing to those parts, because every case has an
   unrelated program anyway.
 - *Symmetry.* Histories of two remote calls count once if they differ only in their order, or in
-  what they write. Pairs that are interrupted get them all.
+  what they write, apart from binary data. Pairs that are interrupted get them all.
 """
 
 from contextlib import suppress
@@ -14,7 +14,18 @@ from functools import cache
 from itertools import combinations
 from typing import NamedTuple
 
-from .local_disk import CALLS, INITIAL, WITH_CHUNKS, Data, ImpossibleError, Mode, Name, play, step
+from .local_disk import (
+    CALLS,
+    INITIAL,
+    WITH_CHUNKS,
+    Data,
+    ImpossibleError,
+    Mode,
+    Name,
+    is_binary,
+    play,
+    step,
+)
 
 LOCAL_MAX, REMOTE_MAX = 3, 2
 FAULTY_CALLS_MAX = 4
@@ -60,7 +71,7 @@ def _remote_histories(*, are_distinct):
 
 
 def _appearance(steps):
-    """All that a returning mount can learn of a history, except what was written."""
+    """All that a returning mount can learn of a history, except which text was written."""
     tree = steps[-1].after
     names = {key: inode for key, inode in tree.items() if type(key) is Name}
     new = {inode: key for key, inode in names.items() if Mode(inode) not in INITIAL}
@@ -72,6 +83,7 @@ def _appearance(steps):
             None if inode in new else (inode, inode in revised),
             tree[Mode(inode)],
             tree.get(Data(inode)) == INITIAL.get(Data(inode)),
+            any(map(is_binary, tree.get(Data(inode), ()))),
         )
         for key, inode in names.items()
     )

@@ -8,8 +8,9 @@ is a sequence of *tokens*, each of which one call has written.
 from stat import S_IRGRP, S_IROTH, S_ISGID
 from typing import NamedTuple
 
-WORD = 8
-"""The length of a short token. A long one repeats its word, and needs a chunk."""
+WORD = 9
+"""The length of a short token with its last byte: a newline, or a NUL if it is binary. A long one
+repeats its word, and needs a chunk."""
 LONG = 2_100
 ROOT = ""
 OWN_GROUP, OTHER_GROUP = 1_000, 2_000
@@ -39,6 +40,7 @@ CALLS = (
     "write a",
     "patch a",
     "append a",
+    "record a",
     "empty a",
     "rm a",
     "chmod a 600",
@@ -65,8 +67,9 @@ CALLS = (
     "extend g",
 )
 """``write`` and ``fill`` create or rewrite a file, with little data or with a chunk. ``append`` and
-``extend`` do the same with O_APPEND. ``patch`` overwrites the first token, and ``cover`` all."""
-APPENDS = "append", "extend"
+``extend`` do the same with O_APPEND, and ``record`` appends binary data. ``patch`` overwrites the
+first token, and ``cover`` all."""
+APPENDS = "append", "extend", "record"
 WHOLE = "write", "fill", "cover"
 WITH_CHUNKS = "fill", "cover", "extend"
 
@@ -153,13 +156,22 @@ class Step(NamedTuple):
 
 
 def tokens_of(verb, author):
-    """The tokens of a call. The last character states the length."""
+    """The tokens of a call. The last character states the length, or that a token is binary."""
     ends = {"write": "hs", "fill": "hL", "cover": "hL", "patch": "h", "append": "s", "extend": "L"}
-    return tuple(f"{author:_<{WORD - 2}}:{end}" for end in ends.get(verb, ""))
+    ends["record"] = "b"
+    return tuple(f"{author:_<{WORD - 3}}:{end}" for end in ends.get(verb, ""))
+
+
+def is_binary(token):
+    return token[-1] == "b"
 
 
 def bytes_of(tokens):
-    return b"".join(token.encode() * (LONG if token[-1] == "L" else 1) for token in tokens)
+    return b"".join(_word(token) * (LONG if token[-1] == "L" else 1) for token in tokens)
+
+
+def _word(token):
+    return token.encode() + (b"\0" if is_binary(token) else b"\n")
 
 
 def differences(before, after):

@@ -22,6 +22,7 @@ from .local_disk import (
     Name,
     differences,
     holders,
+    is_binary,
     play,
     readers,
 )
@@ -37,6 +38,7 @@ def judge(case, run):
     for at, (before, after) in enumerate(pairwise(run.moments), 1):
         if after.is_local:
             _check_data(facts, before.tree, after)
+            _check_binary(before.tree, after.tree)
         if after.is_local and at >= run.returned:
             _check_order(facts, before.tree, after)
     _check_versions(facts)
@@ -190,6 +192,16 @@ def _check_data(facts, before, moment):
         assert len(files) <= max(1, len(had.get(token, ()))), f"{token} is repeated"
 
 
+def _check_binary(before, after):
+    """One change by the local mount. It puts only text behind the remote side's data, and only
+    behind text ("Lost changes" in `docs/spec/outages.md`)."""
+    for key in differences(before, after) & before.keys() & after.keys():
+        if type(key) is Data and after[key][: len(before[key])] == before[key]:
+            theirs = [token for token in before[key] if token.startswith("R")]
+            merged = [*theirs, *after[key][len(before[key]) :]] if theirs else []
+            assert not any(map(is_binary, merged)), f"binary appends are merged: {after[key]}"
+
+
 def _check_order(facts, before, moment):
     """No change applies before the earlier data is durable."""
     durable = holders(moment.tree).keys() | moment.saved | facts.replaced | facts.removed
@@ -214,14 +226,17 @@ def _check_versions(facts):
 
 
 def _check_merges(facts):
-    """Without a fault, appends merge, and a conflict keeps both versions on the servers."""
+    """Without a fault, appends of text merge, and a conflict keeps both versions on the servers."""
     stored, trees = holders(facts.final), [moment.tree for moment in facts.run.moments]
     for step in facts.steps:
         tokens = set(step.tokens) - facts.replaced - facts.removed
         own = [one for one in facts.steps if step.inode in one.subjects]
         if step.verb in APPENDS and all(one.verb in APPENDS for one in own):
             modes = {tree.get(Mode(step.inode)) for tree in trees}
-            if len(modes) == 1:
+            written = [token for tree in trees for token in tree.get(Data(step.inode), ())]
+            is_alone = step.inode not in facts.theirs
+            is_text = not any(map(is_binary, [*written, *(t for one in own for t in one.tokens)]))
+            if len(modes) == 1 and (is_text or is_alone):
                 assert all(stored.get(one) == [step.inode] for one in tokens), "no merge of appends"
         if step.verb in WHOLE and own[0].verb in WHOLE and tokens:
             has_place = all(Mode(one) in facts.final for one in step.above & _inodes(INITIAL))

@@ -104,9 +104,9 @@ def tokens_in(data):
     """The tokens of some data. What is no whole token counts as GARBAGE."""
     found = []
     for word, run in groupby(data[at : at + WORD] for at in range(0, len(data), WORD)):
-        count, rest = divmod(len(list(run)), LONG if word.endswith(b"L") else 1)
-        is_token = word[-2:-1] == b":" and len(word) == WORD and not rest
-        found += [word.decode()] * count if is_token else [GARBAGE]
+        count, rest = divmod(len(list(run)), LONG if word[-2:-1] == b"L" else 1)
+        is_token = word[-3:-2] == b":" and len(word) == WORD and not rest
+        found += [word[:-1].decode()] * count if is_token else [GARBAGE]
     return tuple(found)
 
 

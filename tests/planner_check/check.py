@@ -212,6 +212,9 @@ async def run(case):
         assert (now.tree, conflicts) == (local.seen.tree, []), (
             f"one side conflicts: {now.tree}, {conflicts}"
         )
+    # A later call could append to a file that the other side has reached already.
+    if not case.fault.startswith("late") or (case.fault, case.at) == ("late remote", 1):
+        _check_merges(now.tree)
     _check_cache(laptop, servers)
     places = {
         **dict.fromkeys(("quota", "denied"), servers.steps),
@@ -239,6 +242,14 @@ def _refusing(case, servers):
         return decide(tables, request, payload, sender=sender)
 
     return refusing
+
+
+def _check_merges(tree):
+    """Only lines of text merge ("Conflicts" in `docs/spec/offline.md`)."""
+    for path, (tokens, *_) in tree.items():
+        added = "".join(one for one in tokens or () if not one.startswith("base"))
+        is_merged = "local" in added and "remote" in added
+        assert not (is_merged and "\0" in added), f"binary appends are merged: {path}, {tree}"
 
 
 def _check_cache(laptop, servers):

@@ -13,6 +13,7 @@ TREE = "write a", "write b", "chmod b 600", "mkdir d 700", "write d/c", "mkdir e
 CALLS = (
     "write a",
     "append a",
+    "record a",
     "write d/c",
     "write n",
     "rm a",
@@ -26,7 +27,8 @@ CALLS = (
     "chmod a 600",
     "chmod d 755",
 )
-"""The calls of the exhaustive check."""
+"""The calls of the exhaustive check. ``append`` adds a line, and ``record`` binary data."""
+APPENDS = "append", "record"
 PATHS = "a", "a", "b", "n", "a~", "d", "e", "d/c", "d/c", "d/n", "e/c", "n/c", "e/n", "b-wal"
 
 
@@ -42,7 +44,7 @@ def random_history(random, paths, scale=1):
         one, other = random.choices(paths, k=2)
         calls += random.choice(
             [
-                *[[f"{verb} {one}"] for verb in ("write", "write", "append", "rm", "xattr")],
+                *[[f"{verb} {one}"] for verb in ("write", "write", *APPENDS, "rm", "xattr")],
                 *[[f"{verb} {one} {other}"] for verb in ("mv", "mv", "ln", "swap")],
                 *[[f"{verb} {one} {random.choice((700, 755))}"] for verb in ("mkdir", "chmod")],
                 [f"write {one}.new", f"mv {one}.new {one}"],
@@ -58,7 +60,8 @@ def play(machine, calls, author, after_each=lambda: None, first=0):
     made = []
     for at, call in enumerate(calls, first):
         with suppress(TideError):
-            _call(machine, f"{author}{at} ".encode(), *call.split())
+            end = "\0\n" if call.startswith("record") else "\n"
+            _call(machine, f"{author}{at}{end}".encode(), *call.split())
             made.append(call)
             after_each()
     return tuple(made)
@@ -78,7 +81,7 @@ def _call(machine, token, verb, path, other=""):
     inode = machine.tables.names.resolve(*entry)
     if verb == "mkdir":
         machine.do(meta.MakeDirectory(*entry, int(other, 8), *OWNER))
-    elif verb in ("write", "append"):
+    elif verb in ("write", *APPENDS):
         inode = (
             inode
             or machine.do(
@@ -87,7 +90,7 @@ def _call(machine, token, verb, path, other=""):
         )
         machine.tables.inodes.file(inode)
         machine.write(
-            inode, machine.read(inode) * (verb == "append") + token, is_append=verb == "append"
+            inode, machine.read(inode) * (verb in APPENDS) + token, is_append=verb in APPENDS
         )
     elif not inode:
         raise TideError(Code.NO_ENTRY)

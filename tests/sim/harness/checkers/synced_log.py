@@ -47,7 +47,8 @@ class SyncedLog:
     def __init__(self, path: Path, style: Style, header_bytes: int) -> None:
         self.path = path
         self.style = style
-        self.header = b"#" * header_bytes
+        self.header = b"\n".rjust(header_bytes, b"#") if header_bytes else b""
+        """It is a line, so that late records follow those of other mounts."""
         self.inode = 0
         self.written_bytes = header_bytes
         self.writer = ""
