@@ -12,13 +12,16 @@ from msgspec.structs import replace
 
 from ...fs.attributes import Attributes
 from ...fs.codec import Buffer
-from ...fs.limits import INLINE_MAX_BYTES
-from ...fs.messages.meta import Commit, Content, Patch
+from ...fs.errors import Code, TideError
+from ...fs.limits import CHUNK_BYTES, INLINE_MAX_BYTES
+from ...fs.messages.meta import Commit, Content, Layout, Patch
 from ..cache.blocks import BlockCache
 from ..modlog.log import Pieces, Staged
 from .backend import Backend
 from .dirty_ranges import Account
 from .file import File
+from .layout import PLACEMENT_ERRORS
+from .read import Reader
 from .write_state import Quiesced
 from .writeback_errors import WritebackErrors
 from .writer import Writer
@@ -27,8 +30,9 @@ from .writer import Writer
 class DetachedWrites:
     """Serves the replay of one mount, which stores one change at a time."""
 
-    def __init__(self, backend: Backend, writer: Writer) -> None:
+    def __init__(self, backend: Backend, reader: Reader, writer: Writer) -> None:
         self._backend = backend
+        self._reader = reader
         self._writer = writer
         self._discarded: trio.Event | None = None
 
@@ -41,6 +45,19 @@ class DetachedWrites:
             with trio.CancelScope(shield=True):
                 await self._writer.committer.discard(file)
         return pieces
+
+    async def read(self, layout: Layout, start: int, end: int) -> bytes:
+        """Read a range of the file that data is to follow. LAYOUT_CHANGED: try another layout."""
+        self._backend.chunks.learn(layout, write=False)
+        stored = {chunk.index: chunk for chunk in layout.chunks if not chunk.fresh}
+        indexes = range(start // CHUNK_BYTES, (end - 1) // CHUNK_BYTES + 1)
+        try:
+            found = await self._reader.from_chunks([*map(stored.get, indexes)], start, end)
+        except TideError as error:
+            if error.code not in PLACEMENT_ERRORS:
+                raise
+            raise TideError(Code.LAYOUT_CHANGED, str(error)) from error
+        return b"".join(found)
 
     async def stage(
         self, target: Content, content: Buffer, pieces: Pieces, *, session: int

@@ -195,7 +195,7 @@ class Reader:
                 locations = await self._locations(file, start, end, newest)
                 if locations is not None and file.inline is not None:
                     stop = min(end, file.server_size) if newest else end
-                    return await self._from_chunks(locations, start, stop)
+                    return await self.from_chunks(locations, start, stop)
                 if file.version == version:  # the attributes in the reply were not applied
                     await retry.pause(TideError(Code.LAYOUT_CHANGED, _BEING_SENT))
             except TideError as error:
@@ -241,9 +241,10 @@ class Reader:
             layout.put(first, count, reply.chunks, granted=False)
         return [layout.readable(index) for index in wanted]
 
-    async def _from_chunks(
+    async def from_chunks(
         self, locations: list[ChunkLocation | None], start: int, end: int
     ) -> list[Buffer]:
+        """Read a range from its chunks, without the cache of a file. None: a hole."""
         found: list[Buffer] = []
         for location in locations:
             stop = min(end, (start // CHUNK_BYTES + 1) * CHUNK_BYTES)

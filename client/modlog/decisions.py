@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 from ...fs.attributes import Attributes
 from ...fs.errors import TideError
 from ...fs.messages.meta import Change, Create, GetAttributes, GetXattr, Lookup
+from ..append_merges import Shape
 from ..cache.dentries import Places
 from ..salvage import LostChange
 from .log import EntryKey
@@ -17,7 +18,16 @@ class DirectoriesOf(NamedTuple):
     inode: int
 
 
-Question = GetAttributes | GetXattr | Lookup | DirectoriesOf
+class ShapeOf(NamedTuple):
+    """The question of ``Facts.shape``."""
+
+    inode: int
+    data_version: int
+    start: int
+    end: int
+
+
+Question = GetAttributes | GetXattr | Lookup | DirectoriesOf | ShapeOf
 
 
 class UnknownFactError(Exception):
@@ -52,6 +62,12 @@ class Facts:
 
     def xattr(self, owner: Attributes, name: bytes) -> bytes | None:
         return self._answer(GetXattr(owner.inode, name)) if owner.has_xattrs else None
+
+    def shape(self, file: Attributes, start: int, end: int) -> Shape:
+        """The shape of a range of this version of a file."""
+        if start == end:
+            return Shape.EMPTY
+        return self._answer(ShapeOf(file.inode, file.data_version, start, end)) or Shape.OTHER
 
     def _answer(self, question: Question) -> Any:
         if question not in self.answers:

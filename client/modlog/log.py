@@ -35,6 +35,7 @@ from ...fs.messages.meta import (
     Content,
     Create,
     EntryReply,
+    Layout,
     Link,
     MakeDirectory,
     MakeSymlink,
@@ -449,6 +450,8 @@ class Detached(Protocol):
     """Stores data at another place than predicted: see ``DetachedWrites``."""
 
     async def detach(self, file: Any) -> Pieces: ...
+
+    async def read(self, layout: Layout, start: int, end: int) -> bytes: ...
 
     async def stage(
         self, target: Content, content: Buffer, pieces: Pieces, *, session: int

@@ -80,12 +80,12 @@ class RequestOrder:
 
     def _is_for_sending(self, request: Request[Any]) -> bool:
         """Whether sending the log may need this request."""
-        if isinstance(request, GetLayout):  # data is also written before its batch
-            is_early = request.write and not self._log.is_new(request.inode)
-            return is_early or request.inode in self._transmission.staging.inodes
         replay = self._transmission.replay
         if replay is not None and request in replay.requests:
             return True
+        if isinstance(request, GetLayout):  # data is also written before its batch
+            is_early = request.write and not self._log.is_new(request.inode)
+            return is_early or request.inode in self._transmission.staging.inodes
         return isinstance(request, _NEVER_WAIT) or request in _ABOUT_SPACE
 
     def _names_merged(self, request: Request[Any]) -> bool:

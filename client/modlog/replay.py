@@ -4,8 +4,8 @@ A *replay* begins when the log becomes late, or a change is lost or parked. It e
 empty, its claims are reviewed (`lock_files.py`) and its losses are saved. Its batches are
 transactions, so no change is applied after one that the servers refuse.
 
-A late log holds no lease, except on the one file whose data it is writing. No other recall waits
-for the replay, so it cannot deadlock with a reader or with another replay.
+A late log holds no lease, except on the one file whose data it is examining or writing. No other
+recall waits for the replay, so it cannot deadlock with a reader or with another replay.
 """
 
 from __future__ import annotations
@@ -20,21 +20,39 @@ from msgspec.structs import replace
 
 from ...fs.concurrent_calls import each
 from ...fs.errors import Code, TideError
-from ...fs.limits import READDIR_ENTRIES_MAX, REINTEGRATED_AT_ONCE_MAX
+from ...fs.limits import CHUNK_BYTES, READDIR_ENTRIES_MAX, REINTEGRATED_AT_ONCE_MAX
 from ...fs.messages.base import Message, Request
 from ...fs.messages.leases import Claim, Claimed
-from ...fs.messages.meta import DirectoryEntry, GetAttributes, GetContent, GetXattr, ReadDirectory
+from ...fs.messages.meta import (
+    Content,
+    DirectoryEntry,
+    GetAttributes,
+    GetContent,
+    GetLayout,
+    GetXattr,
+    ReadDirectory,
+)
 from ...fs.messages.modlog import TRANSACTIONS_VERSION, Guard
 from ...fs.messages.names import GetNames
 from ...fs.messages.tails import GetKeptTail, KeptTail
 from ...fs.replicated_limits import GUARDS_MAX
+from ..append_merges import Shape
 from ..cache.dentries import CachedNames, Places
 from ..leases import LeaseTable
 from ..salvage import LostChange, is_volume_closed
 from ..servers.future import then
 from ..servers.interface import MetaServers
 from ..servers.retry import request_until
-from .decisions import Decision, DirectoriesOf, Facts, MakeCopy, Question, UnknownFactError, Write
+from .decisions import (
+    Decision,
+    DirectoriesOf,
+    Facts,
+    MakeCopy,
+    Question,
+    ShapeOf,
+    UnknownFactError,
+    Write,
+)
 from .enclosures import Enclosures, LastSeen
 from .lock_files import Claims
 from .log import Detached, EntryKey, Record, Staged, WriteBackLog
@@ -177,8 +195,9 @@ class Replay:
 
     # --- changes that need a decision
 
-    async def decide(self, record: Record, session: int) -> Decision | None:
-        """See ``Rule.decide``. A ``Write`` is decided under the write lease of its file."""
+    async def decide(self, record: Record, detached: Detached, session: int) -> Decision | None:
+        """See ``Rule.decide``. A ``Write`` is decided under the write lease of its file, and
+        the data of a file is read under it."""
         self.rule.versions.outdate()  # after a batch, the attributes are only predictions
         await self._observe([record], session)
         facts = Facts(self._places)
@@ -186,14 +205,20 @@ class Replay:
             try:
                 decision = self.rule.decide(record, facts)
             except UnknownFactError as unknown:
-                facts.answers[unknown.question] = await self._ask(unknown.question, session)
+                question = unknown.question
+                if isinstance(question, ShapeOf) and self._leased != question.inode:
+                    await self._lease(question.inode)  # it may show another version
+                else:
+                    facts.answers[question] = await self._ask(question, detached, session)
                 continue
             if not isinstance(decision, Write) or self._leased == decision.inode:
                 return decision
             await self._lease(decision.inode)
 
-    async def _ask(self, question: Question, session: int) -> object:
+    async def _ask(self, question: Question, detached: Detached, session: int) -> object:
         try:
+            if isinstance(question, ShapeOf):
+                return Shape.of(await self._read(question, detached, session))
             if isinstance(question, DirectoriesOf):
                 names = await self._call(GetNames([question.inode]), session)
                 return [name.directory for name in names.found] if names.done else None
@@ -206,6 +231,24 @@ class Replay:
             if error.code not in _ABSENT:
                 raise
             return None
+
+    async def _read(self, wanted: ShapeOf, detached: Detached, session: int) -> bytes:
+        """Read from the servers. The cache of the file may have the local version."""
+        inode, _, start, end = wanted
+        target, content = await self._content(inode, session)
+        if target.inline:
+            return bytes(content[start:end]).ljust(end - start, b"\0")
+        first, last = start // CHUNK_BYTES, (end - 1) // CHUNK_BYTES
+        layout = await self._call(GetLayout(inode, first, last + 1 - first, False), session)
+        return await detached.read(layout, start, end)
+
+    async def _content(self, inode: int, session: int) -> tuple[Content, memoryview]:
+        request = GetContent(inode, 0)
+        self.requests.append(request)
+        try:
+            return await self._meta.exchange(request, session=session)
+        finally:
+            self.requests.remove(request)
 
     async def make_copy(self, record: Record, decision: MakeCopy, session: int) -> bool:
         """Create a conflict copy, and return whether that has succeeded. A batch cannot do that:
@@ -224,10 +267,9 @@ class Replay:
         self, record: Record, decision: Write, detached: Detached, session: int
     ) -> Staged | None:
         """Prepare the Commit of a ``Write``. None: the servers have refused the data."""
-        pieces, request = record.pieces, GetContent(decision.inode, 0)
-        self.requests.append(request)
+        pieces = record.pieces
         try:
-            target, content = await self._meta.exchange(request, session=session)
+            target, content = await self._content(decision.inode, session)
             mtime_ns = record.after[0].mtime_ns
             if decision.appends:
                 shift = target.attributes.size - pieces[0][0]
@@ -239,8 +281,6 @@ class Replay:
                 raise
             self.rule.refused(record, error)
             return None
-        finally:
-            self.requests.remove(request)
         return replace(staged, request=replace(staged.request, mtime_ns=mtime_ns, written_ns=None))
 
     async def _call(self, request: Request[R], session: int) -> R:

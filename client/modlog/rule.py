@@ -40,6 +40,7 @@ from ..private_directories import Enclosing, has_escaped, loses_protection
 from ..salvage import LostChange, Outcome, quoted
 from .decisions import Decision, Detach, Drop, Facts, MakeCopy, Merge, Send, Write
 from .enclosures import Enclosures
+from .late_appends import LateAppends
 from .log import EntryKey, Record, WriteBackLog
 from .outlook import Outlook
 from .readers import (
@@ -62,6 +63,7 @@ REFUSALS_MAX = 8
 
 CHANGED = "another client has changed it meanwhile"
 REMOVED = "another client has removed it meanwhile"
+UNMERGED = f"{CHANGED}, and only appended lines of text merge"
 OPENED = "another client has given it more readers meanwhile"
 
 
@@ -83,6 +85,7 @@ class Rule:
         self._log = log
         self._host = host
         self._outlook = Outlook(log)
+        self._appends = LateAppends()
         self._conflict_names: dict[EntryKey, bytes] = {}
         """The disputed entries whose inode has another name on the servers."""
         self._unlisted: dict[EntryKey, LostChange] = {}
@@ -451,11 +454,24 @@ class Rule:
             return Detach()
         if not obstacle and isinstance(request, Publish | SetAttributes):
             return Send((replace(request, inode=inode),))
-        if (request is None or record.is_append) and not record.pieces:
+        return self._place_data(record, obstacle, facts)
+
+    def _place_data(self, record: Record, obstacle: str, facts: Facts) -> Decision:
+        if (record.request is None or record.is_append) and not record.pieces:
             return Drop()  # an earlier change of the file has taken the data
-        if not obstacle or (record.is_append and obstacle is CHANGED):
-            return Write(inode, appends=bool(obstacle))
-        return self._keep_both(record, facts) or _conflict(obstacle)
+        if record.is_append and obstacle is CHANGED:
+            return self._append(record, facts)
+        if obstacle:
+            return self._keep_both(record, facts) or _conflict(obstacle)
+        return Write(self._number(record.subjects[0]), appends=False)
+
+    def _append(self, record: Record, facts: Facts) -> Decision:
+        """An append to a file whose contents another client has changed."""
+        before = record.subjects[0]
+        later, now = self._outlook.after(record, before.inode), self._now(before) or before
+        if self._appends.may_follow(record, later, now, facts):
+            return Write(self._number(before), appends=True)
+        return self._keep_both(record, facts) or _conflict(UNMERGED)
 
     def _obstacle_to_writes(self, record: Record, facts: Facts) -> str:
         before = record.subjects[0]
@@ -531,6 +547,8 @@ class Rule:
         self.versions.applied(records, versions)
         if decision is not None:
             self.versions.outdate()
+        if isinstance(decision, Write) and decision.appends:
+            self._appends.merged(records[0])
         if not isinstance(decision, Send):
             return []
         record, notices = records[0], list(decision.notices)

@@ -272,7 +272,7 @@ class Transmission:
 
     async def _send_decided(self, replay: Replay, record: Record, session: int) -> None:
         """Take one step for the first change, which is not plain."""
-        decision = await replay.decide(record, session)
+        decision = await replay.decide(record, self._users.detached, session)
         await end_if_stopped()
         match decision:
             case None:

@@ -339,7 +339,7 @@ class Core:
 
     @cached_property
     def detached(self) -> Detached:
-        return detaching.DetachedWrites(self.backend, self.writer)
+        return detaching.DetachedWrites(self.backend, self.reader, self.writer)
 
     def park(self, file: File, error: TideError) -> None:
         parked_data.ParkedData(self.backend, self.metadata, self.leases, self.writer, file, error)

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 from tidefs.client import private_directories
-from tidefs.client.modlog import enclosures, rule
+from tidefs.client.modlog import enclosures, late_appends, rule
 from tidefs.client.modlog.decisions import Drop
 from tidefs.client.modlog.lock_files import Claims
 from tidefs.client.modlog.log import Record, WriteBackLog
@@ -94,6 +94,16 @@ DEFECTS = {
         [(WriteBackLog, "note_append", returns(None))],
         case_of("append a", "append a"),
         "no merge of appends",
+    ),
+    "binary appends follow text": (
+        [(late_appends, "appends_commute", returns(True))],
+        case_of("append a; record a", "append a"),
+        "binary appends are merged",
+    ),
+    "text follows binary appends in a chunk": (
+        [(late_appends, "appends_commute", returns(True))],
+        case_of("extend g", "record g; extend g"),
+        "binary appends are merged",
     ),
     "directories do not merge": (
         [(Rule, "_may_merge", returns(False))],

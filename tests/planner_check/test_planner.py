@@ -5,7 +5,7 @@ from random import Random
 import pytest
 from tidefs.client import private_directories
 from tidefs.client.coda.disconnected.offline_log import OfflineLog
-from tidefs.client.coda.planner import privacy
+from tidefs.client.coda.planner import content_rules, privacy
 from tidefs.client.coda.planner.draft import Draft
 from tidefs.client.coda.reintegration.channel import Channel
 from tidefs.client.permissions import Permissions
@@ -53,6 +53,8 @@ async def forgets(*arguments):
         ((Permissions, "exceeds"), lambda *_: False, ("write d/c", "chmod d 755"), "access widens"),
         ((privacy, "_has_left"), lambda *_: False, ("write d/c", "mv d/c a"), "access widens"),
         ((Channel, "_probe"), forgets, ("append a",), "an append is repeated"),
+        ((content_rules, "appends_commute"), lambda *_: True, ("record a", "append a"), "binary"),
+        ((content_rules, "appends_commute"), lambda *_: True, ("append a", "record a"), "binary"),
     ],
 )
 async def test_a_seeded_defect_is_found(
@@ -178,6 +180,9 @@ async def test_a_move_exposes_no_write_below_a_new_private_ancestor(autojump_clo
     ("local", "remote", "kinds", "contents"),
     [
         ("append a", "append a", "", {"a": "base0 remote0 local0"}),
+        ("record a", "append a", "update/update", {"a": "base0 remote0"}),
+        ("append a", "record a; append a", "update/update", {"a": "base0 remote0\0 remote1"}),
+        ("record a", "mv a n", "", {"n": "base0 local0\0"}),
         ("append a", "write a", "update/update", {"a": "remote0"}),
         ("write a; append a", "append a", "update/update", {"a": "base0 remote0"}),
         ("write a", "mv a a~; write a", "update/update", {"a": "remote1", "a~": "base0"}),

@@ -200,6 +200,12 @@ class Cache:
         self.before_send()
         yield uploads
 
+    async def read_remote(self, remote, start):
+        return self.servers.read(remote.inode)[start:]
+
+    async def read_local(self, inode, start, end):
+        return self.read(inode)[start:end]
+
     async def starts_alike(self, remote, inode, length):
         return self.servers.read(remote.inode)[:length] == self.read(inode)[:length]
 

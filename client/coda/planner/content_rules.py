@@ -4,6 +4,7 @@ from collections.abc import Container
 
 from ....fs.attributes import Attributes, Kind
 from ....fs.limits import MERGED_MAX_BYTES
+from ...append_merges import Shape, appends_commute
 from ...permissions import may_still_write
 from ..disconnected.conflicts import Kind as ConflictKind
 from ..disconnected.file_sets import SUFFIXES, FileSet
@@ -81,16 +82,24 @@ class ContentRules:
         )
 
     def _may_append(self, inode: int, now: Attributes) -> bool:
-        """Whether the local calls were appends, and the remote file still has what they follow."""
+        """Whether the local calls were appends, the remote file still has what they follow, and
+        they commute with its additions."""
         draft = self._draft
         held, base = draft.contents(inode), draft.base(inode).attributes
         if held is None or not self._is_append(inode) or draft.change in self._contended:
             return False
         if base.size > min(held.size, now.size) or held.size + now.size > MERGED_MAX_BYTES:
             return False
-        return draft.facts.ask(
-            (Ask.STARTS_ALIKE, now.inode, inode, 0, draft.log.common_size(base)), False
+        common_size, ask = draft.log.common_size(base), draft.facts.ask
+        # The local data between the two sizes has arrived already. While it ends the remote file,
+        # the rest only continues it.
+        theirs = ask((Ask.THEIR_ADDITION, now.inode, inode, common_size, base.size), Shape.OTHER)
+        base_end, ours = (
+            ask((Ask.LOCAL_SHAPE, inode, held.version, start, end), Shape.OTHER)
+            for start, end in ((max(0, base.size - 1), base.size), (base.size, held.size))
         )
+        starts_alike = ask((Ask.STARTS_ALIKE, now.inode, inode, 0, common_size), False)
+        return starts_alike and appends_commute(base_end, ours, theirs)
 
     def _restrict(self, inode: int, now: Attributes) -> None:
         """Let later changes take readers away before the newest data arrives."""

@@ -104,6 +104,11 @@ class Ask(IntEnum):
     """(file, local inode, local version, length): whether both begin with the same bytes."""
     HAS_MOVED = 7
     """(root of a deleted volume): whether the volume may be in another cluster."""
+    LOCAL_SHAPE = 8
+    """(local inode, local version, start, end): the ``Shape`` of this range of its data."""
+    THEIR_ADDITION = 9
+    """(file, local inode, start, end): the ``Shape`` of the file from ``start`` on; EMPTY if that
+    part ends with this range of the local data."""
 
 
 Question = tuple[Any, ...]

@@ -9,6 +9,7 @@ from ....fs.concurrent_calls import each
 from ....fs.errors import Code, TideError
 from ....fs.limits import READDIR_ENTRIES_MAX
 from ....fs.messages.meta import ReadLink
+from ...append_merges import Shape
 from ..disconnected.inode_numbers import InodeNumbers
 from ..planner.draft import Ask, Facts, Question
 from ..planner.plan import Plan
@@ -17,6 +18,15 @@ from .queries import AT_ONCE, UNREACHABLE, Queries
 from .upload import Uploads
 
 LISTED_PER_QUESTION = READDIR_ENTRIES_MAX // AT_ONCE
+LOCAL_READS_MAX = 8
+"""A plan has lost the race with a local appender that has outrun this many reads."""
+UNREADABLE: dict[Ask, Any] = {
+    Ask.XATTRS: {},
+    Ask.PARENTS: [],
+    Ask.LOCAL_SHAPE: Shape.OTHER,
+    Ask.THEIR_ADDITION: Shape.OTHER,
+}
+"""The answers about what cannot be read, unless they are False."""
 
 
 class Survey:
@@ -61,6 +71,7 @@ class Survey:
         facts.answers.clear()
         known = (one for one in inodes if not self._numbers.is_local_only(one))
         await self._fetch(map(self._numbers.to_remote, known))
+        local_reads = 0
         while True:
             facts.open.clear()
             plan = planner(facts)
@@ -68,8 +79,21 @@ class Survey:
                 return plan
             if missing := [one[1] for one in facts.open if one[0] is Ask.ATTRIBUTES]:
                 await self._fetch(missing)
+            elif all(one[0] is Ask.LOCAL_SHAPE for one in facts.open):
+                local_reads += 1
+                await self._read_local(gives_up=local_reads > LOCAL_READS_MAX)
             else:
                 await each(self._answer, await self._without_listed(list(facts.open)), AT_ONCE)
+
+    async def _read_local(self, *, gives_up: bool) -> None:
+        """Answer the questions about files that have grown during the survey. No appender can run
+        meanwhile if their data is in the page cache."""
+        if gives_up:
+            self.facts.answers.update(dict.fromkeys(self.facts.open, Shape.OTHER))
+            self.lost_race = TideError(Code.LAYOUT_CHANGED, "a local file keeps growing")
+            return
+        for question in self.facts.open:
+            await self._answer(question)
 
     def applied(self, plan: Plan) -> None:
         """Record the entries that a plan has changed."""
@@ -148,14 +172,23 @@ class Survey:
             if error.code is Code.LAYOUT_CHANGED:
                 self.lost_race = error
             # What cannot be read counts as different. If the inode is gone, its guard fails.
-            self.facts.answers[question] = {Ask.XATTRS: {}, Ask.PARENTS: []}.get(kind, False)
+            self.facts.answers[question] = UNREADABLE.get(kind, False)
 
     async def _ask(self, kind: Ask, inode: int, more: list[Any]) -> Any:
         if kind is Ask.XATTRS:
             return await self._queries.xattrs(inode)
         if kind is Ask.TARGET:
             return (await self._queries.meta.call(ReadLink(inode))).target
+        if kind is Ask.LOCAL_SHAPE:
+            return Shape.of(await self._uploads.read_local(inode, *more[1:]))
         now = self.facts.answers[Ask.ATTRIBUTES, inode]
+        if kind is Ask.THEIR_ADDITION:
+            return await self._their_addition(now, *more)
         if kind is Ask.PARENTS:
             return await self._queries.parents(now, *more)
         return await self._uploads.starts_alike(now, more[0], more[2])
+
+    async def _their_addition(self, now: Attributes, inode: int, start: int, end: int) -> Shape:
+        arrived = await self._uploads.read_local(inode, start, end)
+        added = await self._uploads.read_remote(now, start)
+        return Shape.EMPTY if arrived and added.endswith(arrived) else Shape.of(added)

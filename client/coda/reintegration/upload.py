@@ -16,6 +16,7 @@ from ....fs.errors import Code, TideError
 from ....fs.limits import INLINE_MAX_BYTES, REINTEGRATED_BYTES_MAX
 from ....fs.messages.meta import Publish
 from ...file_io.file import File
+from ...servers.future import settled
 from ...vfs.core import Core
 from ...wholefile.container import Container, aligned, exactly, pieces
 from ...wholefile.delta.matching import find_version, starts_alike
@@ -179,6 +180,21 @@ class Uploads:
         assert isinstance(step.request, Publish)
         now, held = remote.get(step.request.inode), self.containers.newest(step.source)
         return now if now and held and now.size == self._uploader.prefix_bytes(held) else None
+
+    async def read_remote(self, remote: Attributes, start: int) -> bytes:
+        """A remote file from an offset on; LAYOUT_CHANGED if it has another version."""
+        return await self._transfers.read(remote, start, remote.size)
+
+    async def read_local(self, inode: int, start: int, end: int) -> bytes:
+        """A range of the newest data of a file. It does not yield if that is in the page cache."""
+        container = self.containers.newest(inode)
+        if container is None:
+            raise TideError(Code.STALE_HANDLE, f"inode {inode} has no local data")
+        async with self._uploader.frozen(container) as view:
+            data = bytes(await settled(view.read(start, end - start)))
+        if len(data) < end - start:
+            raise TideError(Code.DEVICE_ERROR, f"{container.path} is too short")
+        return data
 
     async def starts_alike(self, remote: Attributes, inode: int, length: int) -> bool:
         """Whether a remote and a local file have the same first ``length`` bytes."""

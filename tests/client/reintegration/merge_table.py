@@ -47,6 +47,13 @@ UPDATES = (("update/update",), ("update/update",))
 NAMES = (("name/name",), ("name/name",))
 
 
+def appended(name, old, one, other):
+    """Appends that do not merge."""
+    after = {F: old + one, BESIDE_F: old + other}, {F: old + other, BESIDE_F: old + one}
+    calls = [("put", F, old)], [("append", F, one)], [("append", F, other)]
+    return Case(f"appended {name}", *calls, after, UPDATES)
+
+
 def replace(data):
     """Save by renaming a new file over the old one, as many programs do."""
     return [("put", "/f.new", data), ("move", "/f.new", F)]
@@ -147,8 +154,8 @@ LINKED = [*OLD, ("link", F, G)]
 ROWS = [
     Row("wrote a file", "wrote the file", "both versions", "`update/update`", savings()),
     Row(
-        "appended to a file",
-        "appended to the file",
+        "appended lines of text to a file",
+        "appended lines of text to the file",
         "one file with both additions, the first machine's first",
         "-",
         [
@@ -159,6 +166,20 @@ ROWS = [
                 [("append", F, b"other\n")],
                 ({F: b"old\none\nother\n"}, {F: b"old\nother\none\n"}),
             )
+        ],
+    ),
+    Row(
+        "appended other data to a file",
+        "appended to the file",
+        "both versions",
+        "`update/update`",
+        [
+            appended("a NUL", b"old\n", b"o\0ne\n", b"other\n"),
+            appended("half a line", b"old\n", b"one", b"other\n"),
+            appended("the rest of a line", b"old", b"one\n", b"other\n"),
+            appended("binary data to an empty file", b"", b"\0\1", b"\0\2"),
+            appended("the same binary data", b"old\n", b"\0", b"\0"),
+            appended("a NUL in a chunk", b"old\n" * 9_000, b"\0" + b"one\n" * 9_000, b"other\n"),
         ],
     ),
     Row(

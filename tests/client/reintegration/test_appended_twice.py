@@ -39,22 +39,92 @@ async def check(stage, office, content):
     assert not conflicts_of(stage.cluster, "laptop")
 
 
-@pytest.mark.parametrize("later", [b"", b"later"])
-@pytest.mark.parametrize("theirs", [b"", b"2"])
+@pytest.mark.parametrize("later", [b"", b"later\n"])
+@pytest.mark.parametrize("theirs", [b"", b"2\n"])
 @pytest.mark.parametrize("arrives", [True, False])
 def test_the_link_breaks_during_an_append(arrives, theirs, later):
-    """The other client appends the same byte, which must not be taken for the local one."""
+    """The other client appends the same line, which must not be taken for the local one."""
 
     async def scene(stage):
-        laptop, office = await laptop_and_office(stage)
-        file = await written(laptop, b"3")
+        laptop, office = await laptop_and_office(stage, b"old\n")
+        file = await written(laptop, b"3\n")
         if theirs:
             await write(office, theirs)
         async with unanswered(stage, file.close, "Commit", arrives=arrives):
-            await write(office, b"3")
+            await write(office, b"3\n")
             if later:
                 await write(laptop, later)
-        await check(stage, office, b"old" + theirs + b"33" + later)
+        await check(stage, office, b"old\n" + theirs + b"3\n3\n" + later)
+
+    play(scene)
+
+
+@pytest.mark.parametrize("arrives", [True, False])
+@pytest.mark.parametrize("theirs", [b"", b"\2"])
+def test_a_binary_append_in_doubt_does_not_conflict_with_itself(arrives, theirs):
+    """The append lock has put an append that has arrived behind the other one."""
+
+    async def scene(stage):
+        laptop, office = await laptop_and_office(stage)
+        file = await written(laptop, b"\0")
+        if theirs:
+            await write(office, theirs)
+        async with unanswered(stage, file.close, "Commit", arrives=arrives):
+            await write(laptop, b"\1")
+        if arrives or not theirs:
+            await check(stage, office, b"old" + theirs + b"\0\1")
+        else:
+            assert await all_contents(office) == [b"old\2", b"old\0\1"]
+
+    play(scene)
+
+
+def test_the_rest_of_a_line_does_not_follow_another_append():
+    async def scene(stage):
+        laptop, office = await laptop_and_office(stage, b"old\n")
+        file = await written(laptop, b"ab")
+        await write(office, b"1\n")
+        async with unanswered(stage, file.close, "Commit"):
+            await write(office, b"2\n")
+            await write(laptop, b"c\n")
+        assert await all_contents(office) == [b"old\n1\nab2\n", b"old\nabc\n"]
+
+    play(scene)
+
+
+@pytest.mark.xfail(strict=True, reason="the tail of an open file bypasses the offline log")
+def test_binary_data_that_was_appended_offline_to_an_open_file_does_not_merge():
+    async def scene(stage):
+        laptop, office = await laptop_and_office(stage)
+        order = stage.cluster.mounts["laptop"].disconnection.order
+        order(Order.DISCONNECT)
+        file = await written(laptop, b"\0")
+        await write(office, b"\1")
+        order(Order.NONE)
+        await met_servers(stage.cluster, "laptop")
+        await file.close()
+        await met_servers(stage.cluster, "laptop")
+        assert await all_contents(office) == [b"old\1", b"old\0"]
+
+    play(scene)
+
+
+def test_lines_merge_while_the_local_appender_goes_on():
+    async def scene(stage):
+        laptop, office = await laptop_and_office(stage, b"old\n")
+        parts = stage.cluster.mounts["laptop"].disconnection
+        parts.order(Order.DISCONNECT)
+        await write(laptop, b"1\n")
+        await write(office, b"2\n")
+        file, count = await written(laptop, b"1\n"), 2
+        parts.order(Order.NONE)
+        while parts.local.log:
+            await file.write(0, b"1\n")
+            count += 1
+            await trio.sleep(0.0002)
+        await file.close()
+        await met_servers(stage.cluster, "laptop")
+        await check(stage, office, b"old\n2\n" + count * b"1\n")
 
     play(scene)
 
@@ -84,11 +154,11 @@ def test_the_rest_of_a_partly_committed_append_follows(monkeypatch, theirs):
 @pytest.mark.parametrize("arrives", [True, False])
 def test_the_mount_is_killed_while_it_sends_what_was_appended_offline(arrives):
     async def scene(stage):
-        laptop, office = await laptop_and_office(stage)
+        laptop, office = await laptop_and_office(stage, b"old\n")
         order = stage.cluster.mounts["laptop"].disconnection.order
         order(Order.DISCONNECT)
-        file = await written(laptop, b"3")
-        await write(office, b"2")
+        file = await written(laptop, b"3\n")
+        await write(office, b"2\n")
 
         async def connect():
             order(Order.NONE)
@@ -96,8 +166,8 @@ def test_the_mount_is_killed_while_it_sends_what_was_appended_offline(arrives):
             await file.close()
 
         async with unanswered(stage, connect, "Commit", arrives=arrives, is_killed=True):
-            await write(office, b"4")
-        await check(stage, office, b"old234" if arrives else b"old243")
+            await write(office, b"4\n")
+        await check(stage, office, b"old\n2\n3\n4\n" if arrives else b"old\n2\n4\n3\n")
 
     play(scene)
 

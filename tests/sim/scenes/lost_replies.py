@@ -19,9 +19,9 @@ async def all_contents(user):
     return [(await user.read_all((entry.name,)))[1] for entry in await user.entries(())]
 
 
-async def laptop_and_office(stage):
+async def laptop_and_office(stage, old=b"old"):
     office = await stage.mount("office", "uncached")
-    await create(office, DOCUMENT, b"old")
+    await create(office, DOCUMENT, old)
     laptop = await stage.mount("laptop", "coda")
     await laptop.entries(())
     await laptop.read_all(DOCUMENT)

@@ -41,6 +41,11 @@ async def outage(stage, *, only_replies=False):
         await trio.sleep_until(until_s)
 
 
+def line(letter, size):
+    """Text of this size, which merges with other appended text."""
+    return b"\n".rjust(size, letter)
+
+
 async def contents(user, path):
     return (await user.read_all(path))[1]
 
@@ -76,8 +81,9 @@ async def tree_of(user, top=()):
     return found
 
 
-async def buffering(stage, mode="strict", size=10):
-    """A mount with write leases on the root and on the synced files A, B and LOCK."""
+async def buffering(stage, mode="strict", size=10, end=b""):
+    """A mount with write leases on the root and on the synced files A, B and LOCK. ``end``: their
+    last bytes."""
     user = await stage.mount("c0", mode)
     await trio.sleep(2)
     for name in (b"1", b"2", b"3"):
@@ -86,7 +92,7 @@ async def buffering(stage, mode="strict", size=10):
     await user.entries(())
     for path in (A, B, LOCK):
         file = await user.create(path, 0o644)
-        await file.write(0, b"o" * size)
+        await file.write(0, end.rjust(size, b"o"))
         await file.fsync()
         await file.close()
     await user.sync_directory(())

@@ -13,7 +13,7 @@ from tidefs.tests.cancellation import cancelled_at_each_step
 from tidefs.tests.tiers import full
 
 from ..harness.stage import Stage, play
-from .outage_scenes import APPEND, A, buffering, contents, outage
+from .outage_scenes import APPEND, A, buffering, contents, line, outage
 
 PATH = (b"log",)
 WHOLE = LockRange(True, 0, LOCK_END, 1)
@@ -107,17 +107,17 @@ def reintegrated_beside(mode, pause_s, size):
     async def scene(stage: Stage) -> None:
         user, other = await stage.mount("c0", "coda"), await stage.mount("c1", mode)
         file = await other.create(PATH, 0o644)
-        await file.write(0, b"o" * size)
+        await file.write(0, line(b"o", size))
         await file.close()
         ours, theirs = [await one.open(PATH, os.O_WRONLY | os.O_APPEND) for one in (user, other)]
         parts = stage.cluster.mounts["c0"].disconnection
         parts.order(Order.DISCONNECT)
-        await ours.write(size, b"a")
+        await ours.write(size, b"a\n")
         await ours.close()
         parts.order(Order.NONE)
         count = 0
         while parts.local.log:
-            await theirs.write(size + count, b"b")
+            await theirs.write(size + 2 * count, b"b\n")
             count += 1
             await trio.sleep(pause_s)
         await theirs.close()
@@ -142,14 +142,14 @@ def test_an_offline_append_merges_beside_a_busy_appender(mode, pause_s, size):
 @pytest.mark.parametrize("syncs", [False, True])
 def test_an_append_that_waits_behind_a_buffered_one_follows_it_to_the_new_end(syncs):
     async def scene(stage: Stage) -> None:
-        user, other = await buffering(stage, size=20 * KIB), await stage.mount("c1")
+        user, other = await buffering(stage, size=20 * KIB, end=b"\n"), await stage.mount("c1")
         theirs, ours = await other.open(A, APPEND), await user.open(A, APPEND)
-        await theirs.write(0, b"<0>")
+        await theirs.write(0, b"<0>\n")
         await theirs.fsync()
         await trio.sleep(1)
-        await ours.write(0, b"<1>")
+        await ours.write(0, b"<1>\n")
         await ours.fsync()
-        await ours.write(0, b"<buffered>")  # under the append lock, because c1 also writes
+        await ours.write(0, b"<buffered>\n")  # under the append lock, because c1 also writes
         assert user.vfs.core.write_back.is_any
         async with trio.open_nursery() as nursery, outage(stage):
             if syncs:
@@ -157,10 +157,10 @@ def test_an_append_that_waits_behind_a_buffered_one_follows_it_to_the_new_end(sy
                 await trio.sleep(0.001)
             stage.break_connections("c0", "m1")  # so the mount buffers nothing more
             await trio.sleep(0.001)
-            nursery.start_soon(ours.write, 0, b"<waiting>")
-            await theirs.write(0, b"<2>")
+            nursery.start_soon(ours.write, 0, b"<waiting>\n")
+            await theirs.write(0, b"<2>\n")
             await theirs.fsync()
         await ours.fsync()
-        assert (await contents(other, A))[20 * KIB :] == b"<0><1><2><buffered><waiting>"
+        assert (await contents(other, A))[20 * KIB :] == b"<0>\n<1>\n<2>\n<buffered>\n<waiting>\n"
 
     play(scene)

@@ -29,6 +29,7 @@ from .outage_scenes import (
     buffering,
     contents,
     error_of,
+    line,
     outage,
     save,
     tree_of,
@@ -81,8 +82,8 @@ def stores(monkeypatch):
     return found
 
 
-async def two_mounts(stage, mode="strict", size=10):
-    return await buffering(stage, mode, size), await stage.mount("c1")
+async def two_mounts(stage, mode="strict", size=10, end=b""):
+    return await buffering(stage, mode, size, end), await stage.mount("c1")
 
 
 async def agreed(stage, *users):
@@ -487,14 +488,85 @@ def test_appends_after_a_truncation_stay_in_the_shared_log(stores):
     """As with ``copytruncate`` of logrotate(8)."""
 
     async def scene(stage):
-        user, other = await two_mounts(stage)
+        user, other = await two_mounts(stage, end=b"\n")
         async with outage(stage):
             await write(user, A, b"", REWRITE)
-            await write(user, A, b"mine", APPEND)
-            await write(other, A, b"theirs", APPEND)
+            await write(user, A, b"mine\n", APPEND)
+            await write(other, A, b"theirs\n", APPEND)
         tree = await agreed(stage, user, other)
-        assert (tree[A], copies(tree)) == (OLD + b"theirsmine", {})
+        assert (tree[A], copies(tree)) == (line(b"o", 10) + b"theirs\nmine\n", {})
         assert stores[0].listed() == [(Outcome.LOST, "setattr")]
+
+    play(scene)
+
+
+@pytest.mark.parametrize("size", SIZES)
+@pytest.mark.parametrize(
+    ("end", "mine", "theirs"),
+    [
+        (b"\n", b"mi\0ne\n", b"theirs\n"),
+        (b"\n", b"mine\n", b"\0theirs\n"),
+        (b"\n", b"mine", b"theirs\n"),
+        (b"\n", b"mine\n", b"theirs"),
+        (b"o", b"mine\n", b"theirs\n"),
+    ],
+)
+def test_only_lines_of_text_follow_another_append(stores, size, end, mine, theirs):
+    async def scene(stage):
+        user, other = await two_mounts(stage, size=size, end=end)
+        log = await user.open(A, APPEND)
+        async with outage(stage):
+            await log.write(0, mine)
+            await write(other, A, theirs, APPEND)
+        tree = await agreed(stage, user, other)
+        assert tree[A] == end.rjust(size, b"o") + theirs
+        (saved,) = stores[0].changes
+        assert (saved.outcome, saved.pieces) == (Outcome.LOST, [(size, mine)])
+        await error_of(log.fsync())
+
+    play(scene)
+
+
+@pytest.mark.parametrize("mode", BUFFERING_MODES)
+def test_binary_appends_to_an_empty_file_keep_both_versions(mode):
+    async def scene(stage):
+        user, other = await two_mounts(stage, mode, 0)
+        log = await user.open(A, APPEND)
+        async with outage(stage):
+            await log.write(0, b"\0\1")
+            await log.write(0, b"\0\2")
+            await write(other, A, b"\0\3", APPEND)
+        tree = await agreed(stage, user, other)
+        assert (tree[A], [*copies(tree).values()]) == (b"\0\3", [b"\0\1\0\2"])
+
+    play(scene)
+
+
+def test_a_line_of_several_calls_follows_another_append(stores):
+    async def scene(stage):
+        user, other = await two_mounts(stage, end=b"\n")
+        log = await user.open(A, APPEND)
+        async with outage(stage):
+            for part in (b"m", b"in", b"e\n"):
+                await log.write(0, part)
+            await write(other, A, b"theirs\n", APPEND)
+        assert (await agreed(stage, user, other))[A] == line(b"o", 10) + b"theirs\nmine\n"
+        assert not stores[0].changes
+
+    play(scene)
+
+
+@pytest.mark.parametrize(
+    ("rotated", "mine"), [(b"", b"\0"), (b"", b"mine\n"), (b"new\n", b"mine\n")]
+)
+def test_an_append_follows_the_truncation_by_another_client(stores, rotated, mine):
+    async def scene(stage):
+        user, other = await two_mounts(stage)
+        async with outage(stage):
+            await write(user, A, mine, APPEND)
+            await write(other, A, rotated, REWRITE)
+        assert (await agreed(stage, user, other))[A] == rotated + mine
+        assert not stores[0].changes
 
     play(scene)
 

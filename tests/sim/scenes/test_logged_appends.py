@@ -21,7 +21,14 @@ __all__ = ["run"]
 LINE = b"a line from the laptop\n"
 OVERHEAD_BYTES = 8 * KIB
 """For a reconnection with one transaction, in both directions."""
-OLD = CONTENT[: 200 * KIB]
+
+
+def text(data: bytes) -> bytes:
+    """Lines of the same size."""
+    return data[:-1].replace(b"\0", b" ") + b"\n"
+
+
+OLD = text(CONTENT[: 200 * KIB])
 
 
 async def leave_with(laptop: Laptop, content: bytes) -> None:
@@ -38,18 +45,20 @@ async def cost_of_return(laptop: Laptop) -> int:
     return laptop.bytes.total()
 
 
-@pytest.mark.parametrize("theirs", [b"", CONTENT[-50 * KIB :]], ids=["alone", "merged"])
+@pytest.mark.parametrize("theirs", [b"", text(CONTENT[-50 * KIB :])], ids=["alone", "merged"])
 @pytest.mark.parametrize(
     ("size", "added"), [(INLINE_MAX_BYTES + 1, 20), (200 * KIB, 100 * KIB), (3 * MIB // 2, 20)]
 )
 def test_an_append_sends_its_bytes(run: Run, size: int, added: int, theirs: bytes) -> None:
     async def scene(laptop: Laptop) -> None:
         old, ours = CONTENT[:size], CONTENT[size : size + added]
+        if theirs:
+            old, ours = text(old), text(ours)
         await leave_with(laptop, old)
         await append(laptop.user, ours)
         if theirs:
             await append(laptop.office, theirs)
-        assert await cost_of_return(laptop) < added + OVERHEAD_BYTES
+        assert await cost_of_return(laptop) < added + len(theirs) + OVERHEAD_BYTES
         await laptop.delivers(old + theirs + ours)
 
     run(scene)

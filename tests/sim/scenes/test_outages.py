@@ -26,6 +26,7 @@ from .outage_scenes import (
     buffering,
     contents,
     error_of,
+    line,
     outage,
     tree_of,
 )
@@ -153,7 +154,7 @@ def test_an_append_in_progress_survives_the_append_of_another_mount(mode, size, 
 @pytest.mark.parametrize("mode", ["strict", "afs"])
 def test_buffered_appends_follow_those_of_another_mount(mode, size, mine, theirs, lost):
     async def scene(stage):
-        user, other = await buffering(stage, mode, size), await stage.mount("c1")
+        user, other = await buffering(stage, mode, size, b"\n"), await stage.mount("c1")
 
         async def append(who, data):
             log = await who.open(A, APPEND)
@@ -161,16 +162,18 @@ def test_buffered_appends_follow_those_of_another_mount(mode, size, mine, theirs
             await log.close()
 
         async def work():
-            await append(user, b"1" * mine)
+            await append(user, line(b"1", mine))
             await user.link(A, (b"link",))
-            await append(user, b"2" * mine)
+            await append(user, line(b"2", mine))
 
         async with trio.open_nursery() as nursery, outage(stage):
             nursery.start_soon(work)
             await trio.sleep(1)
-            await append(other, b"t" * theirs)
+            await append(other, line(b"t", theirs))
         await append(user, b"3")
-        expected = b"o" * size + b"t" * theirs + b"1" * mine + b"2" * mine + b"3"
+        expected = (
+            line(b"o", size) + line(b"t", theirs) + line(b"1", mine) + line(b"2", mine) + b"3"
+        )
         for reader in (user, other, await stage.mount("c2")):
             assert await contents(reader, A) == expected
         assert not lost
