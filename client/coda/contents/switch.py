@@ -174,7 +174,10 @@ class SwitchingPublisher:
         """Implements ``LogWrites``."""
         file = self._core.files.peek(inode)
         for container in self._containers.changed(inode):
-            if file is not None and (appends or not self._connected.has_tail(container)):
+            is_small = container.size <= LOGGED_TAIL_MAX_BYTES  # so the planner judges its tail
+            if file is not None and (
+                appends or is_small or not self._connected.has_tail(container)
+            ):
                 await self.publish(file, container, is_paced=False)
 
     # --- fsync

@@ -12,7 +12,7 @@ class LogWrites(Protocol):
     """Logs what was written to a file that is still open, as an offline fsync(2) does."""
 
     async def __call__(self, inode: int, *, appends: bool) -> None:
-        """``appends``: log the file even if it was only appended to."""
+        """``appends``: log even a large file that was only appended to."""
 
 
 class CutOff(Protocol):

@@ -4,6 +4,7 @@ import os
 
 import pytest
 import trio
+from tidefs.client.coda.contents import switch
 from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.wholefile import upload
 from tidefs.fs.ids import ROOT
@@ -92,19 +93,32 @@ def test_the_rest_of_a_line_does_not_follow_another_append():
     play(scene)
 
 
-@pytest.mark.xfail(strict=True, reason="the tail of an open file bypasses the offline log")
-def test_binary_data_that_was_appended_offline_to_an_open_file_does_not_merge():
+LARGE_TAIL = pytest.mark.xfail(strict=True, reason="the tail of a large file bypasses the log")
+
+
+@pytest.mark.parametrize(
+    ("size", "ours", "merges"),
+    [
+        (4, b"1\n", True),
+        (4, b"\0", False),
+        (switch.LOGGED_TAIL_MAX_BYTES, b"1\n", True),
+        pytest.param(switch.LOGGED_TAIL_MAX_BYTES, b"\0", False, marks=LARGE_TAIL),
+    ],
+)
+def test_offline_appends_to_a_file_that_stays_open(size, ours, merges):
     async def scene(stage):
-        laptop, office = await laptop_and_office(stage)
+        old = b"\n".rjust(size)
+        laptop, office = await laptop_and_office(stage, old)
         order = stage.cluster.mounts["laptop"].disconnection.order
         order(Order.DISCONNECT)
-        file = await written(laptop, b"\0")
-        await write(office, b"\1")
+        file = await written(laptop, ours)
+        await write(office, b"2\n")
         order(Order.NONE)
         await met_servers(stage.cluster, "laptop")
         await file.close()
         await met_servers(stage.cluster, "laptop")
-        assert await all_contents(office) == [b"old\1", b"old\0"]
+        added = [content.removeprefix(old) for content in await all_contents(office)]
+        assert added == ([b"2\n" + ours] if merges else [b"2\n", ours])
 
     play(scene)
 
@@ -152,7 +166,9 @@ def test_the_rest_of_a_partly_committed_append_follows(monkeypatch, theirs):
 
 
 @pytest.mark.parametrize("arrives", [True, False])
-def test_the_mount_is_killed_while_it_sends_what_was_appended_offline(arrives):
+def test_the_mount_is_killed_while_it_sends_what_was_appended_offline(monkeypatch, arrives):
+    monkeypatch.setattr(switch, "LOGGED_TAIL_MAX_BYTES", 0)
+
     async def scene(stage):
         laptop, office = await laptop_and_office(stage, b"old\n")
         order = stage.cluster.mounts["laptop"].disconnection.order
