@@ -41,6 +41,7 @@ OF_DEBIAN = {
     **{name: name for name in ("chromium", "fio", "git", "restic", "rsync", "stress-ng", "vim")},
     "borg": "borgbackup",
     "emacs": "emacs-nox",
+    "hg": "mercurial",
     "inotifywait": "inotify-tools",
     "ip": "iproute2",
     "logrotate": "logrotate",
@@ -49,6 +50,7 @@ OF_DEBIAN = {
     "node": "nodejs",
     "redis-cli": "redis-tools",
     "setfacl": "acl",
+    "svn": "subversion",
     "systemd-analyze": "systemd",
 }
 REMEDIES = {

@@ -233,6 +233,10 @@ class ConflictState(Message):
     """``name`` has a file that was written on this machine under another name."""
     has_shared_work: Since2[bool] = False
     """``copy`` is, or contains, something that this machine has only moved."""
+    wrapper: Since2[Located | None] = None
+    """The directory in a remote repository that holds ``copy``."""
+    has_later_work: Since2[bool] = False
+    """``name`` is a repository that has changed since the conflict, as by a merge of ``copy``."""
 
 
 @method(0x0512)

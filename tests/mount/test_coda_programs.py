@@ -4,53 +4,20 @@ The program on the laptop is closed at reconnection, or still runs. Afterwards t
 sides can be read, each version passes the program's own check, and a conflict is reported.
 """
 
-import json
-import os
 import sqlite3
-import subprocess
 import sys
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, suppress
 
 import pytest
 from tidefs.tests.capabilities import require
+from tidefs.tests.mount.coda_sites import Sites, running
 
 pytestmark = pytest.mark.mount
-
-
-class Sites:
-    """A laptop in mode coda, and a strict mount in the office."""
-
-    def __init__(self, cluster, stage):
-        self.cluster = cluster
-        self.office = cluster.mount("office")
-        self.laptop = cluster.mount("laptop", "--mode", "coda", "-o", f"cache_dir={stage}/cache")
-
-    def leave(self, laptop=None):
-        for command in (("hoard", "add", "--recursive"), ("hoard", "walk"), ("disconnect",)):
-            self.cluster.call(*command, laptop or self.laptop)
-
-    def come_back(self):
-        """Reconnect the laptop; return the paths that are in conflict."""
-        self.cluster.call("reconnect", self.laptop)
-        listed = self.cluster.call("conflicts", "list", self.laptop, "--json").stdout
-        return [one["path"] for one in json.loads(listed)["conflicts"]]
 
 
 @pytest.fixture
 def sites(make_cluster, stage):
     return Sites(make_cluster(), stage)
-
-
-@contextmanager
-def running(command, directory, **options):
-    """Run a program that prints a line after its work, and exits at the end of its input."""
-    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-    with subprocess.Popen(command, cwd=directory, **pipes, **options) as process:
-        try:
-            assert process.stdout.readline(), command
-            yield
-        finally:
-            process.stdin.close()
 
 
 def run(stack, command, directory, *, stays, **options):
@@ -215,96 +182,3 @@ def test_editors(sites, editor):
         (copy,) = (sites.office / name).glob("notes (conflict*)")
         assert (sites.office / name / "notes").read_text() == "office\n", name
         assert copy.read_text() == "laptop\n", name
-
-
-# --- Git ------------------------------------------------------------------------------------------
-
-GIT = {
-    **{f"GIT_{who}_{what}": "a" for who in ("AUTHOR", "COMMITTER") for what in ("NAME", "EMAIL")},
-    "GIT_CONFIG_GLOBAL": os.devnull,
-    "PATH": os.environ["PATH"],
-}
-
-
-def git(directory, *arguments):
-    done = subprocess.run(
-        ["git", *arguments], cwd=directory, env=GIT, capture_output=True, text=True, check=False
-    )
-    assert done.returncode == 0, (directory.name, arguments, done.stderr)
-    return done.stdout
-
-
-def commit(directory, who):
-    (directory / who).write_text(f"{who}\n")
-    git(directory, "add", who)
-    git(directory, "commit", "-qm", who)
-
-
-@pytest.mark.parametrize("starts_packed", [False, True])
-def test_git(sites, stage, starts_packed):
-    """Each side commits to the same branch, and may then pack the references."""
-    packers = {"none": (), "laptop": ("laptop",), "office": ("office",)}
-    packers |= {"both": ("laptop", "office"), "open": ()}
-    for name in packers:
-        git(sites.office, "init", "-q", "--template=", "-b", "main", name)
-        commit(sites.office / name, "base")
-        if starts_packed:
-            git(sites.office / name, "gc", "-q")
-    sites.leave()
-    with ExitStack() as stack:
-        for name, packing in packers.items():
-            for who in ("laptop", "office"):
-                directory = getattr(sites, who) / name
-                commit(directory, who)
-                git(directory, "tag", f"of-{who}", "HEAD~")
-                if who in packing:
-                    git(directory, "gc", "-q")
-        waits = {**GIT, "GIT_EDITOR": "echo; cat; false"}
-        (sites.laptop / "open" / "laptop").write_text("more\n")
-        run(stack, ["git", "commit", "-a"], sites.laptop / "open", stays=True, env=waits)
-        sites.come_back()
-    listed = sites.come_back()
-    sites.cluster.call("umount", sites.laptop)
-    for name in packers:
-        directory, clone = sites.office / name, stage / f"clone-{name}"
-        assert f"/{name}/.git/refs/heads/main" in listed
-        git(directory, "gc", "-q")
-        git(directory, "fsck", "--strict")
-        git(stage, "clone", "-q", directory, clone)
-        assert git(clone, "log", "--format=%s").split() == ["office", "base"], name
-        found = git(clone, "log", "--all", "--format=%s").split()
-        assert sorted(found) == ["base", "laptop", "office"], name
-        assert git(clone, "tag").split() == ["of-laptop", "of-office"], name
-
-
-def test_git_packed_by_one_side_and_changed_by_the_other(sites):
-    for name in ("laptop", "office"):
-        git(sites.office, "init", "-q", "--template=", "-b", "main", name)
-        commit(sites.office / name, "base")
-    sites.leave()
-    for name, other in (("laptop", sites.office), ("office", sites.laptop)):
-        commit(getattr(sites, name) / name, name)
-        git(other / name, "gc", "-q")
-    assert "/office/.git/refs/heads/main" not in sites.come_back()
-    for name in ("laptop", "office"):
-        assert git(sites.office / name, "branch", "--format=%(refname:short)").split() == ["main"]
-        git(sites.office / name, "fsck", "--strict")
-        assert git(sites.office / name, "log", "--format=%s").split() == [name, "base"]
-
-
-def test_git_packed_on_two_laptops_of_one_name(sites, stage):
-    second = sites.cluster.mount("second", "--mode", "coda", "-o", f"cache_dir={stage}/other")
-    git(sites.office, "init", "-q", "--template=", "-b", "main", "r")
-    commit(sites.office / "r", "base")
-    sites.leave()
-    sites.leave(second)
-    for point in (sites.laptop, second, sites.office):
-        commit(point / "r", point.name)
-        git(point / "r", "gc", "-q")
-    sites.come_back()
-    sites.cluster.call("reconnect", second)
-    listed = json.loads(sites.cluster.call("conflicts", "list", second, "--json").stdout)
-    (ours,) = (one["ours"] for one in listed["conflicts"] if "/.git/refs/heads/" in one["path"])
-    assert git(sites.office / "r", "log", "-1", "--format=%s", ours.split("/")[-1]) == "second\n"
-    found = git(sites.office / "r", "log", "--all", "--format=%s").split()
-    assert sorted(found) == ["base", "laptop", "office", "second"]

@@ -221,7 +221,7 @@ class Cache:
     def corrected(self, anything):
         pass
 
-    review = at_risk = corrected
+    review = uncompared = rejects = corrected
 
 
 def walk(tables, path="", chain=None):

@@ -127,6 +127,8 @@ class Conflict(msgspec.Struct, array_like=True, frozen=True):
     """The end of the log when the conflict was listed."""
     stranded: int = 0
     """The number of the change, if it was refused because its volume has moved."""
+    is_repository: bool = False
+    """The versions are control directories, and the local one is inside the remote one."""
 
     @property
     def paths_affected(self) -> list[str]:

@@ -80,6 +80,11 @@ class InodeNumbers:
         """The remote number of an inode."""
         return self._remote_of.get(inode, inode)
 
+    def existing(self, inode: int) -> int:
+        """The remote number of an inode; 0: it stands for no remote inode."""
+        number = self.to_remote(inode)
+        return 0 if number >= records.FIRST_LOCAL_INODE or self.is_local_only(inode) else number
+
     def to_local(self, inode: int) -> int:
         """The local number of an inode."""
         return self._local_of.get(inode, inode)

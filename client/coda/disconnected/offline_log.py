@@ -33,7 +33,6 @@ from ....metaserver.state.kv import KeyValue
 from ....metaserver.state.tables.inode import Inode
 from . import optimise, records
 from .file_sets import FileSets
-from .git_directory import REF_MAX_BYTES, git_directory_of
 from .optimise import Trails
 from .records import (
     Base,
@@ -133,6 +132,9 @@ class OfflineLog:
         self._settings = Settings() if packed is None else decoded(Settings, packed)
         self._count = 0
         self._bytes = 0
+        self.offline_until = self.end
+        """The changes from this number on were made while locks excluded other machines, if they
+        do now."""
         self.done_count = 0
         """How many changes this process has sent."""
         self.revision = 0
@@ -232,17 +234,14 @@ class OfflineLog:
 
     def is_based_on(self, number: int, version: int) -> bool:
         """Whether a remote data version of a file is the common ancestor of the local and any
-        remote changes. It is if the file still exists locally, another file has taken its name (as
-        when an editor saves), or it is a reference that Git has packed."""
+        remote changes. It is if the file still exists locally, or another file has taken its name
+        (as when an editor saves)."""
         base = self.base(number)
         if base is None or base.attributes.data_version != version:
             return False
         inode = self.tree.inode(number)
         exists_locally = inode is not None and inode.links > 0
-        if exists_locally or self.tree.find(base.parent, base.name):
-            return True
-        is_small = base.attributes.size <= REF_MAX_BYTES
-        return is_small and git_directory_of(self.tree, base.parent) is not None
+        return exists_locally or bool(self.tree.find(base.parent, base.name))
 
     # --- making changes
 
@@ -304,6 +303,7 @@ class OfflineLog:
         is_in_doubt: bool = False,
         is_sent: bool = False,
         is_append: bool = False,
+        is_copy: bool = False,
     ) -> None:
         """Add a change that was just applied locally. ``is_in_doubt``: see ``LoggedChange``.
         ``is_sent``: the change is in a batch that was sent. Neither kind is optimised, because a
@@ -321,6 +321,7 @@ class OfflineLog:
             is_in_doubt=is_in_doubt,
             is_append=is_append,
             ancestors=pack(self.deletions.ancestors(directory)) if directory else b"",
+            is_copy=is_copy,
         )
         if is_sent:
             self.append(change)

@@ -219,6 +219,8 @@ class LoggedChange(msgspec.Struct, array_like=True, frozen=True):
     """The end of the log when a later Publish was last merged into this one."""
     ancestors: bytes = b""
     """Of a deletion, packed: see ``Deletions``. Releases 0.2 and 0.3 do not record them."""
+    is_copy: bool = False
+    """It creates its inode in a conflict copy, with the last local attributes."""
 
 
 class ChannelRecord(msgspec.Struct, array_like=True, frozen=True):

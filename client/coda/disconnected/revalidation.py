@@ -27,6 +27,7 @@ from ....metaserver.state import keys
 from ....metaserver.state.tables.dentries import Dentry
 from ...servers.interface import MetaServers
 from .connectivity import Connectivity
+from .control_directories import ControlDirectories, Role
 from .inode_numbers import InodeNumbers
 from .offline_log import OfflineLog
 from .phases import State
@@ -73,6 +74,8 @@ class _Pins:
         self._log, self._tree = changes, changes.tree
         self._written = written
         self._unprotected = written if forks else ()
+        self._offline_until = changes.end if forks else changes.offline_until
+        self._controls = ControlDirectories(changes)
 
     @cached_property
     def places(self) -> set[int]:
@@ -85,8 +88,31 @@ class _Pins:
                 todo.extend(directory for directory, _ in self._tree.names_of(inode))
         return found
 
+    @cached_property
+    def _repositories(self) -> set[int]:
+        """The control directories with offline changes. The attributes of directories do not
+        count: each lock file that comes and goes leaves a time in the log."""
+        changes, tree, directories = self._log, self._tree, set[int]()
+        for inode in changes.trails:
+            trail, known = changes.trails.of(inode), tree.inode(inode)
+            if known is None or min(trail.own, default=changes.end) >= self._offline_until:
+                continue
+            entry = tree.entry(inode)
+            if entry and (known.kind is not Kind.DIRECTORY or changes.trails.at(entry)):
+                directories.add(entry[0])
+        places = map(self._controls.of_directory, directories)
+        return {place.top for place in places if place is not None}
+
+    def has_directory(self, directory: int) -> bool:
+        """Whether a directory belongs to a control directory with offline changes."""
+        place = self._controls.of_directory(directory) if self._log else None
+        return place is not None and place.top in self._repositories
+
     def has_entry(self, entry: EntryKey) -> bool:
-        """Whether the log uses a name, or a member of its file set."""
+        """Whether the log uses a name, a member of its file set, or its control directory."""
+        place = self._controls.of_entry(entry) if self.has_directory(entry[0]) else None
+        if place is not None and place.role in (Role.DATA, Role.CACHE):
+            return True
         changes, files = self._log, self._log.sets.of(entry)
         if changes.trails.at(entry) or (changes and changes.remote_name(*entry) != entry[1]):
             return True
@@ -152,6 +178,11 @@ class Revalidation:
         for known in (self._current, self._pinned, self._recalled, *self._compared.values()):
             known.clear()
         self._merged.clear()
+
+    def diverged(self, directory: int) -> None:
+        """Record that the cached entries of a directory are not those of the servers."""
+        self._merged.pop(directory, None)
+        self.recalled([directory])
 
     def unpin(self) -> None:
         """Record that changes have left the log."""
@@ -257,7 +288,9 @@ class Revalidation:
             if now.kind is Kind.DIRECTORY:
                 if now.data_version != known.data_version:
                     self._users.shared(now.inode)
-                is_pinned = not now.size and now.inode in pins.places  # it would lose its entries
+                is_pinned = not now.size and (  # it would lose its entries
+                    now.inode in pins.places or pins.has_directory(now.inode)
+                )
             else:
                 is_pinned = any(map(pins.has_entry, self._tree.names_of(now.inode)))
             if is_pinned:

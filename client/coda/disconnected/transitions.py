@@ -64,6 +64,8 @@ class Transitions:
 
     def switch(self, after: Phase, enter: Callable[[], None]) -> None:
         before = self._connectivity.phase
+        if before.locks_are_local:
+            self._emulator.log.offline_until = self._emulator.log.end
         if after in (Phase.CONNECTED, Phase.DISCONNECTED):
             self._revalidation.reset()
         if after.state.emulates is not before.state.emulates:

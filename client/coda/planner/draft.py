@@ -24,7 +24,7 @@ from ....fs.messages.modlog import Ancestor, Guard
 from ...permissions import Permissions
 from ..disconnected.conflicts import Conflict, RemoteEntry
 from ..disconnected.inode_numbers import InodeNumbers
-from ..disconnected.records import FIRST_LOCAL_INODE, Base, EntryKey, entries_of
+from ..disconnected.records import Base, EntryKey, entries_of
 from ..disconnected.tree import DEPTH_MAX, decoded
 from .units import Item, LocalState
 
@@ -332,8 +332,7 @@ class Draft:
         """The remote number of an inode; 0: the servers do not know the inode."""
         if inode in self.progress.numbers:
             return self.progress.numbers[inode]
-        number = self._numbers.to_remote(inode)
-        return 0 if number >= FIRST_LOCAL_INODE or self._numbers.is_local_only(inode) else number
+        return self._numbers.existing(inode)
 
     def remote(self, inode: int) -> Attributes | None:
         """The remote inode for which a local one stands, if it has a name."""

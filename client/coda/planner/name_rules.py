@@ -109,7 +109,7 @@ class NameRules:
         if self._stays(inode, entry) and (self._opens(item, entry) or self._joins(inode, entry)):
             return
         is_taken = placement.make_free(entry)
-        if placement.needs_copy(inode, request.parent):
+        if item.change.is_copy or placement.needs_copy(inode, request.parent):
             placement.copy(inode, entry)
         else:
             draft.create(

@@ -21,7 +21,6 @@ from ...conflict_names import conflict_date, conflict_name
 from ...permissions import OWNER_ONLY, may_still_write
 from ..disconnected.conflicts import Conflict, RemoteEntry
 from ..disconnected.conflicts import Kind as ConflictKind
-from ..disconnected.git_directory import git_directory_of
 from ..disconnected.records import EntryKey
 from ..disconnected.tree import DEPTH_MAX, NO_VERSION, Tree, path_of
 from .draft import Ask, Draft, Listed
@@ -95,13 +94,15 @@ def _is_own_work(draft: Draft, theirs: Attributes | None, entry: EntryKey) -> bo
     return is_ours and draft.tree.was_written_locally(inode, theirs.data_version)
 
 
-def conflict_name_at(
-    tree: Tree, entry: EntryKey, host: str, time_ns: int, attempt: int, reserved: int = 0
-) -> bytes:
-    """The ``conflict_name`` for an entry of the local tree."""
-    is_ref = git_directory_of(tree, entry[0]) is not None
-    date = conflict_date(time_ns, is_ref=is_ref)
-    return conflict_name(entry[1], host, date, attempt, reserved=reserved, is_ref=is_ref)
+def creation_of(
+    tree: Tree, ours: Attributes, entry: EntryKey = (0, b"")
+) -> Create | MakeDirectory | MakeSymlink:
+    """The request that begins the copy of an inode. Only the owner can read its result."""
+    if ours.kind is Kind.SYMLINK:
+        return MakeSymlink(*entry, tree.tables.inline.get(ours.inode), ours.uid, ours.gid)
+    if ours.kind is Kind.DIRECTORY:
+        return MakeDirectory(*entry, OWNER_ONLY, ours.uid, ours.gid)
+    return Create(*entry, ours.kind, 0o600, ours.uid, ours.gid, ours.device, True, False)
 
 
 RECREATED = "another client removed this directory; it was recreated for the local changes in it"
@@ -195,8 +196,10 @@ class Placement:
             is_local = draft.tree.find(entry[0], name) or draft.log.trails.at((entry[0], name))
             return bool(is_local or draft.lookup(entry, name))
 
+        is_ref = draft.local.controls.of_entry(entry) is not None
+        date = conflict_date(draft.time_ns, is_ref=is_ref)
         names = (
-            conflict_name_at(draft.tree, entry, self._host, draft.time_ns, attempt, reserved)
+            conflict_name(entry[1], self._host, date, attempt, reserved=reserved, is_ref=is_ref)
             for attempt in count(1)
         )
         return next(one for one in names if not any(is_used(one + end) for end in (b"", *suffixes)))
@@ -268,7 +271,7 @@ class Placement:
         if opened := self._opened(inode):
             ours = replace(ours, mode=ours.mode & OWNER_ONLY)
             report(draft, ConflictKind.UPDATE_UPDATE, entry_of(draft, opened), OPENED)
-        draft.create(inode, entry, self._creation(ours))
+        draft.create(inode, entry, creation_of(draft.tree, ours))
         draft.consume(one for one in draft.pending(inode) if one.sets_attributes)
         if ours.kind is not Kind.DIRECTORY:
             draft.rebase(inode, links=max(1, len(names)))
@@ -286,13 +289,6 @@ class Placement:
         draft.set_attributes(
             wanted if ours.kind is Kind.SYMLINK else replace(wanted, mode=ours.mode)
         )
-
-    def _creation(self, ours: Attributes) -> Create | MakeDirectory | MakeSymlink:
-        if ours.kind is Kind.SYMLINK:
-            return MakeSymlink(0, b"", self._target(ours.inode), ours.uid, ours.gid)
-        if ours.kind is Kind.DIRECTORY:
-            return MakeDirectory(0, b"", OWNER_ONLY, ours.uid, ours.gid)
-        return Create(0, b"", ours.kind, 0o600, ours.uid, ours.gid, ours.device, True, False)
 
     def revive(self, inode: int, entry: EntryKey) -> None:
         """Recreate an inode that was changed locally, and that the servers do not have."""

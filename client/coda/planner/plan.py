@@ -14,8 +14,9 @@ from ....fs.messages.meta import Link, Publish, Rename
 from ....fs.messages.modlog import Guard
 from ..disconnected.file_sets import FileSet
 from ..disconnected.inode_numbers import InodeNumbers
-from ..disconnected.records import entries_of
+from ..disconnected.records import EntryKey, entries_of
 from .attribute_rules import change_attributes
+from .cache_rules import RewrittenCache, give_way
 from .content_rules import ContentRules
 from .draft import Contents, Draft, Facts, Outcome, PlannedEffects, Step
 from .moved_volumes import is_stranded
@@ -40,6 +41,8 @@ class Setting:
     """Whether the servers can enforce ``Plan.watched``."""
     exclusive: Container[int] = ()
     """The changes that fail instead of becoming conflicts (`disconnected/exclusive.py`)."""
+    rewritten_caches: dict[int, dict[EntryKey, RewrittenCache]] = field(default_factory=dict)
+    """By control directory, the result of its last comparison."""
 
 
 class Plan(NamedTuple):
@@ -157,6 +160,8 @@ class _Planner:
         return None
 
     def _apply(self, item: Item) -> None:
+        for rewritten in self._setting.rewritten_caches.values():
+            give_way(self.draft, item, rewritten)
         if item.sets_attributes:
             change_attributes(self.draft, item)
         elif isinstance(item.request, Publish):

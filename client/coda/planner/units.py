@@ -23,6 +23,7 @@ from ....fs.messages.meta import (
     SetAttributes,
 )
 from ..disconnected.conflicts import Conflicts
+from ..disconnected.control_directories import ControlDirectories
 from ..disconnected.file_sets import FileSet
 from ..disconnected.offline_log import OfflineLog
 from ..disconnected.records import (
@@ -86,6 +87,7 @@ class LocalState:
 
     def __init__(self, local: Cache) -> None:
         self.log, self.tree = local.log, local.tree
+        self.controls = ControlDirectories(local.log)
         self._conflicts = local.conflicts
         self._items: dict[int, Item] = {}
         self._sets: dict[EntryKey, FileSet | None] = {}

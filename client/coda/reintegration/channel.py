@@ -10,7 +10,7 @@ under that version.
 """
 
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -90,7 +90,7 @@ class Ledger:
         found = await self._queries.attributes({number: number for number in alive})
         conflicts = [[await self._completed(listed) for listed in one.conflicts] for one in effects]
         # Nothing waits from here on.
-        self._renumber(numbers)
+        self.renumber(numbers)
         for one, listed in zip(effects, conflicts, strict=True):
             self._note(one, listed)
         changes = {inode: change for inode, change, _ in reply.versions}
@@ -109,7 +109,7 @@ class Ledger:
         self._log.sent()
         for one in effects:
             settled |= self._rename_set(one.forked, settled)
-        self.settle(settled)
+        self.settle(settled, copied=numbers)
 
     async def _completed(self, listed: Listed) -> Conflict:
         conflict, ancestor = (
@@ -141,7 +141,8 @@ class Ledger:
         await container.sync()
         return self._containers.quarantine.add(container)
 
-    def _renumber(self, new: Mapping[int, int]) -> None:
+    def renumber(self, new: Mapping[int, int]) -> None:
+        """Let local inodes stand for other remote ones; 0: for none."""
         numbers = self._numbers
         former = [numbers.to_remote(one) for one in new if not numbers.is_local_only(one)]
         for inode, remote in sorted(new.items(), key=lambda pair: pair[1]):
@@ -194,8 +195,9 @@ class Ledger:
         self._servers.mount_session.corrected([directory])
         return {} if directory in settled or log.touches(directory) else {directory: before}
 
-    def settle(self, inodes: Mapping[int, Base | None]) -> None:
-        """Adopt the bases of inodes that have no further changes in the log, and commit."""
+    def settle(self, inodes: Mapping[int, Base | None], copied: Container[int] = ()) -> None:
+        """Adopt the bases of inodes that have no further changes in the log, and commit.
+        ``copied``: those with a new remote inode, whose versions are counted afresh."""
         for inode, base in inodes.items():
             known, remote = self._tree.inode(inode), self._numbers.to_remote(inode)
             if base is None or known is None or remote >= FIRST_LOCAL_INODE:
@@ -211,6 +213,7 @@ class Ledger:
             elif container is not None:
                 # A version that was fetched after the base was recorded keeps its own number.
                 is_newer = attributes.data_version < container.version < LOCAL_VERSIONS
+                is_newer &= inode not in copied
                 is_current = container.version == known.data_version and not is_newer
                 if is_current and (known.links or not is_local_only(container)):
                     self._containers.settle(container, attributes.data_version, container.checksum)

@@ -5,7 +5,7 @@ A change is held if it has an obstacle of its own (`causes.py`). These changes a
 - those that need a held change, or have one as a prerequisite (`planner/units.py`);
 - later removals: mv(1) between volumes and gzip(1) remove a file whose copy may be waiting
   (`transients.py` has the exceptions);
-- later changes in the same Git directory, whose references must not precede their objects;
+- later changes in the same control directory: a commit must not precede what it refers to;
 - later moves and attribute changes of the directories above a held change.
 """
 
@@ -14,7 +14,6 @@ from typing import NamedTuple, Protocol
 
 from ....fs.attributes import Kind
 from ....fs.messages.meta import Publish, RemoveDirectory, Rename, SetAttributes, Unlink
-from ..disconnected.git_directory import git_directory_of
 from ..disconnected.records import directories_of
 from ..disconnected.volumes import volume_root
 from ..planner.units import Cache, Item, LocalState, Unit
@@ -58,7 +57,7 @@ class Holds:
         """The first held change."""
         self._above: dict[int, int] = {}
         self._repositories: dict[int, int] = {}
-        """The first held change below each directory, and in each Git directory."""
+        """The first held change below each directory, and in each control directory."""
         self._emptied: list[int] = []
         """The held changes that empty a file. A later write replaces such a change."""
 
@@ -130,8 +129,9 @@ class Holds:
         if isinstance(item.request, Unlink | RemoveDirectory) or _sets_times(state, item):
             return
         for directory in _directories(state, item):
-            if git := git_directory_of(state.tree, directory):
-                self._repositories[git[0]] = min(self._repositories.get(git[0], number), number)
+            if place := state.controls.of_directory(directory):
+                first = self._repositories.get(place.top, number)
+                self._repositories[place.top] = min(first, number)
 
     def _must_wait(self, state: LocalState, item: Item) -> bool:
         """Whether a change, or one that it needs, has a cause to wait or follows a held change."""

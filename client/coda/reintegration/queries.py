@@ -1,6 +1,6 @@
 """Queries the metaservers about many inodes and names with few requests."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 
 from ....fs.attributes import Attributes, Kind
@@ -37,6 +37,9 @@ UNREACHABLE = frozenset(
 )
 """Errors after which a change must be retried when the servers are reachable."""
 AT_ONCE = 64
+
+Listings = dict[int, dict[bytes, Attributes]]
+"""The entries of directories."""
 
 
 class Queries:
@@ -100,6 +103,14 @@ class Queries:
             if error.code not in (*GONE, Code.ACCESS_DENIED) or error.is_volume_gone:
                 raise
             return None
+
+    async def list_into(self, listings: Listings, directories: Iterable[int]) -> None:
+        """Add the missing listings of directories. One that cannot be read counts as empty."""
+
+        async def read(directory: int) -> None:
+            listings[directory] = await self.listing(directory) or {}
+
+        await each(read, sorted(set(directories) - listings.keys()), AT_ONCE)
 
     async def xattrs(self, inode: int) -> dict[bytes, bytes]:
         """The extended attributes that this machine can read."""

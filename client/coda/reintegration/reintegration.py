@@ -41,11 +41,11 @@ from ..resolution.digests import complete_records
 from . import in_doubt
 from .causes import RETRY_MIN_S
 from .channel import Channel, Ledger
-from .git_refs import GitReferences
 from .open_files import OpenFileReview
 from .pauses import Pauses
 from .prediction import Prediction
 from .queries import Queries
+from .repositories import Repositories
 from .resuming import Uploader
 from .sender import Sender
 from .survey import Survey
@@ -157,11 +157,12 @@ class Reintegration:
         local, queries = self._local, Queries(core.meta)
         ledger = Ledger(queries, local, self._servers, self._containers, self._metadata.forget)
         channel = Channel(queries, local, ledger, self._servers.revalidation.listing)
-        git = GitReferences(core, self._servers, self._containers, local, ledger, self._host)
         setting, withdraw = self._setting(core), self._servers.exclusive.withdraw
-        sender = Sender(
-            core, local, setting, Uploads(core, self._uploader), channel, git, self.pauses, withdraw
+        repositories = Repositories(
+            queries, local, self._servers, self._containers, ledger, setting
         )
+        uploads = Uploads(core, self._uploader)
+        sender = Sender(core, local, setting, uploads, channel, repositories, self.pauses, withdraw)
         # The servers could still apply the last request of a process that died while sending.
         if (earlier := local.log.sender) not in (
             0,

@@ -43,10 +43,10 @@ from ..planner.plan import Plan, Setting, plan, plan_open_set
 from ..planner.units import LocalState, Unit, units_of
 from .background import Background, DeferredError
 from .channel import Channel
-from .git_refs import GitReferences
 from .owners import limited_owner
 from .pauses import Pauses
 from .queries import UNREACHABLE, Queries
+from .repositories import Repositories
 from .resuming import StepSize
 from .survey import Survey
 from .upload import BACKGROUND_AFTER_MS, UPLOAD_ROUND_TRIPS, Prepared, RefusedError, Uploads
@@ -105,7 +105,7 @@ class Sender:
         setting: Setting,
         uploads: Uploads,
         channel: Channel,
-        git: GitReferences,
+        repositories: Repositories,
         pauses: Pauses,
         withdraw: Callable[[int, TideError], None],
     ) -> None:
@@ -113,7 +113,7 @@ class Sender:
         self._core = core
         self._local, self._containers = local, uploads.containers
         self._channel = channel
-        self._git = git
+        self._repositories = repositories
         self._pauses = pauses
         self._withdraw = withdraw
         self._setting = setting
@@ -154,11 +154,10 @@ class Sender:
         items = [item for unit in self._units(state, window, is_due) for item in unit]
         if not items:
             return False
-        for item in items:
-            # Before any reference is sent: a loose one would hide the other side's packed entry.
-            if git := self._git.at_risk(item.change):
-                await self._git.protect(git, item.change.time_ns)
-                return True
+        if uncompared := self._repositories.uncompared(items):
+            await self._repositories.compare(*uncompared)
+            self._survey.forget_entries()
+            return True
 
         def planner(facts: Facts) -> Plan:  # programs can change the log between the calls
             state = LocalState(self._local)
@@ -173,6 +172,8 @@ class Sender:
             if items[0].change.is_append and self._attempts[items[0].number]:
                 await self._stop_appends(items[0].subject, held)
             made, lost_race = await self._survey.plan(inodes, planner), self._survey.lost_race
+            if self._repositories.rejects(made):
+                return True
             if made.failed is not None:
                 self._withdraw(*made.failed)
             elif lost_race and made.steps and made.steps[0].change not in self._setting.contended:

@@ -69,8 +69,7 @@ class Survey:
     async def _plan(self, inodes: Iterable[int], planner: Callable[[Facts], Plan]) -> Plan:
         facts, self.lost_race = self.facts, None
         facts.answers.clear()
-        known = (one for one in inodes if not self._numbers.is_local_only(one))
-        await self._fetch(map(self._numbers.to_remote, known))
+        await self._fetch(filter(None, map(self._numbers.existing, inodes)))
         local_reads = 0
         while True:
             facts.open.clear()
@@ -110,6 +109,10 @@ class Survey:
     def doubt(self) -> None:
         """Ask the servers for every entry from now on."""
         self._trusts_cache = False
+        self.forget_entries()
+
+    def forget_entries(self) -> None:
+        """Forget the entries of all directories, because the log was changed without a plan."""
         self._versions.clear()
 
     async def _fetch(self, inodes: Iterable[int]) -> None:

@@ -9,13 +9,11 @@ from collections import OrderedDict
 from collections.abc import Set
 
 from ....fs.messages.meta import RemoveDirectory, Unlink
-from ..disconnected.git_directory import git_directory_of
+from ..disconnected.control_directories import Role
 from ..planner.units import Item, LocalState
 
 REMEMBERED_MAX = 10_000
 """The removal of an inode waits if so many others were created after it."""
-GIT_LOCK_SUFFIX = b".lock"
-"""No reference has such a name (git-check-ref-format(1))."""
 
 
 class Transients:
@@ -38,11 +36,12 @@ class Transients:
         self._held_until = max(self._held_until, item.number + 1, item.change.until)
 
     def is_removed_by(self, state: LocalState, item: Item, held: Set[int]) -> bool:
-        """Whether a change removes a transient inode, or a lock of Git."""
+        """Whether a change removes a transient inode, or the lock file of a repository."""
         request = item.request
         if not isinstance(request, Unlink | RemoveDirectory):
             return False
-        if request.name.endswith(GIT_LOCK_SUFFIX) and git_directory_of(state.tree, request.parent):
+        place = state.controls.of_entry((request.parent, request.name))
+        if place is not None and place.role is Role.LOCK:
             return True
         for number in state.log.take_rewritten() & held:
             self.held(state.item(number))

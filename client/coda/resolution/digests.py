@@ -17,9 +17,10 @@ from ....fs.errors import Code, TideError
 from ....fs.messages.meta import Lookup
 from ...servers.interface import MetaServers
 from ..disconnected.conflicts import Conflict, RemoteEntry
+from ..disconnected.control_directories import Role, Tool, is_wrapper, tool_of
 from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.local import Local
-from ..reintegration.queries import GONE, entries, ignoring_refusal
+from ..reintegration.queries import GONE, Listings, Queries, entries, ignoring_refusal
 
 _END = 1 << 63
 
@@ -63,10 +64,45 @@ class Digests:
                     left.append(entry.attributes.inode)
         return 1 + total % _END
 
+    async def of_repository(self, top: int, name: bytes) -> int:
+        """See the function. ``name``: that of the control directory."""
+        listings: Listings = {}
+        await read_repository(Queries(self._meta), top, listings)
+        return of_repository(listings, top, tool_of(name), self._to_remote)
+
     def _of(self, directory: int, name: bytes, found: Attributes) -> int:
         self.covered.append(found)
         version = found.data_version if found.kind is Kind.FILE else 0
         return checksum(pack((directory, name, self._to_remote(found.inode), version)))
+
+
+async def read_repository(queries: Queries, top: int, listings: Listings) -> None:
+    """Add the missing listings of a control directory, without its conflict copies."""
+    level = [top]
+    while level:
+        await queries.list_into(listings, level)
+        level = [
+            found.inode
+            for directory in level
+            for name, found in listings[directory].items()
+            if found.kind is Kind.DIRECTORY and not (directory == top and is_wrapper(name))
+        ]
+
+
+def of_repository(listings: Listings, top: int, tool: Tool, to_remote: Callable[[int], int]) -> int:
+    """The digest of the data in a control directory. Commands that only read do not change it."""
+    total, left = 0, [(top, b"")]
+    while left:
+        directory, above = left.pop()
+        for name, found in listings[directory].items():
+            path, is_file = above + name, found.kind is Kind.FILE
+            if tool.role(path) is not Role.DATA:
+                continue
+            version = found.data_version if is_file else 0
+            total += checksum(pack((path, to_remote(found.inode), version)))
+            if found.kind is Kind.DIRECTORY:
+                left.append((found.inode, path + b"/"))
+    return 1 + total % _END
 
 
 def has_tree(conflict: Conflict) -> bool:
@@ -128,6 +164,9 @@ async def _with_ours(meta: MetaServers, digests: Digests, conflict: Conflict) ->
         conflict = replace(conflict, our_version=await lookup(meta, *copy))
     if copy is not None and conflict.companions:
         return replace(conflict, our_digest=await digests.of_set(*copy, conflict.companions))
+    if copy is not None and conflict.our_version is not None and conflict.is_repository:
+        ours = await digests.of_repository(conflict.our_version.inode, copy[1])
+        return replace(conflict, our_digest=ours)
     if conflict.our_version is not None and has_tree(conflict):
         return replace(conflict, our_digest=await digests.of_tree(conflict.our_version.inode))
     return conflict

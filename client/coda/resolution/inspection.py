@@ -16,6 +16,7 @@ from ....fs.errors import Code, TideError
 from ....fs.messages.meta import GetAttributes
 from ....fs.messages.mount import Companion, ConflictEntry, ConflictState, Located, RefusedChange
 from ..disconnected.conflicts import Action, Conflict, RemoteEntry
+from ..disconnected.control_directories import is_wrapper
 from ..disconnected.file_sets import SUFFIXES
 from ..disconnected.servers import DisconnectableServers
 from ..disconnected.tree import DEPTH_MAX, Tree
@@ -103,6 +104,11 @@ class Locator:
                 return False
             raise
 
+    async def wrapper(self, copy: Found) -> Found | None:
+        """The wrapper of a repository's conflict copy, unless the copy has left it."""
+        found = await self._search(copy.directory, 0) if copy.directory else None
+        return found if found is not None and is_wrapper(found.name) else None
+
     async def _search(self, inode: int, directory: int) -> Found | None:
         if not await self.exists(inode):
             return None
@@ -178,7 +184,9 @@ class Inspector:
         if conflict.our_entry == conflict.entry:
             name = await locator.find(conflict.entry, conflict.our_version)
             return Versions(name, name)
-        name = await locator.find(conflict.entry, conflict.their_version)
+        # An interrupted ``local`` can leave a remote repository under a temporary name.
+        theirs = None if conflict.is_repository else conflict.their_version
+        name = await locator.find(conflict.entry, theirs)
         if conflict.our_entry is None:
             return Versions(name, None)
         if self._is(name, conflict.our_version):  # its companions may not have followed it yet
@@ -193,6 +201,8 @@ class Inspector:
     ) -> ConflictState:
         """Collect the state that ``resolve`` needs."""
         name, copy = versions
+        if conflict.is_repository and conflict.is_pending:
+            raise TideError(Code.NOT_CACHED, "the whole copy of the repository on the servers")
         ours = conflict.our_version
         is_vacant = copy is not None and copy.attributes is None
         has_ours = is_vacant and self._is(name, ours)
@@ -225,6 +235,7 @@ class Inspector:
             refused = RefusedChange(
                 redo.action, redo.mode, redo.uid, redo.gid, redo.link, to.located(), redo.mtime_ns
             )
+        wrapper = await self._locator.wrapper(copy) if copy and conflict.is_repository else None
         ours_at = None if copy is None else copy.located()
         return ConflictState(
             entry,
@@ -239,7 +250,15 @@ class Inspector:
             is_unversioned=conflict.entry is None,
             has_shared_work=conflict.has_shared_work,
             has_own_work=conflict.has_own_work and self._is(name, conflict.their_version),
+            wrapper=wrapper and wrapper.located(),
+            has_later_work=await self._has_later_work(conflict, name),
         )
+
+    async def _has_later_work(self, conflict: Conflict, name: Found) -> bool:
+        theirs = name.attributes
+        if not conflict.is_repository or theirs is None or theirs.kind is not Kind.DIRECTORY:
+            return False
+        return await self._digests.of_repository(theirs.inode, name.name) != conflict.their_digest
 
     async def _companions(self, versions: Versions, suffixes: Iterable[bytes]) -> list[Companion]:
         name, copy = versions
@@ -287,7 +306,10 @@ class Inspector:
             return changes
         changes += self._changes(OURS, copy, conflict.our_version)
         if has_tree(conflict) and copy.attributes and self._is(copy, conflict.our_version):
-            now = await self._digests.of_tree(copy.attributes.inode)
+            if conflict.is_repository:
+                now = await self._digests.of_repository(copy.attributes.inode, copy.name)
+            else:
+                now = await self._digests.of_tree(copy.attributes.inode)
             changes += _digest_changes(f"the files in {OURS}", conflict.our_digest, now)
         return changes
 

@@ -65,14 +65,14 @@ class ConflictFiles:
         async def work(mount: MountClient) -> list[Located]:
             found = [top]
             for directory in (one for one in found if one.kind == Kind.DIRECTORY):
-                page = None
-                while page is None or page.cookie:
-                    request = ListChildren(directory, page.cookie if page else 0)
-                    page = await mount.call(request, timeout_ms=TIMEOUT_MS)
-                    found.extend(page.names)
+                found.extend(await _children(mount, directory))
             return found
 
         return with_mount(self.mount_point, work)
+
+    def children(self, directory: Located) -> list[Located]:
+        """The entries of a directory."""
+        return with_mount(self.mount_point, lambda mount: _children(mount, directory))
 
     def remove_tree(self, tree: list[Located], unchanged: Sequence[Located]) -> None:
         """Remove the result of ``list_tree``. Stop before anything that has changed or moved."""
@@ -163,6 +163,16 @@ class ConflictFiles:
                 raise
             return False  # it is not cached, so no process of this machine has it open
         return bool(found[0] != fcntl.F_UNLCK)
+
+
+async def _children(mount: MountClient, directory: Located) -> list[Located]:
+    found: list[Located] = []
+    page = None
+    while page is None or page.cookie:
+        request = ListChildren(directory, page.cookie if page else 0)
+        page = await mount.call(request, timeout_ms=TIMEOUT_MS)
+        found += page.names
+    return found
 
 
 def _restore_attributes(path: Path, change: RefusedChange) -> None:

@@ -10,8 +10,11 @@ from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from ....client.coda.disconnected.conflicts import Action
 from ....client.coda.disconnected.conflicts import Kind as Why
+from ....client.coda.disconnected.control_directories import is_wrapper
 from ....client.coda.disconnected.file_sets import SUFFIXES
 from ....client.permissions import Permissions
 from ....fs import acl, local_paths
@@ -162,7 +165,14 @@ class Resolution:
             self._remove_tree(copy)
         else:
             self._files.change_names([*changes, *self._removal(copy, BOTH)], self._inspected)
+        if state.wrapper is not None:
+            self._remove_wrapper(state.wrapper)
         return f"{self._name} keeps the remote version"
+
+    def _remove_wrapper(self, wrapper: Located) -> None:
+        """Remove the directory that held the copy of a repository, unless a user has filled it."""
+        if not self._files.children(wrapper):
+            self._files.change_names([NameChange(wrapper)])
 
     def _remove_tree(self, top: Located) -> None:
         """The check follows the listing, so it covers the versions that guard the removals."""
@@ -244,7 +254,9 @@ class Resolution:
         self._check_idle(copy)
         before = self._their_companions()
         after = [NameChange(one.ours, _vacated(one.theirs)) for one in moved]
-        if name.inode == copy.inode:  # rename(2) would leave both names
+        if state.wrapper is not None and name.kind == Kind.DIRECTORY:
+            self._replace_repository(copy, state.wrapper)
+        elif name.inode == copy.inode:  # rename(2) would leave both names
             files.change_names([*before, NameChange(copy), *after], self._inspected)
         elif name.kind == copy.kind == Kind.FILE and self._keeps_inode(copy):
             files.change_names(before, self._inspected)
@@ -254,6 +266,30 @@ class Resolution:
             if Kind.DIRECTORY in (name.kind, copy.kind):
                 before, name = before + self._removal(name, f"{LOCAL} --force"), _vacated(name)
             files.change_names([*before, NameChange(copy, name), *after], self._inspected)
+
+    def _replace_repository(self, copy: Located, wrapper: Located) -> None:
+        """Swap the two versions before anything is deleted. The conflict copies inside the remote
+        version, which can be those of other machines, move to the local one."""
+        name, files = self._state.name, self._files
+        if self._state.has_later_work and not self._force:
+            raise self._unresolved(
+                f"{LOCAL} would delete what was added to {self._name} since the conflict. Check"
+                " whether you need it",
+                f"{REMOTE}, {BOTH}, or {LOCAL} --force",
+            )
+        wrappers = [child for child in files.children(name) if is_wrapper(child.name)]
+        parent = name.path.removesuffix(name.name)
+        aside = replace(name, path=parent + wrapper.name, name=wrapper.name)
+        changes = [NameChange(name, _vacated(aside)), NameChange(copy, _vacated(name))]
+        changes += [
+            NameChange(child, Located(copy.path + b"/" + child.name, copy.inode, child.name))
+            for child in wrappers
+        ]
+        files.change_names(changes, self._inspected)
+        if wrapper.directory == name.inode:
+            wrapper = replace(wrapper, directory=copy.inode)
+        self._remove_wrapper(wrapper)
+        files.remove_tree(files.list_tree(aside), ())
 
     def _keeps_inode(self, copy: Located) -> bool:
         """Whether ``local`` must replace the contents of the remote file and preserve its inode."""

@@ -24,20 +24,6 @@ def test_a_long_name_keeps_whole_characters_and_space_for_a_suffix():
     assert copy.decode().endswith("é (conflict, h d)")
 
 
-async def test_copies_in_a_git_directory_differ_by_the_time(autojump_clock, two):
-    async with two() as (anna, bert):
-        for directory in ("/g", "/g/objects", "/g/refs"):
-            await anna.mkdir(directory)
-        for path in ("/g/HEAD", "/g/refs/main"):
-            await anna.put(path, b"base")
-        await anna.leave()
-        await anna.put("/g/refs/main", b"anna")
-        await bert.put("/g/refs/main", b"bert")
-        await anna.come_back()
-        (conflict,) = anna.conflicts()
-        assert conflict.ours.startswith("/g/refs/main.conflict-anna-2023-11-14-2213")
-
-
 def test_a_conflict_name_is_recognised():
     assert not is_conflict_name(b"conflict.txt")
     for is_ref in (False, True):
