@@ -69,7 +69,7 @@ class Subversion:
 
     program, control = "svn", ".svn"
     create = "svnadmin create {server}; svn checkout -q file://{server} ."
-    commit = "svn add -q --force {0}; svn commit -qm {0} {0}"
+    commit = "svn add -q --force {0}; svn commit -q --force-log -m {0} {0}"
     read = "svn status; svn log; svn diff"
     status = "svn status"
     check = "svn cleanup; svn update -q; svn diff -r 1"
@@ -120,7 +120,11 @@ def resolve(sites, conflict, *words, mount=None, check=True):
     return sites.cluster.call("conflicts", "resolve", point, number, *words, check=check)
 
 
-@pytest.mark.parametrize("tool", [Git, Mercurial, Subversion], ids=lambda tool: tool.program)
+@pytest.mark.parametrize(
+    "tool",
+    [pytest.param(Git, marks=pytest.mark.ci), Mercurial, Subversion],
+    ids=lambda tool: tool.program,
+)
 def test_a_repository_stays_usable(sites, stage, tool):
     require(programs=[tool.program])
     laptop, office = sites.laptop, sites.office

@@ -137,6 +137,7 @@ class Reintegration:
                 if self._servers.state is State.CONNECTED:
                     with suppress(TideError):  # it is retried
                         await self._uploader.partial.discard_obsolete(self._servers)
+                await self._complete_copies()
                 # Changes also become due by ageing, which sets no event.
                 with trio.move_on_after(WRITE_BACK_MS / 1000):
                     await self._servers.changed.wait()
@@ -216,6 +217,20 @@ class Reintegration:
             self._containers.ancestors.tidy(local.conflicts.bases())
         if self._servers.state is State.REINTEGRATING and not local.log:
             await self._servers.locks.agree()
+
+    async def _complete_copies(self) -> None:
+        """Complete the conflicts of repositories whose last transaction was followed by an
+        interruption. They cannot be resolved until then."""
+        local = self._local
+        if local.log or self.is_suspended or self._servers.state is State.DISCONNECTED:
+            return
+        pending = map(local.conflicts.get, local.conflicts.pending())
+        if any(conflict and conflict.is_repository for conflict in pending):
+            try:
+                async with self._open_session() as core:
+                    await complete_records(core.meta, local, self._servers.numbers)
+            except Exception as error:  # it is retried
+                log.debug("a conflict is not complete yet: %s", first_error(error))
 
     async def _record_sender(self, session: int) -> None:
         """Durably record the session before anything is sent in it. After a crash, the next mount

@@ -136,7 +136,9 @@ class Repositories:
             if forks and not (ours.is_separable and self._can_move(top.top)):
                 return
             roots = {version.inode for version in (now, host) if version is not None}
-            if await self._read(listings, roots) or await self._unlock(ours, listings, forks=forks):
+            if forks and await self._read(listings, roots):
+                continue
+            if await self._unlock(ours, listings, forks=forks):
                 continue
             separation = Separation(
                 self._local, self._servers, self._containers, self._ledger, ours, time_ns
@@ -193,10 +195,14 @@ class Repositories:
 
     async def _unlock(self, ours: LocalRepository, listings: Listings, *, forks: bool) -> bool:
         """Remove the remote lock files whose removal would otherwise never be sent. Return whether
-        there were any."""
+        that took a request."""
         entries = ours.logged_entries(Role.LOCK)
         if forks:
             entries += filter(lambda entry: self._is_own_lock(ours, entry), self._entries(ours))
+        directories = {self._numbers.existing(directory) for directory, _ in entries} - {0}
+        if missing := directories - listings.keys():
+            await self._queries.list_into(listings, missing)
+            return True
         found = []
         for entry in dict.fromkeys(entries):
             directory = self._numbers.existing(entry[0])

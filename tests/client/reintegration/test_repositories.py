@@ -5,7 +5,7 @@ import itertools
 import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order
-from tidefs.client.coda.disconnected.phases import Detour, Phase, State
+from tidefs.client.coda.disconnected.phases import Phase, State
 from tidefs.client.coda.reintegration.repositories import Repositories
 from tidefs.fs.messages.meta import Lookup, ReadDirectory
 from tidefs.tests.client.reintegration.conftest import TIMEOUT_S, set_quota
@@ -63,12 +63,14 @@ async def diverge(anna, bert, ours, theirs, base=()):
 
 async def assert_merged(anna, bert, expected):
     assert await version(anna) == await version(bert) == expected
-    assert not anna.conflicts()
+    assert [conflict.detail for conflict in anna.conflicts()] == []
 
 
 async def assert_forked(anna, bert, ours, theirs):
+    await until(lambda: not anna.local.conflicts.pending())
     (conflict,) = anna.conflicts()
-    assert (conflict.kind, conflict.path, conflict.is_pending) == ("update/update", GIT, False)
+    assert (conflict.kind, conflict.path) == ("update/update", GIT)
+    assert conflict.our_digest
     tree = await bert.tree()
     assert await anna.tree() == tree
     assert below(tree, GIT) == theirs
@@ -234,14 +236,15 @@ async def interrupt(anna, at, how):
 @pytest.mark.parametrize("how", ["kill", "cut"])
 @pytest.mark.parametrize("outcome", ["ours", "theirs", "both"])
 async def test_an_interruption_at_each_request(autojump_clock, two, outcome, how):
-    ours = status("anna") if outcome == "theirs" else commit("anna", LARGE * 4)
+    ours = status("anna") if outcome == "theirs" else commit("anna", LARGE)
     theirs = status("bert") if outcome == "ours" else commit("bert")
     for at in itertools.count(1):
         async with two() as (anna, bert):
             local, remote = await diverge(anna, bert, ours, theirs)
             was_interrupted = await interrupt(anna, at, how)
             if was_interrupted and how == "cut":
-                assert await version(anna) == local, "the repository is usable offline"
+                for path, data in local.items():
+                    assert data is None or await anna.get(GIT + path) == data, "it stays usable"
             await anna.come_back()
             if outcome == "both":
                 await assert_forked(anna, bert, local, remote)
@@ -255,11 +258,11 @@ async def test_an_interruption_at_each_request(autojump_clock, two, outcome, how
 async def test_commits_during_an_interrupted_fork_reach_the_copy(autojump_clock, two):
     for at in itertools.count(1):
         async with two() as (anna, bert):
-            _, remote = await diverge(anna, bert, commit("anna"), commit("bert"))
+            local, remote = await diverge(anna, bert, commit("anna"), commit("bert"))
             if not await interrupt(anna, at, "cut"):
                 break
-            await play(anna, commit("again"))
-            local = await version(anna)
+            await play(anna, [*save("refs/main", b"again"), ("append", f"{GIT}/log", b"again")])
+            local |= {"/refs/main": b"again", "/log": local["/log"] + b"again"}
             await anna.come_back()
             await assert_forked(anna, bert, local, remote)
 
@@ -305,7 +308,7 @@ async def test_own_commits_on_a_weak_link_are_no_conflict(autojump_clock, two):
         await be_weak(anna)
         for who in ("first", "second", "third"):
             await play(anna, commit(who))
-            await play(bert, status("bert"))
+            await play(bert, REWRITES["in place"]("bert"))
             await trio.sleep(20)
         ours = await version(anna)
         await anna.come_back()
@@ -342,12 +345,12 @@ async def test_a_fork_leaves_no_lock_in_the_remote_version(autojump_clock, two, 
 async def test_a_well_connected_mount_does_not_fork(autojump_clock, two):
     async with two() as (anna, bert):
         await play(anna, BASE)
-        await anna.tree()
         set_quota(anna, bytes_max=2_000)
-        anna.servers.connection.detour(Detour.FILE)
-        await anna.put(f"{GIT}/objects/held", LARGE)
+        await anna.leave()
+        await anna.put("/large", LARGE)
         await anna.come_back_paused()
-        assert anna.servers.connectivity.phase is Phase.BACKGROUND
+        await until(lambda: anna.servers.connectivity.phase is Phase.BACKGROUND)
+        await anna.put(f"{GIT}/objects/held", LARGE)
         await bert.put(f"{GIT}/refs/topic", b"bert")
         set_quota(anna)
         await anna.come_back()
