@@ -193,7 +193,7 @@ class Separation:
         copies, links = dict.fromkeys([self._top]), []
         todo = [(self._top, self._repository.top)]
         for directory, above in todo:
-            self._complete(directory, listings)
+            self._complete(directory, listings, remote)
             for name, inode in self._tree.names(directory):
                 place, now = above.below(name), remote.get(self._numbers.existing(inode))
                 self._log.renamed(directory, name, name)
@@ -215,17 +215,19 @@ class Separation:
     def _is_own(self, inode: int) -> bool:
         return inode >= FIRST_LOCAL_INODE or self._log.touches(inode)
 
-    def _complete(self, directory: int, listings: Listings) -> None:
-        """Take the uncached entries of a directory from its remote version."""
+    def _complete(self, directory: int, listings: Listings, remote: dict[int, Attributes]) -> None:
+        """Take the uncached entries of a directory from its remote version. If that has changed,
+        another client may have removed some."""
         if self._tree.is_complete(directory):
             return
-        listing = listings.get(self._numbers.existing(directory))
-        for name, now in (listing or {}).items():
+        number = self._numbers.existing(directory)
+        theirs = remote.get(number)
+        self._is_incomplete |= not (theirs and is_unchanged(self._state, None, directory, theirs))
+        for name, now in listings.get(number, {}).items():
             if not self._log.trails.at((directory, name)):
                 with self._tree.undo.own():
                     self._tree.add_remote_entry(directory, name, self._numbers.from_servers(now))
         known = self._tree.tables.inodes.require(directory)
-        self._is_incomplete |= listing is None
         known.size = len(self._tree.names(directory))
         self._tree.tables.inodes.put(known)
         self._tree.begin_names(directory)

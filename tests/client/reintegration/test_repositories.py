@@ -233,6 +233,7 @@ async def interrupt(anna, at, how):
     return True
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["kill", "cut"])
 @pytest.mark.parametrize("outcome", ["ours", "theirs", "both"])
 async def test_an_interruption_at_each_request(autojump_clock, two, outcome, how):
@@ -255,6 +256,7 @@ async def test_an_interruption_at_each_request(autojump_clock, two, outcome, how
     assert at > 5
 
 
+@pytest.mark.slow
 async def test_commits_during_an_interrupted_fork_reach_the_copy(autojump_clock, two):
     for at in itertools.count(1):
         async with two() as (anna, bert):
