@@ -149,6 +149,27 @@ def test_a_repository_stays_usable(sites, stage, tool):
     assert_usable(tool, laptop / "both", ["base", "laptop", "office"])
 
 
+def test_git_on_a_weak_link_and_on_the_next_trip(sites, stage):
+    require(programs=["git"])
+    laptop, office = sites.laptop / "r", sites.office / "r"
+    begin(Git, office, stage)
+    sites.leave()
+    commit(Git, laptop, "laptop")
+    commit(Git, office, "office")
+    sites.cluster.call("disconnect", "--weak", sites.laptop)
+    commit(Git, laptop, "weak")
+    assert sites.come_back() == ["/r/.git"]
+    assert not list(office.rglob("*.lock"))
+    conflict = conflicts(sites)["/r/.git"]
+    sites.leave()
+    shell(laptop, Git.merge.format(copy=f"{sites.laptop}{conflict['ours']}"))
+    resolve(sites, conflict, "remote")
+    read(Git, office)
+    assert sites.come_back() == []
+    assert not list(office.rglob("*conflict*"))
+    assert_usable(Git, office, ["base", "laptop", "office", "weak"])
+
+
 def test_subversion_updates_on_both_sides(sites, stage):
     """An update moves files from the control directory into the working tree."""
     require(programs=["svn"])

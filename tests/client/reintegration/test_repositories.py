@@ -152,6 +152,31 @@ async def test_the_copy_shares_only_objects_and_has_the_local_permissions(autoju
         assert await anna.get(f"{copy}/HEAD") == b"next"
 
 
+async def test_the_copy_gets_no_readers_from_an_opened_directory(autojump_clock, two):
+    async with two() as (anna, bert):
+        theirs = [*commit("bert"), ("chmod", "/r", 0o755)]
+        await diverge(anna, bert, commit("anna"), theirs, [("chmod", "/r", 0o700)])
+        await anna.come_back()
+        (copy,) = (conflict.ours for conflict in anna.conflicts() if conflict.is_repository)
+        for path in ("/index", "/log", "/refs/main", "/objects/anna/commit"):
+            assert (await bert.look(copy + path)).mode == 0o600
+
+
+async def test_a_move_out_of_the_control_directory_leaves_it_to_the_rules_for_files(
+    autojump_clock, two
+):
+    async with two() as (anna, bert):
+        await diverge(
+            anna, bert, [*commit("anna"), ("move", f"{GIT}/HEAD", "/r/x")], commit("bert")
+        )
+        await anna.come_back()
+        copies = {conflict.path: conflict.ours for conflict in anna.conflicts()}
+        copy = copies[f"{GIT}/refs/main"]
+        assert copy.startswith(f"{GIT}/refs/main.conflict-anna-2023-11-14-22")
+        found = [await bert.get(path) for path in (f"{GIT}/refs/main", copy, "/r/x")]
+        assert found == [b"bert", b"anna", b"base"]
+
+
 async def test_two_new_repositories_of_one_name_are_not_merged(autojump_clock, two):
     async with two() as (anna, bert):
         await anna.leave()
