@@ -148,8 +148,16 @@ async def test_the_copy_shares_only_objects_and_has_the_local_permissions(autoju
         assert (await bert.look(f"{GIT}/HEAD")).mode == 0o644
         links = [(await anna.look(copy + path)).links for path in ("/HEAD", "/objects/base")]
         assert links == [1, 2]
-        await bert.put(f"{copy}/HEAD", b"next")
-        assert await anna.get(f"{copy}/HEAD") == b"next"
+
+
+async def test_the_cached_version_of_a_copied_file_is_that_of_the_copy(autojump_clock, two):
+    async with two() as (anna, bert):
+        await diverge(anna, bert, commit("anna"), commit("bert"), [("put", f"{GIT}/HEAD", b"2")])
+        await anna.come_back()
+        path = f"{anna.conflicts()[0].ours}/HEAD"
+        await bert.put(path, b"next")
+        assert (await bert.look(path)).data_version == (await bert.look(f"{GIT}/HEAD")).data_version
+        assert await anna.get(path) == b"next"
 
 
 async def test_the_copy_gets_no_readers_from_an_opened_directory(autojump_clock, two):
@@ -369,7 +377,8 @@ async def test_a_fork_leaves_no_lock_in_the_remote_version(autojump_clock, two, 
         await assert_forked(anna, bert, ours, theirs)
 
 
-async def test_a_well_connected_mount_does_not_fork(autojump_clock, two):
+async def test_a_well_connected_mount_does_not_compare(autojump_clock, two, monkeypatch):
+    monkeypatch.delattr(Repositories, "compare")
     async with two() as (anna, bert):
         await play(anna, BASE)
         set_quota(anna, bytes_max=2_000)
