@@ -182,7 +182,6 @@ class Client:
             await self.vfs.close()
             if self.disconnection is not None:
                 # If the next mount starts offline, it knows only what is in the journal.
-                self.disconnection.servers.updates.catch_up()
                 await self.disconnection.local.journal.sync()
         finally:
             # Also after a cancellation: an unclosed session keeps its locks until it expires, and
@@ -339,7 +338,11 @@ def assemble(
         fsync_publishes=options.fsync_publishes,
         merges_appends=options.append_time is AppendTime.PROMPT,
         write_back=options.write_back,
-        emulation=NoEmulation() if servers is None else persistent.OfflineEmulation(servers),
+        emulation=(
+            NoEmulation()
+            if servers is None or containers is None
+            else persistent.OfflineEmulation(servers, containers)
+        ),
         overview=overview,
         feed=feed,
         salvage=NoSalvage() if store is None else StoredSalvage(store, tasks),
@@ -406,6 +409,7 @@ def mount_parts(
         interrupted=files.publisher.bases.interrupted,
         changed_elsewhere=changed_elsewhere,
         sync_with_log=partial(persistent.sync_with_log, files.containers),
+        rely_on=files.containers.rely_on,
         log_writes=files.publisher.log_writes,
         must_review=lambda: bool(sender.review.pending()),
         must_stay_offline=must_stay_offline,

@@ -22,6 +22,7 @@ from ...fs.ids import ROOT
 from ...fs.messages.meta import Publish
 from ...fs.ports import Ports
 from ...fs.ports.disk import Disk
+from ...metaserver.state import keys
 from ..cache_format import LOCAL_VERSIONS
 from ..takeover_record import StoreRecord
 from ..wholefile import adoption, durability
@@ -29,12 +30,17 @@ from ..wholefile.ancestors import Ancestor, Ancestors
 from ..wholefile.container import Container, checksum_read
 from ..wholefile.container_files import DIRECTORY, is_local_only, quarantined_inode, was_synced
 from ..wholefile.idle import AllOrNone, Hoarded
+from ..wholefile.offline_work import NamedCopies
 from ..wholefile.opening import cluster_of, open_containers, versions_in
 from ..wholefile.store import HOARD_MARK, Containers, new_containers
+from . import remains
+from .disconnected import records
 from .disconnected.conflicts import Conflict, Kind
 from .disconnected.doubts import forget_in_flight, left_in_flight
 from .disconnected.emulator import Emulator
 from .disconnected.frames import Writes
+from .disconnected.hoarded_copies import HoardedCopies, copies_in
+from .disconnected.in_flight import InFlight
 from .disconnected.local import (
     Local,
     hoard_entries,
@@ -51,17 +57,26 @@ WRITTEN = Publish(0, 0, 0, None, 0)
 """The change that will be logged for each file that is written."""
 
 
+UNSYNCED = "this machine stopped before writes to the file were synced"
+UNFINISHED = "the mount ended while a program was replacing the contents of the file"
+
+
 class DataVerifier:
     """Verifies the file data to which a journal refers."""
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
         self._found: dict[tuple[int, int], Container] | None = None
+        self._files: remains.FilesOnDisk | None = None
 
     async def verifies(self, writes: Writes, before: Writes) -> bool:
         """Whether the data of all files that these writes change is intact."""
         for inode, version in stored_files(writes, before):
             if not await self._is_intact(inode, version):
+                return False
+        for copy in copies_in(writes.items()):
+            self._files = self._files or remains.FilesOnDisk(self._disk)
+            if await self._files.find(copy) is None:
                 return False
         return True
 
@@ -84,6 +99,7 @@ class LoggedWork:
 
     def __init__(self, ports: Ports, local: Local, capacity_bytes: int) -> None:
         self.ancestors = Ancestors(ports.disk, capacity_bytes, local.log.is_based_on)
+        self.copies: NamedCopies = HoardedCopies(local.journal, local.tree)
         self.hoard: Hoarded = AllOrNone(bool(hoard_entries(local.journal)))
         self.stores, self.sync = local.log.stores, local.journal.sync
         self.needs = local.tree.undo.needs
@@ -130,6 +146,10 @@ async def open_cache(ports: Ports, cluster: str, capacity_bytes: int) -> tuple[L
     contents: durability.LogContents | None = None
     local = await open_local(ports, lambda: contents, DataVerifier(disk).verifies)
     _check_hoard(disk, local)
+    if local.journal.is_same_boot:
+        remains.protect_uploads(disk, local)
+    else:
+        await remains.restore_hoard(disk, local)
     work = LoggedWork(ports, local, capacity_bytes)
     containers = await open_containers(disk, cluster, capacity_bytes, work)
     contents = durability.LogContents(containers)
@@ -171,10 +191,15 @@ def _check_hoard(disk: Disk, local: Local) -> None:
 async def _resume(ports: Ports, local: Local, containers: Containers, work: LoggedWork) -> None:
     """Resume from the state that an earlier mount has left."""
     journal = local.journal
-    # Read before the leftovers enter the log. A mount that logs a change has applied all replies.
-    local.connectivity.lacks_last_replies = not local.log
+    local.connectivity.was_connected = not local.log  # before the leftovers enter the log
     # No program runs yet, so none waits for a lock or edits a conflict copy.
     emulator = Emulator(journal, local.log, ports.clock, ports.disk, lambda _: None, lambda _: None)
+    in_flight = InFlight(journal, ports.disk)
+    if journal.is_same_boot:
+        await remains.log_changes_in_flight(in_flight, local, emulator, containers)
+    else:
+        in_flight.forget()
+        await remains.drop_torn_copies(local, containers)
     left = Leftovers(
         emulator,
         containers,
@@ -182,10 +207,10 @@ async def _resume(ports: Ports, local: Local, containers: Containers, work: Logg
         is_same_boot=journal.is_same_boot,
     )
     kept = await left.settle()
-    for inode, ours in left.unsynced:
+    for inode, ours, cause in left.rolled_back:
         detail = (
-            "this machine stopped before writes to the file were synced. The file has its earlier"
-            f" contents, and the remains of the writes are kept as {ours}"
+            f"{cause}. The file has its earlier contents, and the remains of the writes are kept"
+            f" as {ours}"
         )
         work.report(inode, ours, detail)
     if kept:
@@ -203,7 +228,7 @@ async def _resume(ports: Ports, local: Local, containers: Containers, work: Logg
         await journal.sync()
         # The lost version numbers are reused for other data.
         await ports.disk.sync_directory(DIRECTORY)
-    for inode, _ in stored_files(journal.recent, {}):
+    for inode, *_ in (*stored_files(journal.recent, {}), *copies_in(journal.recent.items())):
         durability.may_be_unsynced(containers, inode)
     forget_in_flight(journal)
 
@@ -216,8 +241,9 @@ class Leftovers:
     ) -> None:
         """``keeps``: logged changes were lost, so their data may remain and must be preserved.
         ``is_same_boot``: the machine has not rebooted meanwhile."""
-        self.unsynced: list[tuple[int, str]] = []
-        """The files that were rolled back, each with the quarantine path of its later writes."""
+        self.rolled_back: list[tuple[int, str, str]] = []
+        """The files that were rolled back, each with the quarantine path of its later writes, and
+        the cause."""
         self._is_same_boot = is_same_boot
         self._emulator = emulator
         self._containers = containers
@@ -241,9 +267,9 @@ class Leftovers:
                 self._containers.index.left.remove(container)
             if sent_as:
                 self._containers.space.drop(container)
-            elif self._was_unsynced(container):
+            elif cause := self._cause_of_rollback(container):
                 ours = self._containers.quarantine.add(container)
-                self.unsynced.append((container.inode, ours))
+                self.rolled_back.append((container.inode, ours, cause))
             elif self._keeps and (container.changed or await self._containers.verify(container)):
                 kept.append(self._containers.quarantine.add(container))
             else:
@@ -255,7 +281,7 @@ class Leftovers:
         is_local = is_local_only(container) or container.inode >= FIRST_LOCAL_INODE
         if inode is None:
             return not is_local  # see `recovery.py`
-        if not inode.links or self._was_unsynced(container):
+        if not inode.links or self._cause_of_rollback(container):
             return False  # an unlinked file ends with the process that had it open
         doubt = self._doubt_of(container)
         if container.version == inode.data_version or (doubt and doubt.origin):
@@ -293,19 +319,25 @@ class Leftovers:
         self._containers.settle(container, sent_as, container.checksum)
         return True
 
-    def _was_unsynced(self, container: Container) -> bool:
-        """Whether the machine crashed before these changes were synced, while the servers have the
-        version in the log. The container may hold any part of the changes."""
-        inode = self._emulator.tree.inode(container.inode)
-        if self._is_same_boot or inode is None or not inode.links:
-            return False
+    def _cause_of_rollback(self, container: Container) -> str:
+        """Why the writes in a container must not replace the version in the log; empty: they may.
+        They always do if that version exists nowhere else."""
+        tree, inode = self._emulator.tree, self._emulator.tree.inode(container.inode)
+        if inode is None or not inode.links:
+            return ""
         version = inode.data_version
-        if version > LOCAL_VERSIONS or self._containers.index.has(container.inode, version):
-            return False
-        if not container.changed:
-            return is_local_only(container)
+        is_cached = self._containers.index.has(container.inode, version)
+        if version > LOCAL_VERSIONS and not is_cached:
+            return ""
+        if not container.changed:  # the log has lost its close
+            is_lost = is_local_only(container) and version <= LOCAL_VERSIONS
+            return UNSYNCED if is_lost and not self._is_same_boot else ""
         is_new = not inode.size and container.version == version
-        return not (is_new or was_synced(container))
+        if not (self._is_same_boot or is_new or was_synced(container)):
+            return UNSYNCED  # the container may hold any part of the changes
+        doubt = self._doubt_of(container)
+        is_rewrite = tree.kv.get(keys.numbered(records.REWRITE, container.inode)) is not None
+        return UNFINISHED if is_rewrite and not (doubt and doubt.origin) else ""
 
     async def _take_over(self, container: Container) -> None:
         """Adopt a file that was being written in place at a process or machine crash. As on a local

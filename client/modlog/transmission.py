@@ -27,7 +27,7 @@ from ..servers.interface import LockOwner, MetaServers
 from .aftermath import Aftermath
 from .decisions import Detach, Drop, MakeCopy, Merge, Send, Write
 from .in_place_sync import InPlaceSyncs
-from .log import Detached, EntryKey, LoggedCloses, Record, Stage, Staged, WriteBackLog
+from .log import Detached, EntryKey, LoggedCloses, Record, SentBatch, Stage, Staged, WriteBackLog
 from .sender import BatchSender
 from .single_flight import end_if_stopped
 from .stage import Staging
@@ -79,8 +79,12 @@ class WriteBackUsers(Protocol):
     def yielded(self, record: Record) -> None:
         """Called when a change has made a conflict copy instead of the name that it creates."""
 
+    def sending(self, records: Sequence[Record], sent: SentBatch) -> None:
+        """Called before a batch is sent."""
+
     def accepted(self, records: Iterable[Record]) -> None:
-        """Called when the servers have applied changes as predicted."""
+        """Called when the outcome of a batch is known, with the changes that the servers have
+        applied as predicted."""
 
     def report_closes(self, inodes: list[int]) -> None:
         """Called with the closed files that no batch will report."""
@@ -348,11 +352,13 @@ class Transmission:
         request = replace(self._sender.request(changes, overwritten, closes), guards=batch.guards)
         # Set before the request, so that a cancellation or a hand-over finds the batch in doubt.
         self._in_doubt = batch
+        self._users.sending(records, SentBatch(request.log, request.batch, len(records)))
         try:
             reply = await self._meta.call(request, payload, session=session)
         except TideError as error:
             if error.code not in _UNANSWERED and self._in_doubt is batch:
                 self._in_doubt = None
+                self._users.accepted(())
             raise
         self._sender.answered(request.log, request.batch)
         self._answered(batch, reply)
@@ -421,6 +427,7 @@ class Transmission:
         self._in_doubt = None
         if reply is None:
             batch.give_up()
+            self._users.accepted(())
             return
         self._in_place.done()
         if reply.is_disk_full:
@@ -429,6 +436,7 @@ class Transmission:
         if self.replay is not None and reply.refused and batch.is_of_replay:
             batch.give_up()
             self._refused(self.replay, batch, reply.refused[0])
+            self._users.accepted(())
         else:
             self.writes_again = False
             self._applied(batch, reply)

@@ -216,7 +216,6 @@ class ConflictControl:
 
     def _inspector(self) -> Inspector:
         parts = self._parts()
-        parts.servers.updates.catch_up()
         locator = Locator(parts.servers, parts.local.tree, self._root)
         return Inspector(parts.servers, locator, self._in_mount)
 
@@ -369,7 +368,6 @@ class Control:
 
     def _list_synced_open(self, request: ListSyncedOpen) -> OpenPaths:
         parts, paths = self._parts, self._paths
-        parts.servers.updates.catch_up()
         tree = parts.local.tree
         below = tree.path(request.directory).rstrip("/") + "/"
         changed = parts.containers.index.all_changed()

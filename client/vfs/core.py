@@ -7,7 +7,7 @@ File data is cached differently in each mode, by a layer on top (`file_contents.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -33,7 +33,7 @@ from ..file_io.writer import Writer
 from ..leases import LeaseTable
 from ..locks.processes import LockingProcesses
 from ..modes import Mode, ValidityBasis
-from ..modlog.log import Detached, LoggedCloses, Record, Stage, WriteBackLog
+from ..modlog.log import Detached, LoggedCloses, Record, SentBatch, Stage, WriteBackLog
 from ..modlog.predict import ExclusiveView
 from ..modlog.write_back import new_write_back
 from ..options import AccessTimes
@@ -307,6 +307,9 @@ class Core:
             self.revalidation = Revalidation(clock, nursery, self.metadata, self.names)
 
     # --- calls of earlier components to later ones
+
+    def sending(self, records: Sequence[Record], sent: SentBatch) -> None:
+        self.emulation.sending(records, sent)
 
     def accepted(self, records: Iterable[Record]) -> None:
         self.emulation.accepted(records)

@@ -1,11 +1,11 @@
 """What the vfs must know, beyond ``MetaServers``, if the mount can emulate its servers."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Protocol
 
 from ..locks.processes import CheckUse
-from ..modlog.log import Record
+from ..modlog.log import Record, SentBatch
 from ..modlog.write_back import WriteBack
 from ..servers.maybe_awaitable import MaybeAwaitable
 
@@ -19,8 +19,11 @@ class Emulation(Protocol):
     def is_active(self) -> bool:
         """Whether the emulator serves requests now."""
 
+    def sending(self, records: Sequence[Record], sent: SentBatch) -> None:
+        """See ``WriteBackUsers``."""
+
     def accepted(self, records: Iterable[Record]) -> None:
-        """Called with the changes of the write-back log that the servers have applied."""
+        """See ``WriteBackUsers``."""
 
     def keeps_writes(self, inode: int) -> bool:
         """Whether a restart would add unpublished writes of this file to the offline log."""
@@ -43,6 +46,9 @@ class NoEmulation:
 
     check_use: CheckUse | None = None
     is_active = False
+
+    def sending(self, records: Sequence[Record], sent: SentBatch) -> None:
+        pass
 
     def accepted(self, records: Iterable[Record]) -> None:
         pass

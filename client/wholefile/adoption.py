@@ -30,9 +30,14 @@ def find_all(cache: Containers) -> None:
     for versions in index.by_inode.values():
         versions.sort(key=lambda container: container.version)
     for container in list(index.idle):
-        if cache.newest(container.inode) is not container and not is_local_only(container):
-            cache.supersede(container, later=cache.ancestors is not None)
-        elif cache.is_pinned(container.inode):
+        inode = container.inode
+        if cache.newest(inode) is not container and not is_local_only(container):
+            if cache.offline is not None and cache.offline.copies.names(inode, container.version):
+                index.idle.discard(container)  # the newer ones may turn out to be damaged
+                index.earlier[container] = None
+            else:
+                cache.supersede(container, later=cache.ancestors is not None)
+        elif cache.is_pinned(inode):
             index.idle.discard(container)
     cache.space.account(0)
 

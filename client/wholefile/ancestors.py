@@ -12,14 +12,13 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection
 from contextlib import closing
-from typing import NamedTuple
 
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import MIB
 from ...fs.ports.disk import Disk
 from ..cache_format import LOCAL_VERSIONS
-from .container import checksum_of_all
+from .container import CopyId, checksum_of_all
 
 log = logging.getLogger(__name__)
 
@@ -31,13 +30,10 @@ PART_OF_CACHE = 32
 """Ancestors take at most this fraction (1/n) of the file cache's capacity."""
 
 
-class Ancestor(NamedTuple):
+class Ancestor(CopyId):
     """The components of an ancestor's file name."""
 
-    inode: int
-    version: int
-    size: int
-    checksum: int
+    __slots__ = ()
 
     @property
     def path(self) -> str:

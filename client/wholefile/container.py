@@ -18,7 +18,7 @@ need not be at the same offsets after a restart. Caches of release 0.2 have only
 
 from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 import msgspec
 import trio
@@ -41,6 +41,15 @@ SPARSE = CHECKSUM_END
 FILLED_MAX_BYTES = MIB
 """Holes of up to this many bytes in total are not worth a sparse checksum."""
 _ZEROS = bytes(CONTAINER_PIECE_BYTES)
+
+
+class CopyId(NamedTuple):
+    """Identifies the contents of one version of a file."""
+
+    inode: int
+    version: int
+    size: int
+    checksum: int
 
 
 class Space(Protocol):
@@ -78,11 +87,13 @@ class Container:
         "has_own_node",
         "inode",
         "is_append",
+        "is_rewrite",
         "kept",
         "mtime_ns",
         "on_deleted",
         "openings",
         "path",
+        "prefix",
         "size",
         "verified",
         "version",
@@ -108,6 +119,10 @@ class Container:
         """The container has unpublished changes."""
         self.is_append = False
         """All of those changes are writes with O_APPEND."""
+        self.is_rewrite = False
+        """An O_TRUNC has discarded data, and neither the journal nor an fsync(2) knows of it."""
+        self.prefix: CopyId | None = None
+        """The copy with which the file begins, if its name has stopped saying so."""
         self.mtime_ns: int | None = None
         """The time of the last change, as far as it is known."""
         self.written_ns: int | None = None
@@ -211,6 +226,11 @@ class Container:
         self.size = self.file_bytes()
         self.find_data(is_changed=True)
         self._space.account(self.data.bytes - before)
+
+    def cut_excess(self) -> None:
+        """Remove what an earlier mount has appended, and not published."""
+        if self.file_bytes() > self.size:
+            self._opened().truncate(self.size)
 
     def seek(self, offset: int, for_data: bool) -> int:
         """The offset of the next data, or of the next hole; NO_SUCH_POSITION."""
@@ -394,11 +414,12 @@ async def sum_of(container: Container, ranges: Iterable[Range], *, sparse: bool)
     return total % CHECKSUM_END
 
 
-async def copy_into(source: Container, target: Container) -> None:
-    """Copy the data and holes of a container into an empty one."""
-    for start, end in pieces(list(source.data)):
+async def copy_into(source: Container, target: Container, size: int | None = None) -> None:
+    """Copy the data and holes of a container, or of its first ``size`` bytes, into an empty one."""
+    size = source.size if size is None else size
+    for start, end in pieces(source.data.within(0, size)):
         target.put(start, [await exactly(source, start, end)])
-    target.resize(source.size)
+    target.resize(size)
 
 
 async def exactly(container: Container, start: int, end: int) -> Buffer:

@@ -18,7 +18,7 @@ from typing import NamedTuple
 from ...fs.errors import Code, TideError
 from ...fs.ports.disk import Disk
 from ..cache_format import LOCAL_VERSIONS, QUARANTINE
-from .container import Container, Space
+from .container import Container, CopyId, Space
 
 DIRECTORY = "c"
 NEW, KEPT, OPEN = f"{DIRECTORY}/new", f"{DIRECTORY}/kept", f"{DIRECTORY}/open"
@@ -49,6 +49,17 @@ def was_synced(container: Container) -> bool:
 def is_named_whole(container: Container) -> bool:
     """Whether the container's name has the checksum of its data."""
     return not container.changed and len(parts_of(container.path)) == len(Whole._fields)
+
+
+def copy_named(path: str) -> CopyId | None:
+    """The copy in the name of a complete container; None for any other path."""
+    parts = parts_of(path)
+    return CopyId(*parts[:-1]) if len(parts) == len(Whole._fields) else None
+
+
+def intact_prefix(container: Container) -> CopyId | None:
+    """The copy with which a container begins, unless `named_copies.py` has let it be changed."""
+    return container.prefix or copy_named(container.path)
 
 
 def path_of(start: str, parts: Iterable[int]) -> str:
@@ -110,6 +121,7 @@ class ContainerFiles:
         self.number += 1
         parts = container.inode, container.version, container.size, checksum, self.number
         self.rename(container, path_of(f"{DIRECTORY}/", parts))
+        container.prefix = None
 
     def protect(self, container: Container, *, synced: bool = False) -> None:
         """Name a container so that it survives a process crash. ``synced``: the name marks it as
@@ -117,6 +129,7 @@ class ContainerFiles:
         if not container.kept:
             self.number += 1
             parts = container.inode, container.version, self.number
+            container.prefix = intact_prefix(container)
             self.rename(container, path_of(f"{KEPT if synced else OPEN}.", parts))
             container.kept = True
 
@@ -145,6 +158,13 @@ class ContainerFiles:
             if error.code is not Code.NO_ENTRY:
                 log.warning("cannot delete a cached file: %s", error)
 
+    async def sync_files(self, paths: Iterable[str]) -> None:
+        """Sync those of the files that exist."""
+        for path in paths:
+            if self._disk.exists(path):
+                with closing(self._disk.open(path)) as file:
+                    await file.sync()
+
     async def sync_names(self) -> None:
         """Put the names of the containers on stable storage."""
         try:
@@ -172,10 +192,7 @@ class ContainerFiles:
         if not self.unsynced_quarantined:
             return
         paths = list(self.unsynced_quarantined)
-        for path in paths:
-            if self._disk.exists(path):
-                with closing(self._disk.open(path)) as file:
-                    await file.sync()
+        await self.sync_files(paths)
         for directory in (QUARANTINE, ""):  # it may be new
             await self._disk.sync_directory(directory)
         del self.unsynced_quarantined[: len(paths)]

@@ -7,14 +7,23 @@ the log has replaced is deleted only after that log is synced.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import closing
 from typing import NamedTuple
 
 from ...fs.attributes import Attributes
 from ...fs.concurrent_calls import each
 from ...fs.errors import TideError
 from .ancestors import Ancestor
-from .container import Container
-from .container_files import DIRECTORY, Whole, is_local_only, parts_of, was_synced
+from .container import Container, CopyId
+from .container_files import (
+    DIRECTORY,
+    Whole,
+    copy_named,
+    is_local_only,
+    is_named_whole,
+    parts_of,
+    was_synced,
+)
 from .store import Containers
 
 SYNCED_AT_ONCE = 8
@@ -38,6 +47,7 @@ class LogContents(NamedTuple):
 async def keep(cache: Containers, container: Container) -> None:
     """Sync a container, and name it so that it is found after a restart."""
     # The data first: after a power loss, the new name asserts that the data was synced.
+    container.is_rewrite = False
     await container.sync()
     if not was_synced(container):
         container.kept = False
@@ -77,7 +87,7 @@ def may_be_unsynced(cache: Containers, inode: int) -> None:
     """Include in the next sync a file that an earlier process stored, possibly without
     syncing."""
     newest = cache.newest(inode)
-    if newest is not None and is_local_only(newest):
+    if newest is not None:
         cache.index.unsynced[newest] = None
 
 
@@ -92,7 +102,8 @@ async def sync(cache: Containers) -> Callable[[], None]:
     """See ``Contents.sync`` of the journal."""
     await cache.files.sync_quarantine()
     # Copies, because later entries belong to log records that this sync may not cover.
-    replaced, named_later = list(cache.files.replaced), list(cache.files.named_later)
+    named, named_later = _still_named(cache), list(cache.files.named_later)
+    replaced = [path for path in cache.files.replaced if path not in named]
     unsynced, cache.index.unsynced = cache.index.unsynced, {}
     is_renamed, cache.files.is_renamed = cache.files.is_renamed or bool(unsynced), False
     failures: list[TideError] = []
@@ -109,6 +120,7 @@ async def sync(cache: Containers) -> Callable[[], None]:
         await each(sync_one, list(unsynced), SYNCED_AT_ONCE)
         if failures:
             raise failures[0]
+        await cache.files.sync_files(named)
         if is_renamed:  # otherwise a name could have an older version than the log
             await cache.files.sync_names()
     except BaseException:
@@ -131,7 +143,37 @@ async def sync(cache: Containers) -> Callable[[], None]:
     return synced
 
 
+def _still_named(cache: Containers) -> dict[str, None]:
+    """The replaced containers that a restart may need even after the journal is synced: the change
+    that has replaced them is still in the write-back log, or in an open file."""
+    if cache.offline is None:
+        return {}
+    named: dict[tuple[int, int], str] = {}
+    for path in cache.files.replaced:
+        if (copy := copy_named(path)) is None:
+            continue
+        is_shown = cache.offline.copies.names(copy.inode, copy.version)
+        is_base = any(new.version == copy.version for new in cache.changed(copy.inode))
+        if is_base or (is_shown and not _has_whole(cache, copy)):
+            named[copy.inode, copy.version] = path
+    return dict.fromkeys(named.values())
+
+
+def _has_whole(cache: Containers, copy: CopyId) -> bool:
+    containers = cache.index.by_inode.get(copy.inode, ())
+    return any(
+        container.version == copy.version and container.verified and is_named_whole(container)
+        for container in containers
+        if container not in cache.index.unsent
+    )
+
+
 async def _sync(cache: Containers, container: Container) -> None:
+    if not cache.index.is_listed(container) and not container.openings:
+        return None  # it was deleted during the sync of another
+    if not container.verified and not is_local_only(container):  # ``leave`` would delete it
+        with closing(container.open_again()) as file:
+            return await file.sync()
     cache.enter(container)
     try:
         await container.sync()

@@ -5,13 +5,38 @@ from __future__ import annotations
 from typing import Protocol
 
 from .ancestors import Ancestors
+from .container import CopyId
 from .idle import Hoarded
+
+
+class NamedCopies(Protocol):
+    """The copies that a mount shows if it restarts offline: see `named_copies.py`."""
+
+    @property
+    def exist(self) -> bool:
+        """Whether any path is hoarded."""
+
+    def is_hoarded(self, inode: int) -> bool: ...
+
+    def names(self, inode: int, version: int) -> bool:
+        """Whether the tree has this version of a hoarded file."""
+
+    def record(self, copy: CopyId) -> bool:
+        """Make the next commit of the journal depend on a copy. Return whether that is new: the
+        copy must then be synced with the journal."""
+
+    def begin_rewrite(self, inode: int) -> None:
+        """Record that the unlogged writes to a file are incomplete new contents."""
+
+    def end_rewrite(self, inode: int) -> bool:
+        """Remove that record with the next commit. Return whether there was one."""
 
 
 class OfflineWork(Protocol):
     """The offline log and the conflict list, which refer to containers in mode ``coda``."""
 
     ancestors: Ancestors
+    copies: NamedCopies
     hoard: Hoarded
     """It applies until ``Idle.hoard_changed``."""
 

@@ -11,7 +11,14 @@ from ...fs.limits import MIB
 from ...fs.ports.disk import Disk, File
 from .ancestors import Ancestor
 from .container import Container
-from .container_files import NEW, ContainerFiles, is_local_only, is_named_whole, parts_of
+from .container_files import (
+    NEW,
+    ContainerFiles,
+    copy_named,
+    is_local_only,
+    is_named_whole,
+    parts_of,
+)
 from .index import ContainerIndex
 from .offline_work import OfflineWork
 
@@ -62,7 +69,7 @@ class CacheSpace:
         if self.is_offline():
             return  # offline, evicted files cannot be fetched again; see ``on_disk_full``
         while victim := self._index.idle.victim(0 if self._is_over_capacity else COUNT_MAX):
-            self.drop(victim)
+            self.evict(victim)
 
     @property
     def _is_over_capacity(self) -> bool:
@@ -77,14 +84,14 @@ class CacheSpace:
     def clear(self) -> None:
         """Evict all evictable containers."""
         while victim := self._index.idle.victim():
-            self.drop(victim)
+            self.evict(victim)
 
     def make_space(self, new_bytes: int = SPACE_BYTES) -> bool:
         """Evict up to ``new_bytes`` of expendable data. Return whether there was any."""
         end = self.bytes - new_bytes
         existed = self._index.idle.victim() is not None
         while self.bytes > end and (victim := self._index.idle.victim()):
-            self.drop(victim)
+            self.evict(victim)
         return existed or (self._ancestors is not None and self._ancestors.clear())
 
     @property
@@ -102,7 +109,13 @@ class CacheSpace:
 
     def drop(self, container: Container, *, later: bool = False) -> None:
         """Delete a container, with its changes. ``later``: only when the log that records this is
-        on stable storage. Local-only data is always deleted in that way."""
+        on stable storage. A copy that may be hoarded is always deleted in that way."""
+        has_hoard = self._offline is not None and self._offline.copies.exist
+        self.evict(container, later=later or (has_hoard and bool(copy_named(container.path))))
+
+    def evict(self, container: Container, *, later: bool = False) -> None:
+        """Like ``drop``, for a container that the hoard does not need. Local-only data is always
+        deleted ``later``."""
         is_named_later = container in self._files.named_later
         self.detach(container)
         if later or is_local_only(container) or is_named_later:
@@ -129,6 +142,9 @@ class CacheSpace:
             # The close must log this file, so a full log fails the first write instead.
             self._offline.reserve()
             self.keeps_ancestor(container)
+        if container.is_rewrite:
+            self._offline.copies.begin_rewrite(container.inode)
+            container.is_rewrite = False
         if not container.kept:
             self._files.protect(container)  # the written data exists nowhere else
         self._unwatched_bytes -= new_bytes

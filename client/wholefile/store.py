@@ -16,8 +16,15 @@ from ...fs.errors import TideError
 from ...fs.limits import KIB
 from ...fs.ports.disk import Disk
 from ..cache_format import LOCAL_VERSIONS
-from .container import Container, checksum_of, checksum_read
-from .container_files import NEW, ContainerFiles, is_local_only, is_named_whole, was_synced
+from .container import Container, CopyId, checksum_of, checksum_read
+from .container_files import (
+    NEW,
+    ContainerFiles,
+    copy_named,
+    is_local_only,
+    is_named_whole,
+    was_synced,
+)
 from .idle import NO_HOARD
 from .index import ContainerIndex
 from .offline_work import OfflineWork
@@ -151,7 +158,7 @@ class Containers:
             return
         is_usable = container.version > 0 and (container.verified or is_local_only(container))
         if not is_usable:
-            self.space.drop(container)
+            (self.space.drop if container.verified else self.space.evict)(container)
         elif self.newest(container.inode) is not container:
             self.supersede(container, later=self.space.is_offline())
         elif not self.is_pinned(container.inode):
@@ -180,6 +187,7 @@ class Containers:
         a change, or before it was fully on the disk. Such a container is deleted when it is closed,
         or quarantined if it is local-only."""
         try:
+            container.cut_excess()
             container.verified = await checksum_read(container) == container.checksum
         except TideError as error:
             log.info("a cached file is unreadable: %s", error)
@@ -288,7 +296,10 @@ class Containers:
         self.index.unsent.pop(container, None)
         self.index.invalidated.pop(container, None)
         self.index.dirty.pop(container, None)
-        self.index.unsynced.pop(container, None)
+        keeps_prefix = checksum is None and self._has_named_prefix(container)
+        if not keeps_prefix:
+            self.index.unsynced.pop(container, None)
+        self.end_rewrite(container)
         if version:
             self.index.abandoned.pop(container, None)
         is_sent = is_local_only(container) and 0 < version < LOCAL_VERSIONS
@@ -305,9 +316,39 @@ class Containers:
                 self.files.named_later[container] = None
             else:
                 self.files.name_whole(container, checksum)
-        elif not container.path.startswith(NEW) and container not in self.index.abandoned:
+            self._rely_on(container)
+        elif not (container.path.startswith(NEW) or container in self.index.abandoned):
+            container.prefix = None
             # Under its old name, a restart would take it for a version or for unpublished writes.
-            self.files.rename(container, self.files.new_path())
+            if not keeps_prefix:
+                self.files.rename(container, self.files.new_path())
+
+    def _has_named_prefix(self, container: Container) -> bool:
+        """Whether a hoarded container has only grown since it got its name."""
+        if self.offline is None or not container.changed or copy_named(container.path) is None:
+            return False
+        return self.offline.copies.is_hoarded(container.inode)
+
+    def end_rewrite(self, container: Container) -> None:
+        """Record that the changes of a container are complete, or given up."""
+        container.is_rewrite = False
+        if self.offline is not None and container.kept:
+            self.offline.copies.end_rewrite(container.inode)
+
+    def rely_on(self, inode: int, *, is_hoarded: bool = False) -> None:
+        """Make the cached copy of a hoarded file durable with the next sync of the journal.
+        ``is_hoarded``: a walk has found the file, which may not be in a complete state yet."""
+        newest = self.newest(inode)
+        if newest is not None and newest not in self.index.unsent and is_named_whole(newest):
+            self._rely_on(newest, is_hoarded=is_hoarded)
+
+    def _rely_on(self, container: Container, *, is_hoarded: bool = False) -> None:
+        if self.offline is None or not container.version:
+            return
+        copies = self.offline.copies
+        copy = CopyId(container.inode, container.version, container.size, container.checksum)
+        if (is_hoarded or copies.is_hoarded(copy.inode)) and copies.record(copy):
+            self.index.unsynced[container] = None
 
     def settle_unsent(self, container: Container, version: int, checksum: int) -> None:
         """Mark a container as clean at the ``version`` that the servers will have when the

@@ -42,6 +42,7 @@ from .appends import Appends
 from .closing import Closing
 from .container import Container, copy_into
 from .copies import Copies
+from .named_copies import is_at_risk, preserve
 from .publish import Publisher
 from .recovery import Recovery
 from .session import Session, has_copy
@@ -140,7 +141,7 @@ class WholeFiles:
             return self._truncate_by_name(inode, new, new.size)
         if opened.is_appender and not self._metadata.is_unlinked(inode):
             return self._truncate_log(opened, new, new.size)
-        truncated = self._change(opened, partial(self._truncate, opened, new.size))
+        truncated = self._change(opened, new.size, partial(self._truncate, opened, new.size))
         return then(truncated, lambda _: self._set_rest(inode, new, handle))
 
     def _truncate(self, opened: Session, size: int) -> None:
@@ -189,7 +190,7 @@ class WholeFiles:
                 )
             container = await self._copies.container_for(file, empties=not size)
             try:
-                await self._wait_changeable(container)
+                await self._wait_truncatable(container, size)
                 is_rewritten = container.changed and not container.is_append
                 container.truncate(size, self._clock.wall_ns())
                 self._containers.prefer(container)
@@ -285,7 +286,7 @@ class WholeFiles:
             if empties or self._needs_copy(flags):
                 container = await self._copies.container_for(file, empties=empties)
             if empties and container is not None:
-                await self._wait_changeable(container)
+                await self._wait_truncatable(container, 0)
         except BaseException:
             self._undo_open(file, container)
             raise
@@ -326,6 +327,7 @@ class WholeFiles:
         return Opened(handle, keep_cache=False, direct_io=True, local=session)
 
     def _empty(self, file: File, container: Container) -> None:
+        container.is_rewrite = bool(container.size or file.size)
         try:
             container.truncate(0, self._clock.wall_ns())
         except TideError:
@@ -343,23 +345,34 @@ class WholeFiles:
 
     # --- changing a container
 
-    def _is_changeable(self, container: Container) -> bool:
-        """A container must not change during its publication, nor before its ancestor is stored."""
-        return not container.write_lock.locked() and self._containers.space.keeps_ancestor(
-            container
+    def _is_changeable(self, container: Container, start: int) -> bool:
+        """Whether a container may change from this offset on. It must not during its publication,
+        nor before the copies of its contents are stored that mode ``coda`` needs."""
+        if container.write_lock.locked():
+            return False
+        cache = self._containers
+        return cache.offline is None or (
+            cache.space.keeps_ancestor(container) and not is_at_risk(cache, container, start)
         )
 
-    async def _wait_changeable(self, container: Container) -> None:
+    async def _store_copies(self, container: Container, start: int, *, empties: bool) -> None:
+        cache = self._containers
+        await cache.space.read_ancestor(container)
+        if cache.offline is not None and is_at_risk(cache, container, start):
+            await preserve(cache, container, empties=empties)
+
+    async def _wait_truncatable(self, container: Container, size: int) -> None:
         """The caller changes the container before its next await, and so before the next holder of
         the lock runs. Waiting until the lock is free would not work: it is fair, so the waiters
         would pass it to each other forever."""
-        if not self._is_changeable(container):
+        if not self._is_changeable(container, size):
             async with container.write_lock:
-                await self._containers.space.read_ancestor(container)
+                await self._store_copies(container, size, empties=not size)
 
-    def _change(self, opened: Session, change: Callable[[], T]) -> MaybeAwaitable[T]:
-        """Apply an application's change to the container of a handle."""
-        if self._is_changeable(opened.container):
+    def _change(self, opened: Session, start: int, change: Callable[[], T]) -> MaybeAwaitable[T]:
+        """Apply an application's change to the container of a handle. ``start``: no byte before
+        this offset changes."""
+        if self._is_changeable(opened.container, start):
             try:
                 return self._changed(opened, change())
             except TideError as error:
@@ -368,14 +381,14 @@ class WholeFiles:
                     or not self._containers.space.may_make_space_later
                 ):
                     raise
-        return self._change_later(opened, change)
+        return self._change_later(opened, start, change)
 
-    async def _change_later(self, opened: Session, change: Callable[[], T]) -> T:
+    async def _change_later(self, opened: Session, start: int, change: Callable[[], T]) -> T:
         """On a full disk, first reclaim the space of removed files."""
         while True:
             container = opened.container
             async with container.write_lock:
-                await self._containers.space.read_ancestor(container)
+                await self._store_copies(container, start, empties=False)
                 # If the handle has moved during the wait, this is the lock of the wrong container.
                 if opened.container is not container:
                     continue
@@ -421,7 +434,8 @@ class WholeFiles:
         if append:
             self._copies.follow(opened)
         if has_copy(opened):
-            written = self._change(opened, partial(self._write, opened, offset, data, append))
+            write = partial(self._write, opened, offset, data, append)
+            written = self._change(opened, FILE_MAX_BYTES if append else offset, write)
             return then(written, lambda at: self._kernel.appended(file, offset, at, len(data)))
         # An append needs no copy, but a container that is being opened would miss its data.
         if append and self._copies.opening.is_none(file.inode):
@@ -490,7 +504,7 @@ class WholeFiles:
         if not has_copy(opened):
             await self._copies.fetch_for(opened)
         assert has_copy(opened)
-        await settled(self._change(opened, partial(self._zero, opened, start, end, size)))
+        await settled(self._change(opened, start, partial(self._zero, opened, start, end, size)))
 
     def _zero(self, opened: Session, start: int, end: int, size: int) -> None:
         container = opened.container

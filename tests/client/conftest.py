@@ -596,7 +596,7 @@ def show_parts(vfs):
 def vfs_on(meta, chunks, clock, mode, nursery, containers=None, *, local=None, **options):
     """A vfs without status reports or a change feed."""
     options.setdefault("salvage", NoSalvage())
-    emulation = NoEmulation() if local is None else OfflineEmulation(local)
+    emulation = NoEmulation() if local is None else OfflineEmulation(local, containers)
     environment = Environment(
         meta, chunks, clock, mode, nursery, emulation, overview=None, feed=None, **options
     )

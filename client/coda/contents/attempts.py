@@ -42,9 +42,10 @@ class RecordedAttempts:
                 self.end(container)
 
     def begin(self, container: Container, base_size: int, append_at: int | None = None) -> None:
-        upload = Doubt([], Origin(container.version, base_size), container.size, append_at)
+        origin = Origin(container.version, base_size)
+        upload = Doubt([], origin, container.size, append_at, container.path)
         self._uploads[container] = upload
-        self._doubts.begin_upload(container.inode, upload, is_kept=container.kept)
+        self._doubts.begin_upload(container.inode, upload)
 
     def end(self, container: Container) -> None:
         if container in self._uploads:

@@ -1,30 +1,37 @@
 """Presents the emulation of the servers to the vfs."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 
 from ....fs.errors import Code, TideError
 from ...locks.processes import CheckUse
-from ...modlog.log import Record
+from ...modlog.log import Record, SentBatch
 from ...modlog.write_back import WriteBack
 from ...servers.maybe_awaitable import MaybeAwaitable
+from ...wholefile.store import Containers
 from ..disconnected.servers import DisconnectableServers
+from .batches import SentBatches
 
 
 class OfflineEmulation:
     """Implements ``Emulation``."""
 
-    def __init__(self, servers: DisconnectableServers) -> None:
+    def __init__(self, servers: DisconnectableServers, containers: Containers) -> None:
         self._servers = servers
+        self._batches = SentBatches(servers, containers)
+        assert containers.offline is not None
+        self._copies = containers.offline.copies
         self.check_use: CheckUse | None = servers.check_use
 
     @property
     def is_active(self) -> bool:
         return self._servers.emulates
 
+    def sending(self, records: Sequence[Record], sent: SentBatch) -> None:
+        self._batches.sending(records, sent)
+
     def accepted(self, records: Iterable[Record]) -> None:
-        for record in records:
-            self._servers.updates.learn(record.whole_file_request, record.reply)
+        self._batches.answered(records)
 
     def keeps_writes(self, inode: int) -> bool:
         return self._servers.doubts.is_kept(inode)
@@ -32,18 +39,18 @@ class OfflineEmulation:
     def sync_directory(self, inode: int, write_back: WriteBack) -> MaybeAwaitable[None]:
         if self._servers.emulates:
             return self._sync_log(inode)
-        if write_back.is_any:
+        if write_back.is_any or self._copies.exist:
             return self._flush(inode, write_back)
-        self._servers.updates.catch_up()
         return None
 
     async def _flush(self, inode: int, write_back: WriteBack) -> None:
-        """Send the write-back log, then sync the offline log if the mount went offline
+        """Send the write-back log, then sync the journal if the mount has a hoard, or went offline
         meanwhile."""
         await write_back.flusher.flush()
-        self._servers.updates.catch_up()
         if self._servers.emulates:
             await self._sync_log(inode)
+        elif self._copies.exist:
+            await self._servers.log_writer.sync_hoard()
 
     async def _sync_log(self, inode: int) -> None:
         await self._servers.log_writer.sync()

@@ -12,11 +12,11 @@ from collections.abc import Iterable, Sequence
 
 from ....fs.attributes import Attributes
 from ....fs.errors import TideError
-from ....fs.messages.meta import Publish
 from ...modlog.log import Record
 from ...vfs.core import Core
 from ...wholefile.container import Container, checksum_of_all
 from ...wholefile.store import Containers
+from ..disconnected.in_flight import last_writes
 from ..disconnected.servers import DisconnectableServers
 
 log = logging.getLogger(__name__)
@@ -51,7 +51,7 @@ class HandOver:
             for record in records:
                 if record.file is not None:
                     self._deferred_writes.hand_over(record.file, stopped)
-        written = {record.after[0].inode for record in records if _has_bytes(record)}
+        written = last_writes(records)
         for container in list(self._containers.index.unsent):
             if container.inode not in written:
                 self._containers.sent(container)
@@ -63,11 +63,9 @@ class HandOver:
     def _protect(self, records: Sequence[Record]) -> list[Container]:
         """Open and protect the newest containers of the written files, so that they are recovered
         if the process dies during the transfer."""
-        # Only the last write of each file matters.
-        written = {one.after[0].inode: one for one in records if _has_bytes(one)}
         links = {seen.inode: seen.links for record in records for seen in record.after}
         kept = []
-        for inode, record in written.items():
+        for inode, record in last_writes(records).items():
             try:
                 container = self._newest(record, is_wanted=links[inode] > 0)
                 if container is not None:
@@ -105,7 +103,3 @@ class HandOver:
         else:
             self._containers.settle(container, known.data_version, container.checksum)
         self._containers.leave(container)
-
-
-def _has_bytes(record: Record) -> bool:
-    return isinstance(record.whole_file_request, Publish)

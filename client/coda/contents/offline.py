@@ -59,6 +59,7 @@ class OfflinePublisher:
         self, file: File, container: Container, checksum: int, *, always: bool = False
     ) -> bool:
         self._containers.files.protect(container)
+        self._containers.end_rewrite(container)
         reply = self._servers.log_writer.store(
             file.inode,
             container.size,

@@ -7,7 +7,6 @@ the log, and a publication that finds the mount connected again goes to the serv
 from __future__ import annotations
 
 import os
-from collections.abc import Awaitable
 from contextlib import suppress
 from functools import partial
 
@@ -54,6 +53,8 @@ class SwitchingPublisher:
         self._core = core
         self._servers = servers
         self._containers = containers = copies.containers
+        assert containers.offline is not None
+        self._copies = containers.offline.copies
         self.bases = BaseVersions(core)
         self._attempts = RecordedAttempts(core, servers)
         self._uploader = Uploader(core, copies, self._attempts)
@@ -138,9 +139,6 @@ class SwitchingPublisher:
         """Finish an upload so that a mount that starts offline finds the new contents."""
         container = upload.container
         was_kept = replaced is not None and container.kept
-        if was_kept:
-            # After a kill, only the new version leads to the container.
-            self._servers.updates.catch_up()
         await self._uploader.finish(upload, replaced)
         if replaced is not None and not container.is_whole:
             with suppress(TideError):
@@ -167,7 +165,6 @@ class SwitchingPublisher:
                 await self._offline.publish(file, container, always=True)
 
     def abandon(self, container: Container, cause: TideError) -> None:
-        self._servers.updates.catch_up()  # the conflict list needs the path of a new file
         self._connected.abandon(container, cause)
 
     async def log_writes(self, inode: int, *, appends: bool) -> None:
@@ -192,8 +189,7 @@ class SwitchingPublisher:
             syncing = self._connected.sync(opened, data_only=data_only)
         else:
             syncing = self._sync_published(opened, data_only=data_only)
-        if syncing is None:
-            self._servers.updates.catch_up()
+        if syncing is None and not self._copies.is_hoarded(opened.file.inode):
             return None
         return self._sync_where_possible(opened, syncing)
 
@@ -215,18 +211,21 @@ class SwitchingPublisher:
                 opened.file.writes.set_reported(is_reported=False)
                 await retry.pause(error)
 
-    async def _sync_where_possible(self, opened: OpenFile, syncing: Awaitable[None]) -> None:
+    async def _sync_where_possible(self, opened: OpenFile, syncing: MaybeAwaitable[None]) -> None:
         """Sync remotely, or locally if the mount goes offline meanwhile. A file that was removed
         while the servers did not know that it was open needs no sync: it cannot be opened again."""
         try:
-            await syncing
+            await settled(syncing)
         except TideError as error:
             is_offline = error.code is Code.NOT_CACHED and self._servers.emulates
             if not is_offline and not error.is_deleted:
                 raise
-        self._servers.updates.catch_up()
         if self._servers.emulates:
             await self._sync_offline(opened)
+        elif self._copies.end_rewrite(opened.file.inode):  # or a restart would set the data aside
+            await self._servers.log_writer.sync()
+        elif self._copies.is_hoarded(opened.file.inode):
+            await self._servers.log_writer.sync_hoard()
 
     async def _sync_offline(self, opened: OpenFile) -> None:
         """Sync a file to the local disk and the offline log. If the mount connects meanwhile, the
@@ -256,14 +255,15 @@ class SwitchingPublisher:
         return self.sends_tails
 
     def truncates_copy(self, inode: int, size: int) -> bool:
-        """A connected mount keeps a small copy current, because it may go offline before the next
-        fetch."""
+        """A connected mount keeps a small or hoarded copy current, because it may go offline before
+        the next fetch."""
         if self._servers.emulates:
             return True
         newest, known = self._containers.newest(inode), self._core.metadata.attributes.peek(inode)
         if newest is None or known is None or newest.version != known.attributes.data_version:
             return False
-        return max(size, newest.size) <= BUFFERED_FILE_MAX_BYTES
+        is_small = max(size, newest.size) <= BUFFERED_FILE_MAX_BYTES
+        return is_small or self._copies.is_hoarded(inode)
 
     def is_private(self, file: File) -> bool:
         """See `client/coda/disconnected/orphans.py`."""

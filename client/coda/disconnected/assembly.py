@@ -7,7 +7,8 @@
 | `connection.py`, `transitions.py` | decide on the phase, and perform its changes |
 | `mount_session.py`, `open_counts.py`, `lock_transfer.py` | keep the session, opens and locks |
 | `tree_updates.py`, `revalidation.py`, `remote_reads.py` | keep the local tree current |
-| `log_writer.py`, `exclusive.py`, `doubts.py` | add to the offline log, and wait for it |
+| `log_writer.py`, `exclusive.py` | add to the offline log, and wait for it |
+| `doubts.py`, `in_flight.py` | store the changes that the servers have not answered |
 | `server_work.py` | cancels transfers |
 | `succession.py` | carries the state through a takeover |
 """
@@ -27,6 +28,7 @@ from .doubts import Doubts
 from .emulator import Emulator
 from .exclusive import ExclusiveCreations
 from .forked_sets import ForkedSets
+from .in_flight import InFlight
 from .inode_numbers import InodeNumbers
 from .journal import Journal
 from .lock_transfer import LockTransfer
@@ -69,9 +71,11 @@ def assemble(
     emulator = Emulator(storage, changes, clock, ports.disk, session.granted_locally, edited)
     orphans = Orphans(emulator.tree, emulator.tree.opened)
     opens = OpenCounts(remote, emulator, connectivity, numbers, orphans)
-    updates = TreeUpdates(remote, emulator, connectivity, numbers, storage)
+    updates = TreeUpdates(
+        remote, emulator, connectivity, numbers, storage, lambda inode: mount().rely_on(inode)
+    )
     work = ServerWork(connectivity)
-    doubts = Doubts(storage, numbers.to_local, lambda: bool(emulator.tree.opened))
+    doubts = Doubts(storage, InFlight(storage, ports.disk), changes, numbers, updates.learn)
     connection = Connection(connectivity, remote, emulator.log, clock, lambda: transitions)
     log_writer = LogWriter(emulator, connectivity, connection, numbers, doubts, storage, mount)
 
@@ -107,7 +111,7 @@ def assemble(
         emulates=connectivity.emulates,
     )
     transitions: Transitions = Transitions(
-        remote, emulator, connectivity, session, opens, updates, work, revalidation, locks, mount
+        remote, emulator, connectivity, session, opens, work, revalidation, locks, mount
     )
     servers = DisconnectableServers(
         remote=remote,
@@ -129,7 +133,7 @@ def assemble(
         locks=locks,
         forked_sets=forked_sets,
         succession=Succession(
-            remote, emulator, connectivity, session, updates, orphans, locks, storage, clock
+            remote, emulator, connectivity, session, orphans, locks, storage, clock
         ),
         clock=clock,
         mount=mount,

@@ -54,9 +54,8 @@ class Connectivity:
     """The state and the measurements that determine it. All times are monotonic."""
 
     def __init__(self, now_ns: int, state: State = State.CONNECTED) -> None:
-        self.lacks_last_replies = False
-        """Whether the earlier mount may have been killed while it was connected, so that the local
-        tree can lack its last changes (`tree_updates.py`). It ends with the first state."""
+        self.was_connected = False
+        """Whether the earlier mount ended without an offline log. It ends with the first state."""
         self.start(now_ns, state)
 
     @property
@@ -66,11 +65,11 @@ class Connectivity:
 
     @property
     def compares_first(self) -> bool:
-        """Whether a cached inode is compared with the servers before it is used. With
-        ``lacks_last_replies``, a write would otherwise conflict with this machine's last close."""
+        """Whether a cached inode is compared with the servers before it is used. After the crash of
+        a connected mount, programs expect what the servers have, as after any other remount."""
         if self.state is not State.REINTEGRATING:
             return False
-        return self.lacks_last_replies or not self.phase.may_be_stale
+        return self.was_connected or not self.phase.may_be_stale
 
     def start(self, now_ns: int, state: State) -> None:
         """Begin in a state, without an order or measurements."""
@@ -156,7 +155,7 @@ class Connectivity:
             self.round_trip_ms = 0.0  # the next link may be a different one
         elif self.state is State.DISCONNECTED:
             self._back_ns = now_ns
-        self.state, self.since_ns, self.lacks_last_replies = state, now_ns, False
+        self.state, self.since_ns, self.was_connected = state, now_ns, False
 
     def _is_silent(self, now_ns: int) -> bool:
         fixed_ms = SILENT_WEAK_MS if self.state is State.WEAK else SILENT_MS

@@ -3,9 +3,10 @@
 A request is identified by its session, slot and sequence number. If its change enters the offline
 log, the identity is stored with it, and `reintegration/in_doubt.py` asks the servers for the reply.
 
-A container that was synced, or written offline, survives a kill, and the next mount logs it. So the
-requests that upload it or remove its file are stored before they are sent. Removals are also
-synced, because such a container can survive a power loss too.
+A kill is handled like a disconnection, so each request is stored before it is sent: an upload here,
+and a change of names or attributes in `in_flight.py`. A container that was synced, or written
+offline, can survive a power loss too, and the next mount logs it. So the requests that may remove
+its file are also synced.
 """
 
 from __future__ import annotations
@@ -19,12 +20,15 @@ import msgspec
 from ....fs.codec import pack
 from ....fs.errors import TideError
 from ....fs.messages.base import Message, Request
-from ....fs.messages.meta import Commit, Publish, Rename, StoredReply, Unlink
+from ....fs.messages.meta import Change, Commit, Publish, Rename, StoredReply, Unlink
 from ....fs.rpc.connection import Mutation
 from ....metaserver.state import keys
 from ....metaserver.state.kv import KeyValue
 from .emulator import Storage
-from .records import DOUBT, REMOVAL, UPLOAD, Attempt, Doubt
+from .in_flight import InFlight
+from .inode_numbers import InodeNumbers
+from .offline_log import OfflineLog
+from .records import DOUBT, REMOVAL, REWRITE, UPLOAD, Attempt, Doubt, is_metadata_change
 from .tree import decoded
 
 log = logging.getLogger(__name__)
@@ -34,31 +38,39 @@ class Doubts:
     """Implements ``Observer`` for one mount."""
 
     def __init__(
-        self, storage: Storage, to_local: Callable[[int], int], has_open_files: Callable[[], bool]
+        self,
+        storage: Storage,
+        in_flight: InFlight,
+        changes: OfflineLog,
+        numbers: InodeNumbers,
+        learn: Callable[[Request[Any], Message], None],
     ) -> None:
+        """``learn``: applies a reply to the tree."""
+        self.in_flight = in_flight
         self._storage = storage
-        self._to_local = to_local
-        self._has_open_files = has_open_files
+        self._log = changes
+        self._numbers = numbers
+        self._learn = learn
+        self._requests: dict[Mutation, Change[Any] | None] = {}
+        """The changes of names or attributes that are in flight, with local numbers. None: the
+        offline log has taken the change over."""
         self._uploads: dict[int, Doubt] = {}
-        self._kept: set[int] = set()
         self._awaited: dict[Mutation, Attempt] = {}
         """The attempts of uploads that have no reply yet."""
         self._logged: dict[Mutation, tuple[bytes, Doubt]] = {}
         """The stored record to which such an attempt belongs, with its key."""
 
-    def begin_upload(self, inode: int, upload: Doubt, *, is_kept: bool) -> None:
-        """Record the requests that send a container. ``is_kept``: it survives a kill. The
-        caller excludes other uploads of the file."""
+    def begin_upload(self, inode: int, upload: Doubt) -> None:
+        """Record the requests that send a container. The caller excludes other uploads of the
+        file."""
         self._uploads[inode] = upload
-        (self._kept.add if is_kept else self._kept.discard)(inode)
 
     def end_upload(self, inode: int, upload: Doubt) -> None:
         """Forget an upload, after its container was settled or logged."""
         if self._uploads.get(inode) is upload:
             del self._uploads[inode]
-            self._kept.discard(inode)
-            if self._storage.delete(keys.numbered(UPLOAD, inode)):
-                self._commit()
+            self._storage.delete(keys.numbered(UPLOAD, inode))
+            self.in_flight.commit()
 
     def logged(self, number: int, doubt: Doubt) -> None:
         """Store late replies for a logged change, because the next request in the slot replaces the
@@ -68,22 +80,32 @@ class Doubts:
                 self._logged[attempt.mutation] = keys.numbered(DOUBT, number), doubt
 
     def sending(self, mutation: Mutation, request: Request[Any]) -> None:
-        if isinstance(request, Unlink | Rename) and self._has_open_files():
+        if isinstance(request, Unlink | Rename) and self._log.tree.opened:
             self._storage.put(_removal_key(mutation), pack(Attempt(mutation, request.METHOD)))
-            self._commit()
+        if isinstance(request, Change) and is_metadata_change(request):
+            if mutation not in self._requests:  # otherwise this is a repetition
+                self._requests[mutation] = local = self._numbers.from_servers(request)
+                self.in_flight.begin_request(mutation, local, self._log.end)
+            return
         if not isinstance(request, Publish | Commit) or mutation in self._awaited:
             return
-        inode = self._to_local(request.inode)
+        inode = self._numbers.to_local(request.inode)
         upload = self._uploads.get(inode)
         if upload is None or isinstance(request, Publish) != (upload.append_at is None):
             return
         self._awaited[mutation] = Attempt(mutation, request.METHOD, request.size)
         upload.attempts.append(self._awaited[mutation])
-        if inode in self._kept:
-            key = keys.numbered(UPLOAD, inode)
-            self._logged[mutation] = key, upload
-            self._storage.put(key, pack(upload))
-            self._commit()
+        key = keys.numbered(UPLOAD, inode)
+        self._logged[mutation] = key, upload
+        self._storage.put(key, pack(upload))
+        self.in_flight.commit()
+
+    def emulating(self, doubt: Doubt) -> None:
+        """Stop following the requests of a change, with the commit that logs it in doubt."""
+        for attempt in doubt.attempts:
+            self.in_flight.end_request(attempt.mutation)
+            if attempt.mutation in self._requests:
+                self._requests[attempt.mutation] = None
 
     def is_kept(self, inode: int) -> bool:
         """Whether a file has unlogged writes that survive a kill."""
@@ -104,20 +126,22 @@ class Doubts:
             log.warning("the requests in flight are not synced yet: %s", error)
 
     def ended(self, mutation: Mutation, outcome: Message | TideError | None) -> None:
+        """The slot is reused next, which replaces the reply on the servers. So the tree gets a
+        change of names or attributes here, in the commit that ends its record. Its caller runs
+        later, if at all."""
         self._storage.delete(_removal_key(mutation))
+        if (request := self._requests.pop(mutation, None)) is not None:
+            self.in_flight.end_request(mutation)
+            if isinstance(outcome, Message):
+                self._learn(request, self._numbers.from_servers(outcome))
+            self.in_flight.commit()
         attempt, stored = self._awaited.pop(mutation, None), self._logged.pop(mutation, None)
         if attempt is None or outcome is None:
             return
         attempt.reply = _stored(outcome)
         if stored is not None and self._storage.get(stored[0]) is not None:
             self._storage.put(stored[0], pack(stored[1]))
-            self._commit()
-
-    def _commit(self) -> None:
-        try:
-            self._storage.commit()
-        except TideError as error:  # this must not prevent sending the only copy of the data
-            log.warning("the requests in flight are not stored yet: %s", error)
+            self.in_flight.commit()
 
 
 def _stored(outcome: Message | TideError) -> StoredReply:
@@ -139,8 +163,8 @@ def left_in_flight(
 
 
 def forget_in_flight(kv: KeyValue) -> None:
-    """Delete what ``left_in_flight`` reads."""
-    for key, _ in [*kv.scan(UPLOAD), *kv.scan(REMOVAL)]:
+    """Delete the records of the requests and the writes that a mount has not completed."""
+    for key, _ in [*kv.scan(UPLOAD), *kv.scan(REMOVAL), *kv.scan(REWRITE)]:
         kv.delete(key)
 
 

@@ -212,6 +212,14 @@ class Emulator:
 
     # --- changing
 
+    def log_in_doubt(self, request: Change[Any], doubt: Doubt) -> None:
+        """Apply and log a change of names or attributes that a killed mount has sent. The caller
+        commits."""
+        end = self.log.end
+        self._volumes.check(request)
+        self._apply_and_log(request, is_in_doubt=True)
+        self._record_doubt(end, doubt)
+
     def _change(self, request: Change[Any], doubt: Doubt | None) -> Message:
         if isinstance(request, Restore):
             raise TideError(

@@ -37,10 +37,12 @@ Writes = Mapping[bytes, bytes | None]
 
 class Mark(NamedTuple):
     """A sync marker: everything before ``end``, and all data that it refers to, is on stable
-    storage. ``boot``: the boot ID under which the following frames were written."""
+    storage. ``boot`` and ``mount``: the IDs of ``Disk`` under which the following frames were
+    written. An earlier release does not store the second."""
 
     boot: str
     end: int
+    mount: str = ""
 
 
 class Frame(NamedTuple):

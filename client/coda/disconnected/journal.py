@@ -109,9 +109,10 @@ class Journal:
         self._contents = contents
         self._disk = disk
         self._path = path
-        self._boot = disk.boot_id()
+        self._boot, self._mount = disk.boot_id(), disk.mount_id()
         self.is_same_boot = False
-        """Whether the machine has not rebooted since the file was written."""
+        """Whether the page cache has lasted since the file was written: the machine has not
+        rebooted, and the disk was not mounted again."""
         self.is_settled = True
         """False until recovery from a machine crash is complete. If the process exits meanwhile,
         the next process must recover."""
@@ -222,7 +223,7 @@ class Journal:
         self.commit()
         end, contents = file.end, self._contents()
         synced = _nothing if contents is None else await contents.sync()
-        file.append(Mark(self._boot if self.is_settled else "", end))
+        file.append(Mark(self._boot if self.is_settled else "", end, self._mount))
         self._synced_end = file.end
         try:
             await file.sync()
@@ -324,6 +325,7 @@ class Journal:
         frames = list(chain(content))
         mark = next((one.mark() for one in reversed(frames) if one.is_mark), Mark("", START))
         self.is_same_boot = bool(self._boot) and mark.boot == self._boot
+        self.is_same_boot &= mark.mount in ("", self._mount)
         pairs: dict[bytes, bytes] = {}
         end, last = START, 0
         for frame in frames:

@@ -22,6 +22,20 @@ from .records import Doubt, Origin
 log = logging.getLogger(__name__)
 
 
+def take_over(
+    emulator: Emulator, numbers: InodeNumbers, changes: Sequence[Record], sent: SentBatch
+) -> None:
+    """Add changes of a write-back log to the offline log: see ``Emulator.take_over``."""
+    for change in changes:
+        if change.created_inode:
+            numbers.mark_local_only(change.created_inode)
+    for lost in emulator.take_over(changes, sent):
+        log.error("a change that was already applied locally is lost: %s", lost)
+    for change in changes:
+        if change.created_inode and not emulator.log.touches(change.created_inode):
+            numbers.forget(change.created_inode)  # it was removed, too
+
+
 class LogWriter:
     """Logs such work for one mount, and lets close(2) and fsync(2) wait for it."""
 
@@ -46,16 +60,10 @@ class LogWriter:
         """The logged change of each large file whose upload was given up. No call waits again."""
 
     def take_over(self, changes: Sequence[Record], sent: SentBatch) -> dict[int, Attributes]:
-        """Move changes from the write-back log to the offline log; see ``Emulator.take_over``.
-        Return the resulting attributes of the inodes."""
-        for change in changes:
-            if change.created_inode:
-                self._numbers.mark_local_only(change.created_inode)
-        for lost in self._emulator.take_over(changes, sent):
-            log.error("a change that was already applied locally is lost: %s", lost)
-        for change in changes:
-            if change.created_inode and not self._emulator.log.touches(change.created_inode):
-                self._numbers.forget(change.created_inode)  # it was removed, too
+        """Move changes from the write-back log to the offline log, in one commit. Return the
+        resulting attributes of the inodes."""
+        self._doubts.in_flight.end_batch()
+        take_over(self._emulator, self._numbers, changes, sent)
         try:
             self._storage.commit()
         except TideError as error:  # the next commit includes them
@@ -136,3 +144,11 @@ class LogWriter:
     async def sync(self) -> None:
         """Flush all local changes to stable storage."""
         await self._storage.sync()
+
+    async def sync_hoard(self) -> None:
+        """Make a restart after a power loss show what the servers have made durable. A failure
+        loses no data."""
+        try:
+            await self._storage.sync()
+        except TideError as error:
+            log.warning("the hoard is not on stable storage yet: %s", error)

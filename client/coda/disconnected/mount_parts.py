@@ -39,6 +39,8 @@ class MountParts(NamedTuple):
     """Waits until no fetch delays the recall of these inodes."""
     sync_with_log: Callable[[int], None]
     """Called with the other files of a set when one of them is created or stored offline."""
+    rely_on: Callable[[int], None]
+    """Called with a file that may have entered the hoard: see ``Containers.rely_on``."""
     log_writes: LogWrites
     must_review: Callable[[], bool]
     """Whether open files must be compared with the servers before the mount is connected."""

@@ -77,7 +77,6 @@ class Overview:
     def missing(self, inode: int, version_held: int) -> str:
         """Describe what the cache lacks to use an inode offline; empty: nothing. ``version_held``:
         the cached data version; 0: none."""
-        self._servers.updates.catch_up()
         known = self._tree.inode(inode)
         if known is None:
             return "its attributes"

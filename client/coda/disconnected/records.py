@@ -35,9 +35,13 @@ empty in a client:
 | 0xe8                   | the value of the user's ``Order``, as text                        |
 | 0xe9                   | the history to which the cache belongs: see `lost_history.py`     |
 | 0xf0 number            | Doubt: the requests that may have applied this logged change      |
-| 0xf1 inode             | Doubt: an upload in progress, whose container survives a kill     |
+| 0xf1 inode             | Doubt: an upload in progress                                      |
 | 0xf2 session, slot     | Attempt: a request in flight that may remove an open file         |
 | 0xf3 number            | RemoteEntry: where the servers may have the file of this conflict |
+| 0xf4 session, slot     | SentRequest: a change of names or attributes: see `in_flight.py`  |
+| 0xf5                   | the header of the batch of the write-back log that is in flight   |
+| 0xf6 inode             | (version, size, checksum) of a copy: see `hoarded_copies.py`      |
+| 0xf7 inode             | empty: a program has opened the file with O_TRUNC, and is writing |
 
 A later release may add fields at the end of a record, each with a default.
 """
@@ -50,8 +54,22 @@ from msgspec.structs import replace
 
 from ....fs.attributes import Attributes
 from ....fs.codec import convert
-from ....fs.messages.base import METHODS, to_wire
-from ....fs.messages.meta import Change, RemoveDirectory, Rename, RenameFlags, StoredReply, Unlink
+from ....fs.messages.base import METHODS, Request, to_wire
+from ....fs.messages.meta import (
+    Change,
+    Create,
+    Link,
+    MakeDirectory,
+    MakeSymlink,
+    RemoveDirectory,
+    RemoveXattr,
+    Rename,
+    RenameFlags,
+    SetAttributes,
+    SetXattr,
+    StoredReply,
+    Unlink,
+)
 from ....fs.rpc.connection import Mutation
 from ...modlog.log import INODE_FIELDS
 
@@ -86,6 +104,10 @@ DOUBT = b"\xf0"
 UPLOAD = b"\xf1"
 REMOVAL = b"\xf2"
 UNCOMPARED = b"\xf3"
+REQUEST_IN_FLIGHT = b"\xf4"
+BATCH_IN_FLIGHT = b"\xf5"
+HOARDED_COPY = b"\xf6"
+REWRITE = b"\xf7"
 
 STATE_VERSION = 2
 """The cluster version whose rules apply to the local tree. A journal is not migrated, and the tree
@@ -119,13 +141,15 @@ class Doubt(msgspec.Struct, array_like=True):
     """The requests that may have applied a change: see `doubts.py`.
 
     An upload sends a container of ``size`` bytes that derives from ``origin``. With ``append_at``,
-    only the data after ``origin.size`` is sent, to that offset of the remote file.
+    only the data after ``origin.size`` is sent, to that offset of the remote file. ``path``: that
+    of the container.
     """
 
     attempts: list[Attempt] = []
     origin: Origin | None = None
     size: int = 0
     append_at: int | None = None
+    path: str = ""
 
 
 class Settings(msgspec.Struct, array_like=True):
@@ -265,6 +289,27 @@ class Sending(msgspec.Struct, array_like=True, frozen=True):
 
 EntryKey = tuple[int, bytes]
 """A directory, and a name in it."""
+
+
+METADATA_CHANGES = (
+    Create,
+    MakeDirectory,
+    MakeSymlink,
+    Link,
+    Unlink,
+    RemoveDirectory,
+    Rename,
+    SetXattr,
+    RemoveXattr,
+)
+
+
+def is_metadata_change(request: Request[Any]) -> bool:
+    """Whether a request changes entries or attributes, so that the emulator can apply it even if it
+    is in doubt."""
+    if isinstance(request, SetAttributes):
+        return request.size is None
+    return isinstance(request, METADATA_CHANGES)
 
 
 def request_of(change: LoggedChange) -> Change[Any]:

@@ -36,7 +36,6 @@ from ....fs.messages.trash import Restore, Restored, RestoredEntries, RestoreEnt
 from ....fs.messages.volumes import Volumes
 from ....fs.snapshot_inodes import is_in_snapshot
 from ....metaserver.state.tables.dentries import Dentry
-from .overtaken import LISTING, OvertakenEntries
 from .tree import Named, Tree
 from .undo import OWN_CHANGES, writes
 from .volumes import put_volume_roots
@@ -64,9 +63,6 @@ class Replies:
         """The partial listings, by directory."""
         self._named: list[tuple[Attributes, dict[bytes, Named | None]]] = []
         """The entries in the latest reply."""
-        self._overtaken = OvertakenEntries(tree)
-        self._is_own = False
-        """Whether the latest reply is to a change by this mount."""
         self._rules: dict[type[Message], Callable[[Any, Any], None]] = {
             EntryReply: self._entry,
             Node: self._node,
@@ -91,8 +87,7 @@ class Replies:
         if rule is None or _is_about_view(request, reply):
             return
         self._named.clear()
-        self._is_own = isinstance(request, OWN_CHANGES)
-        if self._is_own and self._tree.undo.covered:
+        if isinstance(request, OWN_CHANGES) and self._tree.undo.covered:
             with self._tree.undo.own(is_writing=writes(request)):
                 rule(request, reply)
             self._made(request, reply)
@@ -204,11 +199,6 @@ class Replies:
         self._tree.update_entries(*directories)
         self._named += directories
         for directory, names in directories:
-            if not self._overtaken.is_overtaken(directory):
-                self._overtaken.note(directory, names)
-            elif self._is_own:
-                self._tree.update_entries(self._overtaken.remaining(directory, names))
-                self._overtaken.note(directory, names)
             part = self._parts.get(directory.inode)
             if part is None:
                 continue
@@ -248,7 +238,6 @@ class Replies:
             for attributes in part.attributes:
                 self._tree.node(attributes)
             self._tree.all_names(part.directory, part.names)
-            self._overtaken.note(part.directory, [LISTING])
             return
         self._parts[inode] = part
         if len(self._parts) > LISTED_AT_ONCE:

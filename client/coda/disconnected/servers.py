@@ -16,18 +16,7 @@ from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message, Request
 from ....fs.messages.locks import SetLock
-from ....fs.messages.meta import (
-    Create,
-    Link,
-    MakeDirectory,
-    MakeSymlink,
-    RemoveDirectory,
-    RemoveXattr,
-    Rename,
-    SetAttributes,
-    SetXattr,
-    Unlink,
-)
+from ....fs.messages.meta import Create, Link, SetAttributes
 from ....fs.messages.modlog import BeginLog, Reintegrate
 from ....fs.messages.quotas import ReserveBudgets
 from ....fs.ports.clock import Clock
@@ -51,7 +40,7 @@ from .mount_session import MountSession
 from .open_counts import OpenCounts
 from .orphans import Orphans
 from .phases import Detour, State
-from .records import Attempt, Doubt
+from .records import METADATA_CHANGES, Attempt, Doubt, is_metadata_change
 from .remote_reads import RemoteReads
 from .revalidation import Revalidation
 from .server_work import ServerWork
@@ -65,17 +54,6 @@ FAR_NS = 3_600 * 10**9
 """The lease duration during emulation: local replies stay valid until emulation ends."""
 
 
-METADATA_CHANGES = (
-    Create,
-    MakeDirectory,
-    MakeSymlink,
-    Link,
-    Unlink,
-    RemoveDirectory,
-    Rename,
-    SetXattr,
-    RemoveXattr,
-)
 DELAYED = (*METADATA_CHANGES, SetAttributes, SetLock)
 """The requests that would keep a draining mount from connecting."""
 
@@ -163,7 +141,7 @@ class DisconnectableServers:
         return self.connectivity.state is not State.CONNECTED
 
     async def run(self) -> None:
-        """Monitor the connection and apply replies to the tree, forever."""
+        """Monitor the connection and commit the tree, forever."""
         async with trio.open_nursery() as nursery:
             self.mount_session.run_in(nursery)
             self.opens.run_in(nursery)
@@ -184,7 +162,6 @@ class DisconnectableServers:
     def check_use(self, locked: Callable[[], set[int]], inode: int, name: bytes | None) -> None:
         """Implements ``CheckUse``."""
         if self._forked_sets.may_exist:
-            self.updates.catch_up()
             self._forked_sets.check(locked, inode, name)
 
     # --- MetaServers: requests
@@ -272,6 +249,8 @@ class DisconnectableServers:
     def _emulated(self, request: Request[R], doubt: Doubt | None = None) -> R | Awaitable[R]:
         """Serve a request from the emulator, and forward cache misses to the servers if they are
         reachable. ``doubt``: the request is in doubt."""
+        if doubt is not None:
+            self.doubts.emulating(doubt)
         if isinstance(request, Link):  # an orphan's creation must be logged
             self.connection.detour(Detour.FILE)
         try:
@@ -315,11 +294,10 @@ class DisconnectableServers:
         a machine sleeps during a change. Reintegration determines the outcome before it repeats the
         change.
         """
-        if error.code is Code.SESSION_EXPIRED and session is None and _is_metadata_change(request):
+        if error.code is Code.SESSION_EXPIRED and session is None and is_metadata_change(request):
             self.connection.detour(Detour.SESSION)
             return True
         if error.code is Code.STALE_HANDLE:
-            self.updates.catch_up()
             return self._orphans.adopt(request, error)
         return error.code is Code.NOT_CACHED and self.emulates
 
@@ -385,11 +363,3 @@ def _doubt_of(request: Request[Any], error: TideError) -> Doubt | None:
     if not isinstance(error, UnansweredError):
         return None
     return Doubt([Attempt(error.mutation, request.METHOD)])
-
-
-def _is_metadata_change(request: Request[Any]) -> bool:
-    """Whether a request changes entries or attributes, so that the emulator can apply it even if it
-    is in doubt."""
-    if isinstance(request, SetAttributes):
-        return request.size is None
-    return isinstance(request, METADATA_CHANGES)

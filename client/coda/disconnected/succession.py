@@ -11,7 +11,6 @@ from .lock_transfer import LockTransfer
 from .mount_session import MountSession
 from .orphans import Orphans
 from .phases import State
-from .tree_updates import TreeUpdates
 
 
 class Succession:
@@ -23,7 +22,6 @@ class Succession:
         emulator: Emulator,
         connectivity: Connectivity,
         session: MountSession,
-        updates: TreeUpdates,
         orphans: Orphans,
         locks: LockTransfer,
         storage: Storage,
@@ -33,7 +31,6 @@ class Succession:
         self._emulator = emulator
         self._connectivity = connectivity
         self._session = session
-        self._updates = updates
         self._orphans = orphans
         self._locks = locks
         self._storage = storage
@@ -41,8 +38,6 @@ class Succession:
 
     def export(self) -> OfflineRecord:
         """Commit the journal, and return the state that is not in it."""
-        # The successor reads the tree from the journal, and gets no queued replies.
-        self._updates.catch_up()
         self._storage.commit()
         connectivity, emulator = self._connectivity, self._emulator
         return OfflineRecord(

@@ -21,7 +21,6 @@ from .open_counts import OpenCounts
 from .phases import Phase, State
 from .revalidation import Revalidation
 from .server_work import ServerWork
-from .tree_updates import TreeUpdates
 
 
 class Transitions:
@@ -34,7 +33,6 @@ class Transitions:
         connectivity: Connectivity,
         session: MountSession,
         opens: OpenCounts,
-        updates: TreeUpdates,
         work: ServerWork,
         revalidation: Revalidation,
         locks: LockTransfer,
@@ -47,7 +45,6 @@ class Transitions:
         self._connectivity = connectivity
         self._session = session
         self._opens = opens
-        self._updates = updates
         self._work = work
         self._revalidation = revalidation
         self._locks = locks
@@ -71,7 +68,6 @@ class Transitions:
         if after.state.emulates is not before.state.emulates:
             self._switch_emulation(after.state, enter)
         elif after is Phase.DISCONNECTED:
-            self._updates.catch_up()
             self._mount().cut_off(is_disconnected=True)
             enter()
         else:
@@ -97,8 +93,6 @@ class Transitions:
             # mount finds the session here, and closes it before it sends the log.
             if not self._emulator.log.sender:
                 self._emulator.log.set_sender(self._remote.session)
-            # The unsent changes build on the queued replies, so the tree needs those first.
-            self._updates.catch_up()
             self._mount().hand_over()
             self._mount().cut_off(is_disconnected=after is State.DISCONNECTED)
             self._opens.withdraw()

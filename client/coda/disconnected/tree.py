@@ -32,6 +32,7 @@ from ....metaserver.state.tables.dentries import FIRST_COOKIE, Dentry
 from ....metaserver.state.tables.inode import UNCOUNTED, Inode
 from ...cache_format import LOCAL_VERSIONS
 from . import records
+from .entry_versions import EntryVersions
 from .undo import Undo
 
 INODES_END = 1 << 56
@@ -86,6 +87,7 @@ class Tree:
         self._seen: dict[int, int] = {}
         """The latest ``change`` that the servers have reported for each inode. Most replies contain
         nothing new."""
+        self._entry_versions = EntryVersions()
         self.undo = Undo(kv, self.inode, self.names_of)
         self.count = 0
         """The number of cached inodes, excluding locally created ones."""
@@ -456,16 +458,28 @@ class Tree:
         if inode is None or self.has_local_changes(inode.number):
             return {}
         if inode.data_version != directory.data_version:  # a newer reply arrived first
-            for found in names.values():
-                if found is not None:
-                    self.check_name(found.inode)
-            return {}
+            names = self._still_newest(inode, directory.data_version, names)
+        self._entry_versions.stated(inode.number, names, directory.data_version)
         differences = {}
         for name, now in names.items():
             before = self.tables.names.find(inode, name)
             if (before and before.inode) != (now and now.inode):
                 differences[name] = before, now
         return differences
+
+    def _still_newest(
+        self, directory: Inode, version: int, names: Mapping[bytes, Named | None]
+    ) -> dict[bytes, Named | None]:
+        """Those entries of a delayed reply that no newer reply has stated."""
+        newest: dict[bytes, Named | None] = {}
+        for name, found in names.items():
+            known = None if found is None else self.inode(found.inode)
+            if known is not None:
+                self.check_name(known.number)
+            is_newest = self._entry_versions.of(directory.number, name) < version
+            if is_newest and directory.links and not self.is_listed(directory):
+                newest[name] = found if known is not None and known.links else None
+        return newest
 
     def add_remote_entry(self, directory: int, name: bytes, attributes: Attributes) -> None:
         """Merge a remote entry into a directory that has local changes."""
@@ -509,7 +523,9 @@ class Tree:
         if self.has_local_changes(number):
             return
         listed_at = self._listed_at(number)
-        if differences and listed_at == version - differences:
+        known = self.inode(number)
+        is_delayed = known is not None and known.data_version != version
+        if differences and listed_at == version - differences and not is_delayed:
             self._is_complete(number, version)
         elif listed_at != version:
             self.want(number, names=True)
@@ -571,6 +587,7 @@ class Tree:
 
     def _is_complete(self, directory: int, version: int) -> None:
         self.kv.put(keys.numbered(records.COMPLETE, directory), pack(version))
+        self._entry_versions.listed(directory, version)
 
     def _enter(self, directory: int, name: bytes, dentry: Dentry) -> None:
         self.undo.entry_changes((directory, name), 0, dentry.inode)
@@ -719,7 +736,8 @@ class Tree:
             self.count -= 1
         for prefix in (keys.INLINE, keys.ORPHAN, records.XATTRS, records.WANTED, records.SENT):
             self.kv.delete(keys.numbered(prefix, number))
-        self.kv.delete(keys.numbered(records.FORMER_ENTRY, number))
+        for prefix in (records.FORMER_ENTRY, records.HOARDED_COPY):
+            self.kv.delete(keys.numbered(prefix, number))
         self.replaced.pop(number, None)
         self._seen.pop(number, None)
 
@@ -728,6 +746,7 @@ class Tree:
         for listed in list(self.tables.names.listing(directory, 0)):
             self._leave(directory, listed.name, listed.inode)
         self.kv.delete(keys.numbered(records.COMPLETE, directory))
+        self._entry_versions.forget(directory)
 
 
 def _inode(attributes: Attributes, known: Inode | None) -> Inode:

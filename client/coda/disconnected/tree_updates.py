@@ -1,8 +1,4 @@
-"""Queues the replies of the metaservers, and applies them to the local tree.
-
-A call does not wait for the tree, which is needed only when emulation starts. Whoever reads the
-tree, or builds on it, must therefore call ``catch_up`` first.
-"""
+"""Applies the replies of the metaservers to the local tree, as they arrive."""
 
 from __future__ import annotations
 
@@ -15,25 +11,25 @@ from msgspec.structs import replace
 
 from ....fs.errors import TideError
 from ....fs.messages.base import Message, Request
-from ....fs.messages.meta import CreateUnnamed, Layout, Node, Removed, RenameDone
+from ....fs.messages.meta import CreateUnnamed, EntryReply, Layout, Link, Node, RenameDone
 from ...servers.metaserver import MetaClient
 from ...servers.session import opened_inode, opens
 from .connectivity import Connectivity
 from .emulator import Emulator, Storage
 from .inode_numbers import InodeNumbers
+from .records import is_metadata_change
 from .replies import Replies
 
 log = logging.getLogger(__name__)
 
 R = TypeVar("R", bound=Message)
 
-LEARN_MS = 500
-"""The maximum delay before a reply is applied to the local tree."""
-LEARNED_AT_ONCE = 200
+COMMIT_MS = 500
+"""The longest time for which the journal lacks what other clients have changed."""
 
 
 class TreeUpdates:
-    """The replies that the local tree of one mount still lacks."""
+    """Keeps the local tree of one mount at the state that the servers have reported."""
 
     def __init__(
         self,
@@ -42,43 +38,33 @@ class TreeUpdates:
         connectivity: Connectivity,
         numbers: InodeNumbers,
         storage: Storage,
+        named: Callable[[int], None],
     ) -> None:
+        """``named``: called with an inode to which this mount has given another name."""
         self._remote = remote
         self._emulator = emulator
         self._connectivity = connectivity
         self._numbers = numbers
         self._storage = storage
+        self._named = named
         self._rules = Replies(emulator.tree)
-        self.queued: list[tuple[Request[Any], Message]] = []
 
     async def run(self) -> None:
-        """Apply the queued replies, forever."""
+        """Commit the tree periodically, forever."""
         while True:
-            await trio.sleep(LEARN_MS / 1000)
-            # In portions, so that a burst of replies does not stall the mount's requests.
-            while self.queued:
-                self._learn(LEARNED_AT_ONCE)
-                await trio.lowlevel.checkpoint()
+            await trio.sleep(COMMIT_MS / 1000)
+            self.commit()
 
     def learn(self, request: Request[Any], reply: Message) -> None:
-        """Queue the result of a write-back change that the servers have applied."""
-        self.queued.append((request, reply))
+        """Apply a reply, possibly a second time. Both messages have local numbers."""
+        self._rules.learn(request, reply)
+        is_link = isinstance(request, Link) and isinstance(reply, EntryReply)
+        if is_link or isinstance(reply, RenameDone):
+            self._named(reply.attributes.inode)  # type: ignore[attr-defined]
 
     def refused(self, request: Request[Any], error: TideError) -> None:
         """Apply what an error of the servers says about the tree."""
         self._rules.refused(request, error)
-
-    def catch_up(self) -> None:
-        """Apply all queued replies to the tree. A mount that is killed and then starts offline
-        shows only the applied replies."""
-        if self.queued:
-            self._learn(len(self.queued))
-
-    def _learn(self, count: int) -> None:
-        replies, self.queued = self.queued[:count], self.queued[count:]
-        for request, reply in replies:
-            self._rules.learn(request, reply)
-        self.commit()
 
     def commit(self) -> None:
         """Write the changes of the tree to the journal, if the disk allows it."""
@@ -88,7 +74,7 @@ class TreeUpdates:
             log.warning("updates of the local tree are not stored yet: %s", error)
 
     def learner(self, request: Request[R]) -> Callable[[R], R]:
-        """A function that queues the reply to a request, and returns it with local numbers."""
+        """A function that applies the reply to a request, and returns it with local numbers."""
 
         def learn(reply: R) -> R:
             if self._connectivity.emulates and opens(request):
@@ -98,11 +84,9 @@ class TreeUpdates:
                 reply = self._with_fetched_version(reply)  # type: ignore[assignment]
             if isinstance(request, CreateUnnamed) and request.linkable and isinstance(reply, Node):
                 self._emulator.unnamed[reply.attributes.inode] = request.parent
-            self.queued.append((request, reply))
-            # The next reply is emulated, and must be consistent with this one. Also, after a
-            # process crash, recovery must not mistake a removed open file for a lost one.
-            if self._connectivity.emulates or self._removes_open(reply):
-                self.catch_up()
+            self.learn(request, reply)
+            if is_metadata_change(request):  # an upload commits when its container has a name
+                self.commit()
             return reply
 
         return learn
@@ -113,17 +97,6 @@ class TreeUpdates:
         if self._emulator.tree.inode(inode) is None or self._emulator.log.stores(inode):
             return layout
         return replace(layout, attributes=self._emulator.fetched(layout.attributes))
-
-    def _removes_open(self, reply: Message) -> bool:
-        """Whether the reply removes the last link of a locally open file."""
-        removed = getattr(reply, "displaced", None) if isinstance(reply, RenameDone) else None
-        if isinstance(reply, Removed):
-            removed = reply.attributes
-        return (
-            removed is not None
-            and not removed.links
-            and removed.inode in self._emulator.tree.opened
-        )
 
     def _opened_late(self, remote: int) -> None:
         """Release a file that the servers opened during emulation, when the mount does not report

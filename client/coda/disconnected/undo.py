@@ -125,8 +125,8 @@ class Undo:
         return (directory, ALL_NAMES) in self.covered
 
     def needs(self, number: int, version: int) -> bool:
-        """Whether a complete state has this data version of a file. The tree learns replies after
-        the file cache, so the record may not exist yet, and the version may be a newer own one."""
+        """Whether a complete state has this data version of a file. The tree lacks the
+        write-back log, so the record may not exist yet, and the version may be a newer own one."""
         if number in self.inodes:
             return self.inodes[number].inode.data_version == version
         known = None if self.group_of(number) is None else self._inode(number)

@@ -109,7 +109,6 @@ class Hoard:
 
     def _check_no_referral(self, path: str) -> None:
         """A referral that is not cached yet is reported by the next walk."""
-        self._servers.updates.catch_up()
         inode = self._tree.top
         for name in filter(None, os.fsencode(path).split(b"/")):
             inode = self._tree.find(inode, name) or 0
@@ -181,6 +180,10 @@ class Hoard:
             fetched, fetched_bytes = fetched + walked.fetched, fetched_bytes + walked.fetched_bytes
             if not behind or walked.missing:
                 break
+        try:
+            await self._journal.sync()  # the user may close the laptop now
+        except TideError as error:
+            log.warning("the hoard is not on stable storage yet: %s", error)
         return _with_behind(walked._replace(fetched=fetched, fetched_bytes=fetched_bytes), behind)
 
     async def _fetch(
@@ -229,7 +232,7 @@ class Hoard:
     async def _compare(self, walk: Walk, *, hurries: bool) -> tuple[Walked, list[Group]]:
         """Run a walk that queries the servers, and record its time if all queries succeeded."""
         began_ns, state_changed = self._servers.clock.wall_ns(), self._servers.changed
-        await self.refresher.catch_up()
+        await self.refresher.send_own_changes()
         entries = self.all()
         behind = await self._advance(walk, entries, hurries=hurries)
         with suppress(TideError):  # ``UsedInodes`` retries
@@ -250,6 +253,8 @@ class Hoard:
         began_s = trio.current_time()
         with self._tree.undo.observing() as walked:
             await walk.run(entries)
+            for inode in walk.members.inodes:  # before a complete state relies on the copies
+                self._containers.rely_on(inode, is_hoarded=True)
             if walk.fetches:
                 self._fetching_s = trio.current_time() - began_s
             elif walk.walked.missing:
@@ -313,7 +318,6 @@ class Hoard:
 
     def _take_reads(self) -> bool:
         """See ``CompleteStates.note_reads``."""
-        self._servers.updates.catch_up()
         read, self._read = self._read, set()
         return bool(self._tree.undo) and self._states.note_reads(read, self.all())
 

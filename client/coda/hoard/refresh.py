@@ -53,14 +53,9 @@ class Refresher:
         self._attributes = vfs.core.metadata.attributes
         self._listing_volumes = trio.Lock()
 
-    async def catch_up(self) -> None:
-        """Bring the tree up to date with this mount's own changes, and with all replies."""
+    async def send_own_changes(self) -> None:
+        """Send the write-back log, whose changes the tree lacks."""
         await self._vfs.core.write_back.flusher.flush()
-        self._servers.updates.catch_up()
-
-    def learn_replies(self) -> None:
-        """Bring the tree up to date with all replies, without a request."""
-        self._servers.updates.catch_up()
 
     def is_leased(self, directory: KnownInode, inodes: Sequence[int]) -> bool:
         """Whether leases guarantee that a directory's entries and the inodes' attributes are
@@ -122,7 +117,6 @@ class Refresher:
 
         for start in range(0, len(wanted), LEASE_BATCH_MAX):
             await then(self._servers.start(Confirm(wanted[start : start + LEASE_BATCH_MAX])), learn)
-        self._servers.updates.catch_up()
         return unknown
 
     def recently_used(self) -> set[int]:
@@ -137,7 +131,6 @@ class Refresher:
             await self._compare([directory, *inodes])
         else:
             await self._vfs.core.pages.fetch_names(directory)
-        self._servers.updates.catch_up()
 
     async def volumes(self) -> None:
         """Fetch the volume roots if a directory may be a new one. After a failure the next call
@@ -151,13 +144,11 @@ class Refresher:
             except BaseException:
                 self._tree.has_new_directories = True
                 raise
-            self._servers.updates.catch_up()
 
     async def details(self, inode: KnownInode) -> None:
         """Fetch the target of a symbolic link, and the extended attributes."""
         if inode.kind is Kind.SYMLINK and not self._tree.has_target(inode.number):
             await self._servers.call(ReadLink(inode.number))
-            self._servers.updates.catch_up()
         if inode.xattrs:
             await self._xattrs(inode.number)
 
@@ -180,7 +171,6 @@ class Refresher:
                 continue
             after = self._attributes.get_valid(inode)
             if after is not None and after.attributes.change == change:
-                self._servers.updates.catch_up()
                 known = self._tree.inode(inode)
                 if self._servers.emulates and known is not None and self._tree.has_xattrs(known):
                     return  # the replies were emulated, and may be stale

@@ -163,7 +163,6 @@ class CompleteStates:
             covered = dict(self._undo.covered)
             # Groups can depend on each other: see ``_is_independent``.
             found = [await self._inspect(group, self._excluded) for group in self.behind(entries)]
-            self._refresher.learn_replies()
         current = [one for one in found if all(map(self._has_leased_names, one.directories))]
         lenient = {one.group for one in current}
         complete = self._complete(current, seen, lenient, {*self._undo.entries})
@@ -208,7 +207,7 @@ class CompleteStates:
         undo, refresher = self._undo, self._refresher
         with undo.observing() as seen, refresher.uninterrupted():
             await trio.sleep(quiet_ms / 1000)
-            await refresher.catch_up()
+            await refresher.send_own_changes()
             covered = dict(undo.covered)
             found = [await self._inspect(group, walk.excluded) for group in sorted(groups)]
             parents = {one.path[-1][0] if one.path else one.root for one in found}

@@ -378,7 +378,7 @@ class Walk:
             return
         if self._is_cached(item.inode):
             return
-        await self._refresher.catch_up()  # the tree may be older than the container
+        await self._refresher.send_own_changes()  # the tree may be older than the container
         if not self._is_cached(item.inode):
             self._count_if_outdated(item.inode)
             self._miss(item.path, "it changed while it was fetched")

@@ -111,7 +111,6 @@ class LostHistory:
 
     async def _compare(self, history: int) -> None:
         local, numbers = self._local, self._servers.numbers
-        self._servers.updates.catch_up()
         async with self._open_session() as core:
             for inode in self._containers.inodes():
                 if (container := self._cached(inode)) is None:

@@ -4,7 +4,7 @@ import random
 
 import pytest
 import trio
-from tidefs.client.coda.disconnected.tree_updates import LEARN_MS
+from tidefs.client.coda.disconnected.tree_updates import COMMIT_MS
 from tidefs.client.coda.restart import open_cache
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.errors import Code, TideError
@@ -152,7 +152,7 @@ async def test_a_write_after_a_kill_follows_the_last_close(autojump_clock, is_an
     async with laptops("anna") as (anna,):
         await anna.put("/file", b"")
         unsent = await anna.user.create((b"unsent",), 0o644)
-        await trio.sleep(LEARN_MS / 1000 + 1)
+        await trio.sleep(COMMIT_MS / 1000 + 1)
         await unsent.write(0, b"synced")
         await unsent.fsync()
         exchange, applied = anna.remote.exchange, trio.Event()

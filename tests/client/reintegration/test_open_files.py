@@ -97,7 +97,6 @@ async def test_offline_writes_retain_their_path_in_a_removed_directory(
         for inode in directories.values():
             with suppress(TideError):
                 await anna.vfs.core.pages.fetch_names(inode)
-        anna.servers.updates.catch_up()
         refresher = Refresher(anna.servers, anna.local.tree, anna.vfs)
         await UsedInodes(anna.servers, anna.local.tree, refresher, lambda _: False).drop()
         anna.servers.connectivity.order = Order.DISCONNECT
@@ -123,7 +122,6 @@ async def test_the_path_of_an_open_file_is_not_evicted(autojump_clock, two, monk
         await bert.put("/a/f", b"base")
         await anna.tree()
         file = await anna.user.open((b"a", b"f"))
-        anna.servers.updates.catch_up()
         refresher = Refresher(anna.servers, anna.local.tree, anna.vfs)
         await UsedInodes(anna.servers, anna.local.tree, refresher, lambda _: False).drop()
         assert anna.local.tree.path(file.inode) == "/a/f"

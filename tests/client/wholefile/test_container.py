@@ -6,6 +6,8 @@ from copy import deepcopy
 import pytest
 import trio
 from tidefs.client.cache_format import LOCAL_VERSIONS
+from tidefs.client.coda.disconnected.hoarded_copies import HoardedCopies
+from tidefs.client.coda.disconnected.tree import Tree
 from tidefs.client.servers.future import settled
 from tidefs.client.wholefile import durability, space
 from tidefs.client.wholefile.container import Container, checksum_read
@@ -16,6 +18,7 @@ from tidefs.client.wholefile.store import new_containers
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CONTAINER_PIECE_BYTES, KIB, MIB
 from tidefs.fs.ports.disk_real import RealDisk
+from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.tests.sim.harness.crash_disk import CrashDisk
 from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
@@ -42,6 +45,7 @@ class Work:
     """The ``OfflineWork`` of an empty log."""
 
     ancestors, hoard = None, NO_HOARD
+    copies = HoardedCopies(MemoryKeyValue(), Tree(MemoryKeyValue()))
 
     def __init__(self, *, is_offline):
         self.is_offline = lambda: is_offline
@@ -146,11 +150,19 @@ async def test_a_container_is_found_after_a_restart(disk):
     assert again.space.bytes == 10
 
 
+async def test_a_container_that_has_only_grown_is_cut_back_to_its_version(disk):
+    (await fetched(await opened(disk), 7, b"seven")).write(5, b"teen", NOW)
+    again = await opened(disk)
+    found = again.newest(7)
+    assert await again.verify(found)
+    assert (await read(found), found.file_bytes()) == (b"seven", 5)
+
+
 async def test_a_container_changed_in_place_fails_verification(disk):
     containers = await opened(disk)
-    for inode, offset in ((7, 0), (8, 5)):
+    for inode, offset in ((7, 0), (8, 4)):
         container = await fetched(containers, inode, b"seven")
-        container.write(offset, b"S", NOW)
+        container.write(offset, b"SS", NOW)
     again = await opened(disk)
     for inode in (7, 8):
         found = again.newest(inode)

@@ -2,7 +2,7 @@
 
 import trio
 import trio.testing
-from tidefs.client.coda.disconnected.tree_updates import TreeUpdates
+from tidefs.client.coda.disconnected.journal import Journal
 from tidefs.client.wholefile.recovery import Recovery
 from tidefs.tests.client.reintegration.conftest import laptops
 
@@ -18,10 +18,10 @@ async def test_an_open_waits_for_the_recovery_of_synced_bytes(autojump_clock, mo
     monkeypatch.setattr(Recovery, "_publish", publish_later)
     async with laptops("anna", "bert") as (anna, bert):
         anna.cluster.weather.slowest_s = 0  # only the held recovery can block the read
-        file = await anna.user.create((b"file",), 0o644)
-        await file.write(0, b"synced")
         with monkeypatch.context() as patch:  # the fsync of release 0.2 records nothing
-            patch.setattr(TreeUpdates, "catch_up", lambda self: None)
+            patch.setattr(Journal, "commit", lambda self: None)
+            file = await anna.user.create((b"file",), 0o644)
+            await file.write(0, b"synced")
             await file.fsync()
         anna.kill()
         await anna.start()

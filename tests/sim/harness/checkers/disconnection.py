@@ -72,7 +72,7 @@ def is_behind(cluster: Cluster, host: str) -> bool:
     if is_asking and session.is_over:  # it emulates in-flight requests, if it survives to log them
         is_asking = not mount.disconnection.local.log or bool(journal._changed)
     is_learning = not servers.emulates and bool(journal._changed)  # it died in the write
-    return is_asking or bool(servers.updates.queued) or is_learning
+    return is_asking or is_learning
 
 
 def died_taking_over(disconnection: Disconnection | None) -> bool:

@@ -1,0 +1,65 @@
+"""Follows the batches of the write-back log, so that a restart finds all that was sent."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Sequence
+
+from ....fs.errors import TideError
+from ...modlog.log import Record, SentBatch
+from ...wholefile import named_copies
+from ...wholefile.store import Containers
+from ..disconnected.in_flight import last_writes
+from ..disconnected.servers import DisconnectableServers
+
+log = logging.getLogger(__name__)
+
+
+class SentBatches:
+    """The batch that one mount has in flight."""
+
+    def __init__(self, servers: DisconnectableServers, containers: Containers) -> None:
+        self._servers = servers
+        self._in_flight = servers.doubts.in_flight
+        self._containers = containers
+        self._contents: dict[int, bytes] = {}
+
+    def sending(self, records: Sequence[Record], sent: SentBatch) -> None:
+        """Store a batch before it is sent."""
+        links = {after.inode: after.links for record in records for after in record.after}
+        self._contents = {
+            inode: content
+            for inode, record in last_writes(records).items()
+            if links[inode] and (content := self._content_of(record)) is not None
+        }
+        self._in_flight.begin_batch(self._servers.remote_session, records, sent, self._contents)
+
+    def _content_of(self, record: Record) -> bytes | None:
+        """None: the data of a late change has left the memory, and its container is gone."""
+        after = record.after[0]
+        if record.file is None:
+            return record.payload
+        if record.detached is None and record.file.data.valid.covers(0, after.size):
+            return bytes(record.file.data.get(0, after.size))
+        newest = self._containers.newest(after.inode)
+        if newest is None or newest.changed or newest.version != after.data_version:
+            return None
+        content = newest.content()
+        return None if content is None else bytes(content)
+
+    def answered(self, accepted: Iterable[Record]) -> None:
+        """Replace the stored batch by its effects, in one commit. ``accepted``: the changes that
+        the servers have applied as predicted."""
+        records, contents, self._contents = list(accepted), self._contents, {}
+        self._in_flight.end_batch()
+        for record in records:
+            self._servers.updates.learn(record.whole_file_request, record.reply)
+        for inode, record in last_writes(records).items():
+            try:
+                if inode in contents:
+                    version = record.after[0].data_version
+                    named_copies.name_sent(self._containers, inode, version, contents[inode])
+            except TideError as error:
+                log.warning("the cached copy of inode %d is not stored: %s", inode, error)
+        self._in_flight.commit()
+        self._in_flight.remove_batch_file()

@@ -1,0 +1,175 @@
+"""Finds what a connected mount has left at a crash, so that the next mount can start offline.
+
+After a kill, the changes in flight enter the offline log, in doubt, as at a disconnection
+(`disconnected/in_flight.py`). After a power loss, the hoard returns to the copies that the journal
+records (`disconnected/hoarded_copies.py`).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable
+from contextlib import closing
+
+from ...fs.errors import Code, TideError
+from ...fs.ports.disk import Disk
+from ...metaserver.state import keys
+from ..wholefile.container import SPARSE, Container, CopyId, checksum_of_all, copy_into, sum_of
+from ..wholefile.container_files import DIRECTORY, KEPT, OPEN, is_local_only, parts_of, path_of
+from ..wholefile.store import Containers, new_containers
+from .disconnected import records
+from .disconnected.emulator import Emulator
+from .disconnected.hoarded_copies import HoardedCopies, copies_in
+from .disconnected.in_flight import InFlight, LeftBatch, last_writes
+from .disconnected.inode_numbers import InodeNumbers
+from .disconnected.local import Local
+from .disconnected.log_writer import take_over
+from .disconnected.records import Doubt
+from .disconnected.tree import decoded
+
+log = logging.getLogger(__name__)
+
+# --- after a kill
+
+
+def _uploads(local: Local) -> list[tuple[int, Doubt]]:
+    found = local.journal.scan(records.UPLOAD)
+    return [(keys.last_number(key), decoded(Doubt, packed)) for key, packed in found]
+
+
+def protect_uploads(disk: Disk, local: Local) -> None:
+    """Name the containers that were being uploaded like those with offline writes, which the file
+    cache retains when it is opened."""
+    for inode, upload in _uploads(local):
+        path = upload.path
+        if upload.origin and path and not path.startswith((KEPT, OPEN)) and disk.exists(path):
+            number = int(path.rpartition(".")[2], 16)
+            disk.rename(path, path_of(f"{OPEN}.", (inode, upload.origin.data_version, number)))
+
+
+async def log_changes_in_flight(
+    in_flight: InFlight, local: Local, emulator: Emulator, containers: Containers
+) -> None:
+    """Move the changes in flight to the offline log, in one commit."""
+    _show_finished_uploads(local, containers)
+    # A request whose caller was interrupted can be older than changes that are in the log.
+    requests = [sent for sent in in_flight.left_requests() if sent.log_end == local.log.end]
+    batch = await in_flight.left_batch()
+    if batch is not None:
+        _log_batch(batch, local, emulator, containers)
+    for sent in requests:
+        try:
+            emulator.log_in_doubt(sent.request, Doubt([sent.attempt]))
+        except TideError as error:  # the servers have refused it too, or the tree has it
+            log.info("a change that was in flight is not repeated: %s", error)
+    sessions = [sent.attempt.mutation.session for sent in requests]
+    sessions += [] if batch is None else [batch.session]
+    if sessions and local.log and not local.log.sender:
+        local.log.set_sender(max(sessions))  # it is closed first, so that nothing arrives late
+    in_flight.forget()
+    in_flight.commit()
+
+
+def _show_finished_uploads(local: Local, containers: Containers) -> None:
+    """A container gets the name of its new version just before the journal does."""
+    for inode, upload in _uploads(local):
+        newest, known = containers.newest(inode), local.tree.inode(inode)
+        if newest and known and known.data_version < newest.version and newest.size == upload.size:
+            local.tree.show_version(inode, newest.version, newest.size, None, is_stated=False)
+            local.tree.undo.rewritten(inode)
+
+
+def _log_batch(batch: LeftBatch, local: Local, emulator: Emulator, containers: Containers) -> None:
+    take_over(emulator, InodeNumbers(local.journal), batch.records, batch.sent)
+    for inode, record in last_writes(batch.records).items():
+        known = local.tree.inode(inode)
+        if known is None or inode not in batch.contents:
+            continue
+        container, content = containers.make(inode, known.data_version), batch.contents[inode]
+        container.put(0, [content])
+        containers.settle(container, known.data_version, checksum_of_all(content))
+        containers.prefer(container)
+        containers.leave(container)
+        for later in containers.index.left:  # a program has written to the file again
+            if (later.inode, later.version) == (inode, record.after[0].data_version):
+                containers.rebase(later, known.data_version, known.size)
+
+
+# --- after a power loss
+
+
+class FilesOnDisk:
+    """The files of a cache that is not open yet, whose names may not describe their data."""
+
+    def __init__(self, disk: Disk) -> None:
+        self._disk = disk
+        self._cache = new_containers(disk, 0, None)
+        self._paths: dict[int, list[str]] = {}
+        for name in disk.names(DIRECTORY) if disk.exists(DIRECTORY) else ():
+            path = f"{DIRECTORY}/{name}"
+            if parts := parts_of(path):
+                self._paths.setdefault(parts[0], []).append(path)
+                self._cache.files.number = max(self._cache.files.number, parts[-1])
+
+    def _is_named(self, path: str, copy: CopyId) -> bool:
+        """The version may differ: a sent container is renamed after the sync of the journal."""
+        return parts_of(path)[2:-1] == [copy.size, copy.checksum]
+
+    async def find(self, copy: CopyId) -> Container | None:
+        """A file that begins with the copy."""
+        paths = self._paths.get(copy.inode, [])
+        for path in sorted(paths, key=lambda path: not self._is_named(path, copy)):
+            found = Container(self._cache.space, copy.inode, copy.version, copy.size, path)
+            found.checksum, kind = copy.checksum, copy.checksum & SPARSE
+            try:
+                with closing(found):
+                    checksum = await sum_of(found, [(0, copy.size)], sparse=bool(kind))
+            except TideError:
+                continue
+            if checksum | kind == copy.checksum:
+                return found
+        return None
+
+    async def restore(self, copies: Iterable[CopyId]) -> None:
+        """Give a container to each copy that exists only as the beginning of a longer file."""
+        for copy in copies:
+            if any(self._is_named(path, copy) for path in self._paths.get(copy.inode, ())):
+                continue
+            if copy.size and (found := await self.find(copy)) is not None:
+                await self._cut_out(found, copy)
+
+    async def _cut_out(self, found: Container, copy: CopyId) -> None:
+        cache = self._cache
+        container = cache.make(copy.inode, copy.version)
+        if self._disk.exists(container.path):  # a file of the earlier mount
+            cache.files.remove(container.path)
+        found.find_data()
+        try:
+            with closing(found), closing(container):
+                await copy_into(found, container, copy.size)
+                await container.sync()
+                cache.files.name_whole(container, copy.checksum)
+        except TideError as error:
+            if error.code is not Code.NO_SPACE:
+                raise
+            log.warning("the earlier version of inode %d is not restored: %s", copy.inode, error)
+
+
+async def restore_hoard(disk: Disk, local: Local) -> None:
+    """Undo the unsynced appends to hoarded files."""
+    named = HoardedCopies(local.journal, local.tree)
+    copies = copies_in(local.journal.scan(records.HOARDED_COPY))
+    needed = (copy for copy in copies if named.names(copy.inode, copy.version))
+    await FilesOnDisk(disk).restore(needed)
+
+
+async def drop_torn_copies(local: Local, containers: Containers) -> None:
+    """Verify the copies that are newer than the tree. No sync of the journal has covered them, and
+    a damaged one would hide the version that the tree has."""
+    for inode in containers.inodes():
+        known = local.tree.inode(inode)
+        for container in reversed(containers.index.by_inode.get(inode, [])[:]):
+            if known and known.data_version < container.version and not is_local_only(container):
+                containers.enter(container)
+                await containers.verify(container)
+                containers.leave(container)
