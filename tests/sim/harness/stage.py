@@ -19,9 +19,11 @@ from .checkers.group_watch import GroupWatch
 from .client_host import ClientHost
 from .cluster import DRIFT_MAX, Cluster, Lies, Process, Server
 from .compose import build_cluster, mount
+from .crash_disk import CrashDisk
 from .inside import observed
 from .network import Weather
 from .options import Options, Timeout
+from .ports import SimulatedRandomness
 from .trace import Trace
 from .user import User
 
@@ -69,17 +71,23 @@ class Stage:
         self._options = options
         self._script = script
         self._hosts: dict[str, ClientHost] = {}
+        self._left: dict[str, CrashDisk] = {}
+        """The disks of killed clients, without what their tasks do as they are cancelled."""
         self._drifts: dict[str, float] = {}
 
-    async def mount(self, host: str, mode: str = "strict", *, keeps_disk: bool = False) -> User:
+    async def mount(
+        self, host: str, mode: str = "strict", *, keeps_disk: bool = False, power_loss: str = ""
+    ) -> User:
         """Mount on a machine of its own, until the scene ends. ``keeps_disk``: that of the
-        killed mount of this host."""
+        killed mount of this host. ``power_loss``: the seed for what that disk has lost."""
         options = replace(self._options, mode=mode)
         client = ClientHost(self.cluster, host, mount(self.cluster, options, Lies()))
         client.clock.set_drift(self._drifts.get(host, 0.0))
         if keeps_disk:
-            client.disk = deepcopy(self._hosts[host].disk)
+            client.disk = self._left.pop(host, None) or deepcopy(self._hosts[host].disk)
             client.disk.kill()
+            if power_loss:
+                client.disk.crash(SimulatedRandomness(power_loss))
         self._hosts[host] = client
         sent, received = trio.open_memory_channel[User](1)
 
@@ -133,6 +141,7 @@ class Stage:
 
     def kill(self, host: str) -> None:
         """kill -9 of a client. The messages that it has sent still arrive."""
+        self._left[host] = deepcopy(self._hosts[host].disk)
         Process.stop(self._hosts[host], machine=False)
 
     def remount(self, host: str, *, loses_power: bool = False) -> None:

@@ -90,12 +90,26 @@ class Trip:
         return found
 
     async def cut(self, *, kills: bool = False) -> None:
+        if kills:
+            self.stage.kill("laptop")
+            return await self.restart_offline()
+        self._block()
+        return await self._wait_disconnected()
+
+    async def restart_offline(self, *, power_loss: str = "") -> None:
+        """Mount the disk of the killed laptop. ``power_loss``: see ``Stage.mount``."""
+        self._block()
+        self.laptop = await self.stage.mount(
+            "laptop", "coda", keeps_disk=True, power_loss=power_loss
+        )
+        await self._wait_disconnected()
+
+    def _block(self) -> None:
         for server in self.stage.cluster.servers():
             self.stage.cluster.network.block("laptop", server.host, hold=False)
             self.stage.cluster.network.block(server.host, "laptop", hold=False)
-        if kills:
-            self.stage.kill("laptop")
-            self.laptop = await self.stage.mount("laptop", "coda", keeps_disk=True)
+
+    async def _wait_disconnected(self) -> None:
         while self.parts.servers.state is not State.DISCONNECTED:
             await self.parts.servers.changed.wait()
 

@@ -1,0 +1,100 @@
+"""A laptop dies at each moment of up to three saves, and restarts offline (`empty_battery.py`)."""
+
+import os
+import random
+from itertools import product
+
+import pytest
+from tidefs.client.coda.disconnected.conflicts import Kind
+from tidefs.client.coda.disconnected.connectivity import Order
+from tidefs.client.wholefile import named_copies
+from tidefs.tests.tiers import seeds
+
+from ..harness.checkers.disconnection import met_servers
+from ..harness.stage import play
+from .empty_battery import LINKS, PATH, SAVES, Case, hoarding_trip, kill_at, kill_everywhere
+from .trips import at, read
+
+INLINE, SEVERAL_PAGES, IN_CHUNKS = 2, 700, 20_000
+"""Numbers of lines."""
+
+
+def drawn(chance, saves, link, loses_power):
+    return Case(
+        saves,
+        link,
+        loses_power,
+        lines=chance.choice((INLINE, SEVERAL_PAGES, IN_CHUNKS)),
+        pause_s=chance.choice((0, 0, 0.4, 2)),
+        syncs=chance.random() < 0.4,
+        is_killed_twice=chance.random() < 0.3,
+    )
+
+
+@pytest.mark.parametrize("seed", seeds(8, quick=1))
+@pytest.mark.parametrize("loses_power", [False, True])
+@pytest.mark.parametrize("link", LINKS)
+def test_some_moments_of_three_saves(link, loses_power, seed):
+    chance = random.Random(f"{link} {loses_power} {seed}")
+    for _ in range(6):
+        saves = tuple(chance.choices(SAVES, k=3))
+        kill_at(drawn(chance, saves, link, loses_power), chance.randint(1, 22))
+
+
+@pytest.mark.parametrize(
+    "case",
+    [
+        Case(("by_rename", "in_place")),
+        Case(("append", "overwrite"), loses_power=True, pause_s=2, syncs=True),
+    ],
+    ids=["kill", "power loss"],
+)
+def test_each_moment_on_a_connected_mount(case):
+    assert kill_everywhere(case) > 10
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("part", range(len(SAVES) * len(LINKS)))
+def test_each_moment_of_each_save(part):
+    chance, (save, link) = random.Random(part), list(product(SAVES, LINKS))[part]
+    for loses_power in (False, True):
+        kill_everywhere(drawn(chance, (save,), link, loses_power))
+
+
+@pytest.mark.exhaustive
+@pytest.mark.timeout(3_600)
+@pytest.mark.parametrize("loses_power", [False, True])
+@pytest.mark.parametrize("link", LINKS)
+@pytest.mark.parametrize("first", SAVES)
+def test_each_moment_of_all_three_saves(first, link, loses_power):
+    chance = random.Random(f"{first} {link} {loses_power}")
+    for later in product(SAVES, repeat=2):
+        kill_everywhere(drawn(chance, (first, *later), link, loses_power))
+
+
+@pytest.mark.parametrize("loses_power", [False, True])
+def test_a_large_file_that_is_overwritten_stays_readable(loses_power, monkeypatch):
+    monkeypatch.setattr(named_copies, "COPIED_MAX_BYTES", 0)
+    kill_everywhere(Case(("overwrite",), loses_power=loses_power, syncs=True))
+
+
+def test_an_unfinished_rewrite_does_not_replace_the_file():
+    case = Case((), "offline")
+
+    async def scene(stage):
+        trip = await hoarding_trip(stage, case)
+        before = await read(trip.laptop, PATH)
+        file = await trip.laptop.open(at(PATH), os.O_WRONLY | os.O_TRUNC)
+        await file.write(0, b"half of")
+        await trip.parts.local.journal.sync()
+        await trip.cut(kills=True)
+        assert await read(trip.laptop, PATH) == before
+        ((_, listed),) = trip.parts.local.conflicts.all()
+        assert (listed.kind, listed.path) == (Kind.DAMAGED, f"/{PATH}")
+        assert await trip.parts.containers.disk.open(listed.ours).read(0, 99) == b"half of"
+        trip.mend()
+        trip.parts.order(Order.NONE)
+        await met_servers(stage.cluster, "laptop")
+        assert await read(trip.office, PATH) == before
+
+    play(scene)
