@@ -120,7 +120,7 @@ BROKEN_DISCONNECTION: dict[str, Mutation] = {
         ),
     ),
     "believes-torn-files": Mutation(
-        patched=patching(Leftovers, "_was_unsynced", _never),
+        patched=patching(Leftovers, "_cause_of_rollback", _never),
         options={**UNPLUGGED, "steps": 40},
         set_up=all_of(
             constants(travellers, DOINGS=("update",), UNIT_BYTES=(12,)),

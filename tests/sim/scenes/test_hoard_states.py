@@ -169,6 +169,7 @@ def test_open_files() -> None:
         replaced = await trip.laptop.open(at("p/b"), os.O_RDONLY)
         await shell(trip.office, "save p/a new; save p/b new; write p/d/c new")
         await replaced.attributes()
+        trip.parts.servers.updates.commit()
         await replaced.close()
         written = await trip.laptop.open(at("p/a"))
         reader = await trip.laptop.open(at("p/d/c"), os.O_RDONLY)
@@ -188,6 +189,7 @@ def test_records_are_discarded_after_a_release_that_ignores_them() -> None:
     async def scene(trip: Trip) -> None:
         await shell(trip.office, "save p/a new")
         await trip.fetch()
+        trip.parts.servers.updates.commit()
         trip.parts.containers.files.remove(HOARD_MARK)
         await trip.cut(kills=True)
         assert await files(trip.laptop) == OLD | {"p/a": b"new"}

@@ -67,7 +67,7 @@ def test_a_link_becomes_slow_at_each_step_of_two_appends(slow, size):
         users = [await stage.mount(host, "coda") for host in ("c0", "c1")]
         other = await stage.mount("c2")
         file = await other.create(PATH, 0o644)
-        await file.write(0, b"o" * size)
+        await file.write(0, line(b"o", size))
         await file.close()
         files = [await user.open(PATH, os.O_WRONLY | os.O_APPEND) for user in users]
         done = []
@@ -81,17 +81,17 @@ def test_a_link_becomes_slow_at_each_step_of_two_appends(slow, size):
             for host in slow.split():
                 stage.cluster.mounts[host].disconnection.order(wanted)
 
-        stage.nursery.start_soon(append, files[0], b"a")
-        stage.nursery.start_soon(append, files[1], b"b")
+        stage.nursery.start_soon(append, files[0], b"a\n")
+        stage.nursery.start_soon(append, files[1], b"b\n")
         for _ in range(step):
             await stage.seen(">", "c")
         was_last = len(done) == 2
         order(Order.WEAK)
         await trio.sleep(3)
-        has_returned = b"a" in done
+        has_returned = b"a\n" in done
         order(Order.NONE)
         await trio.sleep(20)
-        assert (await other.read_all(PATH))[1][size:] in (b"ab", b"ba")
+        assert (await other.read_all(PATH))[1][size:] in (b"a\nb\n", b"b\na\n")
         assert has_returned
 
     step = 0
