@@ -1,7 +1,18 @@
-"""The constants of a cache directory that the file cache and the offline log share. Pure."""
+"""What the file cache and the offline log both know about a cache directory. Pure."""
+
+from typing import NamedTuple
 
 LOCAL_VERSIONS = 1 << 48
 """Data versions above this value denote local-only data."""
 
 QUARANTINE = "aside"
 """The quarantine directory, for files that the user should examine."""
+
+
+class CopyId(NamedTuple):
+    """Identifies the contents of one version of a file."""
+
+    inode: int
+    version: int
+    size: int
+    checksum: int

@@ -13,11 +13,12 @@ from contextlib import closing
 
 from ...fs.errors import Code, TideError
 from ...fs.ports.disk import Disk
-from ...metaserver.state import keys
-from ..wholefile.container import SPARSE, Container, CopyId, checksum_of_all, copy_into, sum_of
+from ..cache_format import CopyId
+from ..wholefile.container import SPARSE, Container, checksum_of_all, copy_into, sum_of
 from ..wholefile.container_files import DIRECTORY, KEPT, OPEN, is_local_only, parts_of, path_of
 from ..wholefile.store import Containers, new_containers
 from .disconnected import records
+from .disconnected.doubts import left_uploads
 from .disconnected.emulator import Emulator
 from .disconnected.hoarded_copies import HoardedCopies, copies_in
 from .disconnected.in_flight import InFlight, LeftBatch, last_writes
@@ -25,22 +26,16 @@ from .disconnected.inode_numbers import InodeNumbers
 from .disconnected.local import Local
 from .disconnected.log_writer import take_over
 from .disconnected.records import Doubt
-from .disconnected.tree import decoded
 
 log = logging.getLogger(__name__)
 
 # --- after a kill
 
 
-def _uploads(local: Local) -> list[tuple[int, Doubt]]:
-    found = local.journal.scan(records.UPLOAD)
-    return [(keys.last_number(key), decoded(Doubt, packed)) for key, packed in found]
-
-
 def protect_uploads(disk: Disk, local: Local) -> None:
     """Name the containers that were being uploaded like those with offline writes, which the file
     cache retains when it is opened."""
-    for inode, upload in _uploads(local):
+    for inode, upload in left_uploads(local.journal):
         path = upload.path
         if upload.origin and path and not path.startswith((KEPT, OPEN)) and disk.exists(path):
             number = int(path.rpartition(".")[2], 16)
@@ -72,7 +67,7 @@ async def log_changes_in_flight(
 
 def _show_finished_uploads(local: Local, containers: Containers) -> None:
     """A container gets the name of its new version just before the journal does."""
-    for inode, upload in _uploads(local):
+    for inode, upload in left_uploads(local.journal):
         newest, known = containers.newest(inode), local.tree.inode(inode)
         if newest and known and known.data_version < newest.version and newest.size == upload.size:
             local.tree.show_version(inode, newest.version, newest.size, None, is_stated=False)

@@ -22,7 +22,6 @@ from ...fs.ids import ROOT
 from ...fs.messages.meta import Publish
 from ...fs.ports import Ports
 from ...fs.ports.disk import Disk
-from ...metaserver.state import keys
 from ..cache_format import LOCAL_VERSIONS
 from ..takeover_record import StoreRecord
 from ..wholefile import adoption, durability
@@ -34,9 +33,8 @@ from ..wholefile.offline_work import NamedCopies
 from ..wholefile.opening import cluster_of, open_containers, versions_in
 from ..wholefile.store import HOARD_MARK, Containers, new_containers
 from . import remains
-from .disconnected import records
 from .disconnected.conflicts import Conflict, Kind
-from .disconnected.doubts import forget_in_flight, left_in_flight
+from .disconnected.doubts import forget_in_flight, is_rewrite_unfinished, left_in_flight
 from .disconnected.emulator import Emulator
 from .disconnected.frames import Writes
 from .disconnected.hoarded_copies import HoardedCopies, copies_in
@@ -336,7 +334,7 @@ class Leftovers:
         if not (self._is_same_boot or is_new or was_synced(container)):
             return UNSYNCED  # the container may hold any part of the changes
         doubt = self._doubt_of(container)
-        is_rewrite = tree.kv.get(keys.numbered(records.REWRITE, container.inode)) is not None
+        is_rewrite = is_rewrite_unfinished(tree.kv, container.inode)
         return UNFINISHED if is_rewrite and not (doubt and doubt.origin) else ""
 
     async def _take_over(self, container: Container) -> None:

@@ -17,8 +17,8 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import MIB
 from ...fs.ports.disk import Disk
-from ..cache_format import LOCAL_VERSIONS
-from .container import CopyId, checksum_of_all
+from ..cache_format import LOCAL_VERSIONS, CopyId
+from .container import checksum_of_all
 
 log = logging.getLogger(__name__)
 

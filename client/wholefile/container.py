@@ -18,7 +18,7 @@ need not be at the same offsets after a restart. Caches of release 0.2 have only
 
 from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
 import msgspec
 import trio
@@ -31,6 +31,7 @@ from ...fs.limits import CONTAINER_PIECE_BYTES, MIB
 from ...fs.ports.disk import File
 from ...fs.quick_lock import QuickLock
 from ..cache.intervals import END_OF_FILE_MAX, IntervalSet, Range
+from ..cache_format import CopyId
 from ..servers.future import settled
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..takeover_record import ContainerRecord
@@ -41,15 +42,6 @@ SPARSE = CHECKSUM_END
 FILLED_MAX_BYTES = MIB
 """Holes of up to this many bytes in total are not worth a sparse checksum."""
 _ZEROS = bytes(CONTAINER_PIECE_BYTES)
-
-
-class CopyId(NamedTuple):
-    """Identifies the contents of one version of a file."""
-
-    inode: int
-    version: int
-    size: int
-    checksum: int
 
 
 class Space(Protocol):

@@ -17,8 +17,8 @@ from typing import NamedTuple
 
 from ...fs.errors import Code, TideError
 from ...fs.ports.disk import Disk
-from ..cache_format import LOCAL_VERSIONS, QUARANTINE
-from .container import Container, CopyId, Space
+from ..cache_format import LOCAL_VERSIONS, QUARANTINE, CopyId
+from .container import Container, Space
 
 DIRECTORY = "c"
 NEW, KEPT, OPEN = f"{DIRECTORY}/new", f"{DIRECTORY}/kept", f"{DIRECTORY}/open"

@@ -13,8 +13,9 @@ from typing import NamedTuple
 from ...fs.attributes import Attributes
 from ...fs.concurrent_calls import each
 from ...fs.errors import TideError
+from ..cache_format import CopyId
 from .ancestors import Ancestor
-from .container import Container, CopyId
+from .container import Container
 from .container_files import (
     DIRECTORY,
     Whole,

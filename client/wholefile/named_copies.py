@@ -14,8 +14,9 @@ from __future__ import annotations
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import MIB
+from ..cache_format import CopyId
 from . import durability
-from .container import Container, CopyId, checksum_of_all, copy_into
+from .container import Container, checksum_of_all, copy_into
 from .container_files import NEW, intact_prefix, was_synced
 from .store import Containers
 

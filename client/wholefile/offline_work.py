@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from ..cache_format import CopyId
 from .ancestors import Ancestors
-from .container import CopyId
 from .idle import Hoarded
 
 

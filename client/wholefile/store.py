@@ -15,8 +15,8 @@ from ...fs.codec import Buffer
 from ...fs.errors import TideError
 from ...fs.limits import KIB
 from ...fs.ports.disk import Disk
-from ..cache_format import LOCAL_VERSIONS
-from .container import Container, CopyId, checksum_of, checksum_read
+from ..cache_format import LOCAL_VERSIONS, CopyId
+from .container import Container, checksum_of, checksum_read
 from .container_files import (
     NEW,
     ContainerFiles,

@@ -1,8 +1,31 @@
 """An offline laptop and an office machine, on real mounts."""
 
 import json
+import os
 import subprocess
 from contextlib import contextmanager
+
+ENVIRONMENT = {
+    **{f"GIT_{who}_{what}": "a" for who in ("AUTHOR", "COMMITTER") for what in ("NAME", "EMAIL")},
+    "GIT_CONFIG_GLOBAL": os.devnull,
+    "HGRCPATH": "",
+    "HGUSER": "a",
+    "HOME": os.devnull,
+    "PATH": os.environ["PATH"],
+}
+
+
+def shell(directory, script):
+    done = subprocess.run(
+        ["sh", "-ec", script],
+        cwd=directory,
+        env=ENVIRONMENT,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, (directory, script, done.stdout, done.stderr)
+    return done.stdout
 
 
 class Sites:

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 import pytest
 from tidefs.tests.conftest import call, clients
-from tidefs.tests.mount.test_coda_repositories import ENVIRONMENT, shell
+from tidefs.tests.mount.coda_sites import ENVIRONMENT, shell
 
 pytestmark = pytest.mark.mount
 

@@ -3,41 +3,18 @@ both use it."""
 
 import json
 import os
-import subprocess
 from contextlib import ExitStack
 
 import pytest
 from tidefs.tests.capabilities import require
-from tidefs.tests.mount.coda_sites import Sites, running
+from tidefs.tests.mount.coda_sites import ENVIRONMENT, Sites, running, shell
 
 pytestmark = pytest.mark.mount
-
-ENVIRONMENT = {
-    **{f"GIT_{who}_{what}": "a" for who in ("AUTHOR", "COMMITTER") for what in ("NAME", "EMAIL")},
-    "GIT_CONFIG_GLOBAL": os.devnull,
-    "HGRCPATH": "",
-    "HGUSER": "a",
-    "HOME": os.devnull,
-    "PATH": os.environ["PATH"],
-}
 
 
 @pytest.fixture
 def sites(make_cluster, stage):
     return Sites(make_cluster(), stage)
-
-
-def shell(directory, script):
-    done = subprocess.run(
-        ["sh", "-ec", script],
-        cwd=directory,
-        env=ENVIRONMENT,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert done.returncode == 0, (directory, script, done.stdout, done.stderr)
-    return done.stdout
 
 
 class Git:

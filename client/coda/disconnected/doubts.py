@@ -162,6 +162,16 @@ def left_in_flight(
     return doubt if doubt.attempts else None
 
 
+def left_uploads(kv: KeyValue) -> list[tuple[int, Doubt]]:
+    """The uploads that a killed mount had in progress, each with its inode."""
+    return [(keys.last_number(key), decoded(Doubt, packed)) for key, packed in kv.scan(UPLOAD)]
+
+
+def is_rewrite_unfinished(kv: KeyValue, inode: int) -> bool:
+    """Whether a mount has ended between ``begin_rewrite`` and ``end_rewrite`` of a file."""
+    return kv.get(keys.numbered(REWRITE, inode)) is not None
+
+
 def forget_in_flight(kv: KeyValue) -> None:
     """Delete the records of the requests and the writes that a mount has not completed."""
     for key, _ in [*kv.scan(UPLOAD), *kv.scan(REMOVAL), *kv.scan(REWRITE)]:

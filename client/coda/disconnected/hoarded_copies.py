@@ -11,7 +11,7 @@ from collections.abc import Iterable
 
 from ....fs.codec import pack, unpack
 from ....metaserver.state import keys
-from ...wholefile.container import CopyId
+from ...cache_format import CopyId
 from . import records
 from .emulator import Storage
 from .tree import Tree

@@ -8,7 +8,7 @@ import pytest
 from tidefs.client.coda.disconnected.conflicts import Kind
 from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.wholefile import named_copies
-from tidefs.tests.tiers import seeds
+from tidefs.tests.tiers import full, seeds
 
 from ..harness.checkers.disconnection import met_servers
 from ..harness.stage import play
@@ -53,23 +53,17 @@ def test_each_moment_on_a_connected_mount(case):
     assert kill_everywhere(case) > 10
 
 
-@pytest.mark.full
-@pytest.mark.parametrize("part", range(len(SAVES) * len(LINKS)))
-def test_each_moment_of_each_save(part):
-    chance, (save, link) = random.Random(part), list(product(SAVES, LINKS))[part]
-    for loses_power in (False, True):
-        kill_everywhere(drawn(chance, (save,), link, loses_power))
+PARTS = list(product(SAVES, LINKS))
 
 
-@pytest.mark.exhaustive
 @pytest.mark.timeout(3_600)
-@pytest.mark.parametrize("loses_power", [False, True])
-@pytest.mark.parametrize("link", LINKS)
-@pytest.mark.parametrize("first", SAVES)
-def test_each_moment_of_all_three_saves(first, link, loses_power):
-    chance = random.Random(f"{first} {link} {loses_power}")
-    for later in product(SAVES, repeat=2):
-        kill_everywhere(drawn(chance, (first, *later), link, loses_power))
+@pytest.mark.parametrize("further", [full(0), pytest.param(2, marks=pytest.mark.exhaustive)])
+@pytest.mark.parametrize("part", range(len(PARTS)))
+def test_each_moment_of_all_saves(part, further):
+    chance, (first, link) = random.Random(part), PARTS[part]
+    for later in product(SAVES, repeat=further):
+        for loses_power in (False, True):
+            kill_everywhere(drawn(chance, (first, *later), link, loses_power))
 
 
 @pytest.mark.parametrize("loses_power", [False, True])
