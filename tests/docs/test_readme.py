@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 from tidefs import __version__
-from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
+from tidefs.deploy.fstest.semantics.catalogue import BUILT_IN
 from tidefs.tests import isolation
 from tidefs.tests.deploy import private_machine
 from tidefs.tests.docs.shell import assert_all_succeeded, results_of, script_of
@@ -150,7 +150,7 @@ def test_the_readme(who, request):
     assert re.search("sequential +close-to-open +session", output_of("tidefs semantics --report"))
     complete = outputs[CONFORMANCE]
     tested = re.findall(r"^\d+/\d+ (\w+), ([\w-]+): ", complete, re.M)
-    assert {*tested} == {(mode, name) for name, one in CATALOGUE.items() for mode in one.guarantees}
+    assert {*tested} == {(mode, name) for name, one in BUILT_IN.items() for mode in one.guarantees}
     assert complete.endswith("test files ...\n"), "the clean-up is complete"
     assert re.search(r"^Faults: \d", output_of("tidefs stress"), re.M)
     for report in ("lesson.html", "stress.html"):
