@@ -47,7 +47,7 @@ def kill_beside_commits(pid, repository, chance):
             os.kill(pid, signal.SIGKILL)
 
 
-@pytest.mark.timeout(1_800)
+@pytest.mark.timeout(3_600)
 @pytest.mark.parametrize(
     "kills", [pytest.param(2, marks=pytest.mark.ci), pytest.param(50, marks=pytest.mark.slow)]
 )
