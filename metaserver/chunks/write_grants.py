@@ -99,6 +99,8 @@ class Grants:
         chunk = self._state.tables.chunks.record_or_alias(handle)
         reservation = self._reservations.of(handle)
         if chunk is not None:
+            if not self._state.tables.volumes.exists(chunk.volume):  # clones may still share it
+                return self._state.replica_count_for(handle, chunk)
             return self._state.replica_count_of(chunk.volume)
         return self._state.replica_count_of(ROOT if reservation is None else reservation.volume)
 

@@ -344,11 +344,13 @@ class Queries:
         return own or self.totals.replicas
 
     def replica_count_for(self, handle: int, chunk: ChunkRecord) -> int:
-        """The replica count of a chunk: the highest of its volume and those that share it."""
-        count = self.replica_count_of(chunk.volume)
-        if self.tables.aliases.may_exist:
-            return max([count, *map(self.replica_count_of, self.tables.aliases.volumes_of(handle))])
-        return count
+        """The replica count of a chunk: the highest of its volume and those that share it. A
+        deleted volume counts only if no other has the chunk."""
+        if not self.tables.aliases.may_exist:
+            return self.replica_count_of(chunk.volume)
+        volumes = [chunk.volume, *self.tables.aliases.volumes_of(handle)]
+        existing = [*filter(self.tables.volumes.exists, volumes)]
+        return max(map(self.replica_count_of, existing or volumes))
 
     def mounted_in(self, number: int) -> int:
         """The parent of a directory, 0: none. For the root of a volume: the directory that it is

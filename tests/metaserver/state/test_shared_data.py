@@ -26,7 +26,7 @@ from tidefs.fs.messages.meta import (
 )
 from tidefs.fs.messages.modlog import BatchedChange, BeginLog, Reintegrate
 from tidefs.fs.messages.snapshots import CreateSnapshot, RemoveSnapshot, SetTrash
-from tidefs.fs.messages.volumes import CreateVolume, Settings
+from tidefs.fs.messages.volumes import CreateVolume, RemoveVolume, Settings
 from tidefs.fs.snapshot_inodes import DIRECTORY, TRASH_FILES, inode_in
 from tidefs.metaserver.state import keys
 from tidefs.metaserver.state.check.finding import next_repairs
@@ -255,6 +255,19 @@ def test_a_base_has_the_highest_replica_count_of_its_volumes(world):
     world.remove(b"clone", safe)
     assert ChunksReweighed([1]) in world.cluster.effects
     assert world.state.replica_count_for(1, world.state.chunk(1)) == 3
+
+
+def test_a_removed_volume_does_not_count_for_the_replicas_of_a_base(world):
+    template, cheap = (volume(world, name, copies=1) for name in ("template", "cheap"))
+    source = world.file(b"source", [0], parent=template)
+    view = world.do(CreateSnapshot(template, b"one")).number
+    world.clone(b"clone", view, source, cheap)
+    world.do(RemoveVolume(template, force=True))
+    world.remove(b"source", template)
+    world.do(RemoveVolume(template, force=True))
+    world.do(Reap([source, template]))
+    assert not world.state.tables.volumes.exists(template)
+    assert world.state.replica_count_for(1, world.state.chunk(1)) == 1
 
 
 def batched(request, inode=0):
