@@ -35,6 +35,7 @@ from .servers.metaserver import MetaClient
 from .servers.open_gate import OpenGate
 from .servers.session import mount_digest
 from .takeover_record import OfflineRecord
+from .vfs import clone_relay
 from .vfs.core import Core, Environment
 from .vfs.emulation import NoEmulation
 from .vfs.paged_files import PagedFiles
@@ -324,6 +325,16 @@ def assemble(
         cluster=cluster,
     )
     starter.start_soon(chunks.run)
+    owner = SessionOwner(identity.host, identity.pid, clone_relay.TIMEOUT_MS, cluster=cluster)
+    clones = clone_relay.CloneRelay(
+        cluster,
+        partial(
+            MetaClient, ports, identity.addresses, owner, identity.readdress, None, identity.memory
+        ),
+        feed.to_remote,
+        lambda: servers is not None and servers.state is State.DISCONNECTED,
+        tasks,
+    )
     environment = Environment(
         servers or meta,
         chunks,
@@ -343,6 +354,7 @@ def assemble(
             if servers is None or containers is None
             else persistent.OfflineEmulation(servers, containers)
         ),
+        clones=clones,
         overview=overview,
         feed=feed,
         salvage=NoSalvage() if store is None else StoredSalvage(store, tasks),

@@ -22,13 +22,13 @@ from ...fs.messages.modlog import (
     Reintegrate,
     Reintegrated,
 )
-from ..servers.interface import MetaServers
+from ..servers.interface import SessionCalls
 
 
 class BatchSender:
     """The client's side of one log on the servers, and of its successors."""
 
-    def __init__(self, meta: MetaServers) -> None:
+    def __init__(self, meta: SessionCalls) -> None:
         self.log = 0
         """The id of the log; 0: none was begun."""
         self.batch = 1

@@ -105,6 +105,20 @@ class UnsentChanges(Protocol):
         ...
 
 
+class SessionCalls(Protocol):
+    """The part of ``MetaServers`` that batches need. A relay through a mount provides it too."""
+
+    @property
+    def session(self) -> int: ...
+
+    @property
+    def cluster_version(self) -> int: ...
+
+    async def settled(self) -> None: ...
+
+    async def call(self, request: Request[R], *, session: int | None = None) -> R: ...
+
+
 class MetaServers(Protocol):
     """The metaservers, presented as one server with retries and failover hidden.
 

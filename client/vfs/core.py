@@ -41,6 +41,7 @@ from ..salvage import Salvage
 from ..servers.chunkserver import ChunkClient
 from ..servers.interface import MetaServers
 from .attributes import InodeAttributes
+from .clone_relay import CloneRelay
 from .directories import Directories
 from .directory_pages import DirectoryPages
 from .emulation import Emulation
@@ -100,6 +101,7 @@ class Environment(NamedTuple):
     """In a mode with sessions, false if an append is an ordinary write (``-o append=close``)."""
     write_back: bool = True
     """Whether the write-back log is used, in modes with leases."""
+    clones: CloneRelay | None = None
 
 
 class Core:
@@ -272,6 +274,7 @@ class Core:
             DirectoryModes(meta, self.metadata, self.attributes, self.local_changes, self.kernel),
             SnapshotXattrs(meta, environment.emulation),
             environment.feed,
+            environment.clones,
         )
         self.privileges = Privileges(self.metadata, self.xattrs, self.kernel, mode)
         self.pages = DirectoryPages(meta, mode, self.metadata)

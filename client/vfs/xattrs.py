@@ -16,6 +16,7 @@ from ...fs import acl
 from ...fs.attributes import MODE_XATTR, OWN_MODE_XATTR, UNLISTED_XATTRS
 from ...fs.errors import Code, TideError
 from ...fs.limits import NAMES_SCANNED_MAX, XATTR_NAME_MAX_BYTES, XATTR_VALUE_MAX_BYTES
+from ...fs.messages.clones import RELAY_XATTR
 from ...fs.messages.feed import FEED_XATTR
 from ...fs.messages.meta import ListXattrs, Lookup, Node, RemoveXattr, SetXattr
 from ...fs.messages.names import FindNames, FoundName, GetNames
@@ -30,6 +31,7 @@ from ..servers.future import settled
 from ..servers.interface import MetaServers
 from ..servers.maybe_awaitable import MaybeAwaitable
 from .attributes import InodeAttributes
+from .clone_relay import CloneRelay
 from .kernel import Kernel
 from .local_changes import LocalChanges
 from .metadata import Metadata
@@ -126,7 +128,9 @@ class ExtendedAttributes:
         directory_modes: DirectoryModes,
         snapshots: SnapshotXattrs,
         feed: FeedLink | None,
+        clones: CloneRelay | None,
     ) -> None:
+        self._clones = clones
         self._feed = feed
         self._meta = meta
         self._metadata = metadata
@@ -143,12 +147,17 @@ class ExtendedAttributes:
     ) -> MaybeAwaitable[bytes]:
         if user is not None and self._feed is not None and name.startswith(FEED_XATTR):
             return relayed(self._feed, inode, name, user)
+        if user is not None and self._clones is not None and name.startswith(RELAY_XATTR):
+            return self._clones.get(inode, name, user)
         if name in self._mount_xattrs.values:
             return self._mount_xattrs.values[name](inode)
         if name == OWN_MODE_XATTR:
             return self._directory_modes.own(inode)
         if self._snapshots.has(name):
             return self._snapshots.get(inode, name)
+        return self._stored(inode, name)
+
+    def _stored(self, inode: int, name: bytes) -> MaybeAwaitable[bytes]:
         cached = self._attributes.get_valid(inode)
         if cached is not None:
             value = cached.xattrs.get(name)
@@ -181,6 +190,9 @@ class ExtendedAttributes:
             return self._directory_modes.set(inode, value, flags, uid)
         if name.startswith(REQUEST_XATTR):
             self._snapshots.submit(inode, name, value, uid)
+            return None
+        if self._clones is not None and name.startswith(RELAY_XATTR):
+            self._clones.append(name, value, uid)
             return None
         self._check_may_change(name)
         if len(name) > XATTR_NAME_MAX_BYTES:

@@ -1,31 +1,44 @@
 """``tidefs clone``: a writable copy of a directory tree that shares the data of its source."""
 
 import os
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import click
+import trio
 
+from ...client.fuse.mountinfo import Mount
+from ...client.servers.interface import SessionCalls
 from ...fs import local_paths
 from ...fs.access.keyring import limits_in
+from ...fs.log import set_up
+from ...fs.messages.meta import GetAttributes
+from ...fs.permissions import User
 from ...fs.process.quantities import format_size
 from ...fs.snapshot_inodes import NAME
 from ..admin import volumes
-from ..admin.clones import through_mount
+from ..admin.clones import relay
 from ..admin.clones.cloning import Cloning, Reports, acting_user
 from ..admin.clones.rules import Order
-from ..admin.leader.session import Session, in_session
-from ..admin.mounts.call import check_connected, mount_of
+from ..admin.leader.batching import RequestSender, call_each
+from ..admin.leader.session import open_session
+from ..admin.mounts.call import check_connected, stats_of
 from ..admin.progress import ProgressLines
 from ..admin.restores.mount_files import sync_directory
 from ..admin.results import Clone
 from ..admin.snapshots import mounted
 from ..admin.snapshots.mounted import SnapshotDirectory
-from ..admin.snapshots.uncovered import warn_of_omissions
 from ..admin.tasks import interruptible
 from ..api.admin.arguments import plain_path
 from ..api.admin.restores import directory_below
+from ..api.files.permissions import current_user
 from ..console import count, echo, on_one_line, shell_word
 from ..exits import Exit, Failure
+
+REINTEGRATION_WAIT_S = 10
+POLL_S = 0.1
 
 
 @click.command("clone")
@@ -60,14 +73,14 @@ def clone(source: str, target: str, volume: str | None) -> None:
     def report(names: int, size_bytes: int) -> None:
         lines.show(f"cloned {count(names, 'file')}, {format_size(size_bytes)} ...")
 
-    if not (subject.is_relayed or (parent is not None and parent.is_relayed)):
-        done = _through_leader(order, subject, parent, volume, Reports(report, lines.show, echo))
-    elif parent is not None:
-        warn_of_omissions(path, "clone {path} TARGET")
-        done = through_mount.clone(order, subject, parent, report, echo)
-    else:
+    if parent is None and subject.is_relayed:
         message = "only root and the owner of the mount can use --volume: give a path in the mount"
         raise Failure(Exit.MISSING_PREREQUISITE, message)
+    _send_changes(order, subject, parent or subject)
+    set_up("error")
+    done = trio.run(_clone, order, subject, parent, volume, Reports(report, lines.show, echo))
+    if parent is not None:
+        sync_directory(parent.path)  # a mount without leases revalidates what it opens
     for one in done.omitted:
         echo(
             f"warning: {on_one_line(one)} is empty, because the source has another volume or a"
@@ -104,7 +117,8 @@ def _parent(order: Order, source: SnapshotDirectory) -> SnapshotDirectory:
     """The directory that receives the clone."""
     parent = mounted.directory_at(Path(order.target).parent)
     check_connected(parent.path)
-    if parent.source != source.source:
+    ids = [relay.place_of(directory).cluster for directory in (source, parent)]
+    if (ids[0] != ids[1]) if all(ids) else (parent.source != source.source):
         raise Failure(
             Exit.FAILURE,
             f"{order.source} is in the cluster {source.source}, and {order.target} in"
@@ -120,35 +134,77 @@ def _parent(order: Order, source: SnapshotDirectory) -> SnapshotDirectory:
     return parent
 
 
-def _through_leader(
+def _send_changes(order: Order, source: SnapshotDirectory, parent: SnapshotDirectory) -> None:
+    """The servers must have all that the mounts show of the source and of the target's parent."""
+    needed = [parent, source] if order.snapshot is None else [parent]
+    own: dict[str, SnapshotDirectory] = {}
+    for directory in needed:
+        if directory.mount is not None and directory.member is None:
+            if directory.mount.owner == os.geteuid():
+                own[directory.mount.point] = directory
+            else:
+                _await_reintegration(directory.path, directory.mount)
+    for point, directory in own.items():
+        mounted.send_local_work(directory, point)
+    for directory in (source, parent):
+        sync_directory(directory.path)  # it may be only in the write-back log
+
+
+def _await_reintegration(path: Path, mount: Mount) -> None:
+    """Only the owner of a ``coda`` mount can make it send its offline log."""
+    deadline_s = time.monotonic() + REINTEGRATION_WAIT_S
+    while changes := stats_of(str(path)).get("connection", {}).get("changes"):
+        if time.monotonic() > deadline_s:
+            raise Failure(
+                Exit.FAILURE,
+                f"the clone would lack {count(changes, 'unsent change')} of {mount.point}: repeat"
+                f" the command when the mount has sent them, or ask user {mount.owner} to run"
+                f" `tidefs reconnect {shell_word(mount.point)}`",
+            )
+        time.sleep(POLL_S)
+
+
+async def _clone(
     order: Order,
     source: SnapshotDirectory,
     parent: SnapshotDirectory | None,
     volume: str | None,
     reports: Reports,
 ) -> Clone:
-    if order.snapshot is None and source.member is None:
-        mounted.send_local_work(source, mount_of(order.source)[0])
-    for one in (source, parent or source):
-        sync_directory(one.path)  # it may be only in the write-back log
-    cluster = source.target()
+    """Clone in the session of the first mount that shows both directories."""
+    inodes = [relay.place_of(directory).inode for directory in (source, parent or source)]
+    ways = [source] if parent is None or parent.mount == source.mount else [parent, source]
+    for directory in sorted(ways, key=lambda way: way.is_relayed):
+        async with _session(directory) as (meta, user), interruptible():
+            if parent is None:
+                inodes[1] = await _directory_in(meta, volume or "", order)
+            if None not in await call_each(meta, [*map(GetAttributes, inodes)]):
+                return await Cloning(meta, order, inodes[0], inodes[1], user, reports).run()
+    raise Failure(
+        Exit.MISSING_PREREQUISITE,
+        f"the servers do not let you reach both {order.source} and the directory of {order.target}:"
+        " name both in one mount, or ask root to clone it",
+    )
+
+
+@asynccontextmanager
+async def _session(directory: SnapshotDirectory) -> AsyncIterator[tuple[SessionCalls, User]]:
+    """A session with the leader, on the way that this user has, and the user for whom it acts."""
+    if directory.is_relayed:
+        async with relay.relayed_session(directory) as relayed:
+            yield relayed, current_user()
+        return
+    cluster = directory.target()
+    cluster.check_running()
     user = acting_user(limits_in(cluster.connection_settings.identity), as_user=True)
-
-    async def work(session: Session) -> Clone:
-        inode = parent.inode if parent else await _directory_in(session, volume or "", order)
-        async with interruptible():
-            return await Cloning(session.meta, order, source.inode, inode, user, reports).run()
-
-    done = in_session(cluster, work)
-    if parent is not None:
-        sync_directory(parent.path)  # a mount without leases revalidates what it opens
-    return done
+    async with open_session(cluster, cluster.metaserver_addresses()) as session:
+        yield session.meta, user
 
 
-async def _directory_in(session: Session, volume: str, order: Order) -> int:
-    root, path = (await volumes.named(session, volume)).root, Path(order.target).parent
+async def _directory_in(leader: RequestSender, volume: str, order: Order) -> int:
+    root, path = (await volumes.named(leader, volume)).root, Path(order.target).parent
     try:
-        return await directory_below(session, root, path, as_user=True)
+        return await directory_below(leader, root, path, as_user=True)
     except OSError as error:
         message = f"{path} of volume {volume}: {error.strerror}; choose another target"
         raise Failure(Exit.FAILURE, message) from None

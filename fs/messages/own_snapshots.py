@@ -25,12 +25,14 @@ VOLUMES_XATTR = b"user.tidefs.volumes"
 @method(0x0720)
 class CreateOwnSnapshot(Request[Snapshot]):
     """``CreateSnapshot`` for an owner. ``nonce``: NONCE_BYTES random bytes. NOT_PERMITTED for
-    another user; OVER_QUOTA at a limit."""
+    another user; OVER_QUOTA at a limit. ``is_temporary``: the leader removes the snapshot when the
+    sender's session ends; release 0.6 ignores this."""
 
     inode: int
     uid: int
     name: bytes
     nonce: bytes
+    is_temporary: bool = False
 
 
 @method(0x0721)

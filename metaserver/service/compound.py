@@ -4,7 +4,7 @@ As in NFSv4 (RFC 8881 section 2.3), lookup, open and layout take one round trip.
 ends the compound. The earlier steps stay in effect, and their replies are returned.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from typing import Any
 
 import msgspec
@@ -42,7 +42,7 @@ def parse(compound: Compound) -> list[Step]:
             f"a compound of {len(steps)} steps; it must have 1 to {COMPOUND_STEPS_MAX}",
         )
     kinds = [METHODS.get(step.method) for step in steps]
-    if Compound in kinds:
+    if any(kind is not None and issubclass(kind, Compound) for kind in kinds):
         raise TideError(Code.INVALID, "a compound in a compound")
     if sum(kind is not None and issubclass(kind, Change) for kind in kinds) > 1:
         raise TideError(Code.INVALID, "a compound with more than one change")
@@ -52,7 +52,9 @@ def parse(compound: Compound) -> list[Step]:
 class Execution:
     """The execution of one compound."""
 
-    def __init__(self, steps: list[Step], perform: Perform) -> None:
+    def __init__(self, steps: list[Step], perform: Perform, retried: Collection[Code] = ()) -> None:
+        """``retried``: further errors that fail the whole call, so that the client repeats it."""
+        self._retried = retried
         self._steps = steps
         self._perform = perform
         self._outcomes: list[Outcome] = []
@@ -100,7 +102,7 @@ class Execution:
     def _end(self, error: TideError | None) -> Answer:
         if error is None:
             return Answer(CompoundReply(self._outcomes, 0, ""), self._payload)
-        if error.code in _ENDS_CALL:
+        if error.code in _ENDS_CALL or error.code in self._retried:
             raise error
         return Answer(CompoundReply(self._outcomes, int(error.code), error.detail), self._payload)
 

@@ -43,9 +43,11 @@ from ..state.effects import (
     SessionSilenced,
     SessionStarted,
     SilenceEnded,
+    UnfinishedCloneTrashed,
 )
 from ..state.entries import FormatCluster
 from ..state.tables.tails import TailRecord
+from .clone_remains import CloneRemains
 from .feeds import FeedKeeper
 from .incidents import IncidentLog
 from .maintenance_windows import MaintenanceWindows
@@ -122,6 +124,7 @@ class Leader:
         self.snapshot_scheduler = SnapshotScheduler(
             state, driver, driver.group_clock, self.coherence, self.snapshots
         )
+        self.clone_remains = CloneRemains(driver, self.coherence, self.snapshot_scheduler)
         self.feeds = FeedKeeper(state, driver, self.connections)
         self.coordinator = MoveCoordinator(driver, self.coherence)
         search = WriterSearch(state, self.sessions, self.connections)
@@ -178,6 +181,7 @@ class Leader:
             nursery.start_soon(self.coordinator.run)
             nursery.start_soon(self.participant.run)
             self.feeds.maintain_in(nursery)
+            self.clone_remains.remove_in(nursery)
 
     async def _recover_tails(self, tails: list[TailRecord]) -> None:
         await self.tails.attempt(tails)
@@ -215,15 +219,21 @@ class Leader:
                 self.sessions.silence.access_changed()
             elif isinstance(effect, ChunkserversChanged):
                 self.chunks.servers_changed()
-            elif isinstance(effect, FeedGrown):
-                self.feeds.grown(effect.volume)
-            elif isinstance(effect, FeedsChanged):
-                self.feeds.changed()
-            elif isinstance(effect, MovesChanged):
-                self.coordinator.wake()
-                self.participant.wake()
             else:
-                self._follow_session(effect)
+                self._follow_volume(effect)
+
+    def _follow_volume(self, effect: Effect) -> None:
+        if isinstance(effect, FeedGrown):
+            self.feeds.grown(effect.volume)
+        elif isinstance(effect, FeedsChanged):
+            self.feeds.changed()
+        elif isinstance(effect, MovesChanged):
+            self.coordinator.wake()
+            self.participant.wake()
+        elif isinstance(effect, UnfinishedCloneTrashed):
+            self.clone_remains.purge(effect.directory)
+        else:
+            self._follow_session(effect)
 
     def _follow_session(self, effect: Effect) -> None:
         if isinstance(effect, SessionStarted):
@@ -261,6 +271,7 @@ class Leader:
         self.mutations.end_session(session)
         self.recalls.end(session)
         self.tails.after_session_end()
+        self.clone_remains.examine_snapshots()
         self.coherence.session_reclaimed()
 
 

@@ -50,8 +50,10 @@ from .volume_removal import VolumeRemover
 
 Done = Callable[[Message | TideError, bool], None]
 """Receives the outcome, and whether it is new rather than a replay of an earlier reply."""
+Check = Callable[[], None]
+"""Raises TideError if the sender may not make a change in the current state."""
 
-_RETRIED = frozenset(
+RETRIED = frozenset(
     {Code.BUSY, Code.UNAVAILABLE, Code.NOT_LEADER, Code.TIMED_OUT, Code.DISCONNECTED}
 )
 """The errors after which a client resends the same mutation."""
@@ -111,10 +113,15 @@ class Mutations:
         """By slot, the sequence that was last refused for a quota, and since when."""
 
     def submit(
-        self, mutation: Mutation | None, request: Change[Any], payload: Buffer, done: Done
+        self,
+        mutation: Mutation | None,
+        request: Change[Any],
+        payload: Buffer,
+        done: Done,
+        check: Check | None = None,
     ) -> Awaitable[None] | None:
         """Execute a change. ``done`` receives the outcome, now or later; an immediate refusal is
-        raised.
+        raised. ``check`` is called again after any wait, so it passes just before the proposal.
 
         If the result is not None, await it: leases must be recalled first.
         """
@@ -137,7 +144,7 @@ class Mutations:
             if mutation.sequence < refused.sequence:
                 raise _stale(mutation)
             raise refused.error
-        return self._propose(mutation, self._budgets.admitted(request), payload, done)
+        return self._propose(mutation, self._budgets.admitted(request), payload, done, check)
 
     def moved(self, session: int) -> None:
         """Detach the mutations in flight of a session that has moved to another connection."""
@@ -187,14 +194,19 @@ class Mutations:
         in_flight.waiting.append(done)
 
     def _propose(
-        self, mutation: Mutation, request: Change[Any], payload: Buffer, done: Done
+        self,
+        mutation: Mutation,
+        request: Change[Any],
+        payload: Buffer,
+        done: Done,
+        check: Check | None,
     ) -> Awaitable[None] | None:
         slot = mutation.session, mutation.slot
         validate(request)
         if isinstance(request, SetLock):
             self._pollers.check_turn(mutation.session, request)
         try:
-            self._precheck(mutation, request, payload)
+            self._precheck(mutation, request, payload, check)
         except TideError as error:
             # Otherwise another session's unsent changes may make the request valid, for example by
             # creating its name. It is checked again after the recall.
@@ -211,7 +223,7 @@ class Mutations:
         ):
             # Recorded before the wait, so that a retry joins this attempt and is not executed too.
             self._in_flight[slot] = in_flight
-            return self._propose_later(mutation, request, payload, in_flight)
+            return self._propose_later(mutation, request, payload, in_flight, check)
         try:
             self._log(mutation, request, payload, in_flight)
         except TideError as error:
@@ -222,7 +234,12 @@ class Mutations:
         return None
 
     async def _propose_later(
-        self, mutation: Mutation, request: Change[Any], payload: Buffer, in_flight: _InFlight
+        self,
+        mutation: Mutation,
+        request: Change[Any],
+        payload: Buffer,
+        in_flight: _InFlight,
+        check: Check | None,
     ) -> None:
         """Recall leases, then propose the change. The state is checked again, because it may have
         changed meanwhile. So is the session: its client may have learned that it has ended, and
@@ -233,7 +250,7 @@ class Mutations:
                 await self._snapshot_sync.perform()
             await self._coherence.wait_free(in_flight.pending)
             self._check_alive(mutation.session)
-            self._precheck(mutation, request, payload)
+            self._precheck(mutation, request, payload, check)
             self._log(mutation, request, payload, in_flight)
         except BaseException as error:
             # Also on cancellation: a mark that remained would block leases on the write set.
@@ -248,7 +265,9 @@ class Mutations:
     def _needs_sync(self, request: Change[Any]) -> bool:
         return shares_data(request) and not self._snapshot_sync.is_done
 
-    def _precheck(self, mutation: Mutation, request: Change[Any], payload: Buffer) -> None:
+    def _precheck(
+        self, mutation: Mutation, request: Change[Any], payload: Buffer, check: Check | None
+    ) -> None:
         """Raise the error of a change that must fail on the current state, so that it needs no
         entry."""
         for step in _steps(request):
@@ -260,6 +279,8 @@ class Mutations:
             raise TideError(Code.STALE_VERSION, "a lease that the batch needs has ended")
         _check_size(request, payload)
         try:
+            if check is not None:
+                check()
             self._state.precheck(request, payload, mutation.session)
             self._budgets.check(mutation.session, request)
         except ReservedError as error:
@@ -346,7 +367,7 @@ class Mutations:
 
     def _remember(self, mutation: Mutation, error: TideError) -> None:
         """Cache a refusal, so that a delayed retry of the mutation is not applied later."""
-        if error.code not in _RETRIED:
+        if error.code not in RETRIED:
             slots = self._refused.setdefault(mutation.session, {})
             slots[mutation.slot] = _Refused(mutation.sequence, error)
 

@@ -35,6 +35,7 @@ from ...fs.messages.chunkservers import (
     ListChunkservers,
 )
 from ...fs.messages.clients import EvictClient, ListClients, ListFileClients
+from ...fs.messages.clones import CloneAsUser
 from ...fs.messages.disks import ChangeDisk, ListDisks, ReportDisks
 from ...fs.messages.feed import OpenFeed, ReadFeed
 from ...fs.messages.hello import CHUNKSERVER
@@ -62,11 +63,13 @@ from ..state.volume_rules import check_change, volume_of
 from .authorization import Authorization
 from .chunkservers import ChunkserverAdministration, DiskRequests
 from .clients import ClientAdministration, check_history
+from .clone_rights import CloneRights
 from .cluster_status import answer_space, status
 from .compound import Execution, parse
 from .incidents import Incident
 from .leader import Leader
 from .maintenance_mode import MaintenanceMode
+from .mutations import RETRIED, Check
 from .own_trash import is_in_virtual_trash, redirected
 from .prefetch import Prefetches
 from .replica_count import set_replica_count
@@ -164,6 +167,7 @@ class Service:
             ListQuotas: lambda request, caller: Answer(list_quotas(self._state.tables, request)),
             meta.GetStatus: self._get_status,
             meta.Compound: self._compound,
+            CloneAsUser: self._clone_as_user,
             CheckCopies: lambda request, caller: _awaited(
                 check_replicas(self._state, self._chunks, request)
             ),
@@ -365,7 +369,33 @@ class Service:
         each = perform_later if is_limited else perform
         return Execution(parse(request), each).start()
 
-    async def _change(self, request: meta.Change[Any], caller: Caller) -> Answer:
+    def _clone_as_user(self, request: CloneAsUser, caller: Caller) -> Answered:
+        rights = CloneRights(self._state, request, self._session(caller))
+
+        def read(step: Request[Any]) -> Answer:  # after the recalls, which may change permissions
+            rights.check(step)
+            reply = READS[type(step)](self._state, step).message
+            if isinstance(reply, Volumes):
+                reply = self._authorization.visible(caller.peer, reply)
+            return Answer(rights.shown(reply))
+
+        async def perform(step: Request[Any]) -> Answer:
+            await trio.lowlevel.checkpoint()  # the path check of each step may take milliseconds
+            step = self._admitted(rights.narrowed(step, self._driver.group_clock.wall_ns()), caller)
+            if isinstance(step, meta.Change):
+                return await self._change(step, caller, partial(rights.check, step))
+            if type(step) in READS:
+                answer = self._read(step, caller, partial(read, step))
+            else:
+                rights.check(step)
+                answer = self._answer(step, caller)
+            return answer if isinstance(answer, Answer) else await answer
+
+        return Execution(parse(request), perform, RETRIED).start()
+
+    async def _change(
+        self, request: meta.Change[Any], caller: Caller, check: Check | None = None
+    ) -> Answer:
         """Execute a change that is a step of a compound."""
         finished = trio.Event()
         outcomes: list[Message | TideError] = []
@@ -374,7 +404,7 @@ class Service:
             outcomes.append(outcome)
             finished.set()
 
-        recalling = self._mutations.submit(caller.mutation, request, b"", done)
+        recalling = self._mutations.submit(caller.mutation, request, b"", done, check)
         if recalling is not None:
             await recalling
         # ``recalling`` ends when the change is proposed. The next step needs it applied.
@@ -389,7 +419,8 @@ class Service:
         return Answer(await self._leader.snapshots.create(request, with_paths=not limited))
 
     def _change_as_owner(self, request: own_snapshots.OwnerChange, caller: Caller) -> Answered:
-        return self._owners.change(request, self._authorization.limits(caller.peer))
+        session = self._connections.session_on(caller.peer)
+        return self._owners.change(request, self._authorization.limits(caller.peer), session)
 
     # --- open files, layouts, status ---------------------------------------------------------
 

@@ -36,6 +36,7 @@ from ..state.operations.snapshots import described
 from ..state.read_requests import Answer
 from ..state.tables.inode import Inode
 from ..state.volume_rules import check_read
+from .clone_remains import temporary_nonce
 from .leader import Leader
 from .snapshot_schedule import (
     DAILY,
@@ -61,33 +62,41 @@ class SnapshotOwners:
         self._driver = leader.driver
         self._creator = leader.snapshots
         self._scheduler = leader.snapshot_scheduler
+        self._remains = leader.clone_remains
         self._counting = trio.Lock()
         """Held from the check of a limit to the change, so that concurrent requests cannot exceed
         it."""
         self._scheduling = trio.Lock()
         """Held from reading a schedule to replacing it."""
 
-    async def change(self, request: OwnerChange, access: Access | None) -> Answer:
+    async def change(self, request: OwnerChange, access: Access | None, session: int) -> Answer:
         """Apply an owner's change. ``access``: the sender's limits, which are already checked."""
         self._owned(request)
         if isinstance(request, CreateOwnSnapshot):
-            return await self._create(request, access)
+            return await self._create(request, access, session)
         if isinstance(request, RemoveOwnSnapshot):
             await self._scheduler.remove(request.inode, request.name)
             return Answer(Done())
         return await self._schedule(request, access)
 
-    async def _create(self, request: CreateOwnSnapshot, access: Access | None) -> Answer:
+    async def _create(
+        self, request: CreateOwnSnapshot, access: Access | None, session: int
+    ) -> Answer:
         if len(request.nonce) != NONCE_BYTES or request.nonce == request.name:
             raise TideError(Code.INVALID, f"a nonce consists of {NONCE_BYTES} random bytes")
+        if request.is_temporary and not session:
+            raise TideError(Code.INVALID, "a temporary snapshot needs a session")
+        nonce = temporary_nonce(request.nonce, session) if request.is_temporary else request.nonce
 
         def added() -> int:  # a retry adds nothing
             return self._state.tables.history.list.named(request.inode, request.name) is None
 
         async with self._within_limits(request, access, added):
-            change = CreateSnapshot(request.inode, request.name, request.nonce)
+            change = CreateSnapshot(request.inode, request.name, nonce)
             sees_all = access is None and request.uid == SUPERUSER
-            return Answer(await self._creator.create(change, with_paths=sees_all))
+            created = await self._creator.create(change, with_paths=sees_all)
+        self._remains.examine_snapshots()  # the session may have ended meanwhile
+        return Answer(created)
 
     async def _schedule(self, request: SetOwnSchedule, access: Access | None) -> Answer:
         directory = request.inode

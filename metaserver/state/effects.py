@@ -104,6 +104,12 @@ class FeedsChanged(NamedTuple):
     """A change feed has started or stopped."""
 
 
+class UnfinishedCloneTrashed(NamedTuple):
+    """This directory of the trash stands for an unfinished clone, and may have got entries."""
+
+    directory: int
+
+
 class MovesChanged(NamedTuple):
     """A move, or the state of a moving volume, has changed."""
 
@@ -125,6 +131,7 @@ Effect: TypeAlias = (
     | FeedGrown
     | FeedsChanged
     | MovesChanged
+    | UnfinishedCloneTrashed
 )
 
 

@@ -18,11 +18,12 @@ from typing import Any, NamedTuple
 from ...fs.access.rights import HiddenError
 from ...fs.acl import ACCESS, SET_GROUP_ID, decode
 from ...fs.acl import NAMES as ACLS
-from ...fs.attributes import Kind
+from ...fs.attributes import Attributes, Kind
 from ...fs.errors import Code, TideError
 from ...fs.messages import (
     authority,
     chunkservers,
+    clones,
     feed,
     leases,
     locks,
@@ -184,6 +185,7 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     chunkservers.CheckChunkservers: _nothing,
     authority.Renew: _nothing,
     meta.Compound: _nothing,  # each step is checked, like each change of a Reintegrate
+    clones.CloneAsUser: _nothing,
     meta.OpenSession: _nothing,
     meta.ResumeSession: _resume,
     meta.KeepAlive: _nothing,
@@ -303,6 +305,11 @@ class Rights:
         needs = _needs(request)
         needs = [one for one in needs if self._is_in_volume(one.inode) and self._permits(one)]
         return [one.inode for one in needs if self._is_open(one.inode)]
+
+    def attributes(self, number: int) -> Attributes | None:
+        """The attributes by which the permissions for an inode are decided, if it exists."""
+        inode = self._find(number)[0]
+        return None if inode is None else inode.attributes()
 
     def may_search(self, tables: Tables, directory: Inode) -> bool:
         """Whether a path may lead through a directory of ``tables``, which may be a snapshot."""

@@ -17,7 +17,6 @@ OF_PATH = {
 }
 NOT_PATHS = {
     "deploy/admin/clones/staging.py": {"self._order"},
-    "deploy/admin/clones/through_mount.py": {"order"},
     "deploy/api/admin/asynchronous.py": {"order"},
     "deploy/api/files/results.py": {"self.stat()"},
     "deploy/api/files/stores.py": {"found"},

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from ....fs.attributes import Attributes
 from ....fs.codec import Buffer, pack
 from ....fs.errors import Code, TideError
+from ....fs.messages.clones import RELAY_XATTR
 from ....fs.messages.feed import FEED_XATTR
 from ....fs.messages.meta import Space
 from ....fs.messages.referrals import MEMBER_XATTR
@@ -164,7 +165,7 @@ class AttributeHandlers:
             if self._member is None:
                 raise TideError(Code.NO_ATTRIBUTE, "the inode is in the mounted cluster")
             return _sized(space_bytes, pack(self._member.describe(header[NODEID])))
-        if name.startswith(FEED_XATTR):
+        if name.startswith((FEED_XATTR, RELAY_XATTR)):
             user = user_of(header[PID], header[UID], header[GID])
             return after(self._vfs.getxattr(header[NODEID], name, user=user), _sized, space_bytes)
         return after(self._vfs.getxattr(header[NODEID], name), _sized, space_bytes)

@@ -12,7 +12,7 @@ import trio
 from msgspec.structs import replace
 
 from ....client.modlog.sender import BatchSender
-from ....client.servers.interface import MetaServers
+from ....client.servers.interface import SessionCalls
 from ....fs.errors import Code, TideError
 from ....fs.limits import (
     FRAME_HEADER_MAX_BYTES,
@@ -52,7 +52,7 @@ class Batches:
     client sees part of a batch, which costs the metaservers twice the work.
     """
 
-    def __init__(self, meta: MetaServers, *, is_atomic: bool = False) -> None:
+    def __init__(self, meta: SessionCalls, *, is_atomic: bool = False) -> None:
         self.session = meta.session
         self.sent = 0
         """The number of batches that were applied."""

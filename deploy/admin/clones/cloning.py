@@ -9,7 +9,7 @@ from typing import NamedTuple
 import trio
 from msgspec.structs import replace
 
-from ....client.servers.interface import MetaServers
+from ....client.servers.interface import SessionCalls
 from ....fs import acl
 from ....fs.access.keyring import Limits
 from ....fs.attributes import Attributes, referral_epoch
@@ -58,7 +58,7 @@ class Cloning:
 
     def __init__(
         self,
-        meta: MetaServers,
+        meta: SessionCalls,
         order: Order,
         source: int,
         parent: int,
@@ -134,7 +134,8 @@ class Cloning:
 
     async def _temporary_snapshot(self) -> Attributes:
         name = self._staging.snapshot
-        request = replace(requests.creation(self._source, name.decode()), uid=self._user.uid)
+        creation = requests.creation(self._source, name.decode())
+        request = replace(creation, uid=self._user.uid, is_temporary=True)
         with trio.CancelScope(shield=True):  # a removal could overtake a cancelled creation
             await requests.create(self._meta, self._order.source, request)
         return await self._snapshot(name)
@@ -160,8 +161,7 @@ class Cloning:
             last_steps = await copier.last_steps()
             await staging.batches.flush()
             omitted = await self._omitted(tree)
-            if order.snapshot is None:  # first, because nothing names it after the rename
-                await staging.remove_snapshot(self._source)
+            await staging.remove_snapshot()  # first, because nothing names it after the rename
             await staging.publish(last_steps)
         except TideError as error:
             if error.code is Code.OVER_QUOTA:
@@ -192,7 +192,7 @@ class Cloning:
 
 
 async def fill_directory(
-    meta: MetaServers,
+    meta: SessionCalls,
     snapshot: Attributes,
     directory: Attributes,
     target: object,
@@ -218,7 +218,7 @@ async def fill_directory(
     return SnapshotCopy(copier.names, copier.size_bytes)
 
 
-async def _way_to_volume(meta: MetaServers, directory: int) -> tuple[set[int], Volume]:
+async def _way_to_volume(meta: SessionCalls, directory: int) -> tuple[set[int], Volume]:
     """A directory with those above it in its volume, and that volume."""
     volumes = {one.root: one for one in (await meta.call(ListVolumes())).volumes}
     way = {directory}
@@ -231,7 +231,7 @@ async def _way_to_volume(meta: MetaServers, directory: int) -> tuple[set[int], V
     return way, volumes[directory]
 
 
-async def _is_removed(meta: MetaServers, top: Attributes) -> bool:
+async def _is_removed(meta: SessionCalls, top: Attributes) -> bool:
     try:
         await attributes_of(meta, top.inode)
     except TideError as error:

@@ -10,7 +10,7 @@ import stat
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from ....client.servers.interface import MetaServers
+from ....client.servers.interface import SessionCalls
 from ....fs import acl
 from ....fs.attributes import MODE_XATTR, Attributes, Kind
 from ....fs.errors import Code
@@ -36,7 +36,7 @@ class TreeCopier:
 
     def __init__(
         self,
-        meta: MetaServers,
+        meta: SessionCalls,
         tree: Tree,
         batches: Batches,
         on_progress: Callable[[int, int], None],

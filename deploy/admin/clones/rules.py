@@ -1,4 +1,4 @@
-"""What a clone does and refuses, both through the leader and through a mount."""
+"""What a clone does and refuses."""
 
 import os
 import stat
@@ -6,19 +6,17 @@ from hashlib import sha256
 from typing import NamedTuple
 
 from ....fs.errors import Code
+from ....fs.messages.clones import UNFINISHED
 from ....fs.permissions import SUPERUSER, User
 from ....fs.snapshot_inodes import NAME
 from ...console import on_one_line, shell_word
 from ...exits import Exit, Failure
 from ..snapshots.requests import some
 
-UNFINISHED = ".being-cloned-"
-"""The name prefix of a tree until it is complete, and of the temporary snapshot of its source."""
 
-
-def unfinished_name(*identity: object) -> str:
+def unfinished_name(*identity: object) -> bytes:
     """The same name for every run with this identity, so that a rerun finds what is left."""
-    return UNFINISHED + sha256(ascii(identity).encode()).hexdigest()[:16]
+    return UNFINISHED + sha256(ascii(identity).encode()).hexdigest()[:16].encode()
 
 
 def may_clone(user: User, mode: int, uid: int, gid: int) -> bool:

@@ -2,7 +2,8 @@
 
 Its name depends only on the target and the user. A clone holds a lock on the directory, and all its
 batches belong to the session of that lock. So whoever gets the lock knows that no other clone can
-change the directory any more, and may remove it with the temporary snapshot that it names.
+change the directory any more, and may remove it with the temporary snapshot of its source. The
+leader removes that snapshot too when its session ends, and purges the directory from the trash.
 """
 
 import os
@@ -12,12 +13,13 @@ from contextlib import AbstractContextManager
 
 import trio
 
-from ....client.servers.interface import MetaServers
+from ....client.servers.interface import SessionCalls
 from ....client.servers.retry import time_limit
 from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
 from ....fs.limits import LOCK_END
 from ....fs.messages import meta as messages
+from ....fs.messages.clones import MARK_XATTR, UNFINISHED
 from ....fs.messages.locks import LockKind, SetLock
 from ....fs.messages.own_snapshots import RemoveOwnSnapshot
 from ....fs.permissions import User
@@ -26,12 +28,9 @@ from ..leader.group_view import LEADER_TIMEOUT_MS
 from ..leader.paths import attributes_of
 from .batches import Batches, Step
 from .copier import private_steps
-from .rules import UNFINISHED, Order, unfinished_name
+from .rules import Order, unfinished_name
 from .trees import Tree
 
-MARK = b"user.tidefs-clone"
-"""Proves that a clone has created the directory. The value is the inode of the directory that gets
-a temporary snapshot, or 0."""
 POLL_MS = 500
 
 
@@ -39,7 +38,7 @@ class Staging:
     """The unfinished clone that becomes the entry ``name`` of the directory ``parent``."""
 
     def __init__(
-        self, meta: MetaServers, order: Order, parent: int, name: bytes, user: User
+        self, meta: SessionCalls, order: Order, parent: int, name: bytes, user: User
     ) -> None:
         self.batches = Batches(meta)
         self.inode = 0
@@ -49,16 +48,15 @@ class Staging:
         self._order = order
         self._user = user
         self._final = parent, name
-        self._place = parent, unfinished_name(name, user.uid).encode()
-
-    @property
-    def snapshot(self) -> bytes:
+        self._place = parent, unfinished_name(name, user.uid)
+        self.snapshot = unfinished_name(parent, os.fsdecode(name), user.uid)
         """The name for the temporary snapshot."""
-        return _snapshot_name(self.inode)
+        self._live_source = 0
 
     async def begin(self, live_source: int, say: Callable[[str], None]) -> None:
         """Create and lock the directory, once no other clone has it. Failure if the target
         exists."""
+        self._live_source = live_source
         while True:
             if not await self._remove_unused():
                 say(self._order.waiting())
@@ -66,12 +64,13 @@ class Staging:
             elif await entry_at(self._meta, *self._final) is not None:
                 raise self._order.exists()
             elif await self._create(live_source) and await self._lock(self.inode):
-                return
+                # The directory of a killed clone may have been deleted before its session ended.
+                return await self.remove_snapshot()
 
     async def publish(self, last_steps: list[Step]) -> None:
         """Give the directory its permissions and its name, or neither."""
         rename = messages.Rename(*self._place, *self._final, int(messages.RenameFlags.NOREPLACE))
-        unmark = messages.RemoveXattr(self.inode, MARK)
+        unmark = messages.RemoveXattr(self.inode, MARK_XATTR)
         await self.batches.flush()
         try:
             await self.batches.transaction(Step(unmark), *last_steps, Step(rename, self.inode))
@@ -85,11 +84,17 @@ class Staging:
         if self.inode:
             with _limited():
                 await self._meta.settled()  # a cancelled batch may still publish the tree
-            await self._remove_unused()
+            if await entry_at(self._meta, *self._place) is None:
+                await self.remove_snapshot()
+            else:
+                await self._remove_unused()
 
-    async def remove_snapshot(self, source: int, inode: int = 0) -> None:
-        """Remove the temporary snapshot of this clone, or of the unfinished clone ``inode``."""
-        name = _snapshot_name(inode or self.inode)
+    async def remove_snapshot(self) -> None:
+        """Remove the temporary snapshot, if there is one."""
+        if self._live_source:
+            await self._remove_snapshot(self._live_source, self.snapshot)
+
+    async def _remove_snapshot(self, source: int, name: bytes) -> None:
         try:
             await self._meta.call(RemoveOwnSnapshot(source, self._user.uid, name))
         except TideError as error:
@@ -105,7 +110,7 @@ class Staging:
             await self.batches.transaction(
                 Step(messages.MakeDirectory(*self._place, stat.S_IRWXU, *owner), inode),
                 *private_steps(inode),
-                Step(messages.SetXattr(inode, MARK, b"%d" % live_source, 0)),
+                Step(messages.SetXattr(inode, MARK_XATTR, b"%d" % live_source, 0)),
             )
         except TideError as error:
             if error.code is not Code.EXISTS:
@@ -137,11 +142,13 @@ class Staging:
         if not await self._lock(found.inode):
             return False
         tree = Tree(self._meta, await attributes_of(self._meta, found.inode))
-        mark = (await tree.xattrs([tree.top])).get(found.inode, {}).get(MARK, b"")
+        mark = (await tree.xattrs([tree.top])).get(found.inode, {}).get(MARK_XATTR, b"")
         if not mark.isdigit():
             raise in_the_way
         if int(mark):
-            await self.remove_snapshot(int(mark), found.inode)
+            of_release_0_6 = b"%s%d" % (UNFINISHED, found.inode)
+            for name in (self.snapshot, of_release_0_6):
+                await self._remove_snapshot(int(mark), name)
         await tree.read()
         for parent, name, one in reversed(tree.entries[1:]):
             kind = messages.RemoveDirectory if one.kind is Kind.DIRECTORY else messages.Unlink
@@ -165,7 +172,3 @@ async def entry_at(leader: RequestSender, directory: int, name: bytes) -> Attrib
 def _limited() -> AbstractContextManager[object]:
     """For the waits that the client does not limit itself."""
     return time_limit(LEADER_TIMEOUT_MS, lambda: "the leader does not answer")
-
-
-def _snapshot_name(inode: int) -> bytes:
-    return f"{UNFINISHED}{inode}".encode()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from copy import copy
 from typing import Any
 
@@ -51,6 +51,7 @@ from .share import WHOLE_ALLOWANCE
 
 _Result = tuple[list[tuple[int, TideError]], list[tuple[int, int, int]]]
 """The refusals with their positions, and ``Reintegrated.versions``."""
+_Check = Callable[[Tables, Change[Any]], None]
 
 
 @session_operation(BeginLog)
@@ -123,9 +124,10 @@ def reintegrate(tables: Tables, request: Reintegrate, payload: Buffer) -> Perfor
 
 
 def foreseen_errors(
-    tables: Tables, request: Reintegrate, payload: Buffer, session: int
+    tables: Tables, request: Reintegrate, payload: Buffer, session: int, check: _Check | None = None
 ) -> list[TideError]:
-    """The errors of the changes of a new batch, if it were the next entry. Changes nothing."""
+    """The errors of the changes of a new batch, if it were the next entry. Changes nothing.
+    ``check`` may refuse each change, in the state that the earlier ones have left."""
     log, totals = tables.write_back_logs.get(request.log), tables.totals
     if log is None or request.batch != log.batch + 1:
         return []
@@ -136,7 +138,9 @@ def foreseen_errors(
     index, wall_ns = totals.applied_index + 1, totals.wall_ns
     context = Context(index, wall_ns, [], 0, totals.time_ns, wall_ns, session)
     with scratch.quotas.drawing_on(log.session):
-        errors, _ = _apply_batch(scratch, copy(log), todo, request, memoryview(payload), context)
+        errors, _ = _apply_batch(
+            scratch, copy(log), todo, request, memoryview(payload), context, check
+        )
     return [error for _, error in (errors if request.guards is None else errors[:1])]
 
 
@@ -171,6 +175,7 @@ def _apply_batch(
     batch: Reintegrate,
     payload: memoryview,
     context: Context,
+    check: _Check | None = None,
 ) -> _Result:
     refused: list[tuple[int, TideError]] = []
     versions: dict[int, tuple[int, int, int]] = {}
@@ -195,8 +200,7 @@ def _apply_batch(
         taken += batched.payload_bytes
         _add_ancestors(tables, ancestors, batched)
         try:
-            if log.machine:
-                check_rights(tables, log.machine, request)
+            _check_sender(tables, log, request, check)
             number = 0
             if isinstance(request, CREATING_CHANGES):
                 log.take(number := batched.inode)
@@ -224,6 +228,15 @@ def _apply_batch(
         record_closes(len(todo))
         recorder.finish()
     return refused, list(versions.values())
+
+
+def _check_sender(
+    tables: Tables, log: WriteBackLogRecord, request: Change[Any], check: _Check | None
+) -> None:
+    if log.machine:
+        check_rights(tables, log.machine, request)
+    if check is not None:
+        check(tables, request)
 
 
 def _closes_by_position(batch: Reintegrate) -> dict[int, list[int]]:

@@ -18,12 +18,14 @@ from msgspec.structs import replace
 from ....fs.acl import ACCESS
 from ....fs.attributes import Kind
 from ....fs.codec import pack, unpack
+from ....fs.messages.clones import MARK_XATTR, UNFINISHED
 from ....fs.messages.modlog import Ancestor
 from ....fs.replicated_limits import NAME_MAX_BYTES
 from .. import keys
-from ..effects import Context, Orphaned
+from ..effects import Context, Orphaned, UnfinishedCloneTrashed
 from ..kv import KeyValue
 from ..records import Totals
+from ..versions import SHARED_DATA
 from . import trash_records as records
 from .back_references import BackReferences
 from .inode import Inode
@@ -184,6 +186,7 @@ class TrashTree:
         current.source_change = directory.change + 1
         if inode.kind is Kind.DIRECTORY:
             removed = self._directory_for(current, name, inode, context)
+            self._report_clone(removed, name, inode, context)
             self._save_times(removed, inode, context)
             removed.deleted_ns, removed.ctime_ns = deleted_ns, context.wall_ns
             removed.process = process
@@ -218,8 +221,17 @@ class TrashTree:
             current = self.top(directory.volume) or self._new_top(directory.volume)
         for name, source in reversed(path.values()):
             current = self._directory_for(current, name, source, context)
+            self._report_clone(current, name, source, context)
             self._recorded[source.number] = current.number
         return current
+
+    def _report_clone(
+        self, record: TrashDirectory, name: bytes, source: Inode, context: Context
+    ) -> None:
+        """Report the record of an unfinished clone, so that the leader purges it."""
+        has_name = name.startswith(UNFINISHED) and self._totals.version >= SHARED_DATA
+        if has_name and self._xattrs.of_name(source, MARK_XATTR) is not None:
+            context.effects.append(UnfinishedCloneTrashed(record.number))
 
     def _known(self, directory: Inode) -> TrashDirectory | None:
         number = self._recorded.get(directory.number)

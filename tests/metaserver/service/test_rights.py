@@ -64,7 +64,7 @@ def request(kind, directory, file, session):
     made = sample(kind)
     values = {
         **dict.fromkeys(("inode", "source"), file),
-        **dict.fromkeys(("parent", "new_parent", "root"), directory),
+        **dict.fromkeys(("parent", "new_parent", "root", "top"), directory),
         **{name: [file] for name in ("inodes", "open_inodes", "claims")},
         **dict.fromkeys(("uid", "gid"), 0),
         "session": session,

@@ -4,6 +4,7 @@ import errno
 import itertools
 import os
 import random
+import shutil
 import signal
 import subprocess
 import sys
@@ -15,11 +16,11 @@ import tidefs
 from tidefs import admin
 from tidefs.chunkserver.storage.chunk_format import DATA_START
 from tidefs.client.servers.counters import Counters
-from tidefs.deploy.admin.clones.rules import UNFINISHED
 from tidefs.deploy.admin.leader.session import in_session
 from tidefs.deploy.admin.leader.target import Target
 from tidefs.deploy.exits import Exit
 from tidefs.fs.limits import CHUNK_BYTES
+from tidefs.fs.messages.clones import UNFINISHED
 from tidefs.fs.messages.meta import GetStatus
 from tidefs.fs.messages.modlog import Reintegrate
 from tidefs.fs.rpc.peer import Peer
@@ -255,7 +256,7 @@ def paused(make_cluster):
             assert one.stdout.readline() == "stopping\n"
             os.waitpid(one.pid, os.WUNTRACED)
             (name,) = {*os.listdir(point)} - {"source"}
-            assert name.startswith(UNFINISHED)
+            assert name.startswith(UNFINISHED.decode())
             assert len(admin.list_snapshots(servers.directory)) == 1
             yield servers, point, one
         finally:
@@ -269,6 +270,17 @@ def test_a_rerun_removes_what_a_killed_clone_has_left(paused):
     first.kill()
     assert "waiting for another clone" in call("clone", point / "source", point / "copy").stderr
     assert_only_the_clone(servers)
+
+
+@pytest.mark.mount
+def test_a_killed_clone_that_is_deleted_by_hand_leaves_no_snapshot_and_no_trash(paused):
+    servers, point, first = paused
+    first.kill()
+    shutil.rmtree(*point.glob(f"{UNFINISHED.decode()}*"))
+    call("clone", point / "source", point / "copy")
+    assert_only_the_clone(servers)
+    wait_until(lambda: not [*point.glob(".trash/*/*")])
+    call("fsck", servers.directory)
 
 
 @pytest.mark.mount

@@ -13,10 +13,17 @@ from click.testing import CliRunner
 from tidefs import admin
 from tidefs.deploy import cli
 from tidefs.deploy.admin.clones import batches, copier, rules
+from tidefs.deploy.admin.clones.relay import RelayedSession
+from tidefs.deploy.commands import clone as clone_command
 from tidefs.deploy.commands.clone import split_source
 from tidefs.deploy.exits import Exit
 from tidefs.fs import acl
+from tidefs.fs.errors import TideError
+from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import CHUNK_BYTES
+from tidefs.fs.messages.clones import MARK_XATTR, UNFINISHED
+from tidefs.fs.messages.meta import GetAttributes
+from tidefs.fs.messages.own_snapshots import CreateOwnSnapshot
 from tidefs.tests.api.urls import address_of
 from tidefs.tests.conftest import LiveCluster, Stage, call
 from tidefs.tests.deploy.admin.api.sample_volumes import (  # noqa: F401
@@ -30,7 +37,9 @@ from tidefs.tests.deploy.admin.api.sample_volumes import (  # noqa: F401
     look,
     volume,
 )
+from tidefs.tests.deploy.recovery_steps import chunk_files
 from tidefs.tests.mount.posix import as_user
+from tidefs.tests.waiting import wait_until
 
 # ruff: noqa: F811
 
@@ -81,7 +90,7 @@ def many(directory, count=200):
 
 def assert_nothing_left(cluster, top, *names):
     assert sorted(os.listdir(top)) == sorted({"source", *names})
-    assert not [one for one in cluster.list_snapshots() if one.name.startswith(rules.UNFINISHED)]
+    assert not [one for one in cluster.list_snapshots() if one.name.startswith(UNFINISHED.decode())]
 
 
 def test_a_clone_equals_its_source_and_inherits_nothing(cluster, top):
@@ -245,7 +254,7 @@ def test_a_snapshot_or_a_name_that_is_lost_meanwhile_leaves_no_clone(cluster, li
 
 
 def test_a_directory_that_only_has_the_temporary_name_is_not_removed(cluster, top):
-    foreign = top / rules.unfinished_name(b"copy", 0)
+    foreign = top / rules.unfinished_name(b"copy", 0).decode()
     foreign.mkdir(mode=0o700)
     (foreign / "file").touch()
     assert "not a clone of yours" in refused(top / "source", top / "copy")
@@ -305,19 +314,117 @@ def test_a_user_clones_only_readable_files_of_their_own(cluster, top, clone_as_a
     assert_nothing_left(cluster, top, "copy")
 
 
-def test_a_rerun_through_the_mount_removes_what_a_killed_clone_has_left(cluster, top):
+def test_a_users_rerun_removes_what_killed_clones_have_left_but_not_into_the_trash(cluster, top):
+    """The snapshots have the names that release 0.6 gives them: it ties none to a session."""
     of_ann(top)
-    name = rules.unfinished_name(top.stat().st_ino, "copy", ANN)
+    (top / "deleted").touch()
+    (top / "deleted").unlink()
+    name = rules.unfinished_name(b"copy", ANN).decode()
     (top / name / "unfinished-clone/closed").mkdir(parents=True)
     (top / name / "unfinished-clone/closed/file").touch()
     for path in (top / name, *(top / name).rglob("*")):
         os.chown(path, ANN, ANN)
     (top / name / "unfinished-clone/closed").chmod(0o500)
     (top / name).chmod(0o700)
-    cluster.create_snapshot("/source", name, volume=top.name)
+    os.setxattr(top / name, MARK_XATTR, b"%d" % (top / "source").stat().st_ino)
+    for snapshot in (
+        rules.unfinished_name(top.stat().st_ino, "copy", ANN),
+        b"%s%d" % (UNFINISHED, (top / name).stat().st_ino),
+    ):
+        cluster.create_snapshot("/source", snapshot.decode(), volume=top.name)
     assert through_the_mount(top / "source", top / "copy")[0] == Exit.OK
     assert look(top / "copy") == look(top / "source")
     assert_nothing_left(cluster, top, "copy")
+    wait_until(lambda: [path.name for path in top.glob(".trash/*/*")] == ["deleted"])
+
+
+def test_a_users_clone_preserves_all_that_needs_no_privilege(cluster, top):
+    """Its requests and replies are larger than an extended attribute."""
+    source = top / "source"
+    of_ann(top)
+    os.link(source / "sub/file", source / "link")
+    (source / "symlink").symlink_to("sub")
+    for number in range(3):
+        (source / f"wide{number}").touch()
+        os.setxattr(source / f"wide{number}", "user.wide", b"x" * 60_000)
+    for path in source.iterdir():
+        os.lchown(path, ANN, ANN)
+    os.setxattr(source, acl.DEFAULT, SHARED)
+    os.setxattr(source / "sub", "user.tidefs.mode", b"nfs")
+    (source / "link").chmod(0o6755)
+    os.chown(top, 0, 77)
+    top.chmod(0o3777)
+    cluster.create_snapshot("/source", "one", volume=top.name)
+    os.setxattr(source / "link", "trusted.secret", b"1")
+    assert through_the_mount(source, top / "copy")[0] == Exit.OK
+    assert through_the_mount(f"{source}@one", top / "old")[0] == Exit.OK
+    os.removexattr(source / "link", "trusted.secret")
+    assert look(top / "copy") == look(top / "old") == look(source)
+    cluster.set_volume(top.name, bytes_max=7 * MIB // 2)
+    assert "leaves 512 KiB" in through_the_mount(source, top / "third")[1]
+
+
+@pytest.mark.parametrize("ending", ["closed", pytest.param("killed", marks=pytest.mark.full)])
+def test_the_session_of_a_users_clone_ends_with_its_command(cluster, top, ending):
+    of_ann(top)
+    source = (top / "source").stat().st_ino
+
+    async def begin():
+        session = RelayedSession(top)
+        await session.reply()
+        await session.call(CreateOwnSnapshot(source, ANN, UNFINISHED, bytes(16), is_temporary=True))
+        assert os.listdir(top / "source/.snapshots") == [UNFINISHED.decode()]
+        with pytest.raises(TideError, match="no longer exists"):  # it is above the top
+            await session.call(GetAttributes(ROOT))
+        if ending == "closed":
+            session.close()
+
+    as_user(ANN, ANN, lambda: trio.run(begin))
+    wait_until(lambda: not cluster.list_snapshots("/source", volume=top.name))
+
+
+def test_two_mounts_of_one_cluster_may_spell_it_differently(live, top, volume):
+    of_ann(top)
+    other = volume()
+    os.chown(other, ANN, ANN)
+    (second := live.directory.with_name("second")).mkdir()
+    call("mount", address_of(live), second, "--volume", other.name)
+    try:
+        assert run(top / "source", second / "root")[0] == Exit.OK
+        assert through_the_mount(top / "source", second / "ann")[0] == Exit.OK
+        assert through_the_mount(second / "ann", second / "again")[0] == Exit.OK
+        assert look(other / "root") == look(other / "again") == look(top / "source")
+    finally:
+        call("umount", second)
+
+
+def test_a_users_clone_through_coda_shares_data_and_lacks_no_change(live, top, monkeypatch):
+    of_ann(top)
+    (coda := live.directory.with_name("coda")).mkdir()
+    call("mount", live.directory, coda, "--mode", "coda", "--volume", top.name)
+    try:
+        os.listdir(coda)
+        call("disconnect", coda)
+        (coda / "offline").mkdir()
+        os.chown(coda / "offline", ANN, ANN)
+        call("reconnect", coda)
+        before = {*chunk_files(live.directory)}
+        code, output = through_the_mount(coda / "source", coda / "offline/copy")
+        assert code == Exit.OK, output
+        assert look(top / "offline/copy") == look(top / "source")
+        assert os.listdir(coda / "offline") == ["copy"]
+        assert {*chunk_files(live.directory)} <= before
+
+        call("disconnect", coda, "--weak")
+        assert through_the_mount(coda / "source", coda / "weak")[0] == Exit.OK
+        assert os.listdir(coda / "weak") == ["sub"]
+        (coda / "source/unsent").touch()
+        monkeypatch.setattr(clone_command, "REINTEGRATION_WAIT_S", 0)
+        assert "ask user 0 to run" in through_the_mount(coda / "source", coda / "other")[1]
+        assert run(coda / "source", coda / "other")[0] == Exit.OK
+        assert (top / "other/unsent").exists()
+    finally:
+        call("umount", coda)
 
 
 def test_a_machine_that_is_limited_to_a_user_clones_their_files(make_cluster, monkeypatch, stage):

@@ -1,0 +1,128 @@
+"""The session of a clone that a mount holds for a user who has no credentials.
+
+`client/vfs/clone_relay.py` describes the attributes.
+"""
+
+import errno
+import os
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
+from pathlib import Path
+from typing import TypeVar, cast
+
+import trio
+
+from ....fs.codec import decode, pack
+from ....fs.errors import Code, TideError
+from ....fs.limits import XATTR_VALUE_MAX_BYTES
+from ....fs.messages.base import Message, Request, from_wire, reply_type, to_wire
+from ....fs.messages.clones import PLACE_XATTR, RELAY_XATTR, Place, RelayedSteps
+from ....fs.messages.meta import Compound, CompoundReply, Step
+from ....fs.ports.randomness import RealRandomness
+from ...exits import Exit, Failure
+from ..snapshots.mounted import SnapshotDirectory
+from ..snapshots.relay import reply_in
+
+R = TypeVar("R", bound=Message)
+
+_OTHERWISE = "ask root to clone it, or copy the files with `cp -a`"
+
+
+def place_of(directory: SnapshotDirectory) -> Place:
+    """Where the servers have a directory. A mount of release 0.6 states no cluster."""
+    try:
+        return decode(Place, os.getxattr(directory.path, PLACE_XATTR))
+    except OSError:
+        return Place("", directory.inode)
+
+
+class RelayedSession:
+    """Implements ``SessionCalls`` through the directory ``top``, one request at a time."""
+
+    def __init__(self, top: Path) -> None:
+        self.session = 0
+        self.cluster_version = 0
+        self._top = top
+        self._name = RELAY_XATTR + RealRandomness().bytes(16).hex().encode()
+        self._number = 0
+        self._is_pending = True
+
+    async def call(self, request: Request[R], *, session: int | None = None) -> R:
+        """Send a request with the rights of this process's user, and return its reply."""
+        await self.settled()
+        is_compound = isinstance(request, Compound)
+        own = [Step(request.METHOD, list(to_wire(request)))]
+        packed = pack((session, request.steps if isinstance(request, Compound) else own))
+        with self._explained():
+            for at in range(0, len(packed), XATTR_VALUE_MAX_BYTES):
+                os.setxattr(self._top, self._name, packed[at : at + XATTR_VALUE_MAX_BYTES])
+        self._number, self._is_pending = self._number + 1, True
+        reply = await self.reply()
+        if is_compound:
+            return cast(R, reply)
+        if reply.code:
+            raise TideError(Code(reply.code), reply.detail)
+        return cast(R, from_wire(reply_type(type(request)), reply.outcomes[0].fields))
+
+    async def settled(self) -> None:
+        """Wait for the reply to a request whose caller was cancelled."""
+        if self._is_pending:
+            with suppress(TideError):
+                await self.reply()
+
+    async def reply(self) -> CompoundReply:
+        """Wait for the reply to the latest request."""
+        value, has_more = b"", True
+        while has_more:
+            await trio.lowlevel.checkpoint()  # each getxattr(2) blocks only briefly
+            with self._explained():
+                part = os.getxattr(self._top, b"%s.%d.%d" % (self._name, self._number, len(value)))
+            value, has_more = value + part[1:], not part or bool(part[0])
+        self._is_pending = False
+        try:
+            relayed = reply_in(value, RelayedSteps)
+        except TideError as error:
+            if error.code is not Code.UNKNOWN_METHOD:
+                raise
+            message = f"your clone needs release 0.7 on the metaservers: {_OTHERWISE}"
+            raise Failure(Exit.MISSING_PREREQUISITE, message, code=Code.NOT_SUPPORTED) from None
+        self.session, self.cluster_version = relayed.session, relayed.cluster_version
+        return relayed.reply
+
+    def close(self) -> None:
+        """End the session, which otherwise ends after a session lease."""
+        with suppress(OSError):
+            os.getxattr(self._top, self._name)
+
+    @contextmanager
+    def _explained(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            cause = f"{self._top} cannot relay your clone: {error.strerror};"
+            if error.errno == errno.ENODATA:
+                cause = f"your clone needs release 0.7 on the mount {self._top}: have it upgraded,"
+            raise Failure(Exit.MISSING_PREREQUISITE, f"{cause} {_OTHERWISE}") from None
+
+
+@asynccontextmanager
+async def relayed_session(directory: SnapshotDirectory) -> AsyncIterator[RelayedSession]:
+    """Open a session for the part of a mount that is in the cluster of a directory."""
+    session = RelayedSession(_top_of(directory))
+    try:
+        await session.reply()
+        yield session
+    finally:
+        session.close()
+
+
+def _top_of(directory: SnapshotDirectory) -> Path:
+    """The mount point, or the referral that leads to the directory."""
+    assert directory.mount is not None
+    top, point = directory.path.resolve(), Path(directory.mount.point)
+    cluster = place_of(directory).cluster
+    while top not in (point, top.parent):
+        if place_of(directory._replace(path=top.parent)).cluster != cluster:
+            break
+        top = top.parent
+    return top
