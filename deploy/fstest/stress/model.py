@@ -95,7 +95,7 @@ class Fault(Struct, frozen=True):
     lose contact with the servers for so long that their sessions can expire. ``loses_power``: the
     servers lose what they have not synced. ``fills_disk``: calls can fail with ENOSPC.
     ``costs``: what the isolation has cost; None if that is not known, as on servers that record
-    nothing and in mode ``coda``. ``is_pending``: the costs are still to be read.
+    nothing. ``is_pending``: the costs are still to be read.
     """
 
     kind: str

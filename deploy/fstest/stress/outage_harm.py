@@ -19,7 +19,7 @@ WORKLOAD_DEPTH = 2
 
 
 class NotReturnedError(Exception):
-    """The client has not reclaimed its silent session yet."""
+    """The client has not reclaimed its silent session, or sent its offline log, yet."""
 
 
 @dataclass
@@ -88,9 +88,7 @@ def costs_of(
     conflicts = costs(causes.changed, Harm.CONFLICT)
     found = costs(causes.read, Harm.DELAY) | conflicts
     found |= costs(causes.revoked, Harm.LOSS, is_lock=True)
-    unlocked = {
-        one.inode for one in of_client if one.kind == "lock lost" and one.at_ns >= began_s * 1e9
-    }
+    unlocked = _lost_locks(began_s, of_client)
     losses = [paths.of_change(one) for one in recorded if one.outcome in _LOSSES]
     # A process that loses a lock has crashed, and a process stays within its workload.
     crashed = {path.parts[:WORKLOAD_DEPTH] for one in causes.revoked for path in paths.of(one)}
@@ -108,8 +106,36 @@ def costs_of(
     }
     unlocked = {inode for inode in unlocked if any(map(has_cause, paths.of(inode)))}
     found |= costs(unlocked, Harm.LOSS, is_lock=True)
-    ordered = sorted(found, key=lambda cost: (cost.path, cost.harm, cost.is_lock))
-    return Costs(tuple(ordered), causes.ends_session)
+    return Costs(_ordered(found), causes.ends_session)
+
+
+def costs_of_offline_log(
+    began_s: float,
+    of_client: Sequence[Event],
+    recorded: Iterable[SavedChange],
+    conflicts: Iterable[str],
+) -> Costs | None:
+    """Like ``costs_of``, for a ``coda`` mount. Any change can have waited in the offline log, but
+    only the paths of its ``conflicts``, recorded losses and lost locks can have come to harm. The
+    client's own events name them, because the offline log has local inode numbers."""
+    paths = _Paths(of_client)
+    unlocked = [paths.of(inode) for inode in _lost_locks(began_s, of_client)]
+    if not all(unlocked):
+        return None
+    lost = {PurePath(path.lstrip("/")) for path in conflicts}
+    lost.update(*(paths.of_change(change) for change in recorded if change.outcome in _LOSSES))
+    found = {Cost(".", Harm.DELAY), *(Cost(str(path), Harm.LOSS) for path in lost)}
+    found |= {Cost(str(path), Harm.LOSS, is_lock=True) for names in unlocked for path in names}
+    return Costs(_ordered(found))
+
+
+def _lost_locks(began_s: float, of_client: Sequence[Event]) -> set[int]:
+    recent = (event for event in of_client if event.at_ns >= began_s * 1e9)
+    return {event.inode for event in recent if event.kind == "lock lost"}
+
+
+def _ordered(costs: Iterable[Cost]) -> tuple[Cost, ...]:
+    return tuple(sorted(costs, key=lambda cost: (cost.path, cost.harm, cost.is_lock)))
 
 
 _LOSSES = Outcome.LOST, Outcome.COPIED

@@ -12,11 +12,14 @@ import msgspec
 import trio
 
 from ....client.call_trace import TRACE_MAX_BYTES
+from ....client.coda.disconnected.connectivity import Order
+from ....client.coda.disconnected.phases import State
 from ....client.modes import mode_named
 from ....fs.errors import TideError
 from ....fs.flight_recorder import DIRECTORY_VARIABLE
 from ....fs.limits import GIB, MIB
 from ....fs.messages.hello import CHUNKSERVER
+from ....fs.messages.mount import ConflictEntry, ConnectionStatus, FlushLog
 from ....fs.ports.randomness import RealRandomness
 from ....fs.process.quantities import format_size
 from ...admin.leader.group_view import STATUS_TIMEOUT_MS
@@ -58,10 +61,11 @@ from .model import (
     Setting,
     Verdict,
 )
-from .outage_harm import NotReturnedError, costs_of
+from .outage_harm import NotReturnedError, costs_of, costs_of_offline_log
 from .workload_process import COMPLETES
 from .workloads.catalogue import HOLE_BYTES, MIXED, RUN
 from .workloads.file_calls import sync_directory
+from .workloads.mixed import control
 
 WORKER_BYTES, WORKER_INODES = 10 * MIB, 1_000
 """What one workload on one mount creates in a round, including the files that it deletes."""
@@ -250,8 +254,6 @@ class Testbed:
     async def _assess(self, outage: Fault) -> Costs | None:
         """Wait until the client has returned, and has sent or recorded its buffered changes."""
         (client,) = (one for one in self._clients if one.name in outage.isolates)
-        if mode_named(client.mode).disconnects:
-            return None
         while True:
             await trio.sleep(RECOVERY_S)
             with suppress(NotReturnedError):
@@ -268,12 +270,16 @@ class Testbed:
         assert self._servers is not None
         with suppress(OSError):  # only the wait for the write-back log matters
             sync_directory(Path(client.point))
+        conflicts = _settled_conflicts(client) if mode_named(client.mode).disconnects else None
         of_client, of_others, of_leaders = (
             [one.event for one in recordings.read(process.directory for process in processes)]
             for processes in ([client], set(self._clients) - {client}, self._servers.all)
         )
         since_ns = (wall_s() - now_s() + outage.began_s) * 1e9
         recorded = [one.saved for one in client.record() if one.batch.time_ns >= since_ns]
+        if conflicts is not None:
+            paths = [conflict.path for conflict in conflicts if conflict.time_ns >= since_ns]
+            return costs_of_offline_log(outage.began_s, of_client, recorded, paths)
         return costs_of(outage.began_s, of_client, of_others, of_leaders, recorded)
 
     async def _start_temporary(self) -> None:
@@ -465,3 +471,22 @@ async def open_testbed(
             with environment({DIRECTORY_VARIABLE: recordings.RINGS}):
                 await testbed.start(say, of_user)
                 yield testbed
+
+
+def _settled_conflicts(client: Client) -> list[ConflictEntry]:
+    """The conflicts of a ``coda`` mount. NotReturnedError while it can still send changes."""
+    mount = Mount(client.name, client.point, client.mode)
+    try:
+        status = control.ask(mount, FlushLog())
+        conflicts = control.conflicts_of(mount)
+    except OSError:  # the test reports a client that has crashed
+        raise NotReturnedError from None
+    is_held = bool(status.paused) or status.order == Order.DISCONNECT.value
+    if not is_held and (status.state == State.DISCONNECTED.value or _has_earlier_changes(status)):
+        raise NotReturnedError
+    return conflicts
+
+
+def _has_earlier_changes(status: ConnectionStatus) -> bool:
+    """Whether the offline log has changes from before the end of the outage."""
+    return bool(status.changes) and status.oldest_ms >= RECOVERY_S * 1000

@@ -147,7 +147,7 @@ class Worker:
     ) -> None:
         """Note that an excuse holds only if one of its causes still ``explains`` the result when
         the costs of the outages are known."""
-        if causes and self.mount.mode != "coda":  # any fault can take such a mount offline
+        if causes:
             self._presumed.append(({one.began_s for one in causes}, explains, otherwise))
 
     def check_presumed(self) -> None:

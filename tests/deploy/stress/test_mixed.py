@@ -37,7 +37,14 @@ def test_every_guarantee_is_checked_and_nothing_remains(make_cluster):
     cluster = make_cluster()
     options = "--mode", "nfs", "--duration", "5s", "--verbose"
     done = cluster.call("stress", cluster.directory, *MIXED, *options)
-    for subject in ("private file", "in the trash", "snapshot", "EDQUOT", "offline periods"):
+    for subject in (
+        "private file",
+        "in the trash",
+        "snapshot",
+        "EDQUOT",
+        "offline periods",
+        "hoard",
+    ):
         assert subject in done.stdout
     assert "omitting the" not in done.stderr.replace("omitting the fault", "")
     assert_untouched(cluster, cluster.mount())

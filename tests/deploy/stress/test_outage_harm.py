@@ -12,7 +12,7 @@ from tidefs.client.salvage_record import record_of
 from tidefs.client.vfs.mount_xattrs import STATS_XATTR
 from tidefs.client.wholefile.cache_dir import directory_of
 from tidefs.deploy.fstest.stress.checkers.costs import Harm
-from tidefs.deploy.fstest.stress.outage_harm import NotReturnedError, costs_of
+from tidefs.deploy.fstest.stress.outage_harm import NotReturnedError, costs_of, costs_of_offline_log
 from tidefs.deploy.fstest.stress.workloads.file_calls import sync_directory
 from tidefs.deploy.fstest.testbed.time_source import now_s
 from tidefs.fs.flight_recorder import DIRECTORY_VARIABLE, NAMED, RING_SUFFIX, Event, events_in
@@ -57,6 +57,19 @@ def test_a_recorded_loss_needs_a_cause_in_its_own_file(inode, kind, harms):
 
 def test_the_costs_are_unknown_without_the_name_of_a_harmed_file():
     assert costs_of_a_lost_write((11, "lease granted", {"session": 2}), names="a") is None
+
+
+def test_an_outage_of_a_coda_mount_loses_only_conflicts_and_locks():
+    events = [
+        Event(1, 7, NAMED, {"parent": ROOT, "name": "locked"}),
+        Event(2, 8, "lock lost", {}),  # before the outage
+        Event(2 * 10**9, 7, "lock lost", {}),
+    ]
+    costs = costs_of_offline_log(1, events, [], ["/contested"])
+    harms = [costs.harm_to(name) for name in ("contested", "locked", "other")]
+    assert harms == [Harm.LOSS, Harm.LOSS, Harm.DELAY]
+    assert costs.locks_in(".") == ["locked"]
+    assert costs_of_offline_log(0, events, [], []) is None
 
 
 def buffers_a_rewrite(descriptor):

@@ -1,16 +1,25 @@
 """The workloads that run programs, on a local directory."""
 
+import json
 import os
 import re
 import subprocess
 import sys
+from contextlib import nullcontext
 
 import pytest
-from tidefs.deploy.fstest.stress.model import CannotContinueError, Fault, Verdict, ViolationError
+from tidefs.deploy.fstest.stress.model import (
+    CannotContinueError,
+    Fault,
+    Mount,
+    Verdict,
+    ViolationError,
+)
 from tidefs.deploy.fstest.stress.outcome import Outcome
 from tidefs.deploy.fstest.stress.report import text as text_report
 from tidefs.deploy.fstest.stress.report.as_json import as_json
 from tidefs.deploy.fstest.stress.report.page import page
+from tidefs.deploy.fstest.stress.worker import STATS
 from tidefs.deploy.fstest.stress.workloads import programs
 from tidefs.deploy.fstest.stress.workloads.commands import anchored
 from tidefs.deploy.fstest.stress.workloads.programs import Fio, StressNg
@@ -110,6 +119,18 @@ def test_only_a_fault_that_can_cause_errors_excuses_a_failure(tmp_path, effects,
         else:
             with pytest.raises(ViolationError):
                 round_.run(1)
+
+
+@pytest.mark.parametrize("state", ["connected", "disconnected"])
+def test_a_fault_excuses_a_coda_mount_only_if_it_was_offline(tmp_path, state):
+    status = {"connection": {"state": state, "state_ms": 10**6}}
+    os.setxattr(tmp_path, STATS, json.dumps(status).encode())
+    with commands(tmp_path, "false") as round_:
+        for worker in round_.workers:
+            worker.mount = Mount(worker.mount.name, str(tmp_path), "coda")
+        round_.fault()
+        with pytest.raises(ViolationError) if state == "connected" else nullcontext():
+            round_.run(1)
 
 
 @pytest.mark.parametrize("excused_runs", [0, 2])

@@ -402,8 +402,11 @@ class Access:
         violation = ViolationError(READS, detail, self.file.steps, [self.file.name])
         mounts = [change.mount.name for change in self.file.at_risk(self._mounts)]
 
+        # A ``coda`` mount shares no files during faults, and shows its own late changes.
+        least = Harm.LOSS if self._worker.mount.mode == "coda" else Harm.DELAY
+
         def explains(fault: Fault) -> bool:
-            is_harmed = any(fault.harms(mount, Harm.DELAY, self.file.name) for mount in mounts)
+            is_harmed = any(fault.harms(mount, least, self.file.name) for mount in mounts)
             return is_harmed or not fault.isolates
 
         self._worker.presume(causes, explains, violation)

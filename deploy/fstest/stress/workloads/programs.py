@@ -30,7 +30,7 @@ from ..model import (
     Verdict,
     ViolationError,
 )
-from ..worker import POLL_S, InterruptedByFaultError, Worker
+from ..worker import POLL_S, Connection, InterruptedByFaultError, Worker
 from .base import Workload
 from .file_calls import remove_tree, sync_directory
 
@@ -148,7 +148,7 @@ class JobRunner:
         for run in [*self._latest[worker].values()]:
             faults = worker.log.since(run.began_s)
             is_hit = any(can_cause_errors(one, worker.mount, run.began_s, ".") for one in faults)
-            if run.has_failed or is_hit:
+            if run.has_failed or is_hit or (faults and _was_offline(worker, run.began_s)):
                 wait_for_recovery(worker)
                 directory = self._new_directory(worker, next(self._numbers[worker]))
                 self._run(worker, run.number, directory, is_last=True)
@@ -215,22 +215,29 @@ class JobRunner:
 
 def can_cause_errors(fault: Fault, mount: Mount, began_s: float, *directories: str | Path) -> bool:
     """Whether a correct program on the mount can fail because of the fault, if it began then and
-    uses these directories. A power loss can undo unsynced writes, and any fault can take a ``coda``
-    mount offline."""
+    uses these directories. A power loss can undo unsynced writes."""
     is_affected = mount.name in fault.restarts or any(
         fault.fails_calls(mount.name, directory, began_s) for directory in directories
     )
-    return is_affected or fault.fills_disk or fault.loses_power or mount.mode == "coda"
+    return is_affected or fault.fills_disk or fault.loses_power
+
+
+def _was_offline(worker: Worker, since_s: float) -> bool:
+    """Whether a ``coda`` mount can have refused uncached files since then."""
+    connection, until_s = Connection(worker), now_s()
+    connection.probe()
+    return not connection.was_connected(since_s, until_s)
 
 
 def _excuse(worker: Worker, step: Step, directory: Path, failure: ViolationError) -> None:
     """InterruptedByFaultError if a fault explains the failure of a run."""
     recent = [one for one in worker.log.since(step.began_s - AFTERMATH_S) if one.kind != COMMAND]
     faults = recent + worker.log.since(step.began_s)
+    was_offline = bool(faults) and _was_offline(worker, step.began_s)
 
     def explains(fault: Fault) -> bool:
         own = directory.relative_to(worker.directory)
-        return can_cause_errors(fault, worker.mount, step.began_s, own, SHARED)
+        return was_offline or can_cause_errors(fault, worker.mount, step.began_s, own, SHARED)
 
     if causes := [*filter(explains, faults)]:
         worker.presume(causes, explains, failure)

@@ -105,7 +105,7 @@ class Actor:
         self.paused = ""
         self.deliveries: list[Delivery] = []
         self._underway: list[Delivery] = []
-        self._can_work_offline = worker.mount.mode == control.OFFLINE_MODE
+        self.can_work_offline = worker.mount.mode == control.OFFLINE_MODE
 
     @property
     def has_sent_all(self) -> bool:
@@ -121,21 +121,33 @@ class Actor:
         expected: Collection[int] = (),
         syncs_since_s: float = inf,
     ) -> Iterator[Directory]:
-        """One operation of the worker in ``directory``, which is relative to the workload's. The
-        laptop also expects ENONET."""
+        """As ``operation``. The laptop also expects ENONET."""
         errors = [*expected, *[errno.ENONET] * self.is_laptop]
-        file = self._relative(directory)
         try:
-            with (
-                self.worker.operation(what, errors, file=file, syncs_since_s=syncs_since_s) as step,
-                file_calls.opened(self.worker.directory / directory, os.O_DIRECTORY) as descriptor,
-                acting_as(user),
-            ):
-                yield Directory(descriptor)
+            with self.operation(what, directory, user, errors, syncs_since_s) as opened:
+                yield opened
         except OSError as error:
             if error.errno == errno.ENONET:
-                self._check_disconnection(step, file)
+                self._check_disconnection(self.worker.recent[-1], self._relative(directory))
             raise
+
+    @contextmanager
+    def operation(
+        self,
+        what: str,
+        directory: Path,
+        user: int | None,
+        expected: Collection[int],
+        syncs_since_s: float,
+    ) -> Iterator[Directory]:
+        """One operation of the worker in ``directory``, which is relative to the workload's."""
+        file = self._relative(directory)
+        with (
+            self.worker.operation(what, expected, file=file, syncs_since_s=syncs_since_s),
+            file_calls.opened(self.worker.directory / directory, os.O_DIRECTORY) as descriptor,
+            acting_as(user),
+        ):
+            yield Directory(descriptor)
 
     def _relative(self, directory: Path) -> str:
         return os.path.relpath(self.worker.directory / directory, self.worker.directory)
@@ -189,7 +201,7 @@ class Actor:
         if self.is_offline:
             return False
         is_direct = has_sent_all = True
-        if self._can_work_offline:
+        if self.can_work_offline:
             with self.worker.operation("query the connection") as step:
                 status = control.ask(self.worker.mount, FlushLog())
                 step.result = f"{status.state}, {status.changes} changes to send"

@@ -11,7 +11,15 @@ from ......client.mount import status_file
 from ......fs.errors import Code, TideError
 from ......fs.limits import TAKEOVER_COMMIT_MS
 from ......fs.messages.base import Message, Request
-from ......fs.messages.mount import ConflictEntry, ConnectionStatus, ListConflicts, OrderConnection
+from ......fs.messages.mount import (
+    AddToHoard,
+    ConflictEntry,
+    ConnectionStatus,
+    GetWalk,
+    ListConflicts,
+    OrderConnection,
+    StartWalk,
+)
 from .....admin.mounts.call import call_mount
 from .....admin.mounts.client import REPEATABLE, RETRY_S, may_get_successor
 from ....testbed.time_source import now_s
@@ -20,6 +28,7 @@ from ...model import Mount
 R = TypeVar("R", bound=Message)
 
 OFFLINE_MODE = "coda"
+HOARD_PRIORITY = 100
 TIMEOUT_MS = 600_000
 """A paused client answers when it is resumed."""
 
@@ -44,6 +53,20 @@ def ask(mount: Mount, request: Request[R]) -> R:
 def order(mount: Mount, wanted: Order) -> None:
     """Disconnect the mount, or let it reconnect."""
     ask(mount, OrderConnection(wanted.value))
+
+
+def hoard(mount: Mount, path: str) -> None:
+    """Add a directory to the hoard, and wait until all its files are available."""
+    ask(mount, AddToHoard(path, HOARD_PRIORITY, recursive=True))
+    while True:
+        walk = ask(mount, StartWalk(fetch=True))
+        while walk.running:
+            Event().wait(RETRY_S)
+            walk = ask(mount, GetWalk())
+        if walk.missing or walk.trouble:
+            raise OSError(errno.ENODATA, walk.trouble or "it is not hoarded completely", path)
+        if walk.checked_ns:  # otherwise the walk had begun before the path was added
+            return
 
 
 def has_sent_all(status: ConnectionStatus) -> bool:

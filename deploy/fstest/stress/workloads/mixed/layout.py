@@ -10,7 +10,7 @@ from typing import TypeVar
 
 from ......client.coda.disconnected.connectivity import Order
 from ......fs.errors import Code, TideError
-from ......fs.messages.mount import FlushLog, SettleConflict
+from ......fs.messages.mount import FlushLog, RemoveFromHoard, SettleConflict
 from ......fs.messages.quotas import OwnerKind
 from ......fs.messages.snapshots import ListSnapshots, RemoveSnapshot
 from ......fs.messages.volumes import ListVolumes, RemoveVolume, Settings
@@ -28,6 +28,7 @@ from ..catalogue import MIXED
 from ..file_calls import sync_directory
 from ..snapshot_calls import remove_snapshots
 from . import control
+from .hoarded_files import hoard_path
 
 T = TypeVar("T")
 
@@ -145,6 +146,8 @@ def remove(setting: Setting) -> None:
             control.order(setting.laptop, Order.NONE)
     for mount in [*setting.mounts, *filter(None, [setting.laptop])]:
         if mount.mode == control.OFFLINE_MODE:
+            with suppress(OSError):  # the round may have ended before the path was added
+                control.ask(mount, RemoveFromHoard(hoard_path(setting, mount.name)))
             with suppress(OSError):
                 _drain(mount)
     own = {volume_name(setting, directory) for directory in (FILES, LIMITED)}

@@ -17,6 +17,7 @@ from . import layout
 from .actor import Actor, label_of
 from .control import OFFLINE_MODE
 from .documents import Documents, check_cause, document_in, listed_by
+from .hoarded_files import AVAILABLE, HoardedFiles
 from .layout import DOCUMENTS, FILES, LIMITED, Layout
 from .limited_files import LimitedFiles
 from .own_files import PRIVATE, OwnFiles
@@ -42,11 +43,16 @@ class Mixed(Workload):
         self._documents = Documents(self._ordinary)
         self._limited = LimitedFiles([*self._actors.values()], self._layout)
         self._files = OwnFiles([*self._actors.values()], self._layout)
+        self._hoards = {
+            actor: HoardedFiles(actor) for actor in self._actors.values() if actor.can_work_offline
+        }
         self._trash: Trash | None = Trash(self._files)
         self._snapshots: Snapshots | None = Snapshots(self._files)
         self._switch_s = 0.0
         """When the laptop disconnects or reconnects next."""
         self._is_order_unknown = False
+        self._restarted: set[Actor] = set()
+        """The killed mounts that have not read their hoarded files since."""
 
     @classmethod
     def mounts(cls, setting: Setting) -> list[Mount]:
@@ -63,6 +69,8 @@ class Mixed(Workload):
         first, files = self._ordinary[0], self._files
         self._layout.create(first.worker)
         self._documents.create()
+        for hoard in self._hoards.values():
+            hoard.create(self.setting)
         files.create(first)
         self._try_snapshots(first)
         files.remove(first, files.take(first))
@@ -86,6 +94,9 @@ class Mixed(Workload):
     def step(self, worker: Worker) -> None:
         actor = self._actors[worker]
         with suppress(OSError):  # an expected error; the checks decide whether it was right
+            if actor in self._restarted:  # before the laptop reconnects
+                self._hoards[actor].read_all()
+                self._restarted.discard(actor)
             if actor.is_laptop and (self._is_order_unknown or now_s() >= self._switch_s):
                 self._switch(actor)
             actions = self._actions(actor)
@@ -102,6 +113,8 @@ class Mixed(Workload):
             actions[self._limited.end_pause] = 10
         if actor.is_laptop and not (actor.is_offline or actor.has_sent_all):
             return {**actions, lambda actor: actor.poll(now_s()): 20}  # let the offline log drain
+        if actor in self._hoards:
+            actions[self._hoards[actor].act] = 4
         if self._layout.quotas:  # a refusal can take 3 s, which also delays a reintegration
             actions[self._limited.change] = 2 if actor.is_laptop else 3
         if actor.is_offline or not actor.is_laptop:
@@ -140,7 +153,10 @@ class Mixed(Workload):
         self._documents.cache(laptop)
 
     def interrupted(self, worker: Worker, error: InterruptedByFaultError) -> None:
-        if self._actors[worker].is_laptop and error.restarted:
+        actor = self._actors[worker]
+        if actor in self._hoards and error.restarted:
+            self._restarted.add(actor)
+        if actor.is_laptop and error.restarted:
             self._is_order_unknown = True
             self._laptop.note_restart()
 
@@ -167,6 +183,10 @@ class Mixed(Workload):
         for conflict in listed:
             check_cause(conflict, documents, refused)
         checks.append(Check(MIXED, HAS_CAUSE, Verdict.PASSED, len(listed) + len(documents)))
+        for hoard in self._hoards.values():
+            hoard.read_all()
+        reads = sum(hoard.reads for hoard in self._hoards.values())
+        checks.append(Check(MIXED, AVAILABLE, Verdict.PASSED, reads))
         if len(self._layout.users) > 1:
             checks.append(Check(MIXED, PRIVATE, Verdict.PASSED, len(self._files.denials)))
         if self._trash is not None:
