@@ -1,4 +1,4 @@
-"""Stores the changes that a connected mount has in flight, apart from its tree. Pure.
+"""Stores the changes that a connected mount has in flight, apart from its tree.
 
 The tree has only what the servers have confirmed. A change is committed here before it is sent,
 and one commit removes it and records the reply in the tree. So the journal always has all that the

@@ -131,7 +131,7 @@ class ClientHost(Process):
     def stop(self, *, machine: bool) -> None:
         assert self._watched is not None
         self._watched.dead = True
-        if is_behind(self.cluster, self.host):
+        if machine and is_behind(self.cluster, self.host):
             self.cluster.trace.note("fault", f"{self.host} had not noted its last changes")
             self._is_behind = True
         self.lost_power = machine

@@ -62,7 +62,7 @@ def unsent(cluster: Cluster) -> list[str]:
 
 def is_behind(cluster: Cluster, host: str) -> bool:
     """Whether the servers may have applied a change that the mount has not recorded. If the mount
-    restarts offline, it does not know of that change."""
+    loses power and restarts offline, it does not know of that change."""
     mount = cluster.mounts.get(host)
     if mount is None or mount.disconnection is None:
         return False
