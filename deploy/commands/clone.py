@@ -1,7 +1,6 @@
 """``tidefs clone``: a writable copy of a directory tree that shares the data of its source."""
 
 import os
-import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -143,25 +142,25 @@ def _send_changes(order: Order, source: SnapshotDirectory, parent: SnapshotDirec
             if directory.mount.owner == os.geteuid():
                 own[directory.mount.point] = directory
             else:
-                _await_reintegration(directory.path, directory.mount)
+                trio.run(_await_reintegration, directory.path, directory.mount)
     for point, directory in own.items():
         mounted.send_local_work(directory, point)
     for directory in (source, parent):
         sync_directory(directory.path)  # it may be only in the write-back log
 
 
-def _await_reintegration(path: Path, mount: Mount) -> None:
+async def _await_reintegration(path: Path, mount: Mount) -> None:
     """Only the owner of a ``coda`` mount can make it send its offline log."""
-    deadline_s = time.monotonic() + REINTEGRATION_WAIT_S
+    deadline_s = trio.current_time() + REINTEGRATION_WAIT_S
     while changes := stats_of(str(path)).get("connection", {}).get("changes"):
-        if time.monotonic() > deadline_s:
+        if trio.current_time() > deadline_s:
             raise Failure(
                 Exit.FAILURE,
                 f"the clone would lack {count(changes, 'unsent change')} of {mount.point}: repeat"
                 f" the command when the mount has sent them, or ask user {mount.owner} to run"
                 f" `tidefs reconnect {shell_word(mount.point)}`",
             )
-        time.sleep(POLL_S)
+        await trio.sleep(POLL_S)
 
 
 async def _clone(

@@ -9,6 +9,8 @@ The log does not record the user, so a change is checked just before it is propo
 checks a system call before the mount sends it.
 """
 
+from __future__ import annotations
+
 from typing import Any
 
 from msgspec.structs import replace
