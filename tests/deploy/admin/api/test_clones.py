@@ -14,6 +14,7 @@ from tidefs import admin
 from tidefs.deploy import cli
 from tidefs.deploy.admin.clones import batches, copier, rules
 from tidefs.deploy.admin.clones.relay import RelayedSession
+from tidefs.deploy.admin.mounts.call import sync
 from tidefs.deploy.commands import clone as clone_command
 from tidefs.deploy.commands.clone import split_source
 from tidefs.deploy.exits import Exit
@@ -367,6 +368,7 @@ def test_a_users_clone_preserves_all_that_needs_no_privilege(cluster, top):
 @pytest.mark.parametrize("ending", ["closed", pytest.param("killed", marks=pytest.mark.full)])
 def test_the_session_of_a_users_clone_ends_with_its_command(cluster, top, ending):
     of_ann(top)
+    sync(top / "source")  # as the command does: the new owner may be only in the write-back log
     source = (top / "source").stat().st_ino
 
     async def begin():
@@ -379,7 +381,7 @@ def test_the_session_of_a_users_clone_ends_with_its_command(cluster, top, ending
         if ending == "closed":
             session.close()
 
-    as_user(ANN, ANN, lambda: trio.run(begin))
+    assert as_user(ANN, ANN, lambda: trio.run(begin)) is None
     wait_until(lambda: not cluster.list_snapshots("/source", volume=top.name))
 
 
@@ -417,7 +419,8 @@ def test_a_users_clone_through_coda_shares_data_and_lacks_no_change(live, top, m
 
         call("disconnect", coda, "--weak")
         assert through_the_mount(coda / "source", coda / "weak")[0] == Exit.OK
-        assert os.listdir(coda / "weak") == ["sub"]
+        assert look(top / "weak") == look(top / "source")
+        wait_until(lambda: os.listdir(coda / "weak") == ["sub"])  # it revalidates in the background
         (coda / "source/unsent").touch()
         monkeypatch.setattr(clone_command, "REINTEGRATION_WAIT_S", 0)
         assert "ask user 0 to run" in through_the_mount(coda / "source", coda / "other")[1]
