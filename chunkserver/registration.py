@@ -25,6 +25,7 @@ from ..fs.messages.chunkservers import CheckChunkservers, DownChunkservers
 from ..fs.messages.disks import ReportDisks
 from ..fs.messages.locations import ServerAddress
 from ..fs.ports import Ports
+from ..fs.releases import THIS_RELEASE
 from ..fs.rpc.handshake import Identity
 from ..fs.rpc.peer import Handler, Peer
 from .capabilities import CapabilityCheck
@@ -229,6 +230,7 @@ class Reporter:
                 free_bytes,
                 self._labels,
                 stores_ends=True,
+                release=THIS_RELEASE,
             )
             while (answer := await peer.call(request(self._generation.number))).later_generation:
                 await self._generation.catch_up(peer, self._store, answer.later_generation)

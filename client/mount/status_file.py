@@ -26,6 +26,7 @@ from ...fs.messages.health import InternalErrors
 from ...fs.messages.meta import Position
 from ...fs.process.proc_stat import stat_fields
 from ...fs.process.quantities import format_size
+from ...fs.releases import THIS_RELEASE
 from ..fuse.mountinfo import Mount
 
 STATUS_MAX_BYTES = 4096
@@ -99,6 +100,7 @@ class Status(msgspec.Struct, frozen=True):
     """Why member clusters cannot be used, with the remedies."""
     is_unmounted: bool = False
     """Whether the process has stopped serving the kernel."""
+    release: str = ""
 
 
 class StatusFile:
@@ -117,6 +119,7 @@ class StatusFile:
             driver,
             socket=self.socket.name,
             takeover=self.takeover_socket.name,
+            release=THIS_RELEASE,
         )
         if fits(options):
             self._status = msgspec.structs.replace(self._status, options=tuple(options))

@@ -28,6 +28,7 @@ from ...fs.messages.meta import Alive, CloseSession, KeepAlive, OpenSession, Sto
 from ...fs.messages.monitoring import GetTransfers, Transfers
 from ...fs.messages.referrals import ListWriters
 from ...fs.ports import Ports
+from ...fs.releases import THIS_RELEASE
 from ...fs.round_trip import RoundTrip
 from ...fs.rpc.backoff import Backoff
 from ...fs.rpc.connection import Mutation
@@ -458,6 +459,7 @@ class LinkKeeper:
             owner.retains_replies,
             owner.reclaims,
             owner.mount,
+            THIS_RELEASE,
         )
         sent_ns = self._now_ns()
         opened = await peer.call(request)

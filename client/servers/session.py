@@ -23,6 +23,7 @@ from ...fs.messages.meta import (
     ResumeSession,
     StoredReply,
 )
+from ...fs.releases import THIS_RELEASE
 from ...fs.rpc.connection import Mutation
 
 REPEATED = frozenset(
@@ -152,6 +153,7 @@ def resumption(
             claims[start:end],
             reclaims,
             mount,
+            THIS_RELEASE,
         )
 
 

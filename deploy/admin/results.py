@@ -26,7 +26,8 @@ class Alert:
 @dataclass(frozen=True)
 class Server:
     """One server. ``pid`` is 0 if it is not running. ``state``: the role of a metaserver in the
-    group (leader, follower, learner, ...), or up, down, unreachable."""
+    group (leader, follower, learner, ...), or up, down, unreachable. ``release``: such as
+    "0.7.0" or "0.6 or older"; empty if it is not known."""
 
     role: str
     id: str
@@ -38,6 +39,7 @@ class Server:
     total_bytes: int = 0
     free_bytes: int = 0
     chunks: int = 0
+    release: str = ""
 
 
 @dataclass(frozen=True)
@@ -73,12 +75,13 @@ class MountConnection:
 class Mount:
     """One mount on this machine. ``driver``: kernel or pyfuse3; empty before the driver is chosen,
     or if another user owns the mount. ``connection`` is set only for this user's mounts that can
-    work offline."""
+    work offline. ``release``: as in ``Server``."""
 
     mount_point: str
     pid: int
     driver: str
     connection: MountConnection | None = None
+    release: str = ""
 
 
 @dataclass(frozen=True)
@@ -237,6 +240,7 @@ class ClientSession:
     disconnected, silent or ending. ``silent``: its session lease has ended, and it is retained for
     up to ``lease_left_ms``. ``held_bytes``: the data of its deleted files that only silent sessions
     have open. ``protected_ms``: how much longer readers cannot revoke its locks.
+    ``release``: as in ``Server``.
     """
 
     session: int
@@ -256,6 +260,7 @@ class ClientSession:
     silent: bool = False
     held_bytes: int = 0
     protected_ms: int = 0
+    release: str = ""
 
 
 @dataclass(frozen=True)

@@ -12,7 +12,7 @@ from ..console import table
 from ..exits import Exit, Failure
 from .common import json_option, print_json, print_lines, source_argument
 
-HEADING = ["NAME", "ID", "STATE", "USED", "SPACE", "CHUNKS", "LABELS", "HOST"]
+HEADING = ["NAME", "ID", "STATE", "USED", "SPACE", "CHUNKS", "LABELS", "HOST", "RELEASE"]
 
 _servers = click.argument("servers", metavar="NAME|ID...", nargs=-1, required=True)
 
@@ -133,4 +133,5 @@ def _row(one: ChunkserverReport) -> list[str]:
         f"{one.chunks:,}",
         " ".join(one.labels) or "-",
         one.host or "-",
+        one.release or "-",
     ]

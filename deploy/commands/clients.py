@@ -14,7 +14,7 @@ from ..api.admin.commands import without_session
 from ..console import confirm, count, echo, on_one_line, table
 from .common import as_json_fields, json_option, print_json, source_argument
 
-HEADING = "SESSION HOST PID ACCESS ADDRESS STATE AGE IDLE LEASES LOCKS OPEN HELD"
+HEADING = "SESSION HOST PID ACCESS ADDRESS STATE AGE IDLE LEASES LOCKS OPEN HELD RELEASE"
 
 
 @click.group(help=f"List the clients of a cluster, or evict one.\n\nSOURCE is {HELP}.")
@@ -100,6 +100,7 @@ def _row(one: ClientSession) -> list[str]:
         str(one.locks),
         str(one.open_files),
         format_size(one.held_bytes) if one.silent else "-",
+        one.release or "-",
     ]
 
 

@@ -69,7 +69,7 @@ def _confirm_lowering(plan: ReplicaCountSet, replicas: int, *, yes: bool) -> Non
 
 TIMEOUT_DEFAULT = "10min"
 HEADING = ["NAME", "ID", "PID", "ROLE", "TERM", "COMMIT", "APPLIED", "LAG", "SNAPSHOT"]
-HEADING += ["ELECTIONS", "ADDRESS", "HOST"]
+HEADING += ["ELECTIONS", "ADDRESS", "HOST", "RELEASE"]
 
 
 _timeout = click.option(
@@ -303,6 +303,7 @@ def _row(member: MemberReport) -> list[str]:
         "-" if down else str(member.elections),
         " ".join(member.addresses),
         member.host or "-",
+        member.release or "-",
     ]
 
 

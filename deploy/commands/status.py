@@ -135,6 +135,7 @@ def _lines(report: Status, access: str, notices: list[str]) -> list[str]:
     lines += [f"cache    {notice}" for notice in notices]
     if report.servers:
         heading = ["ROLE", "NAME", "ID", "PID", "STATE", "FREE", "CHUNKS", "ADDRESS", "HOST"]
+        heading += ["RELEASE"]
         lines += ["", *table([heading, *(_row(server) for server in report.servers)])]
     if report.member_clusters:
         rows = [
@@ -161,6 +162,7 @@ def _findings(report: Status) -> list[str]:
 def _mount_line(mount: Mount, *, is_reachable: bool) -> str:
     if mount.connection and not is_reachable:  # the first alert says why no server answers
         mount = replace(mount, connection=replace(mount.connection, trouble=""))
+    release = f", release {mount.release}" if mount.release else ""
     driver = f", {mount.driver} driver" if mount.driver else ""
     connection = f": {describe_connection(mount.connection)}" if mount.connection else ""
     if mount.connection and mount.connection.refused:
@@ -169,7 +171,7 @@ def _mount_line(mount: Mount, *, is_reachable: bool) -> str:
             f". See `tidefs conflicts list {point}`; `tidefs salvage {point} DESTINATION` exports"
             " the refused files"
         )
-    return f"mount    {mount.mount_point} (pid {mount.pid}{driver}){connection}"
+    return f"mount    {mount.mount_point} (pid {mount.pid}{release}{driver}){connection}"
 
 
 def _row(server: Server) -> list[str]:
@@ -183,4 +185,5 @@ def _row(server: Server) -> list[str]:
         str(server.chunks),
         " ".join(server.addresses),
         server.host or "-",
+        server.release or "-",
     ]

@@ -467,6 +467,8 @@ class Register(Request[Registered]):
     """See `chunkserver/generation.py`. None: the release has no generations."""
     stores_ends: Since2[bool] = False
     """Always true. Without it, a leader of release 0.6 opens no tails."""
+    release: Since2[str] = ""
+    """That of the sender (`fs/releases.py`)."""
 
 
 class ChunkReport(Message):

@@ -18,6 +18,7 @@ class Chunkserver(Message):
     total_bytes: int
     free_bytes: int
     chunks: int
+    release: Since2[str] = ""  # empty while it is down
 
 
 class Chunkservers(Message):

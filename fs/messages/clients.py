@@ -35,6 +35,7 @@ class ClientSession(Message):
     silent: Since2[bool] = False
     held_bytes: Since2[int] = 0
     protected_ms: Since2[int] = 0
+    release: Since2[str] = ""  # empty: not known to this leader
 
 
 class ClientSessions(Message):

@@ -189,6 +189,7 @@ class ServerStatus(Message):
     total_bytes: int
     free_bytes: int
     chunks: int
+    release: Since2[str] = ""  # of a chunkserver that is up; a metaserver reports its own
 
 
 class Status(Message):
@@ -219,6 +220,11 @@ class Status(Message):
     backup_bytes: Since2[int] = 0
     """Data that only the pins of metadata backups hold."""
     has_referrals: Since2[bool] = False
+    cluster_version: Since2[int] = 0
+    cluster_version_max: Since2[int] = 0
+    """The newest cluster version that the leader supports; 0: it states neither."""
+    older_sessions: Since2[int] = 0
+    """The number of sessions whose clients run an older release than the leader."""
 
 
 # --- reads -----------------------------------------------------------------------------------
@@ -470,6 +476,8 @@ class OpenSession(Request[SessionOpened]):
     retains_replies: Since2[bool] = False
     reclaims: Since2[bool] = False
     mount: Since2[int] = 0
+    release: Since2[str] = ""
+    """That of the sender (`fs/releases.py`)."""
 
 
 @method(0x0121)
@@ -491,6 +499,7 @@ class ResumeSession(Request[Alive]):
     True if that preceded cluster version 5."""
     mount: Since2[int] = 0
     """As in ``OpenSession``."""
+    release: Since2[str] = ""
 
 
 @method(0x0122)

@@ -235,6 +235,7 @@ class MemberStatus(Message):
     spare_bytes: int = 0  # free space until changes are refused; negative while they are refused
     has_lost_records: Since2[bool] = False  # its log lacks records that it has acknowledged
     lacks_inodes: Since2[bool] = False  # on its disk
+    release: Since2[str] = ""  # see fs/releases.py
 
 
 @method(0x0420)

@@ -31,6 +31,7 @@ from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.locations import ServerAddress
 from ...fs.messages.meta import Commit, NewChunk
 from ...fs.ports.randomness import Randomness
+from ...fs.releases import release_of
 from ...fs.rpc.peer import Peer
 from ..config import MetaserverConfig
 from ..replication.driver import Driver, perform_with_retry
@@ -166,6 +167,7 @@ class ChunkManager:
             request.free_bytes,
             self._clock.now_ns(),
             request.labels,
+            release_of(request.release),
         )
         if before is not None:
             before.close("it registered on another connection")

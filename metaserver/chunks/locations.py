@@ -53,6 +53,7 @@ class Chunkserver:
         self.forgotten = False
         """Whether the server was removed permanently. A late reply from it may still arrive."""
         self.pid = 0
+        self.release = ""
         self.total_bytes = 0
         self.free_bytes = 0
         self.lacks_inodes = False
@@ -182,6 +183,7 @@ class Chunkservers:
         free_bytes: int,
         now_ns: int,
         labels: Collection[str] = (),
+        release: str = "",
     ) -> None:
         """Mark a server as up. Its previous chunk list applies until the new report is complete.
 
@@ -197,6 +199,7 @@ class Chunkservers:
         server.draining = address.server in self._draining
         server.forgotten = False
         server.pid = pid
+        server.release = release
         server.clock_error_ns = 0
         server.internal_errors = None
         server.connected = True

@@ -156,6 +156,7 @@ def _described(server: locations.Chunkserver) -> Chunkserver:
         server.total_bytes,
         server.free_bytes,
         len(server.replicas),
+        server.release if server.connected else "",
     )
 
 

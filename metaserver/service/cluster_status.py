@@ -1,5 +1,6 @@
 """Answers GetStatus and GetSpace from the leader's view of the cluster."""
 
+from collections import Counter
 from collections.abc import Iterator
 
 from ...fs.attributes import Kind
@@ -8,12 +9,14 @@ from ...fs.messages.meta import GetSpace, Space, Status
 from ...fs.messages.quotas import Owner, OwnerKind
 from ...fs.messages.volumes import Volume, VolumeState
 from ...fs.process.quantities import format_size
+from ...fs.releases import THIS_RELEASE, release_order
 from ..sessions.coherence import Answered
 from ..state.quota_reads import free_bytes_of_owners, owner_notes
 from ..state.read_requests import Answer
 from ..state.snapshot_reads import live_inode_for
 from ..state.snapshots.held_space import TOTAL
 from ..state.tables.inode import Inode
+from ..state.versions import NEWEST
 from . import chunkservers
 from .health.checks import alerts
 from .leader import Leader
@@ -112,6 +115,17 @@ def status(leader: Leader, *, limited: bool) -> Status:
         alerts=found,
         in_maintenance=sorted(leader.windows.remaining_ms()),
         has_referrals=any(one.location for one in leader.state.tables.volume_states.all()),
+        cluster_version=totals.version,
+        cluster_version_max=NEWEST,
+        older_sessions=_older_sessions(leader),
+    )
+
+
+def _older_sessions(leader: Leader) -> int:
+    return sum(
+        sessions
+        for release, sessions in Counter(leader.sessions.releases.values()).items()
+        if release and release_order(release) < release_order(THIS_RELEASE)
     )
 
 

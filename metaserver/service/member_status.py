@@ -8,6 +8,7 @@ from ...fs.errors import TideError
 from ...fs.messages.locations import ServerAddress
 from ...fs.messages.raft import Configuration, MemberStatus, Metrics
 from ...fs.ports.clock import Clock, elapsed_ns
+from ...fs.releases import THIS_RELEASE
 from ..config import MetaserverConfig
 from ..raft.contract import Role
 from ..replication.checkpointer import Checkpointer
@@ -83,6 +84,7 @@ class MemberView:
             spare_bytes=driver.space.space().spare_bytes if driver.space is not None else 0,
             has_lost_records=driver.has_lost_records,
             lacks_inodes=driver.space is not None and driver.space.lacks_inodes(),
+            release=THIS_RELEASE,
         )
 
     async def obstacle(self) -> str:

@@ -46,6 +46,7 @@ from ...fs.messages.quotas import ListQuotas
 from ...fs.messages.replica_count import SetReplicaCount
 from ...fs.messages.snapshots import CreateSnapshot
 from ...fs.messages.volumes import Volumes
+from ...fs.releases import release_of
 from ...fs.rpc.peer import Incoming, Mutation, Peer
 from ...fs.snapshot_inodes import TRASH_NAMES, is_in_snapshot, is_in_trash
 from ..chunks.comparison import compare_replicas
@@ -548,6 +549,7 @@ class Service:
         if record is not None:
             machine = self._state.tables.sessions.machine(session)
             self._sessions.changers.identify(record, machine, request.mount)
+            self._sessions.releases[session] = release_of(request.release)
         if not request.reclaims and record is not None:
             self._sessions.silence.exclude(session)
         elif self._sessions.session_leases.is_alive(session):

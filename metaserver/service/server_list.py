@@ -99,6 +99,7 @@ def _servers(leader: Leader) -> list[ServerStatus]:
             total_bytes=server.total_bytes,
             free_bytes=server.free_bytes,
             chunks=len(server.replicas),
+            release=server.release if server.connected else "",
         )
         for server in leader.chunks.all_servers()
     ]

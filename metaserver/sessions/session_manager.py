@@ -65,6 +65,8 @@ class SessionManager:
         self.changers = DirectoryChangers()
         self.internal_errors: dict[int, InternalErrors | None] = {}
         """By session, what its last KeepAlive has reported."""
+        self.releases: dict[int, str] = {}
+        """By session, the release of the client that has last opened or resumed it."""
         self._leases_changed = trio.Event()
 
     async def begin(self) -> None:
@@ -115,6 +117,7 @@ class SessionManager:
         """Clean up a session that has ended or become silent. ``Recalls.end`` ends its leases."""
         self.session_leases.end(session)
         self.internal_errors.pop(session, None)
+        self.releases.pop(session, None)
         self.changers.end(session)
         self.leased_opens.forget(session)
         self.grace_period.reclaimed(session)

@@ -18,6 +18,7 @@ from ....fs.messages.locations import ServerAddress
 from ....fs.messages.meta import GetStatus, Status
 from ....fs.messages.raft import Configuration, GetMember, MemberStatus
 from ....fs.ports.network import NotListeningError, UnresolvedError
+from ....fs.releases import release_of
 from .rpc_client import RpcClient
 
 LEADER = "leader"
@@ -54,6 +55,11 @@ class MemberView(NamedTuple):
     def why(self) -> str:
         """The error message; empty if the member answered."""
         return "" if self.error is None else self.error.detail or str(self.error)
+
+    @property
+    def release(self) -> str:
+        """The release of the member; empty if it did not answer."""
+        return "" if self.status is None else release_of(self.status.release)
 
     @property
     def id(self) -> str:

@@ -20,6 +20,7 @@ from ....fs.messages.health import ERROR, FREE_INODES, NOTICE, WARNING, Alert, f
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
 from ....fs.messages.meta import ServerStatus, Status
 from ....fs.messages.mount import GetConnection
+from ....fs.releases import release_of
 from ...console import shell_word
 from ...exits import Failure, failure_of
 from ...local_cluster.cluster import Cluster
@@ -42,6 +43,7 @@ from ..leader.target import Target
 from ..mounts.call import SilentProcessError, call_mount
 from ..mounts.client import connection_of
 from ..results import Mount, MountConnection, Server
+from .upgrade_progress import upgrade_alerts, upgrade_notes
 
 if TYPE_CHECKING:
     from . import member_health
@@ -168,6 +170,7 @@ def _of_server(server: ServerStatus) -> Server:
         total_bytes=server.total_bytes,
         free_bytes=server.free_bytes,
         chunks=server.chunks,
+        release=server.release,
     )
 
 
@@ -256,7 +259,9 @@ def _mount_report(ref: MountRef) -> Mount:
     note = None if mount is None else status_file.status_of(mount)
     if mount is None or note is None:
         return Mount(ref.mount_point, ref.pid, "")
-    return Mount(ref.mount_point, ref.pid, note.driver, _connection(mount))
+    return Mount(
+        ref.mount_point, ref.pid, note.driver, _connection(mount), release_of(note.release)
+    )
 
 
 def _connection(mount: mountinfo.Mount) -> MountConnection | None:
@@ -279,7 +284,8 @@ def add_mounts(report: Report, target: Target) -> None:
     """Add the local mounts of a target that consists of addresses."""
     for mount in _mounts_of(target):
         if (note := status_file.status_of(mount)) is not None:
-            report.mounts.append(Mount(mount.point, note.pid, note.driver, _connection(mount)))
+            connection, release = _connection(mount), release_of(note.release)
+            report.mounts.append(Mount(mount.point, note.pid, note.driver, connection, release))
 
 
 def add_dead_mounts(report: Report, target: Target) -> None:
@@ -439,6 +445,19 @@ def name_servers(report: Report, target: Target) -> None:
     report.rename(target.with_names)
 
 
+def _add_releases(report: Report, answer: Status | TideError, view: GroupView) -> None:
+    """Fill in the releases that the metaservers have stated, and add what remains of an upgrade."""
+    stated = {member.id: member.release for member in view.members}
+    report.servers = [
+        replace(server, release=stated.get(server.id, "")) if server.role == METASERVER else server
+        for server in report.servers
+    ]
+    if not isinstance(answer, TideError):
+        for alert in upgrade_alerts(report.servers, answer):
+            report.add(alert)
+        report.notes += upgrade_notes(answer)
+
+
 async def observe_status(
     target: Target, observer: GroupObserver, survey: Surveyor | None = None
 ) -> tuple[results.Status, TideError | None, GroupView]:
@@ -468,6 +487,7 @@ def _report(target: Target, answer: Status | TideError, view: GroupView) -> Repo
     else:
         add_mounts(report, target)
     name_servers(report, target)
+    _add_releases(report, answer, view)
     for member in view.members:
         for alert in member_alerts(target, member):
             report.add(alert)

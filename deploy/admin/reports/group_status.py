@@ -60,6 +60,7 @@ class MemberReport(msgspec.Struct):
     elections: int
     trouble: str
     in_maintenance: bool = False
+    release: str = ""
 
 
 class GroupReport(msgspec.Struct):
@@ -175,6 +176,7 @@ def _member(target: Target, view: GroupView, one: MemberView) -> MemberReport:
         snapshot_age_s=-1,
         elections=status.elections if status else 0,
         trouble=one.why,
+        release=one.release,
     )
     if status is not None and status.snapshot_ns:
         report.snapshot_age_s = max(0, (RealClock().wall_ns() - status.snapshot_ns) // _SECOND_NS)

@@ -49,6 +49,7 @@ class ChunkserverReport(msgspec.Struct):
     total_bytes: int
     free_bytes: int
     chunks: int
+    release: str = ""
 
 
 def reports(target: Target) -> list[ChunkserverReport]:
@@ -65,6 +66,7 @@ def reports(target: Target) -> list[ChunkserverReport]:
             total_bytes=one.total_bytes,
             free_bytes=one.free_bytes,
             chunks=one.chunks,
+            release=one.release,
         )
         for one in call_leader(target, ListChunkservers()).servers
     ]

@@ -42,6 +42,8 @@ def fact(page, term):
 
 def test_space_racks_and_load_are_shown(live, page):
     expect(page.locator(".domain h3")).to_have_text(["rack a", "rack b", "rack c"])
+    expect(member(page, tidefs.__version__)).to_have_count(3)
+    expect(page.locator(".chunkserver").first).to_contain_text(f"release {tidefs.__version__}")
     with tidefs.connect(live.directory) as fs:
         fs.mkdir("kept")
         for name, size in (("file", 1), ("kept/old", 2), ("deleted", 3)):

@@ -54,6 +54,7 @@ export function show(root, parameters, signal) {
     { title: "Session", cell: (one) => one.session, value: (one) => String(one.session) },
     { title: "State", cell: (one) => badge(TONES[one.state], one.state), value: (one) => one.state },
     { title: "Address", cell: addressOf, value: (one) => `${one.access} ${one.address}` },
+    { title: "Release", cell: (one) => one.release || "–", value: (one) => one.release },
     numeric("Age", "age_ms", duration),
     numeric("Idle", "idle_ms", duration),
     { ...numeric("Leases", "leases"), cell: (one) => (one.caches ? number(one.leases) : "–") },

@@ -21,6 +21,7 @@ export function metaservers({ members, term }) {
   const columns = [
     { title: "Member", cell: (one) => [h("strong", {}, titleOf(one)), " ", h("small", {}, name(one.host))] },
     { title: "Role", cell: (one) => stateBadge(one.role, one.in_maintenance) },
+    { title: "Release", cell: (one) => one.release || "–" },
     { title: "Applied", numeric: true, cell: (one) => (answers(one) ? number(one.applied) : "–") },
     { title: "Lag", numeric: true, cell: (one) => (hasLeader && answers(one) ? number(one.lag) : "–") },
   ];
@@ -70,6 +71,7 @@ function chunkserver(server, status) {
       meter(total - free, total, "Used space"),
       h("small", {}, `${size(free)} free, ${count(server.chunks, "chunk")}`),
     ],
+    server.release && h("div", {}, h("small", {}, `release ${server.release}`)),
   );
 }
 
