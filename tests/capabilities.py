@@ -41,6 +41,7 @@ OF_DEBIAN = {
     **{name: name for name in ("chromium", "fio", "git", "restic", "rsync", "stress-ng", "vim")},
     "borg": "borgbackup",
     "emacs": "emacs-nox",
+    "faketime": "faketime",
     "hg": "mercurial",
     "inotifywait": "inotify-tools",
     "ip": "iproute2",
