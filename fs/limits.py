@@ -304,6 +304,11 @@ GARBAGE_GRACE_MS = 2 * SESSION_LEASE_MS
 """The default time for which a replica that belongs to no known chunk is retained before it is
 deleted."""
 
+# --- Log messages ---
+
+LOG_FILE_MAX_BYTES = 16 * MIB
+"""The size at which the file with the messages of a server or a mount is rotated."""
+
 # --- Operation log ---
 
 LOG_SEGMENT_BYTES = 16 * MIB

@@ -19,6 +19,7 @@ from ...fs import linux, local_paths
 from ...fs.limits import START_TIMEOUT_MS
 from ...fs.ports import ballast
 from ...fs.ports.clock import RealClock
+from ...fs.process.log_rotation import PATH_VARIABLE
 from ...fs.process.start_progress import StartProgress
 from ..exits import Exit, Failure
 from ..waits import report_wait
@@ -67,6 +68,7 @@ def spawn(
         process = subprocess.Popen(
             command_line(*arguments),
             cwd=directory,
+            env={**os.environ, PATH_VARIABLE: str(log.absolute())},
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=output,
@@ -251,7 +253,9 @@ def last_log_line(log: Path, start_bytes: int) -> str:
     """Return the last line that was written after the offset ``start_bytes``."""
     try:
         with log.open("rb") as file:
-            file.seek(max(start_bytes, file.seek(0, os.SEEK_END) - LOG_TAIL_BYTES))
+            size = file.seek(0, os.SEEK_END)
+            is_rotated = size < start_bytes
+            file.seek(max(0 if is_rotated else start_bytes, size - LOG_TAIL_BYTES))
             lines = file.read().decode(errors="replace").splitlines()
     except OSError as error:
         return f"its log cannot be read ({error.strerror})"

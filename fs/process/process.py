@@ -25,6 +25,7 @@ from ..ports import ballast
 from ..ports.clock import Clock
 from .identity import LOCK
 from .local_mounts import sync_mounts
+from .log_rotation import rotate_log_file
 
 log = logging.getLogger(__name__)
 
@@ -48,6 +49,7 @@ def set_up_diagnostics(log_level: str = "info") -> None:
     """Set up the log of a server or a mount, and count its internal errors."""
     set_up(log_level)
     count_internal_errors()
+    rotate_log_file()
 
 
 def start_flight_recorder(clock: Clock) -> None:

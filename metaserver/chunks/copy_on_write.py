@@ -135,7 +135,7 @@ class ChunkCloner:
         for server in cloned:
             self._servers.holds(server, copy, Replica(copy_version, clean=True))
         self._servers.changed.add(copy)
-        log.info("%s is shared: its file now uses %s", name_of(source), name_of(copy))
+        log.debug("%s is shared: its file now uses %s", name_of(source), name_of(copy))
         rotation = copy % len(cloned)
         grant = Grant(copy_version, tuple(cloned[rotation:] + cloned[:rotation]))
         self._grants.record(copy, grant)

@@ -132,7 +132,7 @@ def test_each_machine_describes_and_administers_the_whole_cluster(hosts, first, 
         ("gamma:chunk-1", "gamma"),
         ("delta:chunk-1", "delta"),
     }
-    assert re.search(r"ADDRESS +HOST\n", delta.run("status DIR", check=False).stdout)
+    assert re.search(r"ADDRESS +HOST +RELEASE\n", delta.run("status DIR", check=False).stdout)
     assert (
         "3 metaservers and 4 chunkservers on alpha, beta, delta, gamma"
         in alpha.run("up DIR").stdout

@@ -23,6 +23,7 @@ from ....client.wholefile.cache_dir import directories_in, unregister
 from ....fs import local_paths
 from ....fs.errors import Code, TideError
 from ....fs.limits import DISK_CACHE_BYTES
+from ....fs.process.log_rotation import PREVIOUS_SUFFIX
 from ...admin.mounts.client import connection_of
 from ...admin.offline.connection_format import describe_backlog
 from ...local_cluster.processes import command_line, wait_for_end
@@ -146,7 +147,9 @@ class Publisher:
                 is_clean &= self._unmount(mount, report)
             has_ended = _wait_for_client(point, report)
             if has_ended and _remove_cache(cache) and is_clean:
-                (status_file.runtime_directory() / status_file.log_name(point)).unlink(True)
+                log_name = status_file.log_name(point)
+                for name in log_name, log_name + PREVIOUS_SUFFIX:
+                    (status_file.runtime_directory() / name).unlink(True)
             _remove_directory(point)
 
     def _unmount(self, mount: Mount, report: Callable[[str], None]) -> bool:
