@@ -22,6 +22,7 @@ from tidefs.fs.messages.meta import (
     SetXattr,
     Unlink,
 )
+from tidefs.fs.releases import THIS_RELEASE
 from tidefs.tests.client.fake_servers import (
     CUT,
     SILENCE,
@@ -55,6 +56,7 @@ async def test_finds_the_leader_among_the_addresses(autojump_clock):
             assert client.session == 100
             assert client.cluster
             assert leader.of(OpenSession)[0].pid == 42
+            assert leader.of(OpenSession)[0].release == THIS_RELEASE
         assert leader.of(CloseSession) == [CloseSession(100)]
 
 
@@ -155,7 +157,9 @@ async def test_failover_keeps_the_session_and_resumes_what_is_open(autojump_cloc
                 await until(lambda: one.mutations_of(Unlink)[1:])
                 one.stop()
                 world.group.elect(two)
-            assert two.of(ResumeSession)[-1] == ResumeSession(100, [5, 6], [(6, 3, 99)])
+            assert two.of(ResumeSession)[-1] == ResumeSession(
+                100, [5, 6], [(6, 3, 99)], release=THIS_RELEASE
+            )
             assert two.of(OpenSession) == []
             assert two.mutations_of(Unlink) == [one.mutations_of(Unlink)[1]]
             names = [type(r).__name__ for r in two.requests]
@@ -209,7 +213,7 @@ async def test_an_expired_session_is_replaced_and_open_files_are_reported(autoju
             meta.cut()
             await client.call(GetAttributes(5))
             assert client.session == 101
-            assert meta.of(ResumeSession)[-1] == ResumeSession(101, [5], [])
+            assert meta.of(ResumeSession)[-1] == ResumeSession(101, [5], [], release=THIS_RELEASE)
 
 
 async def test_a_mutation_in_doubt_fails_with_session_expired(autojump_clock):
