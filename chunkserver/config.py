@@ -2,7 +2,6 @@
 
 from ..fs.errors import Code, TideError
 from ..fs.labels import check_labels
-from ..fs.limits import MIB
 from ..fs.log import LEVELS
 from ..fs.messages.disks import DISKS_MAX
 from ..fs.metrics.address import FORMS, is_metrics_address
@@ -65,9 +64,10 @@ class ChunkserverConfig(Config, frozen=True, kw_only=True):
     journal_segment: Size = Size(SEGMENT_BYTES)
     """The size of one file of the chunkserver's write-ahead journal. It must exceed the largest
     journal record, which is about 4,105 KiB."""
-    scrub: Size = Size(4 * MIB)
-    """The number of bytes per second that the chunkserver reads from each disk in the background to
-    verify checksums. 0 disables this verification."""
+    scrub: Size | None = None
+    """A fixed number of bytes per second that the chunkserver reads from each disk in the
+    background to verify checksums; 0 disables this verification. By default the rate yields to
+    clients, and completes a pass within 30 days."""
 
     def check(self, name: str) -> None:
         """Validate the values. Raises BAD_CONFIG, which names the file ``name``, the key and the

@@ -65,9 +65,12 @@ class Generation:
         while left:
             asked, left = left, []
             for start in range(0, len(asked), VERIFIED_AT_ONCE):
+                handles = asked[start : start + VERIFIED_AT_ONCE]
+                for handle in handles:
+                    await stores.read_header(handle)
                 some = [
                     await _digest(stores, handle, entry.version)
-                    for handle in asked[start : start + VERIFIED_AT_ONCE]
+                    for handle in handles
                     if (entry := stores.entry(handle)) is not None
                 ]
                 reply = await leader.call(VerifyReplicas(some, len(asked) - start + len(left)))

@@ -33,7 +33,7 @@ from .disks.stores import Stores
 from .fences import TermFence, WriteFloor
 from .generation import Generation
 from .storage.chunk import DamagedError
-from .storage.scrub import damaged_blocks
+from .storage.verification import damaged_blocks
 
 REPORT_AGAIN_S = 60.0
 """Suppresses repeated reports: a damaged block can be read often until its replica is replaced."""
@@ -248,11 +248,14 @@ class Reporter:
         peer, pause_s = registration.peer, registration.heartbeat_ms / 1000
         self._pending.begin()
         listed: set[int] | None = set()
-        changes = self._store.changes
+        changes, next_listing_s = self._store.changes, 0.0
         while self._store.changes == changes:
             await self._report_disks(peer)
-            if listed is not None:
+            # Each listing goes through all chunks, and requests can wake this loop often.
+            is_due = self._store.is_indexed or trio.current_time() >= next_listing_s
+            if listed is not None and is_due:
                 listed = await self._report_all(peer, listed, pause_s)
+                next_listing_s = trio.current_time() + pause_s
                 self._reported_to = peer if listed is None else None
             await self._report_changes(peer)
             with trio.move_on_after(pause_s):
@@ -297,8 +300,9 @@ class Reporter:
         total_bytes, free_bytes = self._store.space()
         wall_ns = self._ports.clock.wall_ns()
         facts = internal_errors(), self._generation.number, self._store.lacks_inodes()
+        progress = self._store.unindexed_chunks, self._disks.scrubs()
         try:
-            await peer.call(Heartbeat(total_bytes, free_bytes, wall_ns, *facts))
+            await peer.call(Heartbeat(total_bytes, free_bytes, wall_ns, *facts, *progress))
         except TideError as error:
             if error.code not in (Code.BUSY, Code.UNAVAILABLE):
                 raise

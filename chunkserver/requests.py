@@ -20,6 +20,7 @@ from ..fs.ids import ChunkHandle, ChunkVersion
 from ..fs.limits import CHUNK_BYTES, FINGERPRINTED_MAX_BYTES, FRAME_PAYLOAD_MAX_BYTES
 from ..fs.messages.base import Done, Message, Request
 from ..fs.messages.chunk import (
+    VERSION_MAX,
     AssembleChunk,
     BlockSums,
     ChunkData,
@@ -72,8 +73,8 @@ from .replication.write_chain import WriteChain
 from .replication.write_order import WriteOrder
 from .storage.chunk_format import DATA_START, digest_of
 from .storage.origins import read_origin, write_origin
-from .storage.scrub import damaged_blocks
 from .storage.store import stale_version
+from .storage.verification import damaged_blocks
 
 _Handler = Callable[[Incoming, Any], Awaitable[None] | None]
 _LeaderHandler = Callable[[Any], Awaitable[Message | None]]
@@ -164,14 +165,17 @@ class Service:
             raise TideError(Code.UNAVAILABLE, "this chunkserver has not registered yet")
         if type(request) is WriteChunk:
             self._generation.written()
-        if store.has_unindexed and any(map(store.is_unindexed, _handles_of(request))):
-            return self._dispatch_when_indexed(incoming, request)
+        if store.has_unread and any(map(store.is_unread, _handles_of(request, store))):
+            return self._dispatch_when_read(incoming, request)
         return self._handlers.get(type(request), self._from_leader)(incoming, request)
 
-    async def _dispatch_when_indexed(self, incoming: Incoming, request: Request[Any]) -> None:
+    async def _dispatch_when_read(self, incoming: Incoming, request: Request[Any]) -> None:
         """Read the headers of the chunks that the request names, then dispatch it."""
-        for handle in _handles_of(request):
-            await self._store.index(handle)
+        for handle in _handles_of(request, self._store):
+            was_known = self._store.entry(handle) is not None
+            await self._store.read_header(handle)
+            if not was_known and self._store.entry(handle) is not None:
+                self._on_chunk_changed(handle)  # the leader may be waiting for this replica
         answer = self._handlers.get(type(request), self._from_leader)(incoming, request)
         if answer is not None:
             await answer
@@ -396,10 +400,14 @@ def _newest_write(receipts: Iterable[Receipt]) -> tuple[int, int]:
     return max((one[:2] for one in receipts if not one.in_doubt), default=(0, 0))
 
 
-def _handles_of(request: Request[Any]) -> Iterable[int]:
-    """Return the handles of the chunks that a request names."""
+def _handles_of(request: Request[Any], stores: Stores) -> Iterable[int]:
+    """Return the chunks whose headers decide the answer to a request."""
     if isinstance(request, DeleteChunks):
-        return [handle for handle, _ in request.chunks]
+        return [
+            handle
+            for handle, version_max in request.chunks
+            if version_max < VERSION_MAX or stores.entry(handle) is None
+        ]
     if isinstance(request, CloneChunk):
         return request.handle, request.source_handle
     if isinstance(request, AssembleChunk):

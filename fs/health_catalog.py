@@ -194,6 +194,18 @@ GROUPS = (
                 "Check the disk, and run `tidefs fsck --read`",
             ),
             Check(
+                "SCRUB_OVERDUE",
+                WARNING,
+                "The scrub has not verified all data of a disk in the last 30 days",
+                "Leave the chunkserver running, and raise or remove its configuration key `scrub`",
+            ),
+            Check(
+                "CHUNKSERVER_STARTING",
+                NOTICE,
+                "A chunkserver without a valid index reads the header of each chunk",
+                "None: its files can be used meanwhile",
+            ),
+            Check(
                 "CHUNKSERVER_REVERTED",
                 WARNING,
                 "A chunkserver has returned with an old image of its disks. Its replicas are being"

@@ -291,6 +291,8 @@ HEARTBEAT_MS = 1_000
 """The default interval of the heartbeats that a chunkserver sends to the leader."""
 GENERATION_MS = 5_000
 """The shortest interval between two generations of a chunkserver."""
+SCRUB_PERIOD_MS = 30 * 86_400_000
+"""The time within which a chunkserver verifies all data of a disk, unless its rate is fixed."""
 CHUNKSERVER_DEAD_MS = 5_000
 """The default time without a heartbeat after which a chunkserver counts as down."""
 TRASH_MS = 24 * 3_600_000

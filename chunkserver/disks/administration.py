@@ -32,9 +32,11 @@ from ...fs.process.quantities import format_size
 from ...fs.rpc.handshake import Identity
 from ..storage.chunk_format import CHUNKS, INCOMING
 from ..storage.format import check_vacant, format_directory
+from ..storage.index_file import INDEX
 from ..storage.journal_format import JOURNAL
 from ..storage.receipts import RECEIPTS
 from ..storage.recovery import BOOT
+from ..storage.scrub import SCRUB
 from .disk_set import DiskSet
 from .open_disk import OpenDisk
 from .server_files import FLOOR, GENERATION, TERM, read_number
@@ -347,7 +349,7 @@ class DiskAdministration:
         """Empty the directory of a removed disk. After an interruption, it can be added again."""
         disk = self._disks.disk_at(record.path)
         try:
-            files = BALLAST, TABLE, TERM, FLOOR, GENERATION, BOOT, RECEIPTS, IDENTITY
+            files = BALLAST, TABLE, TERM, FLOOR, GENERATION, BOOT, RECEIPTS, INDEX, SCRUB, IDENTITY
             for name in (*files, JOURNAL, INCOMING, CHUNKS, LOCK):
                 if disk.exists(name):
                     await disk.remove_large(name)

@@ -10,13 +10,14 @@ from __future__ import annotations
 import logging
 import posixpath
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle
-from ...fs.messages.disks import DRAINING, FAILED, OK, DiskStatus
+from ...fs.messages.disks import DRAINING, FAILED, OK, DiskStatus, ScrubStatus
 from ...fs.ports import Ports
 from ...fs.ports.directories import Directories, DirectoryLock
 from ...fs.ports.disk import Disk
@@ -49,7 +50,7 @@ class DiskSetup(NamedTuple):
     data: str
     configured: Sequence[str]
     table_file: str
-    scrub_bytes_per_s: int
+    scrub_bytes_per_s: int | None
     directories: Directories | None
     run_blocking: RunBlocking
 
@@ -94,6 +95,11 @@ class DiskSet:
         """Return the open disk of a record, or None if the disk is out of service."""
         disk = self._opened.get(record)
         return disk if disk in self.stores.disks else None
+
+    def scrubs(self) -> tuple[ScrubStatus, ...]:
+        """Return the state of each scrub that runs."""
+        found = (disk.scrub.status(disk.path) for disk in self.stores.disks if disk.scrub)
+        return tuple(filter(None, found))
 
     def status(self) -> list[DiskStatus]:
         """Return the status of all disks, in the order of the table."""
@@ -270,7 +276,8 @@ class DiskSet:
         settings = setup.settings._replace(server=label.creator)
 
         def store_on(port: Disk) -> Store:
-            return Store(port, self.ports.clock, settings, on_damage, setup.run_blocking)
+            clock = self.ports.clock
+            return Store(port, clock, settings, on_damage, setup.run_blocking, self._on_corrected)
 
         opened = OpenDisk(record, self.path_of(record), disk, claim, store_on, self._on_failure)
         self._opened[record] = opened
@@ -297,7 +304,7 @@ class DiskSet:
             stores.changes += 1
         for one in stores.disks:
             one.store.table.files.limit(self.setup.settings.files_max // len(stores.disks))
-        disk.start_scrub(self.setup.scrub_bytes_per_s)
+        disk.start_scrub(self.ports.clock, self.setup.scrub_bytes_per_s)
         self._observer.disks_changed()
 
     async def close(self, record: DiskRecord, timeout_s: float) -> bool:
@@ -310,6 +317,13 @@ class DiskSet:
         with trio.move_on_after(timeout_s):
             await disk.ended.wait()
         return disk.ended.is_set()
+
+    def _on_corrected(self, handle: int) -> None:
+        """Only a new registration can take a replica back from the leader."""
+        self.stores.changes += 1
+        self._observer.disks_changed()
+        if sum(disk.holds(handle) for disk in self.stores.disks) > 1:
+            self._tasks.start_soon(_keep_best, self.stores, handle)
 
     def _on_failure(self, disk: OpenDisk, error: TideError) -> None:
         self._last_error = error
@@ -387,14 +401,14 @@ async def remove_duplicates(stores: Stores, new: OpenDisk) -> None:
     handles = new.handles()
     for start in range(0, len(handles), CHUNKS_PER_TURN):
         some = handles[start : start + CHUNKS_PER_TURN]
-        await _resolve(stores, new, [h for h in some if stores.find(h) or stores.is_unindexed(h)])
+        await _resolve(stores, new, [h for h in some if stores.find(h) or stores.is_unread(h)])
         await trio.lowlevel.checkpoint()
 
 
 async def _resolve(stores: Stores, new: OpenDisk, handles: Sequence[int]) -> None:
     worse: list[tuple[int, int]] = []
     for handle in handles:
-        await stores.index(handle)
+        await stores.read_header(handle)
         await new.store.inventory.load(ChunkHandle(handle))
         async with stores.exclusively(handle):
             joining, existing = new.store.entry(handle), stores.entry(handle)
@@ -407,6 +421,16 @@ async def _resolve(stores: Stores, new: OpenDisk, handles: Sequence[int]) -> Non
     if worse:
         log.info("disk %s: deleting %d duplicate replicas", new.path, len(worse))
         await stores.discard(new, worse)
+
+
+async def _keep_best(stores: Stores, handle: int) -> None:
+    """Resolve a duplicate among the disks in service."""
+    with suppress(TideError):  # the disk has failed
+        await stores.read_header(handle)
+    async with stores.exclusively(handle):
+        held = [(disk, entry) for disk in stores.disks if (entry := disk.store.entry(handle))]
+        for disk, entry in sorted(held, key=lambda replica: _rank(replica[1]))[:-1]:
+            await stores.discard(disk, [(handle, entry.version)])
 
 
 def _rank(entry: IndexedChunk) -> tuple[int, bool]:

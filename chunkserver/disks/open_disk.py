@@ -9,12 +9,13 @@ import trio
 
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError, first_error
+from ...fs.ports.clock import Clock
 from ...fs.ports.directories import DirectoryLock
 from ...fs.ports.disk import Disk, DiskSpace, File
 from ...fs.process.identity import IDENTITY
 from ..storage.chunk_format import CHUNKS, INCOMING
 from ..storage.journal_format import JOURNAL
-from ..storage.scrub import scrub
+from ..storage.scrub import Scrub
 from ..storage.store import Store
 from .table import DiskRecord
 
@@ -41,6 +42,7 @@ class OpenDisk:
         self.disk = MonitoredDisk(disk, self.fail, self.suspect)
         self.store = store_on(self.disk)
         self.device = 0 if claim is None else claim.device
+        self.scrub: Scrub | None = None
         self.obstacle = ""
         """The reason why the last attempt did not move all replicas off this disk."""
         self.started = trio.Event()
@@ -83,10 +85,11 @@ class OpenDisk:
         with suppress(RuntimeError):  # the nursery has closed, and ``fail`` is about to be called
             self._tasks.start_soon(task)
 
-    def start_scrub(self, bytes_per_s: int) -> None:
+    def start_scrub(self, clock: Clock, bytes_per_s: int | None) -> None:
         """Start verifying all replicas in the background. A rate of 0 disables the scrub."""
-        if bytes_per_s:
-            self._start(partial(scrub, self.store, bytes_per_s))
+        if bytes_per_s != 0:
+            self.scrub = Scrub(self.store, self.disk, clock, bytes_per_s)
+            self._start(self.scrub.run)
 
     async def stop(self) -> None:
         """Write everything to stable storage, unless the disk fails."""

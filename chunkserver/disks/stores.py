@@ -147,19 +147,25 @@ class Stores:
         return all(disk.store.inventory.complete.is_set() for disk in self.disks)
 
     @property
-    def has_unindexed(self) -> bool:
-        """Whether any chunk header has not been read yet."""
+    def unindexed_chunks(self) -> int:
+        """The number of chunks that cannot be reported yet."""
+        return sum(len(disk.store.table.unindexed) for disk in self.disks)
+
+    @property
+    def has_unread(self) -> bool:
+        """Whether any chunk header has not been read since the start."""
         for disk in self.disks:  # noqa: SIM110 (each request calls this; a generator is slower)
-            if disk.store.table.unindexed:
+            if disk.store.table.unindexed or disk.store.table.unverified:
                 return True
         return False
 
-    def is_unindexed(self, handle: int) -> bool:
-        """Whether ``index`` must be called before the chunk is used."""
-        return any(handle in disk.store.table.unindexed for disk in self.disks)
+    def is_unread(self, handle: int) -> bool:
+        """Whether ``read_header`` must be called before the chunk is used."""
+        tables = (disk.store.table for disk in self.disks)
+        return any(handle in table.unindexed or handle in table.unverified for table in tables)
 
-    async def index(self, handle: int) -> None:
-        """Add a chunk to the index if it exists."""
+    async def read_header(self, handle: int) -> None:
+        """Add a chunk to the index if it exists, or verify its entry."""
         for disk in self.disks:
             await disk.store.inventory.load(ChunkHandle(handle))
 

@@ -31,6 +31,10 @@ class IndexedChunk(msgspec.Struct, frozen=True, gc=False):
     """Like ``Header.lost``, but the current version if the chunk is suspect."""
     stored_bytes: int
 
+    def agrees_with(self, other: "IndexedChunk") -> bool:
+        """Whether the leader would get the same report. The size is only an estimate."""
+        return (self.version, self.suspect, self.lost) == (other.version, other.suspect, other.lost)
+
 
 class OpenFiles:
     """The open chunk files. Unused files are closed when too many are open.
@@ -112,13 +116,23 @@ class OpenFiles:
 
 
 class ChunkTable:
-    """All chunks of one store."""
+    """All chunks of one store.
+
+    A chunk is in ``index`` or in ``unindexed``. ``unverified`` and the active chunks are disjoint
+    parts of ``index``.
+    """
 
     def __init__(self, disk: Disk, files_max: int) -> None:
-        self.files = OpenFiles(disk, self._is_settled, files_max)
+        self.files = OpenFiles(disk, self.is_settled, files_max)
         self.index: dict[int, IndexedChunk] = {}
         self.unindexed: set[ChunkHandle] = set()
-        """Chunks that have a file, but whose header was not read yet."""
+        """Chunks that may have a file, but whose header was not read yet."""
+        self.unverified: set[ChunkHandle] = set()
+        """Chunks whose entry is from the index file, and whose header was not read yet."""
+        self.installing: set[ChunkHandle] = set()
+        """Chunks whose file a copy is about to create or replace."""
+        self.unsaved: dict[int, None] = {}
+        """Chunks whose entry in the index file may be outdated."""
         self.stored_bytes = 0
         self._active: OrderedDict[int, Chunk] = OrderedDict()
 
@@ -135,7 +149,24 @@ class ChunkTable:
         if old is not None:
             self.stored_bytes -= old.stored_bytes
         self.index[handle] = entry
-        self.unindexed.discard(handle)
+        if old != entry:
+            self.unsaved[handle] = None
+        if old is None:
+            self.unindexed.discard(handle)
+        elif self.unverified:
+            self.unverified.discard(handle)
+
+    def assume_index(self) -> None:
+        """Account for the entries that the index file has put into ``index``."""
+        self.unverified = set(map(ChunkHandle, self.index))
+        self.stored_bytes = sum(entry.stored_bytes for entry in self.index.values())
+
+    def unindex(self, handle: ChunkHandle) -> None:
+        """Distrust the entry of a chunk that is not active, or its lack of one."""
+        if handle in self.index:
+            self.remove(handle)
+        self.unindexed.add(handle)
+        self.unsaved[handle] = None
 
     @property
     def stored_bytes_estimate(self) -> int:
@@ -151,6 +182,8 @@ class ChunkTable:
     def remove(self, handle: ChunkHandle) -> None:
         """Remove the entry and the state of a deleted chunk, and close its file."""
         self.stored_bytes -= self.index.pop(handle).stored_bytes
+        self.unverified.discard(handle)
+        self.unsaved[handle] = None
         self._active.pop(handle, None)
         self.files.close(handle)
 
@@ -196,7 +229,8 @@ class ChunkTable:
                 self.activate(chunk)
         return chunk
 
-    def _is_settled(self, handle: ChunkHandle) -> bool:
+    def is_settled(self, handle: ChunkHandle) -> bool:
+        """Whether the file of a chunk is up to date."""
         chunk = self._active.get(handle)
         return chunk is None or chunk.idle
 

@@ -29,6 +29,7 @@ from ...fs.rpc.wakeups import WakeupEvent
 from .chunk import Chunk, DamagedError
 from .chunk_format import DATA_START, Header, chunk_directory
 from .chunk_table import ChunkTable
+from .index_file import IndexFile
 from .journal import Journal
 from .journal_format import Kind, sync_body, write_body
 
@@ -41,6 +42,8 @@ JOURNAL_MAX_BYTES = 256 * MIB
 OVERLAY_TARGET_BYTES = 16 * MIB
 OVERLAY_MAX_BYTES = 64 * MIB
 APPLY_BYTES_PER_TURN = 4 * MIB
+TRIM_RECORDS = 256
+"""After a crash, each chunk that the journal names costs seeks before the server starts."""
 WORKERS = 4
 CHECKPOINTS_PER_BATCH = 16
 """How many headers share one sync of the journal. Each chunk stays locked until its file is synced,
@@ -60,6 +63,7 @@ class Checkpointer:
         clock: Clock,
         table: ChunkTable,
         journal: Journal,
+        index_file: IndexFile,
         on_damage: Callable[[DamagedError], None],
     ) -> None:
         self.overlay_bytes = 0
@@ -72,6 +76,8 @@ class Checkpointer:
         self._disk = disk
         self._clock = clock
         self._table = table
+        self._index_file = index_file
+        self._trimming = trio.Lock()
         self._on_damage = on_damage
         self._with_overlay: dict[int, Chunk] = {}
         self._unsynced_names = defaultdict[str, set[Chunk]](set)
@@ -389,13 +395,18 @@ class Checkpointer:
         await self._trim()
 
     async def trim(self) -> None:
-        """Remove the obsolete journal segments."""
-        if self.journal.trimmable(self._first_needed()):
+        """Trim the journal, if that frees a segment or saves the next start much work."""
+        needed = self._first_needed()
+        saved_reads = max(needed - self.journal.dead, len(self._table.unsaved))
+        if self.journal.trimmable(needed) or saved_reads >= TRIM_RECORDS:
             await self._trim()
 
     async def _trim(self) -> None:
         try:
-            await self.journal.trim(self._first_needed())
+            async with self._trimming:
+                needed = self._first_needed()
+                await self._index_file.save(needed)
+                await self.journal.trim(needed)
         except TideError as error:
             if error.code is not Code.NO_SPACE:
                 raise

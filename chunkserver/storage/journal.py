@@ -48,7 +48,7 @@ class Journal:
     """The journal of one store.
 
     ``last`` is the number of the newest record, ``synced`` that of the newest durable record.
-    ``size_bytes`` is the size of all segments.
+    The records below ``dead`` are obsolete. ``size_bytes`` is the size of all segments.
     After a failed sync the content of the disk is unknown, so every later call raises the error.
     """
 
@@ -59,7 +59,7 @@ class Journal:
         self._disk = disk
         self._owner = owner_of(server)
         self._segment_bytes = segment_bytes
-        self._dead = 1
+        self.dead = 1
         self._segments: list[_OpenSegment] = []
         self._unsynced: list[_OpenSegment] = []
         self._unsynced_bytes = 0
@@ -92,7 +92,7 @@ class Journal:
             file = self._disk.open(segment_path(segment.first))
             end = history.end if segment.first == history.last else len(segment.data)
             self._segments.append(_OpenSegment(segment.first, file, end))
-        self.last = history.next_sequence - 1
+        self.last, self.dead = history.next_sequence - 1, history.dead
         self.size_bytes = sum(segment.end for segment in self._segments)
         self._rewrite_unsynced(history, kept)
         await self._sync_recovered()
@@ -150,7 +150,7 @@ class Journal:
     def _open_segment(self) -> _OpenSegment:
         path = segment_path(self.next_sequence)
         file = self._disk.open(path, create=True)
-        head = pack_segment_head(SegmentHead(self.next_sequence, self._dead))
+        head = pack_segment_head(SegmentHead(self.next_sequence, self.dead))
         try:
             preallocate(self._disk, file, 0, self._segment_bytes)
             file.write(0, [head])
@@ -273,12 +273,17 @@ class Journal:
     async def trim(self, dead: int) -> None:
         """Remove the segments whose records are all below ``dead``."""
         await self.wait_synced(self.append(Kind.TRIM, 0, [number_body(dead)]))
-        self._dead = max(self._dead, dead)
+        self.dead = max(self.dead, dead)
         while self.trimmable(dead):
             segment = self._segments.pop(0)
             self.size_bytes -= segment.end
             segment.file.close()
             self._disk.remove(segment_path(segment.first))
+
+    def announce_copy(self, handle: int) -> None:
+        """Append a record that only names a chunk, so that a start does not trust the index file
+        about that chunk. All releases skip a TRIM record that trims nothing."""
+        self.append(Kind.TRIM, handle, [number_body(0)])
 
     def close(self) -> None:
         """Close the files."""

@@ -44,10 +44,11 @@ class JournalContents(NamedTuple):
 
     The journal continues in segment ``last`` at offset ``end`` with number ``next_sequence``. The
     data after that offset, and the segments in ``unused``, were never synced. ``torn``: such data
-    exists.
+    exists. The records below ``dead`` are obsolete, and omitted.
     """
 
     records: list[Record]
+    dead: int
     next_sequence: int
     last: int
     end: int
@@ -95,7 +96,7 @@ def read_journal(segments: Sequence[Segment], owner: int) -> JournalContents:
     _check_never_synced([tail, *(segment.data for segment in unused)], expected, last.first, owner)
     torn = bool(unused) or bytes(tail).rstrip(b"\0") != b""
     return JournalContents(
-        records, expected, last.first, last.end, [segment.first for segment in unused], torn
+        records, dead, expected, last.first, last.end, [segment.first for segment in unused], torn
     )
 
 

@@ -3,10 +3,6 @@
 A chunk is rebuilt if it has journal records, or if its header shows that it may have had unsynced
 data. The data of the records is rewritten. Blocks without a valid checksum get a new checksum for
 their current content. The chunk then gets an ordinary checkpoint.
-
-The *inventory* reads the header of each chunk file once after startup. This is slow with a cold
-disk and many chunks, so the server answers requests meanwhile. The chunks that a request needs are
-read first, and chunks are reported to the leader as they are read.
 """
 
 import logging
@@ -34,8 +30,9 @@ from .chunk_format import (
     is_zero,
     unpack_header,
 )
-from .chunk_table import ChunkTable, IndexedChunk
+from .chunk_table import ChunkTable
 from .durability import Checkpointer
+from .index_file import IndexFile
 from .journal import Journal
 from .journal_format import Kind, Record
 from .journal_replay import Damaged, Deleted, Rebuilt, Truncate, rebuild
@@ -51,10 +48,11 @@ class Start(NamedTuple):
 
     records: dict[int, list[Record]]  # the records of the journal by chunk
     crashed: bool  # unsynced writes of the last run may be lost
+    has_index: bool  # the chunks are known from the index file, and not from the directories
 
 
-async def load(disk: Disk, table: ChunkTable, journal: Journal) -> Start:
-    """Read the journal and the names of all chunk files."""
+async def load(disk: Disk, table: ChunkTable, journal: Journal, index_file: IndexFile) -> Start:
+    """Read the journal, and the index file or else the names of all chunk files."""
     history = await journal.read()
     if history.torn:
         log.info("the end of the journal was never synced, and was truncated")
@@ -62,12 +60,20 @@ async def load(disk: Disk, table: ChunkTable, journal: Journal) -> Start:
     for record in history.records:
         if record.kind is not Kind.TRIM:
             records.setdefault(record.handle, []).append(record)
+    if has_index := await index_file.load():
+        for handle in {record.handle for record in history.records if record.handle}:
+            table.unindex(ChunkHandle(handle))
+    else:
+        await _list_chunks(disk, table)
+    _clear_staged(disk)
+    return Start(records, await _machine_crashed(disk), has_index)
+
+
+async def _list_chunks(disk: Disk, table: ChunkTable) -> None:
     for directory in disk.names(CHUNKS):
         handles = map(handle_of, disk.names(f"{CHUNKS}/{directory}"))
         table.unindexed.update(handle for handle in handles if handle is not None)
         await trio.lowlevel.checkpoint()
-    _clear_staged(disk)
-    return Start(records, await _machine_crashed(disk))
 
 
 def _clear_staged(disk: Disk) -> None:
@@ -131,8 +137,11 @@ async def rebuild_chunk(
     if isinstance(outcome, Rebuilt):
         await _apply(table, handle, outcome, records, crashed)
         return set()
+    if records and isinstance(outcome, Damaged) and table.files.is_missing(handle):
+        log.error("chunk %016x is lost: its file %s is missing", handle, chunk_path(handle))
     directories = await _remove_or_quarantine(disk, handle, outcome)
     table.unindexed.discard(handle)
+    table.unsaved[handle] = None
     return directories
 
 
@@ -211,8 +220,6 @@ async def _remove_or_quarantine(
     """
     path = chunk_path(handle)
     if not disk.exists(path):
-        if isinstance(outcome, Damaged):
-            log.error("chunk %016x is lost: its file %s is missing", handle, path)
         return {chunk_directory(handle)}
     with closing(disk.open(path)) as file:
         beginning = await _read_beginning(file)
@@ -224,76 +231,3 @@ async def _remove_or_quarantine(
     disk.rename(path, f"{DAMAGED}/{handle:016x}")
     log.error("chunk %016x: the header of its file is damaged; moved it to %s", handle, DAMAGED)
     return {chunk_directory(handle), DAMAGED}
-
-
-# --- inventory -----------------------------------------------------------------------------------
-
-
-READERS = 8
-
-
-class Inventory:
-    """Adds the chunks to the index. ``complete`` is set when all chunks are indexed."""
-
-    def __init__(self, disk: Disk, table: ChunkTable, checkpointer: Checkpointer) -> None:
-        self.complete = trio.Event()
-        self._disk = disk
-        self._table = table
-        self._checkpointer = checkpointer
-        self._rebuilding = trio.Lock()
-        self._rebuilt = 0
-        self._crashed = True
-
-    async def run(self, crashed: bool) -> None:
-        """Read all headers. ``crashed``: see ``Start``."""
-        self._crashed = crashed
-        handles = iter(sorted(self._table.unindexed))
-
-        async def reader() -> None:
-            for handle in handles:
-                await self.load(handle)
-
-        async with trio.open_nursery() as nursery:
-            for _ in range(READERS):
-                nursery.start_soon(reader)
-        if self._rebuilt:
-            # The headers must record possible losses before the id is saved, because the next
-            # start then assumes that there was no crash.
-            await self._checkpointer.flush(idle_ns=0)
-            log.info("chunks with unsynced bytes that were checked: %d", self._rebuilt)
-        if crashed:
-            await save_page_cache_id(self._disk)
-        self.complete.set()
-
-    async def load(self, handle: ChunkHandle) -> None:
-        """Add a chunk to the index if it exists."""
-        if handle not in self._table.unindexed:
-            return
-        try:
-            entry = await self._read_entry(handle)
-        except TideError:
-            if handle not in self._table.unindexed:
-                return  # another task has added it, and it was deleted since
-            raise
-        if handle not in self._table.unindexed:
-            return
-        if entry is not None:
-            self._table.add(handle, entry)
-            return
-        async with self._rebuilding:
-            if handle in self._table.unindexed:
-                changed = await rebuild_chunk(self._disk, self._table, handle, [], self._crashed)
-                for directory in sorted(changed):
-                    await self._disk.sync_directory(directory)
-                self._rebuilt += 1
-
-    async def _read_entry(self, handle: ChunkHandle) -> IndexedChunk | None:
-        """Return the index entry from the header, or None if the chunk must be rebuilt."""
-        with closing(self._disk.open(chunk_path(handle))) as file:
-            header = await header_in(file, handle)
-            if header is None or not header.clean:
-                return None
-            blocks = sum(1 for found in header.sums if found)
-            stored_bytes = min(blocks * BLOCK_BYTES, max(file.size() - DATA_START, 0))
-            lost = header.version if header.suspect else header.lost
-            return IndexedChunk(header.version, header.suspect, lost, stored_bytes)

@@ -106,8 +106,11 @@ class StagedChunk:
 
     async def _commit_or_remove(self) -> None:
         try:
+            self._checkpointer.journal.announce_copy(self._handle)
+            self._table.installing.add(self._handle)
             await self._commit()
         finally:
+            self._table.installing.discard(self._handle)
             self._remove()
 
     async def _commit(self) -> None:

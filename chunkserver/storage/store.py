@@ -41,6 +41,8 @@ from .chunk_format import (
 )
 from .chunk_table import ChunkTable, IndexedChunk
 from .durability import Checkpointer
+from .index_file import IndexFile
+from .inventory import Inventory
 from .journal import Journal
 from .journal_format import (
     JOURNAL,
@@ -53,16 +55,12 @@ from .journal_format import (
     write_body,
 )
 from .receipts import Receipts
-from .recovery import Inventory
 from .staged_chunk import StagedChunk
 
 log = logging.getLogger(__name__)
 
 SEGMENT_BYTES = 16 * MIB
 OPEN_FILES_MAX = 1 << 16
-INVENTORY_WAIT_S = 1.0
-"""How long startup waits for the inventory. An incomplete inventory continues while the server
-answers requests."""
 DELETIONS_PER_TURN = 100
 REMOVALS_PER_CALL = 16
 """How many files of deleted chunks are removed in one call. A hard disk may need tens of
@@ -111,7 +109,8 @@ async def make_directories(disk: Disk, settings: Settings) -> None:
 
 
 class Store:
-    """The chunks on one disk. ``on_damage`` is called for each damaged block."""
+    """The chunks on one disk. ``on_damage`` is called for each damaged block. ``on_corrected``: see
+    ``Inventory``. ``accesses`` counts the reads and writes of clients."""
 
     def __init__(
         self,
@@ -120,12 +119,17 @@ class Store:
         settings: Settings,
         on_damage: Callable[[DamagedError], None],
         run_blocking: RunBlocking = run_inline,
+        on_corrected: Callable[[int], None] = lambda handle: None,
     ) -> None:
         assert settings.segment_bytes > RECORD_MAX_BYTES, settings.segment_bytes
         self.table = ChunkTable(disk, settings.files_max)
         self.journal = Journal(disk, settings.server, settings.segment_bytes)
-        self.checkpointer = Checkpointer(disk, clock, self.table, self.journal, on_damage)
-        self.inventory = Inventory(disk, self.table, self.checkpointer)
+        self._index_file = IndexFile(disk, self.table, self.journal)
+        self.checkpointer = Checkpointer(
+            disk, clock, self.table, self.journal, self._index_file, on_damage
+        )
+        self.inventory = Inventory(disk, self.table, self.checkpointer, on_corrected)
+        self.accesses = 0
         self.receipts = Receipts(disk)
         self._disk = disk
         self._clock = clock
@@ -144,15 +148,13 @@ class Store:
         """
         try:
             await self.receipts.load()
-            found = await recovery.load(self._disk, self.table, self.journal)
+            found = await recovery.load(self._disk, self.table, self.journal, self._index_file)
             async with trio.open_nursery() as nursery:
                 self.checkpointer.jobs.nursery = nursery
                 nursery.start_soon(self.journal.run, self.checkpointer.apply_synced)
                 await recovery.rebuild_journaled(self._disk, self.table, self.checkpointer, found)
                 nursery.start_soon(self.checkpointer.run)
-                nursery.start_soon(self.inventory.run, found.crashed)
-                with trio.move_on_after(INVENTORY_WAIT_S):
-                    await self.inventory.complete.wait()
+                await self.inventory.start(nursery, found)
                 task_status.started()
                 await self._stopping.wait()
                 await self.checkpointer.checkpoint_all()
@@ -244,6 +246,7 @@ class Store:
         Raises NO_CHUNK, STALE_VERSION, NO_SPACE, DEVICE_ERROR, or BAD_CHECKSUM if a partially
         written block is damaged.
         """
+        self.accesses += 1
         chunk = self.table.get(handle)
         if chunk is None:
             if self.table.entry(handle) is None:
@@ -349,6 +352,7 @@ class Store:
 
         Returns None if ``read`` must be used instead. Raises NO_CHUNK or BAD_CHECKSUM.
         """
+        self.accesses += 1
         chunk = self.table.get(handle)
         if chunk is None:
             return None

@@ -15,6 +15,7 @@ with NO_CAPABILITY.
 from typing import NamedTuple
 
 from .base import Done, Message, Request, Since2, method
+from .disks import ScrubStatus
 from .health import InternalErrors
 from .locations import ServerAddress
 
@@ -293,6 +294,10 @@ class SetVersion(Request[Done]):
     """OUT_OF_ORDER if the replica is not clean. A new version makes it clean."""
 
 
+VERSION_MAX = (1 << 63) - 1
+"""The highest version of a chunk."""
+
+
 @method(0x0221)
 class DeleteChunks(Request[Done]):
     """Delete these chunks, which are garbage or stale, up to the given version."""
@@ -496,6 +501,9 @@ class Heartbeat(Request[Done]):
     generation: Since2[int] = 0
     lacks_inodes: Since2[bool] = False
     """Whether a lack of inodes leaves no disk for new replicas."""
+    unindexed_chunks: Since2[int] = 0
+    """How many chunks the report still lacks, because their headers must be read first."""
+    scrubs: Since2[tuple[ScrubStatus, ...]] = ()
 
 
 @method(0x0243)

@@ -31,6 +31,16 @@ class DiskStatus(Message):
     lacks_inodes: Since2[bool] = False
 
 
+class ScrubStatus(Message):
+    """The scrub of one disk. ``age_ms``: the time since its last complete pass; None: it has
+    completed none. ``percent``: of the chunks, in the current pass."""
+
+    path: str
+    age_ms: int | None
+    percent: int
+    is_overdue: bool
+
+
 class Disks(Message):
     """The disks of one chunkserver. ``changed``: the request was not a repetition."""
 

@@ -27,6 +27,7 @@ from ...fs.ids import version_of
 from ...fs.limits import HANDLES_PER_RESERVATION
 from ...fs.messages.base import Message
 from ...fs.messages.chunk import ChunkReport, Heartbeat, Register, ReportBad
+from ...fs.messages.disks import DISKS_MAX
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.locations import ServerAddress
 from ...fs.messages.meta import Commit, NewChunk
@@ -48,6 +49,8 @@ from .write_grants import Grant, Grants
 
 DUPLICATE_HOLD_TIMEOUTS = 12
 """The hold time of ``Duplicates``, in units of ``chunkserver_dead``: a minute by default."""
+REPORT_DELAY_S = 0.02
+"""The report of a chunk follows the reply to ``ask_for_report``."""
 
 
 log = logging.getLogger(__name__)
@@ -237,6 +240,8 @@ class ChunkManager:
         self.reverted.advance(server, request.generation)
         found.internal_errors = request.internal_errors
         found.lacks_inodes = request.lacks_inodes
+        found.unindexed_chunks = request.unindexed_chunks if found.is_report_incomplete else 0
+        found.scrubs = request.scrubs[:DISKS_MAX]
         if request.wall_ns:
             found.clock_error_ns = request.wall_ns - self._driver.group_clock.wall_ns()
 
@@ -289,6 +294,28 @@ class ChunkManager:
 
     async def wait_settled(self) -> None:
         await self._settled.wait()
+
+    def is_located(self, handle: int) -> bool:
+        """Whether a client need not wait for further reports of a chunk."""
+        reading = self.servers.reading_disks()
+        if self.settled:
+            is_held = any(holder.connected for holder in self.servers.holders(handle))
+            return is_held or not any(server.may_hold(handle) for server in reading)
+        is_unreported = any(server.may_hold(handle) for server in self.servers.up())
+        return bool(reading) and self.knows_space() and not is_unreported
+
+    async def locate(self, handles: Iterable[int]) -> None:
+        """Have the servers that still read their disks report these chunks first. Return when the
+        chunks may be located."""
+        reading = self.servers.reading_disks()
+        if not reading:  # unless the next heartbeats say otherwise, the reports end soon
+            with trio.move_on_after(self._config.heartbeat / 1000):
+                await self.wait_settled()
+            return
+        for handle in handles:
+            asked = [server.server for server in reading if server.may_hold(handle)]
+            await self.grants.replicas.ask_for_report(handle, asked)
+        await trio.sleep(REPORT_DELAY_S)
 
     def knows_space(self) -> bool:
         """Whether all chunkservers have registered with this leader, or count as down."""

@@ -2,6 +2,8 @@
 
 import contextlib
 from collections.abc import Awaitable, Callable
+from functools import partial
+from itertools import filterfalse
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -76,7 +78,7 @@ class Layouts:
             right = Right.WRITE_ONLY if write_only else Right.READ_WRITE
         else:
             draft, right = self._draft_to_read(request), Right.READ
-        if draft is None or draft.unready:
+        if draft.unready:
             return self._get_slowly(request, session, right)
         return Answer(self._layout(request, draft, right))
 
@@ -84,18 +86,16 @@ class Layouts:
         """The read layout of the first chunk of a file; None if it would have to be waited for."""
         request = GetLayout(inode, 0, 1, write=False)
         draft = self._draft_to_read(request)
-        if draft is None or draft.unready:
+        if draft.unready:
             return None
         return self._layout(request, draft, Right.READ)
 
     async def _get_slowly(self, request: GetLayout, session: int, right: Right) -> Answer:
         """Answer after waiting for chunk reports and for new grants."""
-        await self._chunks.wait_settled()
         if not request.write:
             return await self._read_slowly(request)
         for _ in range(ATTEMPTS + 1):
-            draft = self._draft_to_write(request, session)
-            assert draft is not None, "settled"
+            draft = await self._located(partial(self._draft_to_write, request, session))
             if not draft.unready:
                 self._exclude_others(request, session)
                 return Answer(self._layout(request, draft, right))
@@ -105,9 +105,17 @@ class Layouts:
                 await self._chunks.grants.obtain(handle, session)
         raise TideError(Code.UNAVAILABLE, f"inode {request.inode} keeps changing: try again")
 
+    async def _located(self, new_draft: Callable[[], _Draft]) -> _Draft:
+        """Return a draft once the chunkservers have reported its unready chunks."""
+        while True:
+            draft = new_draft()
+            data = map(self._state.tables.chunks.data_of, draft.unready)
+            if not (unlocated := [*filterfalse(self._chunks.is_located, data)]):
+                return draft
+            await self._chunks.locate(unlocated)
+
     async def _read_slowly(self, request: GetLayout) -> Answer:
-        draft = self._draft_to_read(request)
-        assert draft is not None, "settled"
+        draft = await self._located(partial(self._draft_to_read, request))
         is_certain = True
         for handle in draft.unready:
             data = self._state.tables.chunks.data_of(handle)
@@ -116,7 +124,6 @@ class Layouts:
             else:
                 await self._make_readable(handle, data)
         draft = self._draft_to_read(request)
-        assert draft is not None, "settled"
         if (
             is_certain
             and draft.locations
@@ -154,8 +161,7 @@ class Layouts:
 
     # --- read layouts ------------------------------------------------------------------------
 
-    def _draft_to_read(self, request: GetLayout) -> _Draft | None:
-        """Return None if a chunk has no replica, but a chunkserver may still report one."""
+    def _draft_to_read(self, request: GetLayout) -> _Draft:
         check_read(self._state.tables, request.inode)
         locations: list[ChunkLocation] = []
         unready: list[int] = []
@@ -174,9 +180,10 @@ class Layouts:
                 locations.append(self._with_prefix(location, chunk) if is_settled else location)
                 continue
             good = self._chunks.servers.good(chunk.handle, chunk.version)
-            if not good and not self._chunks.settled:
-                return None
-            if not good and self._chunks.grants.is_lost(chunk.handle):
+            if not good and (
+                self._chunks.grants.is_lost(chunk.handle)
+                or not self._chunks.is_located(chunk.handle)
+            ):
                 unready.append(chunk.handle)
             servers = [server.address for server in good]
             locations.append(_location(chunk, chunk.version, servers))
@@ -213,8 +220,7 @@ class Layouts:
                     raise TideError(Code.IN_USE, f"inode {request.inode} has another writer")
             self._chunks.grants.forget(chunk.handle)
 
-    def _draft_to_write(self, request: GetLayout, session: int) -> _Draft | None:
-        """Return None if a grant must wait for the chunkservers' reports."""
+    def _draft_to_write(self, request: GetLayout, session: int) -> _Draft:
         self._check_alive(session)  # a reservation of an ended session would never be released
         if self._state.tables.volume_states.any or self._state.tables.volume_roles.restrict:
             check_change(self._state.tables, request, session)
@@ -244,10 +250,8 @@ class Layouts:
                 self._chunks.grants.used(handle, session)
                 servers = self._chunks.servers.addresses(grant.servers)
                 locations.append(ChunkLocation(index, handle, grant.version, servers, fresh))
-            elif self._chunks.settled:
-                ungranted.append(handle)
             else:
-                return None
+                ungranted.append(handle)
         return _Draft(locations, ungranted)
 
     def _reservation(self, request: GetLayout, index: int, session: int) -> Reservation:

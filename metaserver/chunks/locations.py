@@ -10,7 +10,7 @@ from typing import NamedTuple
 from ...fs.labels import value_of
 from ...fs.limits import CHUNK_BYTES, FRAME_PAYLOAD_MAX_BYTES
 from ...fs.messages.chunk import ChunkReport
-from ...fs.messages.disks import FAILED, OK, DiskStatus
+from ...fs.messages.disks import FAILED, OK, DiskStatus, ScrubStatus
 from ...fs.messages.health import InternalErrors
 from ...fs.messages.locations import ServerAddress
 from .handle_sets import HandleSet
@@ -56,6 +56,9 @@ class Chunkserver:
         self.total_bytes = 0
         self.free_bytes = 0
         self.lacks_inodes = False
+        self.unindexed_chunks = 0
+        """How many chunks the server must still read from its disks to complete its report."""
+        self.scrubs: Sequence[ScrubStatus] = ()
         self.disks: Sequence[DiskStatus] = ()
         """The disks as last reported; empty if the server has never had a second disk."""
         self.has_reported_disks = False
@@ -148,7 +151,7 @@ class Chunkserver:
             return HandleSet()
         gone = self.replicas.handles - self._reported
         self._reported = None
-        self.reported = True
+        self.reported, self.unindexed_chunks = True, 0
         return gone
 
 
@@ -344,6 +347,10 @@ class Chunkservers:
     def with_incomplete_report(self) -> list[Chunkserver]:
         """The servers, up or down, whose chunk report is incomplete."""
         return [server for server in self.all() if server.is_report_incomplete]
+
+    def reading_disks(self) -> list[Chunkserver]:
+        """The servers that are up, and whose report waits for their disks."""
+        return [server for server in self.up() if server.unindexed_chunks > 0]
 
     def have_reported(self, servers: Iterable[int]) -> bool:
         """Whether all these servers are up and have completed a chunk report."""

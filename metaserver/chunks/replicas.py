@@ -21,6 +21,7 @@ from ...fs.ids import ChunkVersion, ServerId, server_name
 from ...fs.limits import CHUNK_BYTES
 from ...fs.messages.base import Message, Request
 from ...fs.messages.chunk import (
+    VERSION_MAX,
     ChunkDigest,
     ChunkEnd,
     CopyChunk,
@@ -273,6 +274,15 @@ class Replicas:
         outcomes = await self._connections.call_all(servers, request, REQUEST_TIMEOUT_MS)
         return {one: reply for one in servers if isinstance(reply := outcomes[one], ChunkDigest)}
 
+    async def ask_for_report(self, handle: int, servers: Sequence[int]) -> None:
+        """Any request for a chunk makes a starting server read its header, and report it."""
+        request = DigestChunk(handle, 0)
+        outcomes = await self._connections.call_all(servers, request, REQUEST_TIMEOUT_MS)
+        for server, outcome in outcomes.items():
+            is_absent = isinstance(outcome, TideError) and outcome.code is Code.NO_CHUNK
+            if is_absent and (found := self._servers.get(server)) and found.may_hold(handle):
+                found.mark_reported(handle)
+
     async def synced_ends(
         self, handle: int, version: int, servers: Sequence[int]
     ) -> dict[int, SyncedEnd | None]:
@@ -315,7 +325,6 @@ def _server(server: int) -> str:
 
 # --- deletion ------------------------------------------------------------------------------------
 
-VERSION_MAX = (1 << 63) - 1
 DELETE_TIMEOUT_MS = 10_000
 DELETED_AT_ONCE = 250
 """The number of chunks in one message. Processing a request or its reply blocks the receiver."""

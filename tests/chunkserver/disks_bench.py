@@ -165,5 +165,5 @@ class Machine:
         await stores.sync(handle, version if end else 0, end)
 
     async def get(self, handle):
-        await self.stores.index(handle)
+        await self.stores.read_header(handle)
         return bytes(await self.stores.read(handle, 0, 4 * MIB))

@@ -40,6 +40,7 @@ class Bench:
         self.faults = SimulatedRandomness(f"faults {seed}")
         self.random = random.Random(seed)
         self.damage = []
+        self.corrected = []
         self.settings = SETTINGS
         self.run_blocking = run_inline
 
@@ -51,7 +52,12 @@ class Bench:
         """Run a recovered store. ``end`` selects how it terminates: stop, kill or crash."""
         async with trio.open_nursery() as nursery:
             store = OnlyStore(
-                self.disk, SimulatedClock(), self.settings, self.damage.append, self.run_blocking
+                self.disk,
+                SimulatedClock(),
+                self.settings,
+                self.damage.append,
+                self.run_blocking,
+                self.corrected.append,
             )
             await nursery.start(store.run)
             yield store

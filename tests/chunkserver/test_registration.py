@@ -2,8 +2,8 @@
 
 import pytest
 import trio
-from tidefs.chunkserver.storage import store as store_module
-from tidefs.chunkserver.storage.recovery import Inventory
+from tidefs.chunkserver.storage import inventory as inventory_module
+from tidefs.chunkserver.storage.inventory import Inventory
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import MIB
 from tidefs.fs.messages.chunk import Echo, Heartbeat, ReadChunk, SetVersion, SyncChunk, WriteChunk
@@ -70,6 +70,7 @@ async def test_the_server_serves_requests_before_its_inventory_is_complete(open_
         for handle in range(1, 9):
             await client.call(WriteChunk(handle, 1, 0, True, 0, []), payload=[b"x" * handle])
         await server.stop()
+        (server.directory / "index").unlink()
         go_on = trio.Event()
         enter = Inventory.load
 
@@ -79,7 +80,7 @@ async def test_the_server_serves_requests_before_its_inventory_is_complete(open_
             await enter(inventory, handle)
 
         monkeypatch.setattr(Inventory, "load", enter_slowly)
-        monkeypatch.setattr(store_module, "INVENTORY_WAIT_S", 0.0)
+        monkeypatch.setattr(inventory_module, "START_WAIT_S", 0.0)
         house.metaserver.reports.clear()
         await server.start()
         reports = house.metaserver.reports

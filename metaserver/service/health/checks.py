@@ -7,7 +7,7 @@ from functools import partial
 
 from ....fs.messages.health import Alert
 from ..leader import Leader
-from . import copies, data, moves, servers
+from . import copies, data, disk_reads, moves, servers
 from .authority import check_authority
 
 Check = Callable[[Leader], Iterable[Alert]]
@@ -17,6 +17,8 @@ CHECKS: tuple[Check, ...] = (
     servers.check_chunkservers,
     servers.check_addresses,
     servers.check_disks,
+    disk_reads.check_starts,
+    disk_reads.check_scrubs,
     data.check_replicas,
     data.check_lost,
     data.check_damage,
@@ -55,6 +57,8 @@ FOR_LIMITED: dict[Check, Check] = {
     servers.check_chunkservers: servers.check_chunkservers,
     servers.check_addresses: servers.check_addresses,
     servers.check_disks: _names_only(servers.check_disks),
+    disk_reads.check_starts: disk_reads.check_starts,
+    disk_reads.check_scrubs: _names_only(disk_reads.check_scrubs),
     data.check_replicas: partial(data.check_replicas, with_paths=False),
     data.check_lost: _names_only(data.check_lost),
     data.check_damage: data.check_damage,

@@ -88,6 +88,9 @@ def _files(leader: Leader, handles: Sequence[int], count: int) -> str:
 
 def _remedy_for_unavailable(leader: Leader) -> str:
     start = "start the chunkservers that are down, or move their disks with `tidefs disk adopt`"
+    if any(server.is_report_incomplete for server in leader.chunks.servers.up()):
+        wait = "wait until all chunkservers have reported their replicas"
+        return f"{wait}; {start}" if down_chunkservers(leader) else wait
     if not any(server.has_failed_disk for server in leader.chunks.servers.up()):
         return start
     repair = "repair or mount the failed disks (`tidefs disk list`), and run `tidefs disk add`"

@@ -5,6 +5,7 @@ from msgspec.structs import replace
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Done, Message
+from ....fs.messages.chunk import VERSION_MAX
 from ....fs.replicated_limits import CHUNK_BYTES
 from ..effects import ChunksDoubted, Context
 from ..entries import (
@@ -24,7 +25,6 @@ from ..versions import SHARED_DATA
 from .registry import Perform, operation, unconditional
 
 RESERVATION_MAX = 1 << 32
-VERSION_MAX = (1 << 63) - 1
 
 
 @operation(ReserveHandles)
