@@ -56,7 +56,7 @@ from ..fs.messages.chunk import (
     WriteChunk,
 )
 from ..fs.messages.disks import ApplyToDisk, Disks, GetDisks
-from ..fs.messages.hello import METASERVER
+from ..fs.messages.hello import CHUNKSERVER, METASERVER
 from ..fs.messages.locations import ServerAddress
 from ..fs.metrics.request_meter import RequestMeter
 from ..fs.rpc.peer import Incoming
@@ -66,7 +66,7 @@ from .disks.stores import Stores
 from .fences import TermFence, WriteFloor
 from .generation import Generation
 from .replication.clone_chunk import Committing, assemble_chunk, clone_chunk
-from .replication.copy_chunk import FetchedAhead, copy_chunk
+from .replication.copy_chunk import LARGE_COPIES_MIN, FetchedAhead, copy_chunk, pace_copy
 from .replication.peers import PeerPool
 from .replication.write_chain import WriteChain
 from .replication.write_order import WriteOrder
@@ -81,7 +81,6 @@ _LeaderHandler = Callable[[Any], Awaitable[Message | None]]
 
 _Source = tuple[ServerAddress, set[Receipt]]
 
-COPIES_MAX = 4
 CLONES_MAX = 4
 FINGERPRINTINGS_MAX = 4
 
@@ -116,7 +115,7 @@ class Service:
         self._write_order = WriteOrder()
         self._on_chunk_changed = on_chunk_changed
         self._capabilities = capabilities
-        self._copies = trio.CapacityLimiter(COPIES_MAX)
+        self._large_copies = trio.CapacityLimiter(LARGE_COPIES_MIN)
         self._ahead = FetchedAhead(store, peers, tasks)
         self._clones = trio.CapacityLimiter(CLONES_MAX)
         self._leader_clones = trio.CapacityLimiter(CLONES_MAX)
@@ -236,7 +235,17 @@ class Service:
         await self._store.sync(request.handle, request.since)
         incoming.reply(Done())
 
-    def _get_receipts(self, incoming: Incoming, request: GetReceipts) -> None:
+    def _get_receipts(self, incoming: Incoming, request: GetReceipts) -> Awaitable[None] | None:
+        if incoming.peer.remote.role == CHUNKSERVER:  # a copy begins by asking all its sources
+            return self._send_receipts_for_copy(incoming, request)
+        self._send_receipts(incoming, request)
+        return None
+
+    async def _send_receipts_for_copy(self, incoming: Incoming, request: GetReceipts) -> None:
+        await pace_copy(self._store, request.handle)
+        self._send_receipts(incoming, request)
+
+    def _send_receipts(self, incoming: Incoming, request: GetReceipts) -> None:
         found = self._store.receipts(request.handle)
         incoming.reply(ChunkReceipts([one for one in found if request.session in (0, one.session)]))
 
@@ -373,20 +382,19 @@ class Service:
                 disk.store.receipts.add(handle, receipt._replace(in_doubt=True))
         addresses = [address for address, _ in sources]
         if not await self._ahead.complete(handle, version, addresses):
-            await copy_chunk(self._store, self._peers, handle, version, addresses)
+            await copy_chunk(self._store, self._peers, handle, version, addresses, self._large_copies)
         self._add_receipts(handle, receipts)
 
     async def _copy(self, request: CopyChunk) -> None:
         handle, version = ChunkHandle(request.handle), ChunkVersion(request.version)
-        async with self._copies:
-            sources = await self._receipts_at(request)
-            alike = [one for one in sources if one[1] == sources[0][1]]
-            try:
-                await self._copy_from(handle, version, alike)
-            except TideError:
-                if alike == sources:
-                    raise
-                await self._copy_from(handle, version, sources)
+        sources = await self._receipts_at(request)
+        alike = [one for one in sources if one[1] == sources[0][1]]
+        try:
+            await self._copy_from(handle, version, alike)
+        except TideError:
+            if alike == sources:
+                raise
+            await self._copy_from(handle, version, sources)
         # The leader grants no writes while a chunk is copied, so the next write is the first.
         self._write_order.begin(handle, version)
         self._on_chunk_changed(handle)

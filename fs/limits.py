@@ -275,6 +275,17 @@ EXTENT_CHUNKS_MAX = 4_096
 FETCH_AHEAD_MIN_BYTES = 1 * MIB
 """A moving chunk of at least this size is copied while it stays writable. A smaller chunk blocks
 writes during the whole copy, which is too brief to notice."""
+LARGE_COPIES_PER_DISK = 2
+"""How many large chunks a chunkserver sends, and how many it receives, at once for each disk during
+a re-replication. More would only block their writers for longer."""
+SMALL_COPIES_PER_DISK = 32
+"""The most copies in which a chunkserver takes part for each disk. Syncs dominate the cost of a
+small chunk, and concurrent syncs share their commits."""
+SMALL_COPY_MAX_BYTES = 256 * KIB
+COPY_DISKS_MAX = 8
+"""Further disks add no copies: all copies share one network link, and must end before a timeout."""
+COPIES_PER_SERVER_MAX = CREDITS_PER_CONNECTION // 2
+"""Leaves credits for the leader's other requests."""
 MOVE_BYTES_PER_S = 32 * MIB
 """The default total rate at which replicas are moved to drain or rebalance chunkservers."""
 REPLICAS_DEFAULT = 3
@@ -788,6 +799,8 @@ assert RAFT_PATIENCE_MS + RAFT_ELECTION_MIN_MS * 4 < SESSION_LEASE_MS, "sessions
 assert LINK_CHECK_MS * 2 < MEMBER_ALIVE_MS < LINK_TIMEOUT_MS
 assert APPEND_MAX_BYTES <= LOG_RECORD_MAX_BYTES
 assert SNAPSHOT_PIECE_BYTES <= FRAME_PAYLOAD_MAX_BYTES
+assert COPY_DISKS_MAX * LARGE_COPIES_PER_DISK * FRAME_PAYLOAD_MAX_BYTES <= SEND_BACKLOG_BUSY_BYTES
+assert CREDITS_PER_CONNECTION * SMALL_COPY_MAX_BYTES <= SEND_BACKLOG_BUSY_BYTES
 assert SEARCH_FIRST_MS < RAFT_ELECTION_MIN_MS, "the search adds little to the time of an election"
 assert RAFT_ELECTION_MIN_MS * 4 < LEADER_UNRESPONSIVE_MAX_MS, "an election ends before this timeout"
 assert RESUME_ITEMS_MAX * (9 + 29) < FRAME_HEADER_MAX_BYTES

@@ -11,7 +11,7 @@ block checksums identify those blocks.
 import logging
 from array import array
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import closing, suppress
+from contextlib import closing, nullcontext, suppress
 from functools import partial
 from typing import NamedTuple, TypeAlias
 
@@ -21,7 +21,7 @@ from ...fs.chunk_blocks import BLOCK_BYTES
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion, ServerId, server_name
-from ...fs.limits import CHUNK_BYTES, KIB, MIB
+from ...fs.limits import CHUNK_BYTES, COPY_DISKS_MAX, KIB, LARGE_COPIES_PER_DISK, MIB, SMALL_COPY_MAX_BYTES
 from ...fs.limits import FRAME_PAYLOAD_MAX_BYTES as PIECE_BYTES
 from ...fs.messages.chunk import BlockSums, GetBlockSums, ReadChunk, SyncedEnd
 from ...fs.messages.locations import ServerAddress
@@ -30,6 +30,10 @@ from ..storage.staged_chunk import StagedChunk
 from ..storage.store import stale_version
 from ..validation import check_end
 from .peers import PeerPool
+
+LARGE_COPIES_MIN = 4
+"""With one disk, this leaves capacity for the copies that writers wait for."""
+OVERLOAD_WAIT_S = 2.0
 
 log = logging.getLogger(__name__)
 
@@ -51,16 +55,24 @@ async def copy_chunk(
     handle: ChunkHandle,
     version: ChunkVersion,
     sources: Sequence[ServerAddress],
+    large_copies: trio.CapacityLimiter,
 ) -> None:
-    """Store the chunk durably at ``version``. If all sources fail, raise the last error."""
+    """Store the chunk durably at ``version``. If all sources fail, raise the last error.
+
+    Small chunks need no token of ``large_copies``, so that their round trips and syncs overlap.
+    """
+    disks = min(len(store.disks), COPY_DISKS_MAX)
+    large_copies.total_tokens = max(LARGE_COPIES_MIN, disks * LARGE_COPIES_PER_DISK)
     last = TideError(Code.NO_CHUNK, f"chunk {handle:016x}: no source was named")
     damaged: list[Read] = []
     ends: list[SyncedEnd | None] = []
     for source in sources:
         read, end = partial(_fetch, peers, handle, version, source), None
         try:
-            end = (await _block_sums(peers, handle, version, source))[0].end
-            await _copy(store, handle, version, read, end)
+            sums, _ = await _block_sums(peers, handle, version, source)
+            end = sums.end
+            async with large_copies if sums.length > SMALL_COPY_MAX_BYTES else nullcontext():
+                await _copy(store, handle, version, read, end)
         except TideError as error:
             if error.code in (Code.NO_SPACE, Code.BUSY):
                 raise
@@ -79,8 +91,21 @@ async def copy_chunk(
             ends += [chunk.end] if chunk.version == version else []
     # Any replica may supply a block, and only the earliest end is certain to have its data in all.
     end = min(ends, key=lambda one: one or ())
-    await _copy(store, handle, version, partial(_read_any, [*damaged, own]), end)
+    async with large_copies:
+        await _copy(store, handle, version, partial(_read_any, [*damaged, own]), end)
     log.info("chunk %016x was assembled from %d damaged replicas", handle, len(damaged))
+
+
+async def pace_copy(store: Stores, handle: int) -> None:
+    """Delay another server's copy while the disk of the local replica is overloaded.
+
+    Each copy leaves a version in the journal of every holder, and its file open, until a
+    checkpoint. The wait is limited, because a full disk can stay overloaded.
+    """
+    disk = store.find(handle)
+    if disk is not None and disk.store.checkpointer.is_overloaded():
+        with trio.move_on_after(OVERLOAD_WAIT_S):
+            await disk.store.checkpointer.wait_not_overloaded()
 
 
 async def _copy(

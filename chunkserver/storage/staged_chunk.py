@@ -6,6 +6,7 @@ from collections.abc import Callable
 from ...fs.chunk_blocks import BLOCK_BYTES, block_sum, blocks_below
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion
+from ...fs.limits import SMALL_COPY_MAX_BYTES
 from ...fs.messages.chunk import SyncedEnd
 from ...fs.ports.disk import Disk
 from .chunk import Chunk
@@ -113,7 +114,10 @@ class StagedChunk:
     async def _commit(self) -> None:
         if self._file.size() < DATA_START + self._length:
             self._file.truncate(DATA_START + self._length)
-        await self._file.sync()
+        # The sync of the header covers the data too. But an older replica must survive a failed
+        # sync of the data, and the steps from here on must be brief.
+        if self._length > SMALL_COPY_MAX_BYTES or self._table.entry(self._handle) is not None:
+            await self._file.sync()
         old = await self._older()
         if old is None:
             await self._put_in_place()

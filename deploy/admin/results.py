@@ -105,6 +105,16 @@ class MemberCluster:
 
 
 @dataclass(frozen=True)
+class Repair:
+    """The rate of a running re-replication over the last minute. ``remaining_s`` is an estimate,
+    and None unless a copy has succeeded in that time."""
+
+    chunks_per_s: float
+    bytes_per_s: int
+    remaining_s: int | None
+
+
+@dataclass(frozen=True)
 class Status:
     """The servers, space and health of a cluster. The counts are 0 unless it is ``reachable``.
 
@@ -136,6 +146,7 @@ class Status:
     in_maintenance: tuple[str, ...] = ()
     backup_bytes: int = 0
     member_clusters: tuple[MemberCluster, ...] = ()
+    repair: Repair | None = None
 
 
 @dataclass(frozen=True)

@@ -8,14 +8,14 @@ import click
 
 from ...client.coda.disconnected.phases import State
 from ...fs.messages.health import ERROR, NOTICE
-from ...fs.process.quantities import format_size
+from ...fs.process.quantities import format_size, in_largest_unit
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target, authority_of
 from ..admin.offline import unsent_work
 from ..admin.offline.connection_format import describe_backlog, describe_connection
 from ..admin.reports import metrics
 from ..admin.reports.cluster_report import observe_status
-from ..admin.results import Mount, Server, Status
+from ..admin.results import Mount, Repair, Server, Status
 from ..console import count, on_one_line, shell_word, table
 from ..exits import Exit, failure_of
 from .common import as_json_fields, json_option, print_json, print_lines, source_argument
@@ -128,6 +128,7 @@ def _lines(report: Status, access: str, notices: list[str]) -> list[str]:
             ),
             f"chunks   {count(report.chunks, 'chunk')}"
             + (f", {replication}" if report.chunks else ""),
+            *([_repair_line(report.repair)] if report.repair else []),
             f"users    {count(report.sessions, 'session')}",
             *([f"access   {access}"] if access else []),
         ]
@@ -156,6 +157,15 @@ def _findings(report: Status) -> list[str]:
         *(f"{alert.severity} {alert.name}: {alert.sentence()}" for alert in alerts),
         *(note for note in report.notes if note not in named),
     ]
+
+
+def _repair_line(repair: Repair) -> str:
+    if repair.remaining_s is None:
+        return "repair   running, no chunk copied recently"
+    amount, unit = in_largest_unit(repair.remaining_s * 1000, "h min s", at_least=2)
+    chunks = f"{repair.chunks_per_s:,.0f}" if repair.chunks_per_s >= 10 else f"{repair.chunks_per_s:.2g}"
+    rate = f"{chunks} chunks/s, {format_size(repair.bytes_per_s)}/s"
+    return f"repair   {rate}, about {amount:,.0f} {unit} left"
 
 
 def _mount_line(mount: Mount, *, is_reachable: bool) -> str:

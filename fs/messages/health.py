@@ -25,6 +25,15 @@ class Alert(Message):
         return f"{self.cause}: {self.remedy}" if self.remedy else self.cause
 
 
+class RepairProgress(Message):
+    """The recent rate of a re-replication. ``remaining_s`` is an estimate, and None unless a copy
+    has recently succeeded."""
+
+    chunks_per_s: float
+    bytes_per_s: int
+    remaining_s: int | None
+
+
 class InternalErrors(Message):
     """How many internal errors a process has logged since its start. ``log``: the path of its log;
     empty if that is no file."""

@@ -14,7 +14,7 @@ import msgspec
 from ..attributes import Attributes, Kind
 from ..ids import ROOT
 from .base import Done, Embedded, Message, Request, Since2, method
-from .health import Alert, InternalErrors
+from .health import Alert, RepairProgress, InternalErrors
 from .locations import ChunkLocation
 
 R = TypeVar("R", bound=Message)
@@ -219,6 +219,8 @@ class Status(Message):
     backup_bytes: Since2[int] = 0
     """Data that only the pins of metadata backups hold."""
     has_referrals: Since2[bool] = False
+    repair: Since2[RepairProgress | None] = None
+    """None unless chunks are being re-replicated."""
 
 
 # --- reads -----------------------------------------------------------------------------------

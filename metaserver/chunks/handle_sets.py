@@ -166,6 +166,10 @@ class RankedChunks:
         """The number of chunks with this rank."""
         return len(self._chunks.get(rank, ()))
 
+    def untried(self, rank: int) -> int:
+        """The number of chunks with this rank that ``next`` may return."""
+        return len(self._untried.get(rank, ()))
+
     def some(self, rank: int, most: int) -> list[int]:
         """The lowest handles with this rank."""
         return self._chunks.get(rank, HandleSet()).lowest(most)

@@ -108,6 +108,11 @@ class Chunkserver:
         return any(disk.state == FAILED and disk.id for disk in self.disks)
 
     @property
+    def disks_in_service(self) -> int:
+        """A server that reports no disks has one."""
+        return sum(disk.state != FAILED for disk in self.disks) if self.disks else 1
+
+    @property
     def is_short_of_space(self) -> bool:
         """Whether a disk is full, and its chunks may fit on no other disk of this server."""
         free = [disk.free_bytes for disk in self.disks if disk.state == OK]

@@ -94,6 +94,7 @@ class Maintenance:
         self._rereplicator = Rereplicator(
             state, chunks, clock, randomness, config.repair_after * 10**6
         )
+        self.repair_progress = self._rereplicator.progress
         self.moving = ReplicaMover(
             state,
             driver,

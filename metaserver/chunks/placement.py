@@ -77,14 +77,14 @@ def place(
     used = list(beside)
     chosen: list[int] = []
     while left and len(chosen) < wanted:
-        drawn = _draw(_farthest(left, used), below)
+        drawn = _draw(farthest(left, used), below)
         left.remove(drawn)
         used.append(drawn.site)
         chosen.append(drawn.server)
     return chosen
 
 
-def _farthest(candidates: Sequence[Candidate], used: Sequence[Site]) -> list[Candidate]:
+def farthest(candidates: Sequence[Candidate], used: Sequence[Site]) -> list[Candidate]:
     """The candidates that give the best spread."""
     spreads: dict[Site, Spread] = {}
     for site in {candidate.site for candidate in candidates}:

@@ -4,33 +4,25 @@ The chunks with the fewest replicas come first. Pure: the functions take the lea
 return what to do.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import NamedTuple
 
-from .handle_sets import RankedChunks
+from .handle_sets import HandleSet, RankedChunks
 from .locations import Chunkserver, Chunkservers
-from .placement import Candidate, place
+from .placement import Candidate, farthest
 
 SAFE_REPLICAS = 2
 """Below this number of available replicas, a chunk is re-replicated despite maintenance."""
 
 
 class UnderReplicated(NamedTuple):
-    """A chunk with too few replicas. Instances sort by urgency."""
+    """A chunk with too few replicas."""
 
     available: int  # good replicas that are up; 1 if there are only damaged ones
     handle: int
     missing: int
     unusable: tuple[int, ...]  # servers that are up and hold an unusable replica
     holders: tuple[int, ...]  # servers, up or expected back, that hold or may hold a good replica
-
-
-class CopyOrder(NamedTuple):
-    """An order to copy a chunk to a server. ``replace``: the copy replaces an unusable replica."""
-
-    handle: int
-    target: int
-    replace: bool
 
 
 def need_of(
@@ -105,34 +97,40 @@ def due_need(
     return need
 
 
-def next_copies(
-    needs: Sequence[UnderReplicated],
-    candidates: Sequence[Candidate],
-    running: Mapping[int, int],
-    parallel_total: int,
-    parallel_per_server: int,
-    below: Callable[[int], int],
-) -> list[CopyOrder]:
-    """The copies to start now. ``running``: the number of copies in progress on each server.
+def possible_targets(
+    need: UnderReplicated, sources: Collection[int], candidates: Sequence[Candidate]
+) -> list[Candidate]:
+    """The servers that can take a new replica, or replace an unusable one from another source."""
+    return [
+        candidate
+        for candidate in candidates
+        if candidate.server not in need.holders
+        and (candidate.has_space or candidate.server in need.unusable)
+        and any(source != candidate.server for source in sources)
+    ]
 
-    A chunk without a good replica cannot be copied; the caller reports it.
+
+def best_targets(
+    need: UnderReplicated,
+    possible: Sequence[Candidate],
+    candidates: Sequence[Candidate],
+    failing: Collection[int],
+) -> list[Candidate]:
+    """Those of the ``possible`` targets that give the best spread, however busy they are. Unusable
+    replicas are replaced only if no other server can take a replica.
+
+    The servers in ``failing`` are avoided: a server that fails quickly is never busy, and would
+    attract all copies. For a chunk with a single replica, that matters more than the spread.
     """
-    load = dict(running)
-    orders: list[CopyOrder] = []
-    sites = {candidate.server: candidate.site for candidate in candidates}
-    for need in sorted(need for need in needs if need.available):
-        free = [c for c in candidates if load.get(c.server, 0) < parallel_per_server]
-        fresh = [c for c in free if c.server not in need.holders + need.unusable]
-        beside = [sites[server] for server in need.holders if server in sites]
-        targets = place(fresh, need.missing, below, beside=beside)
-        again = [c.server for c in free if c.server in need.unusable]
-        chosen = [(target, False) for target in targets] + [(target, True) for target in again]
-        for target, replace in chosen[: need.missing]:
-            if sum(load.values()) >= parallel_total:
-                return orders
-            load[target] = load.get(target, 0) + 1
-            orders.append(CopyOrder(need.handle, target, replace))
-    return orders
+
+    def working(targets: Sequence[Candidate]) -> list[Candidate]:
+        return [target for target in targets if target.server not in failing] or list(targets)
+
+    if need.available < SAFE_REPLICAS:
+        possible = working(possible)
+    fresh = [target for target in possible if target.server not in need.unusable]
+    beside = [candidate.site for candidate in candidates if candidate.server in need.holders]
+    return working(farthest(fresh, beside) if fresh else possible)
 
 
 class UnderReplicatedChunks:
@@ -143,10 +141,12 @@ class UnderReplicatedChunks:
         self.without_replicas: dict[int, None] = {}
         """The chunks that have no replica at all, in any condition or on any server."""
         self.without_replicas_changes = 0
-        self.tried = self._chunks.tried
-        """Skip a chunk because it is being copied or cannot be copied."""
+        self._failed: dict[int, HandleSet] = {}
+        """By rank, the chunks whose copies have failed."""
+        self.untried = self._chunks.untried
+        """The number of chunks of a rank that ``take`` has yet to return."""
         self.try_again = self._chunks.try_again
-        """Requeue a chunk whose copy has failed."""
+        """Requeue a chunk."""
         self.try_all_again = self._chunks.try_all_again
         """Requeue all chunks, because new targets may exist or a wait for a server may have
         ended."""
@@ -178,7 +178,24 @@ class UnderReplicatedChunks:
             del self.without_replicas[handle]
             self.without_replicas_changes += 1
 
-    def next(self, servers: int) -> int:
-        """The chunk to try next, or 0. ``servers`` is the number of servers that are up: a chunk
-        with a good replica on each of them is skipped."""
-        return self._chunks.next(range(1, servers))
+    def ranks(self, servers_up: int) -> list[int]:
+        """The ranks with untried chunks that can be copied, the most urgent first. A chunk needs a
+        good replica, and a server without one."""
+        return [rank for rank in range(1, servers_up) if self.untried(rank)]
+
+    def take(self, rank: int) -> int:
+        """The next chunk of a rank, or 0. The chunk is skipped until it is requeued."""
+        handle = self._chunks.next(range(rank, rank + 1))
+        self._chunks.tried(handle)
+        return handle
+
+    def failed(self, handle: int, rank: int) -> None:
+        """Note a chunk for ``try_failed_again``."""
+        self._failed.setdefault(rank, HandleSet()).add(handle)
+
+    def try_failed_again(self) -> None:
+        """Requeue the failed chunks of each rank whose other chunks have all been tried. Earlier,
+        chunks that always fail could stay at the front of the queue."""
+        for rank in [rank for rank in self._failed if not self.untried(rank)]:
+            for handle in self._failed.pop(rank):
+                self.try_again(handle)

@@ -1,23 +1,26 @@
-"""Re-replicates under-replicated chunks, a few at a time."""
+"""Re-replicates under-replicated chunks: plans their copies, and runs those that
+``copy_scheduler.py`` orders."""
 
 import logging
+from collections import deque
 
 import trio
 
+from ...fs.messages.health import RepairProgress
 from ...fs.ports.randomness import Randomness
 from ..replication.pause_aware_clock import PauseAwareClock
 from ..state.machine import State
 from .chunk_manager import ChunkManager
+from .copy_scheduler import CopyOrder, CopyScheduler, Plan
 from .locations import Chunkserver
-from .rereplication import CopyOrder, UnderReplicated, UnderReplicatedChunks, due_need, next_copies
+from .repair_meter import RepairMeter
+from .rereplication import UnderReplicatedChunks, best_targets, due_need, possible_targets
 
-COPIES_AT_ONCE = 4
-COPIES_AT_ONCE_PER_SERVER = 2
 RETRY_DAMAGED_MS = 60_000
 """The retry delay for a chunk without an available intact replica: each attempt reads the whole
 chunk."""
-TRIED_PER_SLICE = 100
-"""The number of chunks to try before yielding to other tasks."""
+AVOID_FAILED_MS = 10_000
+"""How long other targets are preferred to one on which a copy has failed."""
 
 log = logging.getLogger(__name__)
 
@@ -38,35 +41,45 @@ class Rereplicator:
         self._state = state
         self._chunks = chunks
         self._clock = clock
-        self._randomness = randomness
         self._began_ns = clock.now_ns()
         self._repair_after_ns = repair_after_ns
-        self._copying: set[int] = set()
-        self._copies_to: dict[int, int] = {}
-        """The number of copies in progress, by target server."""
-        self._failed: dict[int, int] = {}
-        """The time of the next attempt for each chunk whose copy has failed."""
+        self._scheduler = CopyScheduler(
+            self.under_replicated, self._plan, self._disks_of, randomness.below
+        )
+        self._meter = RepairMeter()
+        self._damaged: deque[tuple[int, int]] = deque()
+        """The time of the next attempt and the handle, for chunks without an intact replica."""
+        self._avoided_until_ns: dict[int, int] = {}
+        """By target server."""
         self._last_conditions: object = None
         self._work = trio.Event()
-        self._copies: trio.Nursery
 
     @property
     def is_copying(self) -> bool:
         """Whether a copy is in progress."""
-        return bool(self._copying)
+        return bool(self._scheduler.running)
 
     @property
     def is_busy(self) -> bool:
         """Whether a copy is in progress or a chunk is under-replicated."""
-        return bool(self.under_replicated or self._copying)
+        return bool(self.under_replicated) or self.is_copying
+
+    def progress(self) -> RepairProgress | None:
+        """The rate and the remaining time; None unless a copy is in progress or about to start."""
+        remaining = self._scheduler.remaining_copies()
+        return self._meter.progress(self._clock.now_ns(), remaining) if remaining else None
 
     async def run(self) -> None:
         """Start copies whenever there is work, until cancelled."""
-        async with trio.open_nursery() as self._copies:
+        async with trio.open_nursery() as copies:
             while True:
                 await self._work.wait()
                 self._work = trio.Event()
-                await self._begin_copies()
+                orders, has_more = self._scheduler.next_copies(len(self._chunks.servers.up()))
+                for order in orders:
+                    copies.start_soon(self._copy, order)
+                if has_more:
+                    self._work.set()
 
     def schedule(self) -> None:
         """Start the copies that have become possible. Call this periodically."""
@@ -78,6 +91,7 @@ class Rereplicator:
                     server.server,
                     server.connected,
                     server.is_report_incomplete,
+                    server.has_failed_disk,
                     self._is_expected_back(server),
                 )
                 for server in self._chunks.servers.all()
@@ -89,85 +103,88 @@ class Rereplicator:
             self._last_conditions = conditions
             self.under_replicated.try_all_again()
         now_ns = self._clock.now_ns()
-        for handle in [handle for handle, due_ns in self._failed.items() if due_ns <= now_ns]:
-            del self._failed[handle]
-            self.under_replicated.try_again(handle)
+        while self._damaged and self._damaged[0][0] <= now_ns:
+            self.under_replicated.try_again(self._damaged.popleft()[1])
+        self.under_replicated.try_failed_again()
+        self._avoided_until_ns = {
+            server: until_ns
+            for server, until_ns in self._avoided_until_ns.items()
+            if until_ns > now_ns
+        }
+        self._meter.sample(now_ns, is_repairing=bool(self._scheduler.remaining_copies()))
         self._work.set()
 
-    async def _begin_copies(self) -> None:
-        """Start copies up to the concurrency limits."""
-        tried = 0
-        while handle := self.under_replicated.next(len(self._chunks.servers.up())):
-            need = self._due(handle)
-            orders = self._orders_for(need) if need is not None else []
-            if need is not None and not orders and self._copies_to:
-                return  # a target may become free when another copy finishes
-            self.under_replicated.tried(handle)
-            for order in orders:
-                self._begin_copy(order)
-            tried += 1
-            if tried % TRIED_PER_SLICE == 0:
-                await trio.lowlevel.checkpoint()
-
-    def _orders_for(self, need: UnderReplicated) -> list[CopyOrder]:
-        return next_copies(
-            [need],
-            [server.candidate for server in self._chunks.servers.up()],
-            self._copies_to,
-            COPIES_AT_ONCE,
-            COPIES_AT_ONCE_PER_SERVER,
-            self._randomness.below,
+    def _plan(self, handle: int) -> Plan | None:
+        """The next copy of a chunk that lacks replicas even if all expected servers return."""
+        chunk, servers = self._state.chunk(handle), self._chunks.servers
+        if chunk is None:
+            return None
+        wanted = self._state.replica_count_for(handle, chunk)
+        need = due_need(handle, chunk.version, servers, wanted, self._is_expected_back)
+        if need is None:
+            return None
+        sources = frozenset(server.server for server in servers.good(handle, chunk.version))
+        candidates = [server.candidate for server in servers.up()]
+        possible = possible_targets(need, sources, candidates)
+        if not possible:
+            return None
+        targets = best_targets(need, possible, candidates, self._avoided_until_ns)
+        return Plan(
+            handle,
+            self._state.length_of_chunk(handle),
+            min(need.missing, len(possible)),
+            sources,
+            {target.server: target for target in targets},
+            replace=targets[0].server in need.unusable,
         )
 
-    def _due(self, handle: int) -> UnderReplicated | None:
-        """The replicas that a chunk lacks even if all expected servers return."""
-        chunk = self._state.chunk(handle)
-        if chunk is None or handle in self._copying:
-            return None
-        servers = self._chunks.servers
-        wanted = self._state.replica_count_for(handle, chunk)
-        return due_need(handle, chunk.version, servers, wanted, self._is_expected_back)
+    def _disks_of(self, number: int) -> int:
+        server = self._chunks.servers.get(number)
+        assert server is not None, "a server stays known, even if it is removed"
+        return server.disks_in_service
 
     def _is_expected_back(self, server: Chunkserver) -> bool:
         return self._clock.now_ns() - server.down_since_ns < self._repair_after_ns
 
     # --- one copy ----------------------------------------------------------------------------
 
-    def _begin_copy(self, order: CopyOrder) -> None:
-        self._copying.add(order.handle)
-        self._copies_to[order.target] = self._copies_to.get(order.target, 0) + 1
-        self._copies.start_soon(self._copy, order)
-
     async def _copy(self, order: CopyOrder) -> None:
-        is_made = False
         try:
-            async with self._chunks.grants.exclusively(order.handle):
+            async with self._chunks.grants.exclusively(order.plan.handle):
                 is_made = await self._copy_exclusively(order)
         finally:
-            self._copying.discard(order.handle)
-            self._copies_to[order.target] -= 1
-            if not self._copies_to[order.target]:
-                del self._copies_to[order.target]
-        if not is_made:
-            chunk = self._state.chunk(order.handle)
-            is_unrecoverable = chunk and not self._chunks.servers.intact(
-                order.handle, chunk.version
-            )
-            pause_ns = RETRY_DAMAGED_MS * 10**6 if is_unrecoverable else 0
-            self._failed[order.handle] = self._clock.now_ns() + pause_ns
+            self._scheduler.finished(order)
+        if is_made:
+            self._meter.copied(order.plan.length)
+        else:
+            self._retry_later(order.plan)
         self._work.set()
+
+    def _retry_later(self, plan: Plan) -> None:
+        if self._lacks_intact_replica(plan.handle):
+            self._damaged.append((self._clock.now_ns() + RETRY_DAMAGED_MS * 10**6, plan.handle))
+        else:
+            self.under_replicated.failed(plan.handle, len(plan.sources))
+
+    def _lacks_intact_replica(self, handle: int) -> bool:
+        chunk = self._state.chunk(handle)
+        return chunk is not None and not self._chunks.servers.intact(handle, chunk.version)
 
     async def _copy_exclusively(self, order: CopyOrder) -> bool:
         """Copy a locked chunk. Return whether the copy succeeded."""
-        grants, handle = self._chunks.grants, order.handle
+        grants, handle = self._chunks.grants, order.plan.handle
         chunk = self._state.chunk(handle)
         if chunk is None:
             return False
-        version, sources = await grants.fence(handle, chunk.version)
-        sources = [server for server in sources if server != order.target]
+        version, fenced = await grants.fence(handle, chunk.version)
+        sources = [server for server in order.sources if server in fenced]
+        sources += [server for server in fenced if server not in (*sources, order.target)]
         if not sources or not self._is_target_unchanged(order):
             return False
         if not await grants.copy_fenced(handle, version, sources, order.target):
+            if not self._lacks_intact_replica(handle):
+                now_ns = self._clock.now_ns()
+                self._avoided_until_ns[order.target] = now_ns + AVOID_FAILED_MS * 10**6
             return False
         log.info("chunk %016x was copied to chunkserver %016x", handle, order.target)
         return True
@@ -179,4 +196,4 @@ class Rereplicator:
         damaged, and then the unusable replica is the last readable one.
         """
         server = self._chunks.servers.get(order.target)
-        return server is not None and order.replace == (order.handle in server.replicas)
+        return server is not None and order.plan.replace == (order.plan.handle in server.replicas)

@@ -112,6 +112,7 @@ def status(leader: Leader, *, limited: bool) -> Status:
         alerts=found,
         in_maintenance=sorted(leader.windows.remaining_ms()),
         has_referrals=any(one.location for one in leader.state.tables.volume_states.all()),
+        repair=leader.maintenance.repair_progress(),
     )
 
 

@@ -109,6 +109,7 @@ def report_of(source: str, status: Status) -> Report:
         snapshot_bytes=status.snapshot_bytes,
         trash_bytes=status.trash_bytes,
         in_maintenance=tuple(server_name(ServerId(server)) for server in status.in_maintenance),
+        repair=results.Repair(**asdict(status.repair)) if status.repair else None,
     )
     report = Report(totals)
     report.servers = [_of_server(server) for server in status.servers]

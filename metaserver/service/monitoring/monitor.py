@@ -156,6 +156,11 @@ def _totals(leader: Leader) -> Iterator[Sample]:
     yield Sample("chunks_under_replicated", replication.chunks)
     yield Sample("chunks_unavailable", replication.unavailable)
     yield Sample("chunks_lost", replication.lost)
+    if (repair := leader.maintenance.repair_progress()) is not None:
+        yield Sample("repair_chunks_per_second", repair.chunks_per_s)
+        yield Sample("repair_bytes_per_second", repair.bytes_per_s)
+        if repair.remaining_s is not None:
+            yield Sample("repair_remaining_seconds", repair.remaining_s)
     yield Sample("snapshots", len(tables.history.list.live))
     yield Sample("snapshot_bytes", tables.history.space.of(TOTAL))
     yield Sample("trash_bytes", trash_bytes)

@@ -8,7 +8,7 @@ from tidefs.fs.messages.locations import ServerAddress
 from tidefs.metaserver.chunks.garbage_collection import ChunkView, Garbage, GarbageCollector
 from tidefs.metaserver.chunks.locations import Chunkservers, Damage, Replica
 from tidefs.metaserver.chunks.placement import Candidate, place
-from tidefs.metaserver.chunks.rereplication import CopyOrder, need_of, next_copies
+from tidefs.metaserver.chunks.rereplication import best_targets, need_of, possible_targets
 from tidefs.metaserver.chunks.reservations import HandleAllocator, Reservations, VersionCounter
 from tidefs.metaserver.state.records import ChunkRecord
 from tidefs.tests.metaserver.chunks.facts import ALL_KNOWN
@@ -189,7 +189,9 @@ def test_damaged_replicas_are_combined_if_no_intact_replica_exists():
         servers.damaged(number, 10, Damage(5, number))
     need = need_of(10, 5, servers.holders(10), 3, nobody)
     assert (need.available, need.missing, need.unusable, need.holders) == (1, 3, (1, 2, 3, 4), ())
-    assert {order.target for order in orders_for([need], candidates(3))} <= {1, 2, 3}
+    possible = possible_targets(need, [1, 2], candidates(3))
+    assert [target.server for target in possible] == [1, 2, 3]
+    assert [target.server for target in possible_targets(need, [1], candidates(3))] == [2, 3]
     for number in (1, 2, 3):
         servers.drops(number, 10)
     assert need_of(10, 5, servers.holders(10), 3, nobody).available == 0, "a stale one is no help"
@@ -223,33 +225,27 @@ def test_server_with_incomplete_report_may_hold_a_replica():
     assert need(nobody).missing == 1, "it was asked, and has none"
 
 
-def orders_for(needs, servers, running=None, total=4, each=2):
-    return next_copies(needs, servers, running or {}, total, each, random.Random(1).randrange)
-
-
-def test_chunk_with_fewest_replicas_is_repaired_first():
-    servers = holding({1: 5, 2: 5})
-    two = need_of(10, 5, servers.holders(10), 3, nobody)
-    one = two._replace(available=1, missing=2, handle=11, holders=(1,))
-    none = two._replace(available=0, missing=3, handle=12, holders=())
-    orders = orders_for([two, one, none], candidates(4))
-    assert [order.handle for order in orders] == [11, 11, 10]
-    assert all(order.target in (3, 4) for order in orders if order.handle == 10)
-
-
-def test_copies_in_progress_limit_new_copies():
-    servers = holding({1: 5, 2: 5})
-    need = need_of(10, 5, servers.holders(10), 3, nobody)
-    assert orders_for([need], candidates(3), {3: 2}) == []
-    assert orders_for([need], candidates(3), {1: 2, 2: 2}) == []
-    assert orders_for([need], candidates(3), {3: 1}) == [CopyOrder(10, 3, False)]
+def targets_for(need, servers, failing=()):
+    possible = possible_targets(need, need.holders, servers)
+    return [target.server for target in best_targets(need, possible, servers, failing)]
 
 
 def test_unusable_replica_is_replaced_if_no_other_server_is_available():
     servers = holding({1: 5, 2: 5, 3: 4})
     need = need_of(10, 5, servers.holders(10), 3, nobody)
-    assert orders_for([need], candidates(3)) == [CopyOrder(10, 3, True)]
-    assert orders_for([need], candidates(4)) == [CopyOrder(10, 4, False)]
+    assert targets_for(need, candidates(3)) == [3]
+    assert targets_for(need, candidates(4)) == [4]
+
+
+def test_a_failing_target_is_avoided_but_only_a_last_replica_gives_up_its_spread():
+    racks = [one._replace(domain=rack) for one, rack in zip(candidates(5), "abacc", strict=True)]
+    two = need_of(10, 5, holding({1: 5, 2: 5}).holders(10), 3, nobody)
+    assert targets_for(two, racks) == [4, 5]
+    assert targets_for(two, racks, failing={4}) == [5]
+    assert targets_for(two, racks, failing={4, 5}) == [4, 5]
+    one = need_of(10, 5, holding({1: 5}).holders(10), 3, nobody)
+    assert targets_for(one, racks) == [2, 4, 5]
+    assert targets_for(one, racks, failing={2, 4, 5}) == [3]
 
 
 # --- garbage -------------------------------------------------------------------------------------

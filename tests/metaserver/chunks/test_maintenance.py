@@ -131,6 +131,7 @@ async def test_chunks_that_cannot_gain_replicas_are_not_rechecked(
     await trio.sleep(10 * MINUTE)
     assert seen == []
     assert leader.maintenance.summary.chunks == CHUNKS
+    assert leader.maintenance.repair_progress() is None
 
 
 async def test_volume_is_checked_when_its_replica_count_changes(autojump_clock, leader):
@@ -168,9 +169,9 @@ def lack(handle, copies):
 
 def tried(under_replicated, servers=3):
     found = []
-    while handle := under_replicated.next(servers):
-        under_replicated.tried(handle)
-        found.append(handle)
+    for rank in under_replicated.ranks(servers):
+        while handle := under_replicated.take(rank):
+            found.append(handle)
     return found
 
 

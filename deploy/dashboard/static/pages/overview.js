@@ -2,7 +2,7 @@
 
 import { chart } from "../lib/chart.js";
 import { h, render } from "../lib/dom.js";
-import { count, number, size } from "../lib/format.js";
+import { count, duration, number, size } from "../lib/format.js";
 import { healthOf } from "../lib/health.js";
 import { icon } from "../lib/icons.js";
 import { listen, liveBox } from "../lib/live.js";
@@ -129,6 +129,12 @@ function space(status) {
   );
 }
 
+function repairFacts(repair) {
+  if (!repair) return [];
+  const rate = ["Repair rate", `${decimal(repair.chunks_per_s)} chunks/s, ${size(repair.bytes_per_s)}/s`];
+  return repair.remaining_s === null ? [rate] : [rate, ["Time left", `about ${duration(1000 * repair.remaining_s)}`]];
+}
+
 function replication(status) {
   if (!status.reachable) return card("Replication", empty(UNKNOWN));
   const { under_replicated_chunks: left, under_replicated_peak: peak } = status;
@@ -136,6 +142,7 @@ function replication(status) {
     ? [count(left, "chunk"), h("small", {}, `to re-replicate; ${number(peak - left)} of ${number(peak)} done`)]
     : ["Complete", h("small", {}, "no chunk lacks a replica")];
   const pairs = [
+    ...repairFacts(status.repair),
     ["Replica count", status.replicas],
     ["Chunks", number(status.chunks)],
     ["Inodes", number(status.inodes)],
