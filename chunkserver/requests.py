@@ -382,7 +382,9 @@ class Service:
                 disk.store.receipts.add(handle, receipt._replace(in_doubt=True))
         addresses = [address for address, _ in sources]
         if not await self._ahead.complete(handle, version, addresses):
-            await copy_chunk(self._store, self._peers, handle, version, addresses, self._large_copies)
+            await copy_chunk(
+                self._store, self._peers, handle, version, addresses, self._large_copies
+            )
         self._add_receipts(handle, receipts)
 
     async def _copy(self, request: CopyChunk) -> None:

@@ -117,8 +117,7 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
     """The time without a heartbeat after which a chunkserver counts as down. A new leader also
     waits this long for the chunkservers to register. Must not be 0."""
     repair_after: Duration = Duration(2 * CHUNKSERVER_DEAD_MS)
-    """How long a chunkserver must be down before its replicas are re-replicated. A new leader also
-    waits this long before it starts any re-replication."""
+    """How long re-replication waits for a chunkserver that is down, and after an election."""
     domain_label: str = "rack"
     """Which key in the ``labels`` of the chunkservers defines the failure domains. With ``rack``,
     all chunkservers labelled ``rack=a`` form one domain. The replicas of a chunk are placed in
@@ -126,7 +125,7 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
     move_rate: Size = Size(MOVE_BYTES_PER_S)
     """The maximum number of bytes per second, in the whole cluster, that are copied to drain
     chunkservers, to spread replicas over failure domains and hosts, and to balance free space. 0
-    disables these moves. The limit does not apply to re-replication."""
+    disables these moves. Re-replication is exempt."""
     garbage_grace: Duration = Duration(GARBAGE_GRACE_MS)
     """How long garbage collection waits before it deletes a replica that belongs to no file. A new
     chunk that a mount is still writing is not deleted."""

@@ -21,7 +21,14 @@ from ...fs.chunk_blocks import BLOCK_BYTES
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion, ServerId, server_name
-from ...fs.limits import CHUNK_BYTES, COPY_DISKS_MAX, KIB, LARGE_COPIES_PER_DISK, MIB, SMALL_COPY_MAX_BYTES
+from ...fs.limits import (
+    CHUNK_BYTES,
+    COPY_DISKS_MAX,
+    KIB,
+    LARGE_COPIES_PER_DISK,
+    MIB,
+    SMALL_COPY_MAX_BYTES,
+)
 from ...fs.limits import FRAME_PAYLOAD_MAX_BYTES as PIECE_BYTES
 from ...fs.messages.chunk import BlockSums, GetBlockSums, ReadChunk, SyncedEnd
 from ...fs.messages.locations import ServerAddress

@@ -163,7 +163,9 @@ def _repair_line(repair: Repair) -> str:
     if repair.remaining_s is None:
         return "repair   running, no chunk copied recently"
     amount, unit = in_largest_unit(repair.remaining_s * 1000, "h min s", at_least=2)
-    chunks = f"{repair.chunks_per_s:,.0f}" if repair.chunks_per_s >= 10 else f"{repair.chunks_per_s:.2g}"
+    chunks = (
+        f"{repair.chunks_per_s:,.0f}" if repair.chunks_per_s >= 10 else f"{repair.chunks_per_s:.2g}"
+    )
     rate = f"{chunks} chunks/s, {format_size(repair.bytes_per_s)}/s"
     return f"repair   {rate}, about {amount:,.0f} {unit} left"
 

@@ -57,9 +57,7 @@ GROUPS = (
             "chunks_lost": Description(
                 "Chunks without a replica although all chunkservers are up."
             ),
-            "repair_chunks_per_second": Description(
-                "Rate of a running re-replication over the last minute."
-            ),
+            "repair_chunks_per_second": Description("Rate of a running re-replication."),
             "repair_bytes_per_second": Description("Data rate of a running re-replication."),
             "repair_remaining_seconds": Description(
                 "Estimated rest of a re-replication; absent unless copies succeed."

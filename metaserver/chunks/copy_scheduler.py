@@ -159,7 +159,9 @@ class CopyScheduler:
         return plan.sources if is_target_free else plan.sources.union(plan.targets)
 
     def _start(self, plan: Plan, reserved: set[int]) -> CopyOrder:
-        loads = {server: self._receiving.load(server) for server in self._free_targets(plan, reserved)}
+        loads = {
+            server: self._receiving.load(server) for server in self._free_targets(plan, reserved)
+        }
         least = min(loads.values())
         idlest = [plan.targets[server] for server in sorted(loads) if loads[server] == least]
         if plan.replace:  # needs no free space

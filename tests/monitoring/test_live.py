@@ -148,7 +148,8 @@ def test_prometheus_scrapes_a_cluster(stage, make_cluster):
 
     texts = [get(port) for port in ports if port != ports[4]]
     exported = {line.split()[2] for line in "".join(texts).splitlines() if line[:6] == "# HELP"}
-    assert exported == {PREFIX + name for name in HELP}
+    # No repair is running here; `tests/sim/scenes/test_repair.py` has one.
+    assert exported == {PREFIX + name for name in HELP if not name.startswith("repair_")}
     texts.append(call("status", "--metrics", cluster.directory).stdout)
     assert set().union(*map(complaints, texts)) == RELEASED_WITH_UNITS
 

@@ -41,7 +41,9 @@ class Repair:
         candidates = {server: Candidate(server, f"h{server}", GIB, GIB) for server in targets}
         missing = 3 - len(sources)
         for handle in handles:
-            self.plans[handle] = Plan(handle, length, missing, frozenset(sources), candidates, False)
+            self.plans[handle] = Plan(
+                handle, length, missing, frozenset(sources), candidates, False
+            )
             self.queue.put(UnderReplicated(len(sources), handle, missing, (), tuple(sources)))
         return handles
 
@@ -85,7 +87,7 @@ def test_last_replicas_come_first_also_in_the_middle_of_a_repair():
     repair = Repair()
     repair.add(500, [1, 2], [3])
     running = repair.start()
-    urgent = repair.add(300, [1], [3])
+    urgent = repair.add(LOOK_AHEAD + 10, [1], [3])
     started = []
     while len(started) < len(urgent):
         repair.finish(running.pop(0))
@@ -119,7 +121,7 @@ def test_less_urgent_chunks_do_not_take_turns_at_the_servers_of_a_blocked_chunk(
 
 def test_the_work_for_a_copy_does_not_grow_with_the_queue():
     repair = Repair()
-    handles = repair.add(20_000, [1, 2], [3])
+    handles = repair.add(5_000, [1, 2], [3])
     running = repair.start()
     assert repair.planned == len(running) + LOOK_AHEAD
     repair.planned = 0

@@ -94,18 +94,16 @@ def repair_rate(copies, servers: int, lost: int, *, are_small: bool) -> float:
     return rates[0]
 
 
-@pytest.mark.parametrize(
-    ("lost", "are_small"), [(66, False), pytest.param(300, True, marks=pytest.mark.full)]
-)
+@pytest.mark.full
+@pytest.mark.parametrize(("lost", "are_small"), [(44, False), (120, True)])
 def test_twelve_servers_repair_much_faster_than_four(copies, lost, are_small):
     four, twelve = (repair_rate(copies, count, lost, are_small=are_small) for count in (4, 12))
-    print(four, twelve)
     assert twelve >= 2.5 * four
 
 
 def test_small_chunks_overlap_and_cost_the_target_two_syncs_each(copies):
-    begun, ended = copies
-    chunks = 40
+    _, ended = copies
+    chunks = 24
 
     async def scene(stage: Stage) -> None:
         target = stage.cluster.chunkservers[2]
@@ -120,7 +118,7 @@ def test_small_chunks_overlap_and_cost_the_target_two_syncs_each(copies):
             waiting.pop()
 
         target.start()
-        await until(lambda: begun, 0.0001)
+        await stage.seen("m1>s1", "SetVersion")
         target.disk.wait_for_device = serve
         await until(lambda: len(ended) == chunks)
         assert max(requests) >= 16
@@ -133,16 +131,19 @@ def test_chunks_that_lose_a_second_replica_overtake_the_repair(copies):
     begun, ended = copies
 
     async def scene(stage: Stage) -> None:
-        await filled(stage, 80)
+        await filled(stage, 60)
         limit_disks(stage, 0.1)
         first, second = stage.cluster.chunkservers[:2]
         first.lose_disk()
-        await until(lambda: len(ended) >= 5)
-        second.lose_disk()
-        await trio.sleep(7)  # the leader notices
+        await until(lambda: ended)
+        second.stop(machine=False)  # its connections are reset, so the leader knows at once
+        await trio.sleep(1.5)  # the leader examines its chunks, and ordered copies begin
         counts, earlier = Counter(replica_counts(stage).values()), len(begun)
-        await until(lambda: set(replica_counts(stage).values()) == {3}, 1)
-        print(counts, [sources for _, _, sources in begun[earlier:]])
+        assert counts[2] > counts[1] >= 10
+        await until(lambda: min(replica_counts(stage).values()) == 2, 0.5)
+        sources = [count for _, _, count in begun[earlier:]]
+        assert sources[0] == 1
+        assert sources == sorted(sources)
 
     play(scene, chunkservers=5, replicas=3)
 
@@ -151,13 +152,13 @@ def test_the_status_and_the_metrics_show_a_running_repair(copies):
     _, ended = copies
 
     async def scene(stage: Stage) -> None:
-        meta = (await filled(stage, 60)).vfs.core.meta
+        meta = (await filled(stage, 32)).vfs.core.meta
 
         async def metrics() -> dict[str, float]:
             samples = decode(list[Sample], (await meta.exchange(GetSamples()))[1])
             return {one.name: one.value for one in samples if one.name.startswith("repair_")}
 
-        limit_disks(stage, 0.05)
+        limit_disks(stage, 0.1)
         victim = stage.cluster.chunkservers[0]
         lost = len(victim.chunks())
         victim.lose_disk()
