@@ -14,7 +14,7 @@ import msgspec
 from ..attributes import Attributes, Kind
 from ..ids import ROOT
 from .base import Done, Embedded, Message, Request, Since2, method
-from .health import Alert, RepairProgress, InternalErrors
+from .health import Alert, InternalErrors, RepairProgress
 from .locations import ChunkLocation
 
 R = TypeVar("R", bound=Message)

@@ -54,7 +54,7 @@ def replica_counts(stage: Stage) -> Counter[int]:
 
 
 async def until(condition, poll_s: float = POLL_S) -> None:
-    while not condition():
+    while not condition():  # noqa: ASYNC110 (the time is virtual)
         await trio.sleep(poll_s)
 
 
@@ -95,7 +95,9 @@ def repair_rate(copies, servers: int, lost: int, *, are_small: bool) -> float:
 
 
 @pytest.mark.full
-@pytest.mark.parametrize(("lost", "are_small"), [(44, False), (120, True)])
+@pytest.mark.parametrize(
+    ("lost", "are_small"), [(44, False), pytest.param(120, True, marks=pytest.mark.exhaustive)]
+)
 def test_twelve_servers_repair_much_faster_than_four(copies, lost, are_small):
     four, twelve = (repair_rate(copies, count, lost, are_small=are_small) for count in (4, 12))
     assert twelve >= 2.5 * four
@@ -162,8 +164,9 @@ def test_the_status_and_the_metrics_show_a_running_repair(copies):
         victim = stage.cluster.chunkservers[0]
         lost = len(victim.chunks())
         victim.lose_disk()
-        while not (status := await meta.call(GetStatus())).chunks_missing_copies:
-            await trio.sleep(1)
+        await trio.sleep(9)  # the leader notices
+        status = await meta.call(GetStatus())
+        assert status.chunks_missing_copies == lost
         assert status.repair is None, "the server is still expected back"
         await until(lambda: len(ended) >= lost // 2)
         repair, shown = (await meta.call(GetStatus())).repair, await metrics()
