@@ -24,6 +24,17 @@ class Alert:
 
 
 @dataclass(frozen=True)
+class Scrub:
+    """The scrub of one disk. ``age_ms``: the time since its last complete pass; None before the
+    first. ``percent``: how far the current pass is."""
+
+    path: str
+    age_ms: int | None
+    percent: int
+    is_overdue: bool
+
+
+@dataclass(frozen=True)
 class Server:
     """One server. ``pid`` is 0 if it is not running. ``state``: the role of a metaserver in the
     group (leader, follower, learner, ...), or up, down, unreachable. ``release``: such as
@@ -40,6 +51,7 @@ class Server:
     free_bytes: int = 0
     chunks: int = 0
     release: str = ""
+    scrubs: tuple[Scrub, ...] = ()
 
 
 @dataclass(frozen=True)

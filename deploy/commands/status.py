@@ -1,6 +1,6 @@
 """``tidefs status``: show the servers, space, replication and health of a cluster."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -15,7 +15,7 @@ from ..admin.offline import unsent_work
 from ..admin.offline.connection_format import describe_backlog, describe_connection
 from ..admin.reports import metrics
 from ..admin.reports.cluster_report import observe_status
-from ..admin.results import Mount, Repair, Server, Status
+from ..admin.results import Mount, Repair, Scrub, Server, Status
 from ..console import count, on_one_line, shell_word, table
 from ..exits import Exit, failure_of
 from .common import as_json_fields, json_option, print_json, print_lines, source_argument
@@ -129,6 +129,7 @@ def _lines(report: Status, access: str, notices: list[str]) -> list[str]:
             f"chunks   {count(report.chunks, 'chunk')}"
             + (f", {replication}" if report.chunks else ""),
             *([_repair_line(report.repair)] if report.repair else []),
+            *_scrub_lines(report.servers),
             f"users    {count(report.sessions, 'session')}",
             *([f"access   {access}"] if access else []),
         ]
@@ -169,6 +170,21 @@ def _repair_line(repair: Repair) -> str:
     )
     rate = f"{chunks} chunks/s, {format_size(repair.bytes_per_s)}/s"
     return f"repair   {rate}, about {amount:,.0f} {unit} left"
+
+
+def _scrub_lines(servers: Sequence[Server]) -> Iterator[str]:
+    """One line for each chunkserver, with its disks in the order of `tidefs disk list`."""
+    for server in servers:
+        if server.scrubs:
+            passes = ", ".join(map(_last_pass, server.scrubs))
+            yield f"scrub    {server.name or server.id}: last complete pass {passes}"
+
+
+def _last_pass(scrub: Scrub) -> str:
+    if scrub.age_ms is None:
+        return f"none ({scrub.percent} % of the first)"
+    amount, unit = in_largest_unit(scrub.age_ms, "d h min", at_least=2)
+    return f"{amount:,.0f} {unit} ago"
 
 
 def _mount_line(mount: Mount, *, is_reachable: bool) -> str:

@@ -14,6 +14,7 @@ import msgspec
 from ..attributes import Attributes, Kind
 from ..ids import ROOT
 from .base import Done, Embedded, Message, Request, Since2, method
+from .disks import ScrubStatus
 from .health import Alert, InternalErrors, RepairProgress
 from .locations import ChunkLocation
 
@@ -190,6 +191,7 @@ class ServerStatus(Message):
     free_bytes: int
     chunks: int
     release: Since2[str] = ""  # of a chunkserver that is up; a metaserver reports its own
+    scrubs: Since2[tuple[ScrubStatus, ...]] = ()  # of the disks of a chunkserver that is up
 
 
 class Status(Message):

@@ -92,6 +92,9 @@ GROUPS = (
             "chunkserver_disk_replicas": Description(
                 "Replicas on the disk; 0 if it has failed.", ("chunkserver", "host", "path")
             ),
+            "chunkserver_scrub_age_seconds": Description(
+                "Time since the disk's last complete scrub.", ("chunkserver", "host", "path")
+            ),
             "maintenance_remaining_seconds": Description(
                 "Time left in maintenance; 0 if not in maintenance.", ("id", "role", "host")
             ),

@@ -3,6 +3,8 @@
 from collections import Counter
 from collections.abc import Iterator
 
+from msgspec.structs import replace
+
 from ...fs.attributes import Kind
 from ...fs.messages.health import NOTICE
 from ...fs.messages.meta import GetSpace, Space, Status
@@ -94,6 +96,9 @@ def status(leader: Leader, *, limited: bool) -> Status:
     totals, trash = leader.state.totals, leader.state.tables.trash
     found = alerts(leader, limited=limited)
     notes = [*([] if limited else _all_quota_notes(leader)), *_notes(leader)]
+    servers = all_servers(leader)
+    if limited:  # the paths of disks are not for such a machine
+        servers = [replace(server, scrubs=()) for server in servers]
     return Status(
         cluster=totals.cluster,
         term=leader.term,
@@ -104,7 +109,7 @@ def status(leader: Leader, *, limited: bool) -> Status:
         replicas_wanted=totals.replicas,
         chunks=totals.chunks,
         chunks_missing_copies=leader.maintenance.summary.chunks,
-        servers=all_servers(leader),
+        servers=servers,
         problems=[alert.sentence() for alert in found if alert.severity != NOTICE],
         locks_held=totals.locks_held,
         locks_waiting=totals.locks_waiting,

@@ -98,6 +98,7 @@ def _servers(leader: Leader) -> list[ServerStatus]:
             state="up" if server.connected else "down",
             total_bytes=server.total_bytes,
             free_bytes=server.free_bytes,
+            scrubs=tuple(server.scrubs) if server.connected else (),
             chunks=len(server.replicas),
             release=server.release if server.connected else "",
         )

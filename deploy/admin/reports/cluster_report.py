@@ -172,6 +172,7 @@ def _of_server(server: ServerStatus) -> Server:
         free_bytes=server.free_bytes,
         chunks=server.chunks,
         release=server.release,
+        scrubs=tuple(results.Scrub(**asdict(scrub)) for scrub in server.scrubs),
     )
 
 

@@ -192,6 +192,10 @@ def _disks(leader: Leader) -> Iterator[Sample]:
             yield Sample("chunkserver_disk_size_bytes", disk.total_bytes, labels)
             yield Sample("chunkserver_disk_free_bytes", disk.free_bytes, labels)
             yield Sample("chunkserver_disk_replicas", disk.chunks, labels)
+        for path, age_ms in {scrub.path: scrub.age_ms for scrub in server.scrubs}.items():
+            if age_ms is not None:
+                labels = {"chunkserver": name, "host": server.address.host, "path": path}
+                yield Sample("chunkserver_scrub_age_seconds", age_ms // 1000, labels)
 
 
 def _maintenance(leader: Leader) -> Iterator[Sample]:

@@ -1,7 +1,7 @@
 // The cards of the Overview page that show the metaservers, the chunkservers and the member clusters.
 
 import { h } from "../lib/dom.js";
-import { count, number, size } from "../lib/format.js";
+import { count, duration, number, size } from "../lib/format.js";
 import { table } from "../lib/table.js";
 import { link } from "../lib/urls.js";
 import { badge, card, empty, meter, name, sentence } from "../lib/widgets.js";
@@ -14,6 +14,11 @@ const stateBadge = (state, isInMaintenance) =>
   isInMaintenance ? badge("warn", `${state}, in maintenance`) : badge(TONES[state] ?? "warn", state);
 
 const titleOf = (server) => name(server.name || (server.id === "?" ? server.addresses[0] : server.id));
+
+function scrubText({ age_ms: ageMs, percent, is_overdue: isOverdue }) {
+  const text = ageMs === null ? `first scrub at ${percent} %` : `scrubbed ${duration(ageMs)} ago`;
+  return isOverdue ? `${text}, overdue` : text;
+}
 
 export function metaservers({ members, term }) {
   const hasLeader = members.some((member) => member.role === "leader");
@@ -71,6 +76,7 @@ function chunkserver(server, status) {
       meter(total - free, total, "Used space"),
       h("small", {}, `${size(free)} free, ${count(server.chunks, "chunk")}`),
     ],
+    server.scrubs.map((scrub) => h("div", {}, h("small", { title: scrub.path }, scrubText(scrub)))),
     server.release && h("div", {}, h("small", {}, `release ${server.release}`)),
   );
 }
