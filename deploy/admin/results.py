@@ -24,6 +24,17 @@ class Alert:
 
 
 @dataclass(frozen=True)
+class Scrub:
+    """The scrub of one disk. ``age_ms``: the time since its last complete pass; None before the
+    first. ``percent``: how far the current pass is."""
+
+    path: str
+    age_ms: int | None
+    percent: int
+    is_overdue: bool
+
+
+@dataclass(frozen=True)
 class Server:
     """One server. ``pid`` is 0 if it is not running. ``state``: the role of a metaserver in the
     group (leader, follower, learner, ...), or up, down, unreachable. ``release``: such as
@@ -40,6 +51,7 @@ class Server:
     free_bytes: int = 0
     chunks: int = 0
     release: str = ""
+    scrubs: tuple[Scrub, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -108,6 +120,16 @@ class MemberCluster:
 
 
 @dataclass(frozen=True)
+class Repair:
+    """The rate of a running re-replication over the last minute. ``remaining_s`` is an estimate,
+    and None unless a copy has succeeded in that time."""
+
+    chunks_per_s: float
+    bytes_per_s: int
+    remaining_s: int | None
+
+
+@dataclass(frozen=True)
 class Status:
     """The servers, space and health of a cluster. The counts are 0 unless it is ``reachable``.
 
@@ -139,6 +161,7 @@ class Status:
     in_maintenance: tuple[str, ...] = ()
     backup_bytes: int = 0
     member_clusters: tuple[MemberCluster, ...] = ()
+    repair: Repair | None = None
 
 
 @dataclass(frozen=True)

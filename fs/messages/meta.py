@@ -14,7 +14,8 @@ import msgspec
 from ..attributes import Attributes, Kind
 from ..ids import ROOT
 from .base import Done, Embedded, Message, Request, Since2, method
-from .health import Alert, InternalErrors
+from .disks import ScrubStatus
+from .health import Alert, InternalErrors, RepairProgress
 from .locations import ChunkLocation
 
 R = TypeVar("R", bound=Message)
@@ -190,6 +191,7 @@ class ServerStatus(Message):
     free_bytes: int
     chunks: int
     release: Since2[str] = ""  # of a chunkserver that is up; a metaserver reports its own
+    scrubs: Since2[tuple[ScrubStatus, ...]] = ()  # of the disks of a chunkserver that is up
 
 
 class Status(Message):
@@ -220,6 +222,8 @@ class Status(Message):
     backup_bytes: Since2[int] = 0
     """Data that only the pins of metadata backups hold."""
     has_referrals: Since2[bool] = False
+    repair: Since2[RepairProgress | None] = None
+    """None unless chunks are being re-replicated."""
     cluster_version: Since2[int] = 0
     cluster_version_max: Since2[int] = 0
     """The newest cluster version that the leader supports; 0: it states neither."""
