@@ -166,5 +166,6 @@ async def test_an_unreadable_header_moves_the_file_to_the_damaged_directory(monk
 
     monkeypatch.setattr(bench.disk, "open", open_unreadable)
     async with bench.store() as store:
+        await store.inventory.load(5)  # its first use
         assert [report.handle for report in store.reports()] == [6]
         assert bench.disk.names(DAMAGED) == ["0000000000000005"]

@@ -352,6 +352,7 @@ async def test_a_damaged_header_moves_the_file_to_the_damaged_directory():
         write(store, 5, 0, b"x" * 3 * BLOCK)
     bench.disk.flip_bit(chunk_path(5), 20)
     async with bench.store() as store:
+        await store.inventory.load(5)  # its first use
         assert store.reports() == []
         assert bench.disk.names("damaged") == ["0000000000000005"]
         store.create(5, 2)
