@@ -6,8 +6,8 @@ and any other is a gauge. Released names never change.
 
 from typing import NamedTuple
 
-from ... import __version__
 from ..messages.monitoring import Sample
+from ..releases import THIS_RELEASE
 
 PREFIX = "tidefs_"
 MOUNT = "mount"
@@ -278,7 +278,7 @@ def type_of(name: str) -> str:
 
 def process_info(role: str, **labels: str) -> Sample:
     """The sample that identifies this process."""
-    return Sample("process_info", 1, {"role": role, "version": __version__, **labels})
+    return Sample("process_info", 1, {"role": role, "version": THIS_RELEASE, **labels})
 
 
 def labelled(samples: list[Sample], **labels: str) -> list[Sample]:
