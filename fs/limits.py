@@ -534,6 +534,11 @@ PREFETCH_PAUSE_MS = 2_000
 """After a pause of this length, a client considers the walk of a tree finished."""
 LISTED_ENTRIES_MAX = 65_536
 """The maximum total number of entries in the directory listings that a client caches."""
+KERNEL_INODES_MAX = 131_072
+"""The approximate limit on the kernel's cached inodes, for each mode and cluster of a mount. It
+needs Linux 6.18 and the built-in driver."""
+KERNEL_INODES_STEP = 1_024
+"""That limit is enforced each time the kernel has received this many new inodes."""
 KERNEL_LISTINGS_MAX = 4_096
 """The maximum number of directories whose listings the kernel may cache for a mount."""
 LISTED_AT_ONCE_MAX = 192

@@ -166,6 +166,7 @@ class DirectoryModes:
             )
         caches = KernelNotifier(self._device, self._dispatcher, number)
         caches.can_expire = self.by_number[0].caches.can_expire
+        caches.can_prune = self.by_number[0].caches.can_prune
         return caches
 
     async def _open(self, name: str) -> None:

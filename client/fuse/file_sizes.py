@@ -21,7 +21,7 @@ from ...fs.attributes import Attributes, Kind
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ..vfs.interface import Known
-from .kernel_cache import NOTHING, KernelCache
+from .kernel_cache import NOTHING, KernelCache, RemoteChanges
 from .late_replies import Replies
 from .notifications import KernelNotifier
 
@@ -38,20 +38,22 @@ class FileSizes:
         """Record that another mount may have extended a file."""
         record = self._cached.inodes.get(inode)
         if record is not None:
-            record.growths += 1
+            record.remote = record.remote or RemoteChanges()
+            record.remote.growths += 1
 
     def has_new_permissions(self, inode: int) -> None:
         """Record that the mode or owner of a file may have changed."""
         record = self._cached.inodes.get(inode)
         if record is not None:
-            record.has_new_permissions = True
+            record.remote = record.remote or RemoteChanges()
+            record.remote.has_new_permissions = True
 
     def sends_permissions(self, inode: int, thread: int) -> bool:
         """Whether the reply that a thread is about to receive is the first with new permissions."""
-        record = self._cached.inodes.get(inode, NOTHING)
-        if not record.has_new_permissions:
+        remote = self._cached.inodes.get(inode, NOTHING).remote
+        if remote is None or not remote.has_new_permissions:
             return False
-        record.has_new_permissions, record.permissions_thread = False, thread
+        remote.has_new_permissions, remote.permissions_thread = False, thread
         self._replies.sent(thread)
         return True
 
@@ -70,8 +72,10 @@ class FileSizes:
             return False
         record = self._cached.inodes.get(attributes.inode, NOTHING)
         by_another = record.resizer is not None and (record.resizer != thread or not thread)
-        is_unsent = record.sent_size != (attributes.data_version, attributes.size)
-        return record.growths > record.sent_growths or (is_unsent and (is_for_io or by_another))
+        sent = record.sent_version, record.sent_size
+        is_unsent = sent != (attributes.data_version, attributes.size)
+        has_grown = record.remote is not None and record.remote.growths > record.remote.sent_growths
+        return has_grown or (is_unsent and (is_for_io or by_another))
 
     def check_read(self, length: int, data: Buffer) -> Buffer:
         """The reply to a READ of ``length`` bytes into pages. Read-ahead fails if it has a whole
@@ -92,12 +96,13 @@ class FileSizes:
         The kernel must have no pages of an earlier version."""
         attributes = known.attributes
         record = self._cached.inodes[attributes.inode]
-        growths = record.growths
-        if record.permissions_thread:
-            await self._replies.wait_processed(record.permissions_thread)
-            record.permissions_thread = 0
+        remote = record.remote or RemoteChanges()
+        growths = remote.growths
+        if remote.permissions_thread:
+            await self._replies.wait_processed(remote.permissions_thread)
+            remote.permissions_thread = 0
         if attributes.size:
             await self._kernel.extend(attributes.inode, attributes.size)
-        record.sent_growths = max(record.sent_growths, growths)
-        record.sent_size = attributes.data_version, attributes.size
+        remote.sent_growths = max(remote.sent_growths, growths)
+        record.sent_version, record.sent_size = attributes.data_version, attributes.size
         return known

@@ -341,11 +341,13 @@ class KernelCoherence:
             record.shared_until_s = shared_until_s
             if (dropped := self._drop_all_sent(inode)) is not None:
                 emptied[inode] = dropped
-            self.expire_names(self.cached.pop_links(record))
+            if record.has_leased_links:
+                record.has_leased_links = False
+                self.expire_names(self.cached.links_of(inode))
             if not self._callers.shows_holders:
                 _set_contended(record)
             if record.names:
-                self._close(inode).names |= record.names
+                self._close(inode).names.update(record.names)
                 record.names = None
                 self._lookups_left[inode] = KERNEL_UNCACHED_LOOKUPS_MIN
             if inode in self.created_files.creators:
@@ -366,7 +368,7 @@ class KernelCoherence:
         late = []
         for inode, record in self._inodes.items():
             if record.names:
-                self._close(inode).names |= record.names
+                self._close(inode).names.update(record.names)
                 record.names = None
             if record.attributes and not self._invalidate_attributes(inode):
                 late.append(inode)
@@ -466,7 +468,7 @@ class KernelCoherence:
             until_s = max(self._inodes[directory].names_until_s for directory, _ in names)
             for directory, name in names:
                 self._close(directory).removal = removal
-                self.cached.add_names(directory, (name,))  # the kernel renames what it has cached
+                self.cached.add_name(directory, name)  # the kernel renames what it has cached
                 self._inodes[directory].names_until_s = until_s
             self.replies.sent(thread)
         return removal
@@ -487,13 +489,7 @@ class KernelCoherence:
     def removed(self, names: Sequence[tuple[int, bytes]], *, is_exchange: bool = False) -> None:
         """Record the success of a removal. The kernel moves a renamed name with its time to live,
         so the new name expires unless the old one is still covered by the lease of its inode."""
-        inodes = list(map(self.cached.pop_target, names))
-        moved = names[::-1] if is_exchange else names[1:]
-        for inode, (directory, name) in zip(inodes, moved, strict=False):
-            if inode is None:
-                self.expire_names([(directory, name)])
-            else:
-                self.cached.add_links(directory, {name: inode})
+        self.expire_names(self.cached.removed(names, is_exchange=is_exchange))
         for directory, _ in names:
             self.listing_changed(directory)
 

@@ -12,7 +12,7 @@ Names may be cached if a notification about them is certain to follow the reply 
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from math import inf
 
 import msgspec
@@ -44,26 +44,38 @@ class Loss(msgspec.Struct):
     reported: set[int]
 
 
-class KernelInode(msgspec.Struct):
-    """What the kernel may have cached of one inode."""
+class RemoteChanges(msgspec.Struct, gc=False):
+    """The changes of other mounts to a file that the kernel has (`file_sizes.py`)."""
 
-    lookups: int = 0
-    attributes: bool = False
-    names: set[bytes] | None = None
-    """The names in a directory."""
-    pages: int | None = None
-    """For a file or a listing, the data version of all cached pages, or MIXED."""
-    sent_size: tuple[int, int] | None = None
-    """The data version and the size of a file that were last sent (`file_sizes.py`)."""
     growths: int = 0
     sent_growths: int = 0
     """How often other mounts have extended the file, and how many of these sizes were sent."""
-    resizer: int | None = None
-    """The last thread that may have extended the file. The kernel has the new size once that thread
-    has processed its reply."""
     has_new_permissions: bool = False
     permissions_thread: int = 0
     """Whether the kernel may have an old mode or owner, and the thread that got the new ones."""
+
+
+UNKNOWN = 0
+"""In place of the inode of a name."""
+
+
+class KernelInode(msgspec.Struct, gc=False):
+    """What the kernel may have cached of one inode. There are many, so a record of a file with one
+    name has no container."""
+
+    lookups: int = 0
+    attributes: bool = False
+    names: dict[bytes, int] | None = None
+    """The names in a directory, each with its inode or UNKNOWN."""
+    pages: int | None = None
+    """For a file or a listing, the data version of all cached pages, or MIXED."""
+    sent_version: int | None = None
+    sent_size: int = 0
+    """The data version and the size of a file that were last sent (`file_sizes.py`)."""
+    remote: RemoteChanges | None = None
+    resizer: int | None = None
+    """The last thread that may have extended the file. The kernel has the new size once that thread
+    has processed its reply."""
     has_pages: bool = False
     """Whether the kernel has requested pages of a file, even if ``pages`` does not track them."""
     names_until_s: float = 0.0
@@ -72,9 +84,13 @@ class KernelInode(msgspec.Struct):
     """The time before which the kernel may cache no further name in a directory."""
     shared_until_s: float = -inf
     """The time before which a directory counts as in use by another mount, after a recall."""
-    links: set[tuple[int, bytes]] | None = None
+    parent: int = 0
+    name: bytes = b""
+    other_links: set[tuple[int, bytes]] | None = None
     """The names, each with its directory, by which the kernel may reach the inode without a
-    lookup."""
+    lookup. A name counts only while ``names`` of that directory has it for this inode."""
+    has_leased_links: bool = False
+    """Whether such a name was sent under the present lease of the inode."""
     listing: KernelListing | None = None
     loss: Loss | None = None
 
@@ -92,8 +108,6 @@ class KernelCache:
         self._nodes = nodes or Nodes()
         self.inodes: dict[int, KernelInode] = defaultdict(KernelInode)
         """The records. Indexing creates one; a query uses ``get`` with NOTHING."""
-        self._targets: dict[tuple[int, bytes], int] = {}
-        """The inverse of all ``links``."""
 
     # --- what the kernel is sent
 
@@ -122,38 +136,68 @@ class KernelCache:
         """Record that the kernel may cache these names, each for an inode."""
         if self.is_immutable:
             return
-        self.add_names(directory, names)
         for name, inode in names.items():
-            link, record = (directory, name), self.inodes[inode]
-            if self._targets.get(link, inode) != inode:
-                self.pop_target(link)
-            if record.links is None:
-                record.links = set()
-            record.links.add(link)
-            self._targets[link] = inode
+            self._link(directory, name, inode).has_leased_links = True
 
-    def pop_target(self, link: tuple[int, bytes]) -> int | None:
-        """Stop tracking the inode of a name, and return that inode."""
-        inode = self._targets.pop(link, None)
-        if inode is not None and (links := self.inodes[inode].links):
-            links.remove(link)
-        return inode
+    def _link(self, directory: int, name: bytes, inode: int) -> KernelInode:
+        parent, record = self.inodes[directory], self.inodes[inode]
+        if parent.names is None:
+            parent.names = {}
+        parent.names[name] = inode
+        if not record.name or self._target(record.parent, record.name) != inode:
+            record.parent, record.name = directory, name
+        elif record.parent != directory or record.name != name:
+            record.other_links = record.other_links or set()
+            record.other_links.add((directory, name))
+        return record
 
-    def pop_links(self, record: KernelInode) -> Iterable[tuple[int, bytes]]:
-        """Stop tracking the names of an inode, and return them."""
-        links, record.links = sorted(record.links or ()), None
-        for link in links:
-            del self._targets[link]
-        return links
+    def _target(self, directory: int, name: bytes) -> int:
+        names = self.inodes[directory].names if directory in self.inodes else None
+        return names[name] if names and name in names else UNKNOWN
 
-    def add_names(self, directory: int, names: Iterable[bytes]) -> None:
-        """Record that the kernel may cache these names."""
+    def links_of(self, inode: int) -> list[tuple[int, bytes]]:
+        """The names, each with its directory, by which the kernel may reach an inode."""
+        record = self.inodes[inode]
+        links = [(record.parent, record.name)]
+        if record.other_links:
+            links = sorted({*links, *record.other_links})
+        return [link for link in links if self._target(*link) == inode]
+
+    def add_name(self, directory: int, name: bytes) -> None:
+        """Record that the kernel may cache a name, for any inode."""
         if self.is_immutable:
             return
         record = self.inodes[directory]
         if record.names is None:
-            record.names = set()
-        record.names.update(names)
+            record.names = {}
+        record.names.setdefault(name, UNKNOWN)
+
+    def removed(
+        self, names: Sequence[tuple[int, bytes]], *, is_exchange: bool
+    ) -> list[tuple[int, bytes]]:
+        """Record that the kernel removes a name, or renames the first name to the second. Returns
+        the new names that no lease of an inode covers."""
+        inodes = [self._target(*link) for link in names]
+        for link, inode in zip(names, inodes, strict=True):
+            if inode and (other_links := self.inodes[inode].other_links):
+                other_links.discard(link)
+        if not is_exchange:
+            self._drop_name(*names[0])
+        moved, unleased = names[::-1] if is_exchange else names[1:], []
+        for inode, (directory, name) in zip(inodes, moved, strict=False):
+            if inode:
+                if not self._link(directory, name, inode).has_leased_links:
+                    unleased.append((directory, name))
+            elif name in (in_directory := self.inodes[directory].names or {}):
+                in_directory[name] = UNKNOWN
+                unleased.append((directory, name))
+        return unleased
+
+    def _drop_name(self, directory: int, name: bytes) -> None:
+        record = self.inodes[directory]
+        if record.names and name in record.names:
+            del record.names[name]
+            record.names = record.names or None  # an empty dict retains its table
 
     def add_pages(self, inode: int, version: int) -> None:
         """Record that the kernel receives, and may cache, pages of this data version."""
@@ -166,8 +210,9 @@ class KernelCache:
         record.lookups -= count
         if record.lookups > 0:
             return False
-        if record.links:
-            self.pop_links(record)
+        if record.name:
+            for link in self.links_of(inode):  # the kernel has no name without its inode
+                self._drop_name(*link)
         del self.inodes[inode]
         if inode in self._nodes.variants:
             self._nodes.forget(inode)
@@ -209,7 +254,7 @@ class KernelCache:
         inode. The record does not state when names expire."""
         for node in record.nodes:
             listing = KernelListing(set(), may_be_kept=False) if node.has_listing else None
-            names = set(node.names) if node.names else None
+            names = dict.fromkeys(node.names, UNKNOWN) if node.names else None
             self.inodes[node.inode] = KernelInode(
                 node.lookups,
                 True,

@@ -10,6 +10,7 @@
     invalidation.py         keeps the kernel's caches coherent under leases
     file_sizes.py           raises the kernel's size of a file
     kernel_cache.py         what the kernel may have cached
+    pruning.py              limits the number of inodes that the kernel caches
     offsets.py              the position of a reader in a directory without a handle
     late_replies.py         the threads that an invalidation must wait for
     callers.py              inspects the thread that sent a request
@@ -53,7 +54,7 @@ from .member_roots import MemberClusters
 from .notifications import KernelNotifier
 from .passthrough import Passthrough
 from .protocol import replies
-from .protocol.negotiation import Negotiated, NegotiationError, init_reply, negotiate
+from .protocol.negotiation import MINOR_PRUNE, Negotiated, NegotiationError, init_reply, negotiate
 from .protocol.opcodes import InitFlag, Opcode
 from .protocol.requests import Arguments, Header
 from .served_mode import ServedMode
@@ -149,6 +150,7 @@ class KernelDriver:
         """Adapt to the result of INIT."""
         self.negotiated = negotiated
         self.caches.can_expire = InitFlag.HAS_EXPIRE_ONLY in self.negotiated.flags
+        self.caches.can_prune = negotiated.minor >= MINOR_PRUNE
         if InitFlag.DIRECT_IO_ALLOW_MMAP not in negotiated.flags:
             self.own_mode.use_page_cache()
         if self._passthrough is not None and InitFlag.PASSTHROUGH in self.negotiated.flags:

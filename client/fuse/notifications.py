@@ -26,7 +26,7 @@ from ...fs.limits import FILE_MAX_BYTES, KERNEL_PAGE_POLL_MS, KERNEL_WITHHELD_TI
 from ..cache.intervals import IntervalSet
 from ..vfs.interface import LeasedCaches
 from .dispatch import Dispatcher
-from .nodeids import Nodes, in_mode
+from .nodeids import Nodes, in_mode, node_in
 from .protocol import notify
 from .protocol.negotiation import BACKGROUND_MAX
 from .protocol.opcodes import READ_LOCKOWNER, WRITE_CACHE, WRITE_LOCKOWNER, Opcode, SetAttrValid
@@ -169,6 +169,8 @@ class KernelNotifier:
     reads_files = False
     can_expire = False
     """Whether this kernel can expire a name without dropping its inode (Linux 6.2)."""
+    can_prune = False
+    """Whether this kernel can be asked to forget inodes (Linux 6.18)."""
 
     notifies_unordered = (
         UNORDERED_NOTIFY_KERNELS[0]
@@ -231,6 +233,13 @@ class KernelNotifier:
                 if clusters.get(mode) == clusters.get(self.mode)
             ]
             await self.send_from_thread(copies, self._write)
+
+    async def prune(self, inodes: Sequence[int]) -> None:
+        """Ask the kernel to forget those of these inodes that nothing uses. That may block: the
+        eviction of an inode waits for its locked pages (fs/fuse/inode.c, ``fuse_evict_inode``)."""
+        variants = [node for inode in inodes for node in self.nodes.others_of(inode)]
+        nodes = [node_in(self.mode, node) for node in (*inodes, *variants)]
+        await self.send_from_thread([notify.prune(nodes)], self._write)
 
     async def send_forever(self) -> None:
         """Send queued notifications, in order, until cancelled."""

@@ -19,6 +19,7 @@ from typing import TypeVar
 from ...fs import acl
 from ...fs.attributes import Attributes
 from ...fs.errors import Code, TideError
+from ...fs.limits import KERNEL_INODES_STEP
 from ...fs.permissions import SUPERUSER, WRITE, permits
 from ..servers.future import settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
@@ -34,17 +35,29 @@ _TOUCH = NewAttributes(atime_now=True, mtime_now=True)
 class Owners:
     """The owners that the kernel may have for the inodes of one mode."""
 
-    def __init__(self, vfs: FileSystem) -> None:
+    def __init__(self, vfs: FileSystem, grown: Callable[[], None]) -> None:
+        """``grown`` is called after every KERNEL_INODES_STEP inodes that are new to the kernel."""
         self._vfs = vfs
         self._sent: dict[int, tuple[int, int] | None] = {}
         """The owner and group of each inode; None if the kernel has received several."""
+        self.inodes = self._sent.keys()
+        self._ids: dict[tuple[int, int], tuple[int, int]] = {}
+        """The owners and groups of this step, so that inodes share the tuples."""
+        self._grown = grown
+        self._step_left = KERNEL_INODES_STEP
 
     def sent(self, inodes: Iterable[Attributes]) -> None:
         """Record the attributes in a reply, which the kernel may discard."""
-        for one in inodes:
-            ids = one.uid, one.gid
-            if self._sent.setdefault(one.inode, ids) != ids:
-                self._sent[one.inode] = None
+        for attributes in inodes:
+            inode, ids = attributes.inode, (attributes.uid, attributes.gid)
+            if inode not in self._sent:
+                self._sent[inode] = self._ids.setdefault(ids, ids)
+                self._step_left -= 1
+            elif self._sent[inode] != ids:
+                self._sent[inode] = None
+        if self._step_left <= 0:
+            self._step_left, self._ids = KERNEL_INODES_STEP, {}
+            self._grown()
 
     def forget(self, inode: int) -> None:
         """Record that the kernel drops or replaces its attributes of an inode."""

@@ -57,6 +57,8 @@ def record_notification(notification: bytes, *, is_known: bool) -> None:
     """Record a notification that has taken effect. ``is_known``: the kernel had its subject."""
     details: dict[str, Detail]
     code = s.OUT_HEADER.unpack_from(notification)[1]
+    if code == Notification.PRUNE:  # the kernel does not report its effect
+        return
     if code == Notification.STORE:
         *_, node, offset, length = s.STORE.unpack_from(notification)
         kind, details = "kernel size raised", {"size": offset + length}

@@ -23,6 +23,7 @@ from .openers import Openers
 from .owners import Owners
 from .passthrough import Passthrough
 from .protocol.opcodes import ROOT_NODE
+from .pruning import Pruner
 from .st_ino import Numbering, st_ino_of
 
 
@@ -112,7 +113,8 @@ class ServedMode:
         self.mappings = Mappings(caches)
         self.openers = Openers()
         self.timed: TimedCaches | None = None
-        self.owners = Owners(vfs)
+        self._pruner = Pruner(caches, dispatcher)
+        self.owners = Owners(vfs, self._limit_inodes)
         self.callers = callers or Callers()
         self.coherence: KernelCoherence | None = None
         if leases:
@@ -127,7 +129,12 @@ class ServedMode:
 
     def use(self, vfs: FileSystem) -> None:
         """Replace the vfs of a mode that has had no client."""
-        self.vfs, self.owners = vfs, Owners(vfs)
+        self.vfs, self.owners = vfs, Owners(vfs, self._limit_inodes)
+
+    def _limit_inodes(self) -> None:
+        # Only the records of the coherence include the inodes that a predecessor has sent.
+        coherence = self.coherence
+        self._pruner.limit(self.owners.inodes if coherence is None else coherence.cached.inodes)
 
     def mount_wide(self, inode: int) -> int:
         """The mount-wide number of an inode of this mode (`nodeids.py`)."""

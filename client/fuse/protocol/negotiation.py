@@ -11,6 +11,8 @@ MAJOR = 7
 MINOR = 45
 """The version that this package implements. Newer kernels support it as well."""
 MINOR_MIN = 33
+MINOR_PRUNE = 45
+"""FUSE_NOTIFY_PRUNE has no flag in INIT, only this version (include/uapi/linux/fuse.h)."""
 
 WRITE_MAX_BYTES = 1 * MIB
 MESSAGE_MAX_BYTES = WRITE_MAX_BYTES + 4 * KIB

@@ -3,6 +3,8 @@
 They look like replies to request 0, with the notification code in place of the errno.
 """
 
+from array import array
+from collections.abc import Sequence
 from functools import partial
 from struct import Struct
 
@@ -51,6 +53,14 @@ def _inval_entry(parent: int, name: bytes, flags: int) -> bytes:
     size = s.INVAL_ENTRY.size + len(name) + 1
     head = s.INVAL_ENTRY.pack(size, Notification.INVAL_ENTRY, _NO_REQUEST, parent, len(name), flags)
     return head + name + b"\0"
+
+
+def prune(nodes: Sequence[int]) -> bytes:
+    """Evict the nodes that nothing uses (struct fuse_notify_prune_out)."""
+    body = array("Q", nodes).tobytes()
+    return (
+        s.PRUNE.pack(s.PRUNE.size + len(body), Notification.PRUNE, _NO_REQUEST, len(nodes)) + body
+    )
 
 
 def for_root(notification: bytes, root: int) -> bytes:

@@ -68,6 +68,7 @@ class Notification(IntEnum):
     INVAL_INODE = 2
     INVAL_ENTRY = 3
     STORE = 4
+    PRUNE = 9
 
 
 class InitFlag(IntFlag):

@@ -82,3 +82,4 @@ DIRENTPLUS = Struct("=" + _ENTRY + "QQII")  # struct fuse_direntplus
 INVAL_INODE = Struct("=" + _OUT + "Qqq")  # ino, off, len
 INVAL_ENTRY = Struct("=" + _OUT + "QII")  # parent, namelen, flags; then the name and a NUL
 STORE = Struct("=" + _OUT + "QQI4x")  # nodeid, offset, size; then the data
+PRUNE = Struct("=" + _OUT + "I12x")  # count; then the nodeids

@@ -8,12 +8,14 @@ from collections.abc import AsyncIterator
 import pytest
 import trio
 import trio.testing
+from tidefs.client.fuse import owners, pruning
 from tidefs.client.fuse.device import Device
 from tidefs.client.fuse.directory_modes import DirectoryModes
 from tidefs.client.fuse.invalidation import KernelCoherence
 from tidefs.client.fuse.loop import Loop
 from tidefs.client.fuse.nodeids import OTHER_MODES, OTHER_MODES_MAX, node_in
 from tidefs.client.fuse.notifications import KernelNotifier
+from tidefs.client.fuse.protocol import notify
 from tidefs.client.fuse.protocol import structures as s
 from tidefs.client.fuse.protocol.opcodes import Opcode
 from tidefs.client.fuse.served_mode import ServedMode
@@ -94,6 +96,10 @@ class Kernel:
         reply = self._end.recv(1 << 17)
         return -s.OUT_HEADER.unpack_from(reply)[1], reply[s.OUT_HEADER.size :]
 
+    async def notification(self) -> bytes:
+        await trio.lowlevel.wait_readable(self._end)
+        return self._end.recv(1 << 17)
+
     def tell(self, opcode: Opcode, node: int, arguments: bytes) -> None:
         self._unique += 2
         length = s.IN_HEADER.size + len(arguments)
@@ -133,6 +139,17 @@ async def kernel(own_mode: str) -> AsyncIterator[Kernel]:
             nursery.start_soon(loop.run)
             yield kernel
             nursery.cancel_scope.cancel()
+
+
+async def test_the_oldest_inodes_are_pruned_by_their_node_ids(kernel, monkeypatch):
+    monkeypatch.setattr(pruning, "KERNEL_INODES_MAX", 1)
+    monkeypatch.setattr(owners, "KERNEL_INODES_STEP", 2)
+    kernel.modes.by_number[0].caches.can_prune = True
+    await kernel.lookup(ROOT, b"inner")
+    kernel.other.put(INNER, b"newer", kernel.own.new(Kind.FILE, 0o644, ME))
+    await kernel.lookup(OTHER | INNER, b"file")
+    await kernel.lookup(OTHER | INNER, b"newer")
+    assert await kernel.notification() == notify.prune([OTHER | FILE])
 
 
 async def test_entries_have_node_ids_of_the_mode_of_their_directory(kernel):

@@ -160,3 +160,4 @@ def test_the_encoding_of_notifications():
     told = notify.invalidate_name(1, b"name")
     assert struct.unpack_from("=IiQQII", told) == (37, 3, 0, 1, 4, 0)
     assert told[32:] == b"name\0"
+    assert struct.unpack("=IiQIIQQQ", notify.prune([7, 8])) == (48, 9, 0, 2, 0, 0, 7, 8)
