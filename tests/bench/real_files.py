@@ -14,9 +14,10 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import click
@@ -27,6 +28,9 @@ CONTENTS = os.urandom(2_000)
 FILES_PER_DIRECTORY = 100
 SYNCED_FILES = 4_800
 ROLES = "client", "metaserver"
+TIDEFS = sys.executable, "-m", "tidefs.deploy"
+SAMPLE_S = 0.2
+IDLE_S = 10
 
 
 @contextmanager
@@ -40,7 +44,7 @@ def new_cluster():
 def processes(cluster: str) -> dict[str, list[int]]:
     """Process ids by role."""
     told = subprocess.run(
-        [sys.executable, "-m", "tidefs.deploy", "status", cluster, "--json"],
+        [*TIDEFS, "status", cluster, "--json"],
         stdout=subprocess.PIPE,
         check=False,
     )
@@ -64,16 +68,61 @@ def memory_mib(pid):
     return int(re.search(r"RssAnon:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[1]) / 1024
 
 
+def allocated_mib(directory, pid):
+    """The disk space of a directory's files, with the deleted ones that a process has open."""
+    paths = [
+        os.path.join(parent, name) for parent, _, names in os.walk(directory) for name in names
+    ]
+    for descriptor in Path(f"/proc/{pid}/fd").iterdir():
+        with suppress(FileNotFoundError):
+            if os.readlink(descriptor).startswith(directory):
+                paths.append(descriptor)
+    blocks = {}
+    for path in paths:
+        with suppress(FileNotFoundError):
+            found = os.stat(path)
+            blocks[found.st_ino] = found.st_blocks
+    return sum(blocks.values()) * 512 / (1 << 20)
+
+
+@contextmanager
+def disk_samples(directory, pid):
+    """Yield a list of the disk space during the block. The last sample is taken at its end."""
+    samples, ended = [], threading.Event()
+
+    def sample():
+        while not ended.wait(SAMPLE_S):
+            samples.append(allocated_mib(directory, pid))
+
+    with ThreadPoolExecutor(1) as thread:
+        sampling = thread.submit(sample)
+        try:
+            yield samples
+        finally:
+            ended.set()
+        sampling.result()
+    samples.append(allocated_mib(directory, pid))
+
+
+def wait_until_idle(pids):
+    """Wait until the processes have used less than a twentieth of a core for ``IDLE_S``."""
+    before = -IDLE_S
+    while (used := cpu_s(pids)) - before > IDLE_S / 20:
+        before = used
+        time.sleep(IDLE_S)
+
+
 @contextmanager
 def row(cluster, label, files):
     """Print the cost of the block."""
     pids = processes(cluster.directory)
     before, began = {role: cpu_s(pids[role]) for role in ROLES}, time.monotonic()
-    yield
+    with disk_samples(f"{cluster.directory}/meta-1", *pids["metaserver"]) as disk_mib:
+        yield
     cells = [files / (time.monotonic() - began)]
     cells += [(cpu_s(pids[role]) - before[role]) / files * 1e6 for role in ROLES]
     cells += [max(map(memory_mib, pids[role])) for role in ROLES]
-    cells += [int(subprocess.getoutput(f"du -sm {cluster.directory}/meta-1").split()[-2])]
+    cells += [disk_mib[-1], max(disk_mib)]
     click.echo(f"| {label} | {' | '.join(f'{cell:,.0f}' for cell in cells)} |")
 
 
@@ -101,6 +150,10 @@ def many_files(cluster, files):
     with row(cluster, f"{files:,} files: delete", files):
         shutil.rmtree(top)
         create(top, 1, synced=True)
+    with row(cluster, f"{files:,} files: purge", files):
+        tidefs.admin.remove_snapshot(cluster.directory, "/", "all")
+        subprocess.run([*TIDEFS, "trash", "empty", top.parent], stdout=subprocess.PIPE, check=True)
+        wait_until_idle(processes(cluster.directory)["metaserver"])
 
 
 def many_clients(cluster, clients):
@@ -116,7 +169,7 @@ def main():
     parser.add_argument("--clients", default="1,4,16")
     asked = parser.parse_args()
     head = [f"{role} {unit}" for unit in ("µs", "MiB") for role in ROLES]
-    click.echo(f"| step | files/s | {' | '.join(head)} | disk MiB |\n|---|{'---:|' * 6}")
+    click.echo(f"| step | files/s | {' | '.join(head)} | disk MiB | peak MiB |\n|---|{'---:|' * 7}")
     for measure, sizes in (many_files, asked.files), (many_clients, asked.clients):
         for size in filter(None, sizes.split(",")):
             with new_cluster() as cluster:
