@@ -49,6 +49,7 @@ class Applier:
         """``answer`` is called with the index and the reply of each entry. If the entry has
         effects, ``follow`` is called first, with its term and the effects."""
         self.store = store
+        self._changed = store.changed
         self.state = state
         self._log = oplog
         self._tail = tail
@@ -105,6 +106,7 @@ class Applier:
         before_ns = self.state.totals.time_ns
         entry = entry_of(record, before_ns)
         assert entry.index == record.index, (entry.index, record.index)
+        self._changed.index = record.index
         self._half_applied = True
         applied = self.state.apply(entry)
         self._half_applied = False
@@ -123,7 +125,7 @@ class Applier:
     def replace(self, store: Store, state: State) -> None:
         """Close the old store, and continue with this fully committed store and state."""
         self.store.close()
-        self.store, self.state = store, state
+        self.store, self.state, self._changed = store, state, store.changed
         self.replaced_count += 1
         self._unapplied.clear()
         self._uncommitted = 0

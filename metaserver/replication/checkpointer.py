@@ -2,7 +2,10 @@
 
 The cost of a full copy is proportional to the size of the state. So the next full copy is made only
 when the log has reached a fraction of that size; until then the changes are appended to the last
-checkpoint.
+checkpoint. Inline data that has enlarged the state does not count: the log stores it only once, so
+a copy would free nothing.
+
+After a mass deletion, new copies replace the large ones, and the working copy is compacted.
 """
 
 import logging
@@ -21,6 +24,14 @@ RETRY_MS = 10_000
 COPY_BYTES_FOR_LOG = 2
 """A new full copy is due when the log since the last one exceeds the state's size divided by
 this."""
+RETAINED_COPIES_MAX = 3
+"""The older checkpoint and the log after it take about twice the state's size. Beyond this
+multiple, the state has shrunk."""
+WASTE_MIN_BYTES = 32 * MIB
+"""Less unused space is not worth a copy."""
+SHRINKING_MS = 5_000
+"""Space is freed once the state has not shrunk for this long. An earlier copy would include data
+that is about to be deleted, just when the disk usage is highest."""
 HELD_MAX = 10
 """The most checkpoint intervals for which the log is retained for the receiver of a snapshot."""
 SAMPLE_PARTS = 10
@@ -47,6 +58,7 @@ class Checkpointer:
         checkpoints cover, or None.
         """
         self._checkpoints = recovered.checkpoints
+        self._stores = recovered.stores
         self._driver = driver
         self._clock = clock
         self._every_entries = every_entries
@@ -66,6 +78,10 @@ class Checkpointer:
         self._installed_count = 0
         self._needed_from = 0
         """The first record that the retained checkpoints require, as last passed to the log."""
+        self._largest_bytes = 0
+        """The largest size of the state at an increment of the last full copy."""
+        self._measured_ns = self._measured_bytes = 0
+        """The last measurement of ``_free_unused_space``."""
         self._once = WarningLimiter(log)
         self._plan()
 
@@ -102,6 +118,7 @@ class Checkpointer:
         if self._driver.installed_count > self._installed_count:
             self._installed_count = self._driver.installed_count
             self._copy_index = self._driver.state.totals.applied_index
+            self._largest_bytes = 0
             self._note_newest(self._copy_index)
 
     def _note_newest(self, index: int) -> None:
@@ -122,6 +139,7 @@ class Checkpointer:
                 must_shorten_log = self._is_nearly_full() and await self._make_space()
                 if must_shorten_log or (self._is_due() and not await self._add_changes()):
                     await self.make_checkpoint()
+                await self._free_unused_space()
             except TideError as error:
                 if error.code is Code.CORRUPT:
                     raise
@@ -150,20 +168,52 @@ class Checkpointer:
             self._driver.oplog.bytes_after(self._copy_index)
         )
 
+    async def _free_unused_space(self) -> None:
+        """Free the space of a state that has shrunk."""
+        store, now_ns = self._driver.store, self._clock.monotonic_ns()
+        if now_ns < self._measured_ns + SHRINKING_MS * 10**6:
+            return
+        before_bytes, self._measured_ns, self._measured_bytes = self._measured_bytes, now_ns, 0
+        if max(self._retained_bytes(), store.unused_bytes()) <= WASTE_MIN_BYTES:
+            return
+        copy_bytes = self._measured_bytes = store.copy_bytes()
+        if not 0 < before_bytes <= copy_bytes:
+            return
+        # The checkpoints come first: they are larger, and the compaction needs space.
+        if self._retained_bytes() > RETAINED_COPIES_MAX * copy_bytes + WASTE_MIN_BYTES:
+            await self.make_checkpoint()
+        elif store.unused_bytes() > max(copy_bytes, WASTE_MIN_BYTES):
+            space = self._checkpoints.space()
+            if space.free_bytes >= copy_bytes + space.reserve_bytes // 2:
+                await self._stores.compact(store)
+
+    def _retained_bytes(self) -> int:
+        """The size of the oldest checkpoint, and of the log after it."""
+        retained = self._checkpoints.retained
+        index, length = (retained[-1].index, retained[-1].length) if retained else (0, 0)
+        return length + self._driver.oplog.bytes_after(index)
+
+    def _is_log_long(self, copy_bytes: int) -> bool:
+        """Whether a full copy is due. A shrinking state does not bring it forward: see
+        SHRINKING_MS."""
+        retained = self._checkpoints.retained
+        self._largest_bytes = max(self._largest_bytes, copy_bytes)
+        grown_bytes = max(0, self._largest_bytes - (retained[0].length if retained else 0))
+        inline_bytes = min(self._driver.store.changed.large_bytes, grown_bytes)
+        log_bytes = self._driver.oplog.bytes_after(self._copy_index) - inline_bytes
+        return log_bytes * COPY_BYTES_FOR_LOG > self._largest_bytes
+
     async def _add_changes(self) -> bool:
         """Append the changes to the newest checkpoint. Return False if a full copy is needed
         instead."""
         store, space = self._driver.store, self._checkpoints.space()
         copy_bytes = store.copy_bytes()
-        is_log_long = (
-            self._driver.oplog.bytes_after(self._copy_index) * COPY_BYTES_FOR_LOG > copy_bytes
-        )
-        if is_log_long or space.spare_bytes < copy_bytes + space.reserve_bytes:
+        if self._is_log_long(copy_bytes) or space.spare_bytes < copy_bytes + space.reserve_bytes:
             return False
         store.commit()
         totals = self._driver.state.totals
         index, term = totals.applied_index, totals.applied_term
-        if not await self._checkpoints.add_changes(store, index, term):
+        if not await self._checkpoints.add_changes(store, index, term, self._driver.oplog):
             return False
         self._note_newest(index)
         log.info("the checkpoint at %d has all changes up to %d", self._copy_index, index)
@@ -181,7 +231,7 @@ class Checkpointer:
         store.commit()
         index, term = totals.applied_index, totals.applied_term
         needed_index = await self._checkpoints.make(store, index, term)
-        self._copy_index = index
+        self._copy_index, self._largest_bytes = index, 0
         self._note_newest(index)
         needed_from = self._shorten_log(needed_index + 1)
         log.info("checkpoint at %d; the log is kept from %d on", index, needed_from)

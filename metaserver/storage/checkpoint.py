@@ -27,6 +27,7 @@ from ...fs.ports.replace_file import replace_file
 from .changed_keys import ChangedKeys
 from .increment import FORMAT as INCREMENT_FORMAT
 from .increment import Header, Increment, open_increment, write_increment
+from .log import Log
 from .store import Store, Stores
 
 DIRECTORY = "checkpoints"
@@ -36,6 +37,8 @@ _OLD = f"{DIRECTORY}/old"
 STATE = "state"
 _MANIFEST = "manifest"
 _INCREMENT = "changes-"
+_AGAIN = ".2"
+"""Appended to the name of a second checkpoint of the same entry."""
 _FORMAT = 2
 _FORMATS_READ = (1, 2)
 """Format 1 lacks ``received``, and its state may be slightly later than its index."""
@@ -85,6 +88,8 @@ class Checkpoints:
         self._disk = disk
         self._cluster = cluster
         self._baseline: _Baseline | None = None
+        self.retained: list[Manifest] = []
+        """The manifests that were last found, the newest first."""
 
     async def found(self) -> list[Checkpoint]:
         """Return the checkpoints with a valid manifest, the newest first. Log a warning for
@@ -100,6 +105,7 @@ class Checkpoints:
                 checkpoints.append(Checkpoint(directory, await self._read_manifest(directory)))
             except TideError as error:
                 log.warning("the checkpoint in %s is ignored: %s", directory, error)
+        self.retained = [checkpoint.manifest for checkpoint in checkpoints]
         return checkpoints
 
     async def _read_manifest(self, directory: str) -> Manifest:
@@ -151,11 +157,15 @@ class Checkpoints:
         try:
             # No await before this point: the copy starts immediately, so it is at ``index``.
             store.changed.take()
+            store.changed.large_bytes = 0
             await store.copy_to(f"{_NEW}/{STATE}")
             length, digest = await self._sync_copy(_NEW)
             manifest = Manifest(_FORMAT, self._cluster, index, term, length, digest)
             await self._write_manifest(_NEW, manifest)
-            directory = await self._put_in_place(_NEW, index)
+            directory = _directory_of(index)
+            while self._disk.exists(directory):
+                directory += _AGAIN
+            await self._put_in_place(_NEW, directory)
         except TideError:
             await self._disk.remove_large(_NEW)
             raise
@@ -172,36 +182,43 @@ class Checkpoints:
         finally:
             file.close()
 
-    async def add_changes(self, store: Store, index: int, term: int) -> bool:
+    async def add_changes(self, store: Store, index: int, term: int, oplog: Log) -> bool:
         """Add an increment to the newest checkpoint, instead of a full copy as in ``make``.
 
-        False: the changed keys are unknown, and nothing was done. TideError: nothing was added.
+        False: the changed keys are unknown, or the log is damaged, and nothing was done.
+        TideError: nothing was added.
         """
         baseline, self._baseline = self._baseline, None
         if baseline is None or store.changed is not baseline.changed:
             return False
-        keys = store.changed.take()
-        if keys is None or not self._disk.exists(baseline.directory):
+        changes = store.changed.take()
+        if changes is None or not self._disk.exists(baseline.directory):
             return False
         header = Header(INCREMENT_FORMAT, self._cluster, baseline.until, index, term)
         path = f"{baseline.directory}/{_INCREMENT}{index:020d}"
-        with store.pairs(keys) as pairs:  # no await before this: the values are at ``index``
+        # No await before this: the values are at ``index``.
+        with store.pairs(changes.in_order()) as pairs:
             await store.check()
-            await write_increment(self._disk, path, header, pairs)
+            try:
+                await write_increment(self._disk, path, header, pairs, changes.sources, oplog)
+            except TideError as error:
+                if error.code is not Code.CORRUPT:
+                    raise
+                log.warning("a full checkpoint is created, because the log is damaged: %s", error)
+                return False
         self._baseline = baseline._replace(until=index)
         return True
 
-    async def restore(self, stores: Stores, checkpoint: Checkpoint, last_index: int) -> Store:
-        """Create a working copy from a verified checkpoint and its increments up to
-        ``last_index``."""
-        increments = await self._increments(checkpoint, last_index)
+    async def restore(self, stores: Stores, checkpoint: Checkpoint, oplog: Log) -> Store:
+        """Create a working copy from a verified checkpoint and its increments within the log."""
+        increments = await self._increments(checkpoint, oplog)
         store = await stores.open_copy(checkpoint.state_path, increments)
         store.changed.take()
         index = increments[-1].header.index if increments else checkpoint.manifest.index
         self._baseline = _Baseline(checkpoint.directory, index, store.changed)
         return store
 
-    async def _increments(self, checkpoint: Checkpoint, last_index: int) -> list[Increment]:
+    async def _increments(self, checkpoint: Checkpoint, oplog: Log) -> list[Increment]:
         """Return the increments that are valid and consecutive."""
         found: list[Increment] = []
         index = checkpoint.manifest.index
@@ -210,14 +227,14 @@ class Checkpoints:
                 continue
             path = f"{checkpoint.directory}/{name}"
             try:
-                increment = await open_increment(self._disk, path)
+                increment = await open_increment(self._disk, path, oplog)
                 await increment.read(lambda _: None)
             except TideError as error:
                 log.warning("%s is ignored, and the log is used: %s", path, error)
                 continue
             header = increment.header
             is_next = (header.cluster, header.since) == (self._cluster, index)
-            if is_next and header.index <= last_index:
+            if is_next and header.index <= oplog.last_index:
                 found.append(increment)
                 index = header.index
         return found
@@ -257,7 +274,8 @@ class Checkpoints:
         self._disk.make_directory(DIRECTORY)
         manifest = Manifest(_FORMAT, self._cluster, index, term, length, checksum, received=True)
         await self._write_manifest(directory, manifest)
-        return Checkpoint(await self._put_in_place(directory, index), manifest)
+        await self._put_in_place(directory, _directory_of(index))
+        return Checkpoint(_directory_of(index), manifest)
 
     async def adopt_copy(self, directory: str, index: int, term: int) -> Checkpoint:
         """As ``adopt``, for a `state` that ``Store.copy_to`` has just written."""
@@ -275,16 +293,14 @@ class Checkpoints:
             await self._write_manifest(checkpoint.directory, manifest)
         return Checkpoint(checkpoint.directory, manifest)
 
-    async def _put_in_place(self, staged: str, index: int) -> str:
+    async def _put_in_place(self, staged: str, directory: str) -> None:
         """Give a complete checkpoint its final name."""
         await self._disk.sync_directory(DIRECTORY)
         await self._disk.sync_directory("")  # the data directory has the entry of DIRECTORY
-        directory = f"{DIRECTORY}/{index:020d}"
         if self._disk.exists(directory):
             self._disk.remove(directory)
         self._disk.rename(staged, directory)
         await self._disk.sync_directory(DIRECTORY)
-        return directory
 
     async def _write_manifest(self, directory: str, manifest: Manifest) -> None:
         packed = pack(manifest)
@@ -296,6 +312,7 @@ class Checkpoints:
         Return the index of the oldest retained one."""
         if not self._disk.exists(DIRECTORY):  # before the first checkpoint
             return 0
+        self.retained = [checkpoint.manifest for checkpoint in retained]
         directories = {checkpoint.directory for checkpoint in retained}
         for name in self._disk.names(DIRECTORY):
             if f"{DIRECTORY}/{name}" not in directories:
@@ -314,6 +331,10 @@ class Checkpoints:
                 await self._disk.remove_large(_OLD)
             self._disk.rename(directory, _OLD)
         await self._disk.remove_large(_OLD)
+
+
+def _directory_of(index: int) -> str:
+    return f"{DIRECTORY}/{index:020d}"
 
 
 async def _digest(file: File) -> tuple[int, int]:

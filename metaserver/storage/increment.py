@@ -2,11 +2,13 @@
 
 Each increment has the keys that were written since the previous one, with their last values. So its
 cost is proportional to the changes, like a minor compaction in Bigtable (Chang et al. 2006, section
-5.4). See ``docs/spec/formats.md``.
+5.4). A large value that the log contains is stored only as a reference (``log_values.py``). See
+``docs/spec/formats.md``.
 """
 
 import struct
-from collections.abc import Callable, Iterable, Iterator, Sequence
+import zlib
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, TypeVar
 
 import trio
@@ -17,12 +19,18 @@ from ...fs.limits import KIB
 from ...fs.messages.base import Message
 from ...fs.ports.disk import Disk, File
 from ...fs.ports.replace_file import temporary_path
+from .log import Log
+from .log_values import LogValues, Reference
 
-FORMAT = 1
+FORMAT = 2
+_UNCOMPRESSED_FORMAT = 1
+"""This format has no references either. Release 0.6 reads no other, and replays the log instead."""
 _FRAME = struct.Struct("<IQ")  # length of the body, checksum of the body
 _BLOCK_PAIRS = 256
 _BLOCK_BYTES = 256 * KIB
 """A block ends after this many pairs or bytes, which is less than a millisecond of work."""
+_COMPRESSED_MAX_BYTES = 32 * KIB
+"""A larger block consists of the data of files, whose compression would delay requests."""
 
 Pair = tuple[bytes, bytes | None]
 """A key and its value. None: the key was removed."""
@@ -42,27 +50,33 @@ class Header(Message):
 class Increment:
     """An existing increment file."""
 
-    def __init__(self, disk: Disk, path: str, header: Header) -> None:
+    def __init__(self, disk: Disk, path: str, header: Header, oplog: Log) -> None:
         self._disk = disk
+        self._log = oplog
         self._path = path
         self.header = header
 
     async def read(self, use: Callable[[Sequence[Pair]], None]) -> None:
         """Call ``use`` with all pairs, a block at a time. CORRUPT, naming file and offset, if the
-        file is damaged."""
-        file = self._disk.open(self._path)
+        file is damaged, or naming the record, if the log lacks a value."""
+        file, values = self._disk.open(self._path), LogValues(self._log)
         try:
             _, offset = await _read_frame(file, self._path, 0)
             while True:
                 block, offset = await _read_frame(file, self._path, offset)
                 if not block:
                     return
+                if self.header.format != _UNCOMPRESSED_FORMAT:
+                    block = [
+                        (key, await values.read(value) if isinstance(value, list) else value)
+                        for key, value in unpack(zlib.decompress(block))
+                    ]
                 use(block)
         finally:
             file.close()
 
 
-async def open_increment(disk: Disk, path: str) -> Increment:
+async def open_increment(disk: Disk, path: str, oplog: Log) -> Increment:
     """Open an increment. CORRUPT, NOT_SUPPORTED or MALFORMED if it cannot be used."""
     file = disk.open(path)
     try:
@@ -70,21 +84,29 @@ async def open_increment(disk: Disk, path: str) -> Increment:
     finally:
         file.close()
     header = decode(Header, pack(fields))
-    if header.format != FORMAT:
+    if header.format not in (_UNCOMPRESSED_FORMAT, FORMAT):
         raise TideError(Code.NOT_SUPPORTED, f"{path} is in format {header.format}")
-    return Increment(disk, path, header)
+    return Increment(disk, path, header, oplog)
 
 
-async def write_increment(disk: Disk, path: str, header: Header, pairs: Iterable[Pair]) -> None:
-    """Write an increment to stable storage. TideError: none was created."""
-    temporary = temporary_path(path)
+async def write_increment(
+    disk: Disk,
+    path: str,
+    header: Header,
+    pairs: Iterable[Pair],
+    sources: Mapping[bytes, int],
+    oplog: Log,
+) -> None:
+    """Write an increment to stable storage. ``sources``: by key, the record of ``oplog`` that may
+    contain the value. TideError: none was created."""
+    temporary, values = temporary_path(path), LogValues(oplog)
     file = disk.open(temporary, create=True)
     try:
         try:
             file.truncate(0)
             offset = _write_frame(file, 0, header)
             for block in in_blocks(pairs):
-                offset = _write_frame(file, offset, block)
+                offset = _write_frame(file, offset, await _encode(block, sources, values))
                 await trio.lowlevel.checkpoint()
             _write_frame(file, offset, [])
             await file.sync()
@@ -95,6 +117,16 @@ async def write_increment(disk: Disk, path: str, header: Header, pairs: Iterable
         raise
     disk.rename(temporary, path)
     await disk.sync_directory(path.rpartition("/")[0])
+
+
+async def _encode(block: list[Pair], sources: Mapping[bytes, int], values: LogValues) -> bytes:
+    stored: list[tuple[bytes, bytes | Reference | None]] = []
+    for key, value in block:
+        reference = await values.find(value, sources[key]) if value and key in sources else None
+        stored.append((key, reference or value))
+    packed = pack(stored)
+    is_short = len(packed) <= _COMPRESSED_MAX_BYTES
+    return zlib.compress(packed, zlib.Z_BEST_SPEED if is_short else zlib.Z_NO_COMPRESSION)
 
 
 def in_blocks(pairs: Iterable[P]) -> Iterator[list[P]]:

@@ -19,7 +19,7 @@ import lmdb
 from ...fs.errors import Code, TideError
 from ...fs.limits import MIB
 from ..state.kv import digest_of
-from .changed_keys import ChangedKeys
+from .changed_keys import LARGE_BYTES, ChangedKeys
 from .scan_view import ScanView
 
 T = TypeVar("T")
@@ -57,6 +57,8 @@ class LmdbKeyValue:
         self._changes: dict[bytes, bytes | None] = {}
         self.changed = ChangedKeys()
         """The keys of the committed changes."""
+        self.uncopied: set[bytes] | None = None
+        """During a compaction, the committed keys in which the new database may differ."""
         self._begin()
 
     def get(self, key: bytes) -> bytes | None:
@@ -65,6 +67,8 @@ class LmdbKeyValue:
 
     def put(self, key: bytes, value: bytes) -> None:
         self._changes[key] = value
+        if len(value) >= LARGE_BYTES:
+            self.changed.add_large(key, len(value))
         try:
             self._transaction.put(key, value)
         except lmdb.Error as error:
@@ -98,6 +102,8 @@ class LmdbKeyValue:
             self._begin_again(error)
             raise _failure(self._directory, error) from None
         self.changed.add(self._changes, min(TRACKED_KEYS_MAX, self.used_bytes() // BYTES_FOR_A_KEY))
+        if self.uncopied is not None:
+            self.uncopied.update(self._changes)
         self._changes.clear()
         self._begin()
 
@@ -133,6 +139,18 @@ class LmdbKeyValue:
         pages = stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]
         return int((META_PAGES + pages) * stat["psize"])
 
+    def unused_bytes(self) -> int:
+        """The size of the free pages. LMDB reuses them, but never shortens its file."""
+        pages = self._env.info()["last_pgno"] + 1
+        return int(pages * self._env.stat()["psize"]) - self.used_bytes()
+
+    def exchange(self, other: "LmdbKeyValue") -> None:
+        """Exchange two databases that have the same pairs, all committed, and no readers."""
+        assert not self._changes
+        assert not other._changes
+        self._env, other._env = other._env, self._env
+        self._transaction, other._transaction = other._transaction, self._transaction
+
     def begin_copy(self) -> "LmdbCopy":
         """Start a copy of the committed data, unaffected by later commits."""
         self._copy = LmdbCopy(self._env, self._directory)
@@ -164,8 +182,14 @@ class LmdbKeyValue:
         self._transaction.abort()
         self._env.close()
 
+    def end_writing(self) -> Callable[[], None]:
+        """Begin to close the database, as ``close`` does. Returns the rest, which any thread may
+        call: unmapping a large file is slow."""
+        self._transaction.abort()
+        return self._env.close
+
     def _begin(self) -> None:
-        self._transaction = self._env.begin(write=True)
+        self._transaction: Any = self._env.begin(write=True)
 
     def _begin_again(self, cause: lmdb.Error) -> None:
         """Begin a new transaction with the changes of the failed one."""

@@ -191,7 +191,7 @@ async def _restore(
         except TideError as error:
             log.warning("the checkpoint in %s is ignored: %s", checkpoint.directory, error)
             continue
-        return await checkpoints.restore(stores, checkpoint, oplog.last_index)
+        return await checkpoints.restore(stores, checkpoint, oplog)
     if oplog.first_index > 1:
         raise TideError(
             Code.CORRUPT,

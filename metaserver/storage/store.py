@@ -43,6 +43,10 @@ class Store(Protocol):
         """The approximate size of a copy of the committed data."""
         ...
 
+    def unused_bytes(self) -> int:
+        """The disk space that ``Stores.compact`` would free."""
+        ...
+
     async def copy_to(self, path: str) -> None:
         """Write a copy of the data that is committed at the time of the call into a new file. The
         store can be used meanwhile. The file is not synced.
@@ -93,4 +97,9 @@ class Stores(Protocol):
 
     async def open_empty(self) -> Store:
         """Create an empty working copy, which replaces the existing one."""
+        ...
+
+    async def compact(self, store: Store) -> None:
+        """Free the unused disk space of a store, which remains in use. Nothing is done while it has
+        readers. TideError: it is unchanged; CORRUPT as for ``copy_to``."""
         ...

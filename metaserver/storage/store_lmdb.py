@@ -23,15 +23,18 @@ from .changed_keys import ChangedKeys
 from .increment import Increment, Pair
 from .kv_lmdb import LmdbCopy, LmdbKeyValue
 from .scan_view import ScanView
-from .store import StateDigest
+from .store import StateDigest, Store
 
 DIRECTORY = "working"
 _NEW = "working.new"
 _DATABASE = "database"
+_DATA = f"{_DATABASE}/data.mdb"
 _MARKER = "opened"
 MARKER_PATH = f"{DIRECTORY}/{_MARKER}"
 _DOUBTED = "in-doubt"
 _FORMAT = 1
+KEYS_AT_ONCE = 4_096
+"""A compaction copies this many changed keys at once: more than a slice of entries writes."""
 
 T = TypeVar("T")
 
@@ -127,6 +130,14 @@ class LmdbStore:
     def copy_bytes(self) -> int:
         return self._kv.used_bytes()
 
+    def unused_bytes(self) -> int:
+        return self._kv.unused_bytes()
+
+    @property
+    def is_exclusive(self) -> bool:
+        """Whether the store is open, and has no reader."""
+        return not (self._readers or self._closing)
+
     async def copy_to(self, path: str) -> None:
         copy = self._kv.begin_copy()
         with self._reading(), self._trust.in_doubt():
@@ -181,6 +192,9 @@ class LmdbStores:
         self._page_cache = page_cache_id(disk)
         self._marker = pack(_Marker(_FORMAT, cluster, self._page_cache))
         self._created = 0
+        self._current: LmdbStore | None = None
+        """The store whose files are in DIRECTORY."""
+        self._replacing = trio.Lock()
 
     async def open_trusted(self) -> LmdbStore | None:
         if not (self._page_cache and self._disk.exists(MARKER_PATH)):
@@ -192,18 +206,24 @@ class LmdbStores:
             file.close()
         if found != self._marker:
             return None
+        await self._remove_unfinished()
         try:
-            return LmdbStore(self._directory, self._open(DIRECTORY), is_new=False)
+            self._current = LmdbStore(self._directory, self._open(DIRECTORY), is_new=False)
         except TideError as error:
             if error.code is not Code.CORRUPT:
                 raise
             log.warning("the working copy is rebuilt: %s", error)
             return None
+        return self._current
 
     async def open_copy(self, path: str, increments: Sequence[Increment] = ()) -> LmdbStore:
+        async with self._replacing:
+            return await self._open_copy(path, increments)
+
+    async def _open_copy(self, path: str, increments: Sequence[Increment]) -> LmdbStore:
         new = await self._begin_new()
         os_path = os.path.join(self._directory, path)
-        database = os.path.join(self._directory, new, _DATABASE, "data.mdb")
+        database = os.path.join(self._directory, new, _DATA)
         try:
             await trio.to_thread.run_sync(shutil.copyfile, os_path, database)
         except OSError as error:
@@ -223,12 +243,45 @@ class LmdbStores:
         new = await self._begin_new()
         return self._finish_new(new, self._open(new))
 
+    async def compact(self, store: Store) -> None:
+        async with self._replacing:
+            current = self._current
+            if current is None or current is not store or not current.is_exclusive:
+                return
+            new = self._new_directory()
+            try:
+                current.commit()
+                uncopied: set[bytes] = set()
+                current.kv.uncopied = uncopied
+                await current.copy_to(f"{new}/{_DATA}")  # no await before this: no key is missed
+                spare = self._open(new)
+                try:
+                    if await _catch_up(current, spare, uncopied):
+                        self._put_in_place(new)
+                        current.kv.exchange(spare)
+                finally:
+                    with trio.CancelScope(shield=True):
+                        await trio.to_thread.run_sync(spare.end_writing())
+            finally:
+                current.kv.uncopied = None
+                with trio.CancelScope(shield=True):
+                    await self._remove_unfinished()
+
     async def _begin_new(self) -> str:
         """Create the directory for a new working copy. The old copy is removed first, to free its
         space; its files exist until they are closed."""
+        self._current = None
+        if self._disk.exists(DIRECTORY):
+            await self._disk.remove_large(DIRECTORY)
+        await self._remove_unfinished()
+        return self._new_directory()
+
+    async def _remove_unfinished(self) -> None:
         for name in self._disk.names(""):
-            if name == DIRECTORY or name.startswith(_NEW):
+            if name.startswith(_NEW):
                 await self._disk.remove_large(name)
+
+    def _new_directory(self) -> str:
         # A new name each time: lmdb 2 remembers the path under which an environment was opened, and
         # does not open it twice, even if the first one has moved (its ChangeLog, 2.0.0 and 3.0.0).
         self._created += 1
@@ -237,18 +290,39 @@ class LmdbStores:
         return new
 
     def _finish_new(self, new: str, kv: LmdbKeyValue) -> LmdbStore:
-        """Give a new working copy its final name."""
+        self._put_in_place(new)
+        self._current = LmdbStore(self._directory, kv)
+        return self._current
+
+    def _put_in_place(self, new: str) -> None:
+        """Give a new working copy its final name. After a crash between the renames there is no
+        working copy, and the next start uses a checkpoint."""
         # The marker is written last, so that an incomplete copy is not used after a crash.
         file = self._disk.open(f"{new}/{_MARKER}", create=True)
         try:
             file.write(0, [self._marker])
         finally:
             file.close()
+        if self._disk.exists(DIRECTORY):
+            self._disk.rename(DIRECTORY, f"{new}.replaced")
         self._disk.rename(new, DIRECTORY)
-        return LmdbStore(self._directory, kv)
 
     def _open(self, directory: str) -> LmdbKeyValue:
         return LmdbKeyValue(os.path.join(self._directory, directory, _DATABASE))
+
+
+async def _catch_up(store: LmdbStore, copy: LmdbKeyValue, uncopied: set[bytes]) -> bool:
+    """Bring a copy up to date. True: both have the same pairs, all committed, until the next await.
+    False: the store was closed meanwhile, or has a reader."""
+    while store.is_exclusive:
+        store.commit()
+        keys = [uncopied.pop() for _ in range(min(len(uncopied), KEYS_AT_ONCE))]
+        copy.update((key, store.kv.get(key)) for key in keys)
+        if not uncopied:
+            copy.commit()
+            return True
+        await trio.lowlevel.checkpoint()
+    return False
 
 
 def _yield_to_loop() -> None:

@@ -13,10 +13,10 @@ from ..state.keys import TOTALS
 from ..state.kv import digest_of
 from ..state.kv_memory import MemoryKeyValue
 from ..state.tables.catalog import applied_index_in
-from .changed_keys import ChangedKeys
+from .changed_keys import LARGE_BYTES, ChangedKeys
 from .increment import Increment, Pair, in_blocks
 from .scan_view import ScanView
-from .store import StateDigest
+from .store import StateDigest, Store
 
 T = TypeVar("T")
 
@@ -35,7 +35,10 @@ class TrackedKeyValue:
         self.scan = kv.scan
 
     def put(self, key: bytes, value: bytes) -> None:
-        self._changed.add((key,), sys.maxsize)
+        if len(value) >= LARGE_BYTES:
+            self._changed.add_large(key, len(value))
+        else:
+            self._changed.add((key,), sys.maxsize)
         self._kv.put(key, value)
 
     def delete(self, key: bytes) -> bool:
@@ -60,6 +63,9 @@ class MemoryStore:
 
     def copy_bytes(self) -> int:
         return sum(len(key) + len(value) + _PAIR_BYTES for key, value in self._kv.scan(b""))
+
+    def unused_bytes(self) -> int:
+        return 0
 
     async def copy_to(self, path: str) -> None:
         # All pairs first, without an await, so that the copy is consistent.
@@ -131,3 +137,6 @@ class MemoryStores:
 
     async def open_empty(self) -> MemoryStore:
         return MemoryStore(self._disk, MemoryKeyValue())
+
+    async def compact(self, store: Store) -> None:
+        """There is nothing to free."""

@@ -10,6 +10,7 @@ from tidefs.fs.limits import MIB
 from tidefs.fs.ports.disk_real import RealDisk
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.storage.checkpoint import Checkpoints
+from tidefs.metaserver.storage.log import Log
 from tidefs.metaserver.storage.store import Store
 from tidefs.metaserver.storage.store_lmdb import LmdbStores
 
@@ -39,9 +40,10 @@ async def _checkpoint(directory: str, count: int) -> dict[str, float]:
     checkpoints = Checkpoints(disk, CLUSTER)
     await checkpoints.make(store, 1, 1)
     _change(store, state, count)
+    oplog = await Log.open(disk, CLUSTER)
     began, used, written = time.perf_counter(), time.process_time(), _written()
     store.commit()
-    if not await checkpoints.add_changes(store, 2, 1):  # most of a small state has changed
+    if not await checkpoints.add_changes(store, 2, 1, oplog):  # most of a small state has changed
         await checkpoints.make(store, 2, 1)
     found = {
         "took_s": time.perf_counter() - began,
@@ -49,6 +51,7 @@ async def _checkpoint(directory: str, count: int) -> dict[str, float]:
         "bytes": _written() - written,
     }
     store.close()
+    oplog.close()
     return found
 
 

@@ -5,14 +5,16 @@ import logging
 import pytest
 import trio
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.messages.meta import RemoveDirectory
+from tidefs.fs.messages.meta import RemoveDirectory, SetXattr
 from tidefs.metaserver.replication import checkpointer
-from tidefs.metaserver.storage import kv_lmdb
+from tidefs.metaserver.storage import increment, kv_lmdb, log_values
 from tidefs.metaserver.storage.store_lmdb import LmdbStores
 from tidefs.metaserver.storage.store_memory import MemoryStores
 
 from ..fake_disk import FakeDisk
 from .restartable import CLUSTER, BootDisk, Server, in_memory, stop_all  # noqa: F401
+
+LARGE_VALUE = bytes(range(256)) * 4
 
 
 async def advanced(server: Server) -> None:
@@ -72,9 +74,9 @@ async def test_only_the_newest_checkpoint_retains_increments(nursery, caplog):
     await server.upkeep.make_checkpoint()
     await server.fill("e", 5)
     await advanced(server)
-    older, increment, newer = parts(server.disk)
+    older, changes, newer = parts(server.disk)
     assert older.endswith("/state")
-    assert increment.startswith(newer.replace("state", "changes-"))
+    assert changes.startswith(newer.replace("state", "changes-"))
     disk = server.disk.crash()
     disk.files[f"checkpoints/{newer}"].data[0] ^= 1
     again = await in_memory(disk).start(nursery)
@@ -191,3 +193,43 @@ async def test_the_whole_state_is_copied_when_the_log_is_long(nursery, monkeypat
     log_bytes = 30 * 100 * 140
     assert 3 <= len(copies) <= 12
     assert sum(copies) <= checkpointer.COPY_BYTES_FOR_LOG * log_bytes + copies[0]
+
+
+async def with_large_value(nursery) -> Server:
+    server = await in_memory(FakeDisk()).start(nursery)
+    await server.fill("a", 30)
+    await advanced(server)
+    await server.driver.perform(SetXattr(1, b"user.a", LARGE_VALUE, 0))
+    return server
+
+
+async def test_an_increment_whose_value_the_log_lacks_is_ignored(nursery, monkeypatch, caplog):
+    server = await with_large_value(nursery)
+    monkeypatch.setattr(log_values, "checksum", lambda value: 0)
+    await advanced(server)
+    monkeypatch.undo()
+    again = await in_memory(server.disk.crash()).start(nursery)
+    assert "lacks the expected value" in caplog.text
+    assert again.contents() == server.contents()
+
+
+async def test_no_increment_refers_to_a_damaged_log(nursery):
+    server = await with_large_value(nursery)
+    (data,) = (file.data for file in server.disk.files.values() if LARGE_VALUE in file.data)
+    data[data.index(LARGE_VALUE)] ^= 1
+    assert not await server.upkeep._add_changes()
+    assert len(parts(server.disk)) == 1
+
+
+async def test_an_increment_of_format_1_is_used(nursery):
+    server = await with_large_value(nursery)
+    await advanced(server)
+    totals, since = server.state.totals, int(server.disk.names("checkpoints")[0])
+    header = increment.Header(1, CLUSTER, since, totals.applied_index, totals.applied_term)
+    file, offset = server.disk.open(f"checkpoints/{parts(server.disk)[0]}"), 0
+    for body in (header, list(server.state.tables.kv.scan(b"")), []):
+        offset = increment._write_frame(file, offset, body)
+    await file.sync()
+    again = await in_memory(server.disk.crash()).start(nursery)
+    assert again.replayed == 0
+    assert again.contents() == server.contents()
