@@ -6,8 +6,8 @@ and any other is a gauge. Released names never change.
 
 from typing import NamedTuple
 
-from ... import __version__
 from ..messages.monitoring import Sample
+from ..releases import THIS_RELEASE
 
 PREFIX = "tidefs_"
 MOUNT = "mount"
@@ -57,6 +57,11 @@ GROUPS = (
             "chunks_lost": Description(
                 "Chunks without a replica although all chunkservers are up."
             ),
+            "repair_chunks_per_second": Description("Rate of a running re-replication."),
+            "repair_bytes_per_second": Description("Data rate of a running re-replication."),
+            "repair_remaining_seconds": Description(
+                "Estimated rest of a re-replication; absent unless copies succeed."
+            ),
             "chunkserver_up": Description(
                 "1 if the chunkserver is connected to the leader, else 0.", ("chunkserver", "host")
             ),
@@ -86,6 +91,9 @@ GROUPS = (
             ),
             "chunkserver_disk_replicas": Description(
                 "Replicas on the disk; 0 if it has failed.", ("chunkserver", "host", "path")
+            ),
+            "chunkserver_scrub_age_seconds": Description(
+                "Time since the disk's last complete scrub.", ("chunkserver", "host", "path")
             ),
             "maintenance_remaining_seconds": Description(
                 "Time left in maintenance; 0 if not in maintenance.", ("id", "role", "host")
@@ -270,7 +278,7 @@ def type_of(name: str) -> str:
 
 def process_info(role: str, **labels: str) -> Sample:
     """The sample that identifies this process."""
-    return Sample("process_info", 1, {"role": role, "version": __version__, **labels})
+    return Sample("process_info", 1, {"role": role, "version": THIS_RELEASE, **labels})
 
 
 def labelled(samples: list[Sample], **labels: str) -> list[Sample]:
