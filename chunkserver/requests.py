@@ -20,6 +20,7 @@ from ..fs.ids import ChunkHandle, ChunkVersion
 from ..fs.limits import CHUNK_BYTES, FINGERPRINTED_MAX_BYTES, FRAME_PAYLOAD_MAX_BYTES
 from ..fs.messages.base import Done, Message, Request
 from ..fs.messages.chunk import (
+    VERSION_MAX,
     AssembleChunk,
     BlockSums,
     ChunkData,
@@ -56,7 +57,7 @@ from ..fs.messages.chunk import (
     WriteChunk,
 )
 from ..fs.messages.disks import ApplyToDisk, Disks, GetDisks
-from ..fs.messages.hello import METASERVER
+from ..fs.messages.hello import CHUNKSERVER, METASERVER
 from ..fs.messages.locations import ServerAddress
 from ..fs.metrics.request_meter import RequestMeter
 from ..fs.rpc.peer import Incoming
@@ -66,14 +67,14 @@ from .disks.stores import Stores
 from .fences import TermFence, WriteFloor
 from .generation import Generation
 from .replication.clone_chunk import Committing, assemble_chunk, clone_chunk
-from .replication.copy_chunk import FetchedAhead, copy_chunk
+from .replication.copy_chunk import LARGE_COPIES_MIN, FetchedAhead, copy_chunk, pace_copy
 from .replication.peers import PeerPool
 from .replication.write_chain import WriteChain
 from .replication.write_order import WriteOrder
 from .storage.chunk_format import DATA_START, digest_of
 from .storage.origins import read_origin, write_origin
-from .storage.scrub import damaged_blocks
 from .storage.store import stale_version
+from .storage.verification import damaged_blocks
 
 _Handler = Callable[[Incoming, Any], Awaitable[None] | None]
 _LeaderHandler = Callable[[Any], Awaitable[Message | None]]
@@ -81,7 +82,6 @@ _LeaderHandler = Callable[[Any], Awaitable[Message | None]]
 
 _Source = tuple[ServerAddress, set[Receipt]]
 
-COPIES_MAX = 4
 CLONES_MAX = 4
 FINGERPRINTINGS_MAX = 4
 
@@ -116,7 +116,7 @@ class Service:
         self._write_order = WriteOrder()
         self._on_chunk_changed = on_chunk_changed
         self._capabilities = capabilities
-        self._copies = trio.CapacityLimiter(COPIES_MAX)
+        self._large_copies = trio.CapacityLimiter(LARGE_COPIES_MIN)
         self._ahead = FetchedAhead(store, peers, tasks)
         self._clones = trio.CapacityLimiter(CLONES_MAX)
         self._leader_clones = trio.CapacityLimiter(CLONES_MAX)
@@ -164,14 +164,17 @@ class Service:
             raise TideError(Code.UNAVAILABLE, "this chunkserver has not registered yet")
         if type(request) is WriteChunk:
             self._generation.written()
-        if store.has_unindexed and any(map(store.is_unindexed, _handles_of(request))):
-            return self._dispatch_when_indexed(incoming, request)
+        if store.has_unread and any(map(store.is_unread, _handles_of(request, store))):
+            return self._dispatch_when_read(incoming, request)
         return self._handlers.get(type(request), self._from_leader)(incoming, request)
 
-    async def _dispatch_when_indexed(self, incoming: Incoming, request: Request[Any]) -> None:
+    async def _dispatch_when_read(self, incoming: Incoming, request: Request[Any]) -> None:
         """Read the headers of the chunks that the request names, then dispatch it."""
-        for handle in _handles_of(request):
-            await self._store.index(handle)
+        for handle in _handles_of(request, self._store):
+            was_known = self._store.entry(handle) is not None
+            await self._store.read_header(handle)
+            if not was_known and self._store.entry(handle) is not None:
+                self._on_chunk_changed(handle)  # the leader may be waiting for this replica
         answer = self._handlers.get(type(request), self._from_leader)(incoming, request)
         if answer is not None:
             await answer
@@ -236,7 +239,17 @@ class Service:
         await self._store.sync(request.handle, request.since)
         incoming.reply(Done())
 
-    def _get_receipts(self, incoming: Incoming, request: GetReceipts) -> None:
+    def _get_receipts(self, incoming: Incoming, request: GetReceipts) -> Awaitable[None] | None:
+        if incoming.peer.remote.role == CHUNKSERVER:  # a copy begins by asking all its sources
+            return self._send_receipts_for_copy(incoming, request)
+        self._send_receipts(incoming, request)
+        return None
+
+    async def _send_receipts_for_copy(self, incoming: Incoming, request: GetReceipts) -> None:
+        await pace_copy(self._store, request.handle)
+        self._send_receipts(incoming, request)
+
+    def _send_receipts(self, incoming: Incoming, request: GetReceipts) -> None:
         found = self._store.receipts(request.handle)
         incoming.reply(ChunkReceipts([one for one in found if request.session in (0, one.session)]))
 
@@ -373,20 +386,21 @@ class Service:
                 disk.store.receipts.add(handle, receipt._replace(in_doubt=True))
         addresses = [address for address, _ in sources]
         if not await self._ahead.complete(handle, version, addresses):
-            await copy_chunk(self._store, self._peers, handle, version, addresses)
+            await copy_chunk(
+                self._store, self._peers, handle, version, addresses, self._large_copies
+            )
         self._add_receipts(handle, receipts)
 
     async def _copy(self, request: CopyChunk) -> None:
         handle, version = ChunkHandle(request.handle), ChunkVersion(request.version)
-        async with self._copies:
-            sources = await self._receipts_at(request)
-            alike = [one for one in sources if one[1] == sources[0][1]]
-            try:
-                await self._copy_from(handle, version, alike)
-            except TideError:
-                if alike == sources:
-                    raise
-                await self._copy_from(handle, version, sources)
+        sources = await self._receipts_at(request)
+        alike = [one for one in sources if one[1] == sources[0][1]]
+        try:
+            await self._copy_from(handle, version, alike)
+        except TideError:
+            if alike == sources:
+                raise
+            await self._copy_from(handle, version, sources)
         # The leader grants no writes while a chunk is copied, so the next write is the first.
         self._write_order.begin(handle, version)
         self._on_chunk_changed(handle)
@@ -396,10 +410,14 @@ def _newest_write(receipts: Iterable[Receipt]) -> tuple[int, int]:
     return max((one[:2] for one in receipts if not one.in_doubt), default=(0, 0))
 
 
-def _handles_of(request: Request[Any]) -> Iterable[int]:
-    """Return the handles of the chunks that a request names."""
+def _handles_of(request: Request[Any], stores: Stores) -> Iterable[int]:
+    """Return the chunks whose headers decide the answer to a request."""
     if isinstance(request, DeleteChunks):
-        return [handle for handle, _ in request.chunks]
+        return [
+            handle
+            for handle, version_max in request.chunks
+            if version_max < VERSION_MAX or stores.entry(handle) is None
+        ]
     if isinstance(request, CloneChunk):
         return request.handle, request.source_handle
     if isinstance(request, AssembleChunk):

@@ -194,6 +194,18 @@ GROUPS = (
                 "Check the disk, and run `tidefs fsck --read`",
             ),
             Check(
+                "SCRUB_OVERDUE",
+                WARNING,
+                "The scrub has not verified all data of a disk in the last 30 days",
+                "Leave the chunkserver running, and raise or remove its configuration key `scrub`",
+            ),
+            Check(
+                "CHUNKSERVER_STARTING",
+                NOTICE,
+                "A chunkserver without a valid index reads the header of each chunk",
+                "None: its files can be used meanwhile",
+            ),
+            Check(
                 "CHUNKSERVER_REVERTED",
                 WARNING,
                 "A chunkserver has returned with an old image of its disks. Its replicas are being"
@@ -500,6 +512,13 @@ GROUPS = (
                 "The process of a mount on this machine is stopped or frozen, so calls on the mount"
                 " wait. The severity is notice unless SOURCE is that mount point",
                 "Continue the process, for example with `kill -CONT`",
+            ),
+            Check(
+                "UPGRADE_UNFINISHED",
+                NOTICE,
+                "Servers run different releases, or a metaserver that is down holds back the"
+                " cluster version",
+                "Upgrade or start the servers that the finding names",
             ),
             Check(
                 "ADDRESS_MISSING",

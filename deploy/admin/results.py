@@ -24,9 +24,21 @@ class Alert:
 
 
 @dataclass(frozen=True)
+class Scrub:
+    """The scrub of one disk. ``age_ms``: the time since its last complete pass; None before the
+    first. ``percent``: how far the current pass is."""
+
+    path: str
+    age_ms: int | None
+    percent: int
+    is_overdue: bool
+
+
+@dataclass(frozen=True)
 class Server:
     """One server. ``pid`` is 0 if it is not running. ``state``: the role of a metaserver in the
-    group (leader, follower, learner, ...), or up, down, unreachable."""
+    group (leader, follower, learner, ...), or up, down, unreachable. ``release``: such as
+    "0.7.0" or "0.6 or older"; empty if it is not known."""
 
     role: str
     id: str
@@ -38,6 +50,8 @@ class Server:
     total_bytes: int = 0
     free_bytes: int = 0
     chunks: int = 0
+    release: str = ""
+    scrubs: tuple[Scrub, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -73,12 +87,13 @@ class MountConnection:
 class Mount:
     """One mount on this machine. ``driver``: kernel or pyfuse3; empty before the driver is chosen,
     or if another user owns the mount. ``connection`` is set only for this user's mounts that can
-    work offline."""
+    work offline. ``release``: as in ``Server``."""
 
     mount_point: str
     pid: int
     driver: str
     connection: MountConnection | None = None
+    release: str = ""
 
 
 @dataclass(frozen=True)
@@ -102,6 +117,16 @@ class MemberCluster:
     state: str
     problems: tuple[str, ...]
     referrals: tuple[ReferralStatus, ...] = ()
+
+
+@dataclass(frozen=True)
+class Repair:
+    """The rate of a running re-replication over the last minute. ``remaining_s`` is an estimate,
+    and None unless a copy has succeeded in that time."""
+
+    chunks_per_s: float
+    bytes_per_s: int
+    remaining_s: int | None
 
 
 @dataclass(frozen=True)
@@ -136,6 +161,7 @@ class Status:
     in_maintenance: tuple[str, ...] = ()
     backup_bytes: int = 0
     member_clusters: tuple[MemberCluster, ...] = ()
+    repair: Repair | None = None
 
 
 @dataclass(frozen=True)
@@ -237,6 +263,7 @@ class ClientSession:
     disconnected, silent or ending. ``silent``: its session lease has ended, and it is retained for
     up to ``lease_left_ms``. ``held_bytes``: the data of its deleted files that only silent sessions
     have open. ``protected_ms``: how much longer readers cannot revoke its locks.
+    ``release``: as in ``Server``.
     """
 
     session: int
@@ -256,6 +283,7 @@ class ClientSession:
     silent: bool = False
     held_bytes: int = 0
     protected_ms: int = 0
+    release: str = ""
 
 
 @dataclass(frozen=True)

@@ -1,6 +1,6 @@
 """``tidefs status``: show the servers, space, replication and health of a cluster."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -8,14 +8,14 @@ import click
 
 from ...client.coda.disconnected.phases import State
 from ...fs.messages.health import ERROR, NOTICE
-from ...fs.process.quantities import format_size
+from ...fs.process.quantities import format_size, in_largest_unit
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target, authority_of
 from ..admin.offline import unsent_work
 from ..admin.offline.connection_format import describe_backlog, describe_connection
 from ..admin.reports import metrics
 from ..admin.reports.cluster_report import observe_status
-from ..admin.results import Mount, Server, Status
+from ..admin.results import Mount, Repair, Scrub, Server, Status
 from ..console import count, on_one_line, shell_word, table
 from ..exits import Exit, failure_of
 from .common import as_json_fields, json_option, print_json, print_lines, source_argument
@@ -128,6 +128,8 @@ def _lines(report: Status, access: str, notices: list[str]) -> list[str]:
             ),
             f"chunks   {count(report.chunks, 'chunk')}"
             + (f", {replication}" if report.chunks else ""),
+            *([_repair_line(report.repair)] if report.repair else []),
+            *_scrub_lines(report.servers),
             f"users    {count(report.sessions, 'session')}",
             *([f"access   {access}"] if access else []),
         ]
@@ -135,6 +137,7 @@ def _lines(report: Status, access: str, notices: list[str]) -> list[str]:
     lines += [f"cache    {notice}" for notice in notices]
     if report.servers:
         heading = ["ROLE", "NAME", "ID", "PID", "STATE", "FREE", "CHUNKS", "ADDRESS", "HOST"]
+        heading += ["RELEASE"]
         lines += ["", *table([heading, *(_row(server) for server in report.servers)])]
     if report.member_clusters:
         rows = [
@@ -158,9 +161,36 @@ def _findings(report: Status) -> list[str]:
     ]
 
 
+def _repair_line(repair: Repair) -> str:
+    if repair.remaining_s is None:
+        return "repair   running, no chunk copied recently"
+    amount, unit = in_largest_unit(repair.remaining_s * 1000, "h min s", at_least=2)
+    chunks = (
+        f"{repair.chunks_per_s:,.0f}" if repair.chunks_per_s >= 10 else f"{repair.chunks_per_s:.2g}"
+    )
+    rate = f"{chunks} chunks/s, {format_size(repair.bytes_per_s)}/s"
+    return f"repair   {rate}, about {amount:,.0f} {unit} left"
+
+
+def _scrub_lines(servers: Sequence[Server]) -> Iterator[str]:
+    """One line for each chunkserver, with its disks in the order of `tidefs disk list`."""
+    for server in servers:
+        if server.scrubs:
+            passes = ", ".join(map(_last_pass, server.scrubs))
+            yield f"scrub    {server.name or server.id}: last complete pass {passes}"
+
+
+def _last_pass(scrub: Scrub) -> str:
+    if scrub.age_ms is None:
+        return f"none ({scrub.percent} % of the first)"
+    amount, unit = in_largest_unit(scrub.age_ms, "d h min", at_least=2)
+    return f"{amount:,.0f} {unit} ago"
+
+
 def _mount_line(mount: Mount, *, is_reachable: bool) -> str:
     if mount.connection and not is_reachable:  # the first alert says why no server answers
         mount = replace(mount, connection=replace(mount.connection, trouble=""))
+    release = f", release {mount.release}" if mount.release else ""
     driver = f", {mount.driver} driver" if mount.driver else ""
     connection = f": {describe_connection(mount.connection)}" if mount.connection else ""
     if mount.connection and mount.connection.refused:
@@ -169,7 +199,7 @@ def _mount_line(mount: Mount, *, is_reachable: bool) -> str:
             f". See `tidefs conflicts list {point}`; `tidefs salvage {point} DESTINATION` exports"
             " the refused files"
         )
-    return f"mount    {mount.mount_point} (pid {mount.pid}{driver}){connection}"
+    return f"mount    {mount.mount_point} (pid {mount.pid}{release}{driver}){connection}"
 
 
 def _row(server: Server) -> list[str]:
@@ -183,4 +213,5 @@ def _row(server: Server) -> list[str]:
         str(server.chunks),
         " ".join(server.addresses),
         server.host or "-",
+        server.release or "-",
     ]

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from ...fs.labels import value_of
 from ...fs.limits import CHUNK_BYTES, FRAME_PAYLOAD_MAX_BYTES
 from ...fs.messages.chunk import ChunkReport
-from ...fs.messages.disks import FAILED, OK, DiskStatus
+from ...fs.messages.disks import FAILED, OK, DiskStatus, ScrubStatus
 from ...fs.messages.health import InternalErrors
 from ...fs.messages.locations import ServerAddress
 from .handle_sets import HandleSet
@@ -53,9 +53,13 @@ class Chunkserver:
         self.forgotten = False
         """Whether the server was removed permanently. A late reply from it may still arrive."""
         self.pid = 0
+        self.release = ""
         self.total_bytes = 0
         self.free_bytes = 0
         self.lacks_inodes = False
+        self.unindexed_chunks = 0
+        """How many chunks the server must still read from its disks to complete its report."""
+        self.scrubs: Sequence[ScrubStatus] = ()
         self.disks: Sequence[DiskStatus] = ()
         """The disks as last reported; empty if the server has never had a second disk."""
         self.has_reported_disks = False
@@ -108,6 +112,11 @@ class Chunkserver:
         return any(disk.state == FAILED and disk.id for disk in self.disks)
 
     @property
+    def disks_in_service(self) -> int:
+        """A server that reports no disks has one."""
+        return sum(disk.state != FAILED for disk in self.disks) if self.disks else 1
+
+    @property
     def is_short_of_space(self) -> bool:
         """Whether a disk is full, and its chunks may fit on no other disk of this server."""
         free = [disk.free_bytes for disk in self.disks if disk.state == OK]
@@ -148,7 +157,7 @@ class Chunkserver:
             return HandleSet()
         gone = self.replicas.handles - self._reported
         self._reported = None
-        self.reported = True
+        self.reported, self.unindexed_chunks = True, 0
         return gone
 
 
@@ -182,6 +191,7 @@ class Chunkservers:
         free_bytes: int,
         now_ns: int,
         labels: Collection[str] = (),
+        release: str = "",
     ) -> None:
         """Mark a server as up. Its previous chunk list applies until the new report is complete.
 
@@ -197,6 +207,7 @@ class Chunkservers:
         server.draining = address.server in self._draining
         server.forgotten = False
         server.pid = pid
+        server.release = release
         server.clock_error_ns = 0
         server.internal_errors = None
         server.connected = True
@@ -344,6 +355,10 @@ class Chunkservers:
     def with_incomplete_report(self) -> list[Chunkserver]:
         """The servers, up or down, whose chunk report is incomplete."""
         return [server for server in self.all() if server.is_report_incomplete]
+
+    def reading_disks(self) -> list[Chunkserver]:
+        """The servers that are up, and whose report waits for their disks."""
+        return [server for server in self.up() if server.unindexed_chunks > 0]
 
     def have_reported(self, servers: Iterable[int]) -> bool:
         """Whether all these servers are up and have completed a chunk report."""

@@ -1,6 +1,9 @@
 """Answers GetStatus and GetSpace from the leader's view of the cluster."""
 
+from collections import Counter
 from collections.abc import Iterator
+
+from msgspec.structs import replace
 
 from ...fs.attributes import Kind
 from ...fs.messages.health import NOTICE
@@ -8,12 +11,14 @@ from ...fs.messages.meta import GetSpace, Space, Status
 from ...fs.messages.quotas import Owner, OwnerKind
 from ...fs.messages.volumes import Volume, VolumeState
 from ...fs.process.quantities import format_size
+from ...fs.releases import THIS_RELEASE, release_order
 from ..sessions.coherence import Answered
 from ..state.quota_reads import free_bytes_of_owners, owner_notes
 from ..state.read_requests import Answer
 from ..state.snapshot_reads import live_inode_for
 from ..state.snapshots.held_space import TOTAL
 from ..state.tables.inode import Inode
+from ..state.versions import NEWEST
 from . import chunkservers
 from .health.checks import alerts
 from .leader import Leader
@@ -91,6 +96,9 @@ def status(leader: Leader, *, limited: bool) -> Status:
     totals, trash = leader.state.totals, leader.state.tables.trash
     found = alerts(leader, limited=limited)
     notes = [*([] if limited else _all_quota_notes(leader)), *_notes(leader)]
+    servers = all_servers(leader)
+    if limited:  # the paths of disks are not for such a machine
+        servers = [replace(server, scrubs=()) for server in servers]
     return Status(
         cluster=totals.cluster,
         term=leader.term,
@@ -101,7 +109,7 @@ def status(leader: Leader, *, limited: bool) -> Status:
         replicas_wanted=totals.replicas,
         chunks=totals.chunks,
         chunks_missing_copies=leader.maintenance.summary.chunks,
-        servers=all_servers(leader),
+        servers=servers,
         problems=[alert.sentence() for alert in found if alert.severity != NOTICE],
         locks_held=totals.locks_held,
         locks_waiting=totals.locks_waiting,
@@ -112,6 +120,18 @@ def status(leader: Leader, *, limited: bool) -> Status:
         alerts=found,
         in_maintenance=sorted(leader.windows.remaining_ms()),
         has_referrals=any(one.location for one in leader.state.tables.volume_states.all()),
+        repair=leader.maintenance.repair_progress(),
+        cluster_version=totals.version,
+        cluster_version_max=NEWEST,
+        older_sessions=_older_sessions(leader),
+    )
+
+
+def _older_sessions(leader: Leader) -> int:
+    return sum(
+        sessions
+        for release, sessions in Counter(leader.sessions.releases.values()).items()
+        if release and release_order(release) < release_order(THIS_RELEASE)
     )
 
 

@@ -1,7 +1,7 @@
 // The cards of the Overview page that show the metaservers, the chunkservers and the member clusters.
 
 import { h } from "../lib/dom.js";
-import { count, number, size } from "../lib/format.js";
+import { count, duration, number, size } from "../lib/format.js";
 import { table } from "../lib/table.js";
 import { link } from "../lib/urls.js";
 import { badge, card, empty, meter, name, sentence } from "../lib/widgets.js";
@@ -15,12 +15,18 @@ const stateBadge = (state, isInMaintenance) =>
 
 const titleOf = (server) => name(server.name || (server.id === "?" ? server.addresses[0] : server.id));
 
+function scrubText({ age_ms: ageMs, percent, is_overdue: isOverdue }) {
+  const text = ageMs === null ? `first scrub at ${percent} %` : `scrubbed ${duration(ageMs)} ago`;
+  return isOverdue ? `${text}, overdue` : text;
+}
+
 export function metaservers({ members, term }) {
   const hasLeader = members.some((member) => member.role === "leader");
   const answers = (member) => member.role !== "down";
   const columns = [
     { title: "Member", cell: (one) => [h("strong", {}, titleOf(one)), " ", h("small", {}, name(one.host))] },
     { title: "Role", cell: (one) => stateBadge(one.role, one.in_maintenance) },
+    { title: "Release", cell: (one) => one.release || "–" },
     { title: "Applied", numeric: true, cell: (one) => (answers(one) ? number(one.applied) : "–") },
     { title: "Lag", numeric: true, cell: (one) => (hasLeader && answers(one) ? number(one.lag) : "–") },
   ];
@@ -70,6 +76,8 @@ function chunkserver(server, status) {
       meter(total - free, total, "Used space"),
       h("small", {}, `${size(free)} free, ${count(server.chunks, "chunk")}`),
     ],
+    server.scrubs.map((scrub) => h("div", {}, h("small", { title: scrub.path }, scrubText(scrub)))),
+    server.release && h("div", {}, h("small", {}, `release ${server.release}`)),
   );
 }
 
