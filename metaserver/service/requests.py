@@ -363,8 +363,11 @@ class Service:
 
         async def perform_later(step: Request[Any]) -> Answer:
             await trio.lowlevel.checkpoint()  # the path check of each step may take milliseconds
-            answer = perform(step)
-            return answer if isinstance(answer, Answer) else await answer
+            answered = perform(step)
+            answer = answered if isinstance(answered, Answer) else await answered
+            if isinstance(answer.message, Volumes):
+                return Answer(self._authorization.visible(caller.peer, answer.message))
+            return answer
 
         is_limited = self._authorization.limits(caller.peer) is not None
         each = perform_later if is_limited else perform

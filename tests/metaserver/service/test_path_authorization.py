@@ -3,11 +3,12 @@
 import pytest
 from msgspec.structs import replace
 from tidefs.fs.acl import ACCESS, AclEntry, Tag, encode
+from tidefs.fs.codec import convert
 from tidefs.fs.errors import Code
 from tidefs.fs.messages import meta, modlog
 from tidefs.fs.messages.leases import ClaimFree, Confirm
 from tidefs.fs.messages.snapshots import CreateSnapshot, SetTrash
-from tidefs.fs.messages.volumes import ListVolumes
+from tidefs.fs.messages.volumes import ListVolumes, Volumes
 from tidefs.fs.snapshot_inodes import TRASH, TRASH_NAME, inode_in
 from tidefs.metaserver.state.ancestry import LINKED_DIRECTORIES_MAX
 from tidefs.tests.metaserver.lease_holder import LeaseHolder
@@ -200,6 +201,8 @@ async def test_a_directory_is_the_whole_file_system_of_its_machine(tree):
     machine = await tree.limited_to(tree.top)
     assert (await machine.call(meta.Lookup(tree.top, b".."))).attributes.inode == tree.top
     assert [one.root for one in (await machine.call(ListVolumes())).volumes] == [tree.top]
+    (listed,) = (await machine.call(meta.Compound([meta.Step(ListVolumes.METHOD, [])]))).outcomes
+    assert [volume.root for volume in convert(Volumes, listed.fields).volumes] == [tree.top]
     assert await error(machine, truncate(tree.file)) is None
     for request in (
         read(tree.outside),
