@@ -277,7 +277,7 @@ class DiskSet:
 
         def store_on(port: Disk) -> Store:
             clock = self.ports.clock
-            return Store(port, clock, settings, on_damage, setup.run_blocking, self._on_corrected)
+            return Store(port, clock, settings, on_damage, self._on_corrected, setup.run_blocking)
 
         opened = OpenDisk(record, self.path_of(record), disk, claim, store_on, self._on_failure)
         self._opened[record] = opened

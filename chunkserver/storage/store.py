@@ -118,8 +118,8 @@ class Store:
         clock: Clock,
         settings: Settings,
         on_damage: Callable[[DamagedError], None],
+        on_corrected: Callable[[int], None],
         run_blocking: RunBlocking = run_inline,
-        on_corrected: Callable[[int], None] = lambda handle: None,
     ) -> None:
         assert settings.segment_bytes > RECORD_MAX_BYTES, settings.segment_bytes
         self.table = ChunkTable(disk, settings.files_max)

@@ -4,6 +4,8 @@ The chunks with the fewest replicas come first. Pure: the functions take the lea
 return what to do.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Collection, Sequence
 from typing import NamedTuple
 

@@ -120,7 +120,7 @@ def measure(cluster: LiveCluster, files: int) -> None:
         wait_for_replicas(cluster, files)
     with row(cluster, f"{files:,}: deletion"), tidefs.connect(cluster.directory) as fs:
         for name in names:
-            fs.unlink(name)
+            fs.remove(name)
         wait_for_replicas(cluster, 0)
 
 

@@ -56,8 +56,8 @@ class Bench:
                 SimulatedClock(),
                 self.settings,
                 self.damage.append,
-                self.run_blocking,
                 self.corrected.append,
+                self.run_blocking,
             )
             await nursery.start(store.run)
             yield store

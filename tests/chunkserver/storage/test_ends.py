@@ -174,7 +174,7 @@ class Clock:
     monotonic_ns = int
 
 async def main():
-    store = Store(RealDisk(sys.argv[1]), Clock(), Settings(77, None, 5 << 20), sys.exit)
+    store = Store(RealDisk(sys.argv[1]), Clock(), Settings(77, None, 5 << 20), sys.exit, sys.exit)
     assert os.environ["PYTHONPATH"] in sys.modules["tidefs"].__file__
     async with trio.open_nursery() as nursery:
         await nursery.start(store.run)

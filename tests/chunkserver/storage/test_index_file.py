@@ -119,13 +119,16 @@ def test_after_a_power_loss_at_any_moment_the_index_agrees_with_the_headers(seed
 
 
 def test_an_index_that_a_release_without_one_has_left_behind_is_ignored(monkeypatch):
+    async def save_nothing(index_file, needed):
+        pass
+
     async def main():
         bench = Bench()
         await bench.format()
         async with bench.store() as store:
             await create(store, [1, 2])
         with monkeypatch.context() as patch:
-            patch.setattr(IndexFile, "save", lambda *_: trio.lowlevel.checkpoint())
+            patch.setattr(IndexFile, "save", save_nothing)
             async with bench.store() as store:
                 await store.set_version(1, 1, 2, -1)
         async with bench.store() as store:

@@ -109,7 +109,9 @@ class Run:
         """Recover, check, run random operations, and then stop, kill or crash as ``end``
         selects."""
         async with trio.open_nursery() as nursery:
-            self.store = OnlyStore(self.disk, SimulatedClock(), SETTINGS, self.damage.append)
+            self.store = OnlyStore(
+                self.disk, SimulatedClock(), SETTINGS, self.damage.append, self.damage.append
+            )
             await nursery.start(self.store.run)
             await self.check(crashed=self.crashed)
             self.busy.clear()
@@ -131,7 +133,9 @@ class Run:
 
     async def false_start(self, end: str) -> None:
         """Interrupt a recovery."""
-        store = OnlyStore(self.disk, SimulatedClock(), SETTINGS, self.damage.append)
+        store = OnlyStore(
+            self.disk, SimulatedClock(), SETTINGS, self.damage.append, self.damage.append
+        )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(store.run)
             for _ in range(self.random.randrange(200)):

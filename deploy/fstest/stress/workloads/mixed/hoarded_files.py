@@ -52,8 +52,11 @@ class HoardedFiles:
 
     def act(self, actor: Actor) -> None:
         """Save one file, or read all."""
-        name = actor.rng.choice([*self._possible])
-        actor.rng.choice([self._replace, self._overwrite, lambda name: self.read_all()])(name)
+        if actor.rng.randrange(3):
+            save = actor.rng.choice([self._replace, self._overwrite])
+            save(actor.rng.choice([*self._possible]))
+        else:
+            self.read_all()
 
     def read_all(self) -> None:
         """Raise ViolationError if a file is unavailable, or older than its last save."""
