@@ -59,6 +59,7 @@ class LmdbKeyValue:
         """The keys of the committed changes."""
         self.uncopied: set[bytes] | None = None
         """During a compaction, the committed keys in which the new database may differ."""
+        self._transaction: Any
         self._begin()
 
     def get(self, key: bytes) -> bytes | None:
@@ -189,7 +190,7 @@ class LmdbKeyValue:
         return self._env.close
 
     def _begin(self) -> None:
-        self._transaction: Any = self._env.begin(write=True)
+        self._transaction = self._env.begin(write=True)
 
     def _begin_again(self, cause: lmdb.Error) -> None:
         """Begin a new transaction with the changes of the failed one."""
