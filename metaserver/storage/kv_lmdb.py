@@ -59,8 +59,7 @@ class LmdbKeyValue:
         """The keys of the committed changes."""
         self.uncopied: set[bytes] | None = None
         """During a compaction, the committed keys in which the new database may differ."""
-        self._transaction: Any
-        self._begin()
+        self._transaction: Any = self._env.begin(write=True)
 
     def get(self, key: bytes) -> bytes | None:
         value: bytes | None = self._transaction.get(key)

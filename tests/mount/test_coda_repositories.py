@@ -26,7 +26,10 @@ class Git:
     check = "git fsck --strict"
     history = "git log --format=%s"
     last_files = "git show --name-only --format="
-    merge = "git add -A; git stash; git pull --no-rebase --no-edit {copy} main; git stash pop"
+    merge = (
+        "git fetch {copy} '+refs/*:refs/laptop/*'; git rev-parse --verify laptop/heads/main;"
+        " git add -A; git stash; git pull --no-rebase --no-edit {copy} main && git stash pop"
+    )
 
 
 class Mercurial:
