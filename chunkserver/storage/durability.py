@@ -42,6 +42,10 @@ JOURNAL_MAX_BYTES = 256 * MIB
 OVERLAY_TARGET_BYTES = 16 * MIB
 OVERLAY_MAX_BYTES = 64 * MIB
 APPLY_BYTES_PER_TURN = 4 * MIB
+EARLY_SYNC_BLOCKS = 8 * MIB // BLOCK_BYTES
+"""So much unsynced data of a chunk is synced while more arrives, or the disk would be idle until
+fsync(2). Starting the write-back would not suffice: a device with a write cache does most of its
+work at the flush."""
 TRIM_RECORDS = 256
 """After a crash, each chunk that the journal names costs seeks before the server starts."""
 WORKERS = 4
@@ -84,6 +88,9 @@ class Checkpointer:
         self._overlay_begun = WakeupEvent()
         self._is_timed = False
         """Whether a timer is running that applies the overlay within APPLY_AFTER_S."""
+        self._streams: dict[int, Chunk] = {}
+        """The chunks that wait for an early sync, oldest first."""
+        self._stream_added = WakeupEvent()
         self._wake = trio.Event()
         self._progress = trio.Event()
         self._warned: set[int] = set()
@@ -178,6 +185,20 @@ class Checkpointer:
         """Wait until all earlier writes to the chunk are on stable storage."""
         await self.prepare_sync(chunk)
         await self.journal.wait_synced(chunk.newest_record)
+
+    def sync_if_long(self, chunk: Chunk) -> None:
+        """Sync a chunk in the background if it has much unsynced data."""
+        if len(chunk.unsynced) >= EARLY_SYNC_BLOCKS:
+            self._streams[chunk.handle] = chunk
+            self._stream_added.trigger()
+
+    async def _sync_streams(self) -> None:
+        while True:
+            await self._stream_added.wait()
+            while self._streams:
+                chunk = self._streams.pop(next(iter(self._streams)))
+                if len(chunk.unsynced) >= EARLY_SYNC_BLOCKS:  # else another sync came first
+                    await self._attempt(self._sync_by_file, chunk)
 
     async def prepare_sync(self, chunk: Chunk) -> None:
         """Wait until a sync of the journal makes all earlier writes to the chunk durable."""
@@ -325,6 +346,7 @@ class Checkpointer:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._apply_in_time)
             nursery.start_soon(self._flush_in_time)
+            nursery.start_soon(self._sync_streams)
 
     async def _flush_in_time(self) -> None:
         while True:

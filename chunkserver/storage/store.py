@@ -331,6 +331,8 @@ class Store:
         chunk.write_done(plan, sequence, self._clock.monotonic_ns())
         if sequence:
             self.checkpointer.overlay_grew(chunk, chunk.overlay_bytes - overlay_bytes)
+        if plan.in_place:
+            self.checkpointer.sync_if_long(chunk)
         self.table.update(chunk)
 
     async def preload(self, handle: int, offset: int, length: int) -> None:
