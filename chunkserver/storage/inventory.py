@@ -124,12 +124,16 @@ class Inventory:
                 await self._correct(handle)
 
     async def _correct(self, handle: ChunkHandle) -> None:
-        log.warning("chunk %016x: its file differs from the index", handle)
-        self._table.unindex(handle)
+        table = self._table
+        was_indexed = handle in table.index
+        table.unindex(handle)
         try:
             await self._index(handle, crashed=True)  # the history of the file is unknown
         finally:
-            self._on_corrected(handle)
+            # Otherwise the index was right: a power loss has left the file of a new chunk.
+            if was_indexed or handle in table.index or handle in table.unindexed:
+                log.warning("chunk %016x: its file differs from the index", handle)
+                self._on_corrected(handle)
 
     async def _index(self, handle: ChunkHandle, crashed: bool) -> None:
         entry = await self._read_entry(handle)
