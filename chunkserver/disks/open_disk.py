@@ -1,6 +1,6 @@
 """An open disk: its store, its scrub, and the port and the probe that detect its failure."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, NoReturn, TypeVar
@@ -301,6 +301,10 @@ class _MonitoredFile:
 
     def read_nowait(self, offset: int, length: int) -> Buffer | None:
         return self._disk.call(self._read_failed, self._file.read_nowait, offset, length)
+
+    def read_into_nowait(self, buffer: memoryview, offset: int, following: Iterable[int]) -> bool:
+        read = self._file.read_into_nowait
+        return self._disk.call(self._read_failed, read, buffer, offset, following)
 
     async def read(self, offset: int, length: int) -> bytes:
         return await self._disk.wait(self._read_failed, self._file.read, offset, length)

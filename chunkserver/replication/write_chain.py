@@ -10,9 +10,9 @@ queue behind it.
 """
 
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TypeAlias
+from operator import itemgetter
 
 import msgspec
 import trio
@@ -31,13 +31,13 @@ from ...fs.messages.locations import ServerAddress
 from ...fs.rpc.frames import EMPTY
 from ...fs.rpc.peer import Incoming, Mutation
 from ..disks.stores import Stores
+from ..storage.chunk import Extent
 from ..storage.store import Store, end_beyond_data, stale_version
 from ..validation import check_end, check_locations, check_new_chunk
 from .peers import PeerPool
 from .write_order import ReplyCache, Routes, WriteOrder
 
-Extent: TypeAlias = tuple[int, memoryview]
-"""An offset in the chunk, and the data to write there."""
+_LENGTH = itemgetter(1)
 
 
 class _Write(msgspec.Struct, eq=False):
@@ -48,6 +48,7 @@ class _Write(msgspec.Struct, eq=False):
     """The id of this server."""
     request: WriteChunk
     data: memoryview
+    extents: Sequence[Extent]
     serial: int
     waiting: list[Incoming]
     session: int
@@ -74,7 +75,7 @@ class _Write(msgspec.Struct, eq=False):
         """Count the end of the local write or of one forwarded write. After the last, reply."""
         self.parts -= 1
         if not self.parts:
-            self.data = EMPTY
+            self.data, self.extents = EMPTY, ()
             for incoming in self.waiting:
                 self.answer(incoming)
             self.waiting.clear()
@@ -142,7 +143,8 @@ class WriteChain:
         if request.identity < 0 or (request.identity and session < 1):
             raise TideError(Code.INVALID, f"identity {request.identity} of session {session}")
         serial = self._admit(request, data)
-        write = _Write(self._server, request, data, serial, [incoming], session)
+        parts = extents(request, data)
+        write = _Write(self._server, request, data, parts, serial, [incoming], session)
         if key is not None:
             self._replies.put(key, write)
         if request.chain:
@@ -221,7 +223,7 @@ class WriteChain:
             if self._routes.begin(request.handle, direct=small):
                 chains = [[location] for location in request.chain]
         if request.identity:
-            ranges = [(at, at + len(data)) for at, data in extents(request, write.data)]
+            ranges = [(at, at + len(data)) for at, data in write.extents]
             self._write_order.hide(request.handle, write.serial, ranges)
         write.parts += len(chains)
         write.in_flight = len(chains)
@@ -292,7 +294,8 @@ class WriteChain:
         if not request.identity:
             return self._write_extents(write, store)
         receipt = Receipt(request.version, write.serial, write.session, request.identity)
-        store.write_nowait(request.handle, request.version, 0, EMPTY)  # a refusal leaves no doubt
+        # A refusal of this empty write leaves no doubt about the receipt.
+        store.write_nowait(request.handle, request.version, [(0, EMPTY)])
         replaced = store.receipts.begin(request.handle, receipt)
         is_written = self._write_extents(write, store)
         if is_written or not write.done:
@@ -302,14 +305,15 @@ class WriteChain:
     def _write_extents(self, write: _Write, store: Store) -> bool:
         request = write.request
         journal_first = request.sync and len(write.data) <= JOURNAL_SYNC_MAX_BYTES
-        for offset, data in extents(request, write.data)[write.done :]:
-            needed = store.write_nowait(
-                request.handle, request.version, offset, data, journal_first=journal_first
+        handle, version = request.handle, request.version
+        while write.done < len(write.extents):
+            count, needed = store.write_nowait(
+                handle, version, write.extents, write.done, journal_first=journal_first
             )
-            if needed is None:
+            if not count:
                 return False
             write.needed = max(write.needed, needed)
-            write.done += 1
+            write.done += count
         return True
 
     def _fail_local_write(self, write: _Write, error: TideError) -> None:
@@ -361,7 +365,7 @@ class WriteChain:
     async def _write_after_reads(self, write: _Write) -> None:
         try:
             while not self._try_write(write):
-                offset, data = extents(write.request, write.data)[write.done]
+                offset, data = write.extents[write.done]
                 await self._stores.preload(write.request.handle, offset, len(data))
         except TideError as error:
             self._fail_local_write(write, error)
@@ -374,7 +378,7 @@ def extents(request: WriteChunk, payload: memoryview) -> list[Extent]:
     """Split the payload of a write into its extents."""
     if not request.also:
         return [(request.offset, payload)]
-    first = len(payload) - sum(length for _, length in request.also)
+    first = len(payload) - sum(map(_LENGTH, request.also))
     found, at = [(request.offset, payload[:first])], first
     for offset, length in request.also:
         found.append((offset, payload[at : at + length]))
@@ -384,7 +388,7 @@ def extents(request: WriteChunk, payload: memoryview) -> list[Extent]:
 
 def _check_extents(request: WriteChunk, total: int) -> None:
     """Raise INVALID if an extent is outside the chunk, or the extents do not match the payload."""
-    first = total - sum(length for _, length in request.also)
+    first = total - sum(map(_LENGTH, request.also))
     for offset, length in ((request.offset, first), *request.also):
         if not 0 <= length <= FRAME_PAYLOAD_MAX_BYTES or not 0 <= offset <= CHUNK_BYTES - length:
             raise TideError(

@@ -17,12 +17,13 @@ whose header is not clean, can therefore hold data without a valid checksum.
 """
 
 from array import array
-from typing import NamedTuple
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple, TypeAlias
 
 import msgspec
 import trio
 
-from ...fs.chunk_blocks import BLOCK_BYTES, block_sum, blocks_below
+from ...fs.chunk_blocks import BLOCK_BYTES, ZEROS, block_sum, blocks_below
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion
@@ -32,6 +33,11 @@ from .chunk_format import DATA_START, Header, chunk_path, spans
 
 PARTIAL_BLOCKS_MAX = 2
 """A write covers at most two blocks partly."""
+
+Extent: TypeAlias = tuple[int, memoryview]
+"""An offset in the chunk, and the data to write there."""
+PatchPlan: TypeAlias = tuple[int, memoryview, list[int]]
+"""A small extent, and the checksums of its one or two blocks after the write."""
 
 
 class DamagedError(TideError):
@@ -114,8 +120,8 @@ class Chunk:
         self.dirty_mark: int | None = None
         """The journal record from which recovery learns that the chunk may have unsynced data."""
         self.create_record = 0  # the CREATE record: no write is acknowledged before it is synced
-        self._partial_blocks: dict[int, bytearray] = {}
-        """The content of the most recent partially written blocks."""
+        self._partial_blocks: dict[int, memoryview] = {}
+        """The content of the most recent partially written blocks, oldest first."""
 
     @classmethod
     def created(cls, handle: ChunkHandle, version: ChunkVersion, sequence: int) -> "Chunk":
@@ -258,7 +264,8 @@ class Chunk:
         return content
 
     def _composed(self, raw: Buffer, first: int, stop: int, size: int) -> memoryview:
-        content = _padded(memoryview(raw)[:size], size)
+        content = bytearray(memoryview(raw)[:size])  # a slice assignment would copy twice
+        content.extend(bytes(size - len(content)))
         for block in range(first, stop):
             base = (block - first) * BLOCK_BYTES
             if not self.sum_at(block):
@@ -290,8 +297,8 @@ class Chunk:
         for span in touched:
             part = data[at : at + span.stop - span.start]
             at += len(part)
-            found = block_sum(part) if span.whole else self.patched(file, *span[:2], part)
-            if found is None:
+            found = block_sum(part) if span.whole else self._patched(file, *span[:2], part)
+            if not found:
                 return None
             sums.append(found)
         first = touched[0].block
@@ -315,71 +322,89 @@ class Chunk:
         in_place = [(a, b) for a, b in ((offset, start), (stop, end)) if a < b]
         return WritePlan(offset, data, first, sums, (start, stop), recorded, in_place)
 
-    def is_synced(self, offset: int, length: int) -> bool:
-        """Whether the one or two blocks of a range are *synced*. A partial write to such blocks
-        needs no plan, only ``patched``, one journal record, and ``patch_done``."""
-        first, last = offset // BLOCK_BYTES, (offset + length - 1) // BLOCK_BYTES
-        if last >= len(self.sums) or not (self.sums[first] and self.sums[last]):
-            return False
-        both = first, last
-        return self.syncing.isdisjoint(both) and self.unsynced.keys().isdisjoint(both)
+    def plan_patches(self, file: File, extents: Sequence[Extent]) -> list[PatchPlan]:
+        """Plan the leading extents that ascend, are shorter than a block, and lie in *synced*
+        blocks that are in memory. Databases write so. Each needs only a journal record, and then
+        ``patches_done``. Raises DamagedError."""
+        plans: list[PatchPlan] = []
+        sums, syncing, unsynced, end = self.sums, self.syncing, self.unsynced, 0
+        following: Iterable[int] = ()
+        if len(extents) > 1:
+            following = (DATA_START + at - at % BLOCK_BYTES for at, _ in extents[1:])
+        for offset, data in extents:
+            # Only ``_partial_blocks`` has the earlier extents, and it retains the latest blocks.
+            if offset < end or not 0 < len(data) < BLOCK_BYTES:
+                break
+            end = offset + len(data)
+            (block, start), last = divmod(offset, BLOCK_BYTES), (end - 1) // BLOCK_BYTES
+            if last >= len(sums) or not (sums[block] and sums[last]):
+                break
+            if block in syncing or last in syncing or block in unsynced or last in unsynced:
+                break
+            space = BLOCK_BYTES - start
+            found = [self._patched(file, block, start, data[:space], following)]
+            if last != block:
+                found.append(self._patched(file, last, 0, data[space:], following))
+            if 0 in found:
+                self.forget_partial_blocks()  # one of them may have a part of this extent
+                break
+            plans.append((offset, data, found))
+        return plans
 
-    def patched(self, file: File, block: int, start: int, data: memoryview) -> int | None:
-        """Return the checksum of a block with ``data`` applied, or None if the block is not in
-        memory. Raises DamagedError."""
-        content = self._partial_blocks.get(block)
-        if content is None:
-            content = self._content(file, block)
-            if content is None:
-                return None
-            self._keep_partial(block, content)
-        content[start : start + len(data)] = data
-        return block_sum(content)
-
-    def patch_done(
-        self, sequence: int, parts: list[tuple[int, int, memoryview]], sums: list[int], now_ns: int
-    ) -> int:
-        """Apply a journaled write to synced blocks, and return the growth of the overlay.
-
-        ``parts`` are (block, start, data); ``sums`` are the new checksums of those blocks.
-        """
-        self.record_appended(sequence)
+    def patches_done(self, first: int, plans: Sequence[PatchPlan], now_ns: int) -> int:
+        """Apply planned patches, whose journal records are numbered from ``first`` on. Returns the
+        growth of the overlay."""
+        self.record_appended(first)
+        self.newest_record = first + len(plans) - 1
         if self.dirty_mark is None:
-            self.dirty_mark = sequence
+            self.dirty_mark = first
         before = self.overlay_bytes
-        for at, (block, start, data) in enumerate(parts):
-            self._add_patch(block, Patch(sequence, start, data))
-            self.sums[block] = sums[at]
+        for sequence, (offset, data, sums) in enumerate(plans, first):
+            block, start = divmod(offset, BLOCK_BYTES)
+            for found in sums:
+                part = data[: BLOCK_BYTES - start]
+                self._add_patch(block, Patch(sequence, start, part))
+                self.sums[block] = found
+                block, start, data = block + 1, 0, data[len(part) :]
         self.generation += 1
         self.written_ns = now_ns
         return self.overlay_bytes - before
 
-    def _content(self, file: File, block: int) -> bytearray | None:
-        """Return a whole block, padded with zeros, or None if it must be read from disk."""
-        if not self.sum_at(block):
-            return bytearray(BLOCK_BYTES)
-        start, want = self.extent(block, block + 1)
-        raw = file.read_nowait(DATA_START + start, want) if want else b""
-        if raw is None or len(raw) < want:
-            return None
-        content = _padded(raw)
-        for patch in self.overlay.get(block, ()):
-            content[patch.start : patch.start + len(patch.data)] = patch.data
-        if block_sum(content) != self.sums[block]:
-            raise DamagedError(self.handle, self.version, start)
-        return content
+    def _patched(
+        self, file: File, block: int, start: int, data: memoryview, following: Iterable[int] = ()
+    ) -> int:
+        """Return the checksum of a block with ``data`` applied, or 0 if the block must be read
+        from disk. ``following``: see ``File.read_into_nowait``. Raises DamagedError."""
+        content = self._partial_blocks.pop(block, None)
+        if content is None:
+            content, base = self._spare_block(), block * BLOCK_BYTES
+            expected = self.sums[block] if block < len(self.sums) else 0
+            stored = min(self.length, self.file_length, base + BLOCK_BYTES) - base
+            stored = max(stored, 0) if expected else 0
+            if stored and not file.read_into_nowait(content[:stored], DATA_START + base, following):
+                return 0
+            content[stored:] = ZEROS[stored:]
+            for patch in self.overlay.get(block, ()):
+                content[patch.start : patch.start + len(patch.data)] = patch.data
+            if expected and block_sum(content) != expected:
+                raise DamagedError(self.handle, self.version, base)
+        self._partial_blocks[block] = content
+        content[start : start + len(data)] = data
+        return block_sum(content)
+
+    def _spare_block(self) -> memoryview:
+        """Make room in ``_partial_blocks``, and return memory for a block, with any content."""
+        if len(self._partial_blocks) < PARTIAL_BLOCKS_MAX:
+            return memoryview(bytearray(BLOCK_BYTES))
+        return self._partial_blocks.pop(next(iter(self._partial_blocks)))
 
     async def preload(self, file: File, block: int) -> None:
         """Read a block, so that the next write to it need not wait."""
         if self.sum_at(block):
             found = await self.read(file, block * BLOCK_BYTES, BLOCK_BYTES)
-            self._keep_partial(block, _padded(found))
-
-    def _keep_partial(self, block: int, content: bytearray) -> None:
-        self._partial_blocks.pop(block, None)
-        self._partial_blocks[block] = content
-        if len(self._partial_blocks) > PARTIAL_BLOCKS_MAX:
-            del self._partial_blocks[next(iter(self._partial_blocks))]
+            content = self._partial_blocks.pop(block, None) or self._spare_block()
+            content[: len(found)], content[len(found) :] = found, ZEROS[len(found) :]
+            self._partial_blocks[block] = content
 
     def forget_partial_blocks(self) -> None:
         """Drop the cached blocks, after an abandoned write or another change of the content."""
@@ -443,12 +468,19 @@ class Chunk:
     def apply_overlay(self, file: File, synced: int) -> None:
         """Write the patches whose journal records are durable to the file."""
         for block, patches in list(self.overlay.items()):
-            while run := _first_run(patches, synced):
-                at, length = block * BLOCK_BYTES + patches[0].start, sum(map(len, run))
-                file.write(DATA_START + at, run)
-                self.file_length = max(self.file_length, at + length)
+            while patches and patches[0].sequence <= synced:
+                # One call writes the leading patches that are contiguous.
+                start = end = patches[0].start
+                run = []
+                for patch in patches:
+                    if patch.sequence > synced or patch.start != end:
+                        break
+                    run.append(patch.data)
+                    end += len(patch.data)
+                file.write(DATA_START + block * BLOCK_BYTES + start, run)
+                self.file_length = max(self.file_length, block * BLOCK_BYTES + end)
                 del patches[: len(run)]
-                self.overlay_bytes -= length
+                self.overlay_bytes -= end - start
                 self.generation += 1
             if not patches:
                 del self.overlay[block]
@@ -468,23 +500,3 @@ class Chunk:
         self.truncate_pending = True
         self.generation += 1
         self.forget_partial_blocks()
-
-
-def _first_run(patches: list[Patch], synced: int) -> list[memoryview]:
-    """Return the data of the leading synced, contiguous patches, which one call can write."""
-    run: list[memoryview] = []
-    end = 0
-    for patch in patches:
-        if patch.sequence > synced or (run and patch.start != end):
-            break
-        run.append(patch.data)
-        end = patch.start + len(patch.data)
-    return run
-
-
-def _padded(content: Buffer, size: int = BLOCK_BYTES) -> bytearray:
-    """Return a zero-padded copy. Most small writes call this function, and assigning to a slice of
-    a bytearray would copy twice."""
-    whole = bytearray(content)
-    whole.extend(bytes(size - len(whole)))
-    return whole

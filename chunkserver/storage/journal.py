@@ -129,23 +129,42 @@ class Journal:
         """The number of the next record."""
         return self.last + 1
 
-    def append(self, kind: Kind, handle: int, body: Sequence[Buffer]) -> int:
-        """Append a record and return its number. After NO_SPACE the journal is unchanged."""
+    def append(self, kind: Kind, handle: int, *bodies: Sequence[Buffer]) -> int:
+        """Append a record for each body, with one write, and return the number of the first. After
+        NO_SPACE the journal is unchanged."""
         if self._failure is not None:
             raise self._failure
-        record = pack_record(kind, handle, self.last + 1, self.synced, self._owner, body)
-        needed = sum(map(len, record))
+        first, records = self.last + 1, []
+        for sequence, body in enumerate(bodies, first):
+            records += pack_record(kind, handle, sequence, self.synced, self._owner, body)
+        needed = sum(map(len, records))
         segment = self._segments[-1]
         if segment.end + needed > self._segment_bytes and segment.end > SEGMENT_START:
             segment = self._open_segment()
-        segment.file.write(segment.end, record)
+        if len(bodies) == 1:
+            segment.file.write(segment.end, records)
+        else:
+            self._write_all_or_nothing(segment, records, needed)
         segment.end += needed
         self.size_bytes += needed
         self._unsynced_bytes += needed
-        self.last += 1
+        self.last += len(bodies)
         if not self._unsynced or self._unsynced[-1] is not segment:
             self._unsynced.append(segment)
-        return self.last
+        return first
+
+    def _write_all_or_nothing(self, segment: _OpenSegment, records: list[Buffer], size: int) -> None:
+        """A part of one record is invalid, but a part of several has valid records. After their
+        numbers were used again, recovery could take them for the end of the journal."""
+        segment.file.allocate(segment.end, size)
+        try:
+            segment.file.write(segment.end, records)
+        except TideError as error:
+            # The file system copies on write, or the device fails.
+            self._failed(error)
+            self._sync_ended()
+            self._sync_requested.set()  # ends ``run``
+            self.check_usable()
 
     def _open_segment(self) -> _OpenSegment:
         path = segment_path(self.next_sequence)

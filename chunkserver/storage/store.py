@@ -26,7 +26,7 @@ from ...fs.messages.chunk import SyncedEnd
 from ...fs.ports.clock import Clock
 from ...fs.ports.disk import Disk, DiskSpace
 from . import recovery
-from .chunk import Chunk, DamagedError, WritePlan
+from .chunk import Chunk, DamagedError, Extent, WritePlan
 from .chunk_format import (
     CHUNKS,
     DATA_START,
@@ -61,6 +61,7 @@ log = logging.getLogger(__name__)
 
 SEGMENT_BYTES = 16 * MIB
 OPEN_FILES_MAX = 1 << 16
+PATCHES_PER_CALL = 256
 DELETIONS_PER_TURN = 100
 REMOVALS_PER_CALL = 16
 """How many files of deleted chunks are removed in one call. A hard disk may need tens of
@@ -231,17 +232,17 @@ class Store:
         self,
         handle: int,
         version: int,
-        offset: int,
-        data: memoryview,
+        extents: Sequence[Extent],
+        first: int = 0,
         *,
         journal_first: bool = False,
-    ) -> int | None:
-        """Write to the page cache, at exactly this version. ``data`` must not change afterwards.
-        ``journal_first``: the write is small and a sync follows, which would otherwise read new
-        data back from the file to journal it.
+    ) -> tuple[int, int]:
+        """Write one or more extents, from number ``first`` on, to the page cache, at exactly this
+        version. Their data must not change afterwards. ``journal_first``: the write is small and a
+        sync follows, which would otherwise read new data back from the file to journal it.
 
-        Returns the journal record that must be synced before the write is acknowledged, or 0.
-        Returns None, without writing, if a block must first be read from disk with ``preload``.
+        Returns how many extents were written, and the journal record that must be synced before
+        they are acknowledged, or 0. None is written if a block must first be read with ``preload``.
 
         Raises NO_CHUNK, STALE_VERSION, NO_SPACE, DEVICE_ERROR, or BAD_CHECKSUM if a partially
         written block is damaged.
@@ -251,53 +252,48 @@ class Store:
         if chunk is None:
             if self.table.entry(handle) is None:
                 raise TideError(Code.NO_CHUNK, f"chunk {handle:016x}")
-            return None
+            return 0, 0
         if chunk.version_changing or chunk.truncate_pending or chunk.version != version:
             raise stale_version(handle, chunk.version, f"{version:x}")
         if chunk.failure is not None:
             raise chunk.failure
+        offset, data = extents[first]
         if not data:
-            return 0
+            return 1, 0
         try:
-            if len(data) < BLOCK_BYTES and chunk.is_synced(offset, len(data)):
-                is_written = self._patch(chunk, offset, data)
-            else:
-                is_written = self._write_as_planned(chunk, offset, data, journal_first)
-            if not is_written:
+            count = self._patch(chunk, extents[first : first + PATCHES_PER_CALL])
+            count = count or int(self._write_as_planned(chunk, offset, data, journal_first))
+            if not count:
                 chunk.forget_partial_blocks()
-                return None
+                return 0, 0
         except TideError as error:
             chunk.forget_partial_blocks()
             self._report_damage(error)
             raise
         needed = max(chunk.create_record, chunk.dirty_mark or 0)
-        return needed if needed > self.journal.synced else 0
+        return count, needed if needed > self.journal.synced else 0
 
-    def _patch(self, chunk: Chunk, offset: int, data: memoryview) -> bool:
-        """Write less than a block to synced blocks, as databases do. Return False if a block must
-        be read first."""
+    def _patch(self, chunk: Chunk, extents: Sequence[Extent]) -> int:
+        """Write the leading extents that ``Chunk.plan_patches`` accepts, with one write to the
+        journal. Returns their number."""
         file = self.table.files.get(chunk.handle)
-        block, start = divmod(offset, BLOCK_BYTES)
-        space = BLOCK_BYTES - start
-        parts = [(block, start, data[:space])]
-        if len(data) > space:
-            parts.append((block + 1, 0, data[space:]))
-        sums = []
-        for part in parts:
-            found = chunk.patched(file, *part)
-            if found is None:
-                return False
-            sums.append(found)
-        if self.check_space(len(data)):
-            file.allocate(DATA_START + offset, len(data))
-        body = write_body(chunk.version, offset, sums, data)
-        sequence = self.journal.append(Kind.WRITE, chunk.handle, body)
-        grown_bytes = chunk.patch_done(sequence, parts, sums, self._clock.monotonic_ns())
+        plans = chunk.plan_patches(file, extents)
+        if not plans:
+            return 0
+        bodies, length = [], 0
+        for offset, data, sums in plans:
+            bodies.append(write_body(chunk.version, offset, sums, data))
+            length += len(data)
+        if self.check_space(length):
+            for offset, data, _ in plans:
+                file.allocate(DATA_START + offset, len(data))
+        first = self.journal.append(Kind.WRITE, chunk.handle, *bodies)
+        grown_bytes = chunk.patches_done(first, plans, self._clock.monotonic_ns())
         self.checkpointer.overlay_grew(chunk, grown_bytes)
-        if offset + len(data) > chunk.length:
+        if offset + len(data) > chunk.length:  # the last extent ends last
             chunk.length = offset + len(data)
             self.table.update(chunk)
-        return True
+        return len(plans)
 
     def _write_as_planned(
         self, chunk: Chunk, offset: int, data: memoryview, journal_first: bool

@@ -13,19 +13,22 @@ from collections.abc import Callable, Iterable
 
 import msgspec
 
+from ...fs.buffers import has_views, uninitialized
 from ...fs.codec import Buffer
 from ...fs.limits import CACHE_BLOCK_BYTES, CACHE_BYTES
 from .intervals import Range
 
 SMALLEST_BUFFER_BYTES = 1024
 SPARE_BUFFERS_MAX = 64
+COPIED_MAX_BYTES = 16 << 10
+"""A smaller range is lent as a copy, because a write to a lent block copies the whole block."""
 
 Key = tuple[int, int]
 """Inode, index of the block in its file."""
 
 
 class Block:
-    """One block. The buffer is only as long as the highest stored byte requires."""
+    """One block. The buffer may be shorter than a block, and has any bytes where none is valid."""
 
     __slots__ = ("buffer", "lent", "pinned")
 
@@ -80,7 +83,9 @@ class BlockCache:
             end = start + len(part)
             key = inode, index
             if end < CACHE_BLOCK_BYTES or not pinned or key in self._pinned or key in self._clean:
-                buffer = self._writable(self._block(key, pinned), end)
+                # Growing a buffer copies it, which touches all of its pages.
+                length = CACHE_BLOCK_BYTES if index and start else end
+                buffer = self._writable(self._block(key, pinned), length)
             else:  # most blocks of a large write
                 buffer = self._buffer(end)
                 self._pinned[key] = Block(buffer, pinned=True)
@@ -104,6 +109,9 @@ class BlockCache:
         """Borrow the data of valid ranges, in order. Later writes do not affect the loan."""
         loan = Loan([], [])
         for start, end in ranges:
+            if 0 < end - start <= COPIED_MAX_BYTES:
+                loan.buffers.append(bytes(self.get(inode, start, end)))
+                continue
             for index in range(start // CACHE_BLOCK_BYTES, -(-end // CACHE_BLOCK_BYTES)):
                 block, base = self._touch((inode, index)), index * CACHE_BLOCK_BYTES
                 block.lent += 1
@@ -185,7 +193,7 @@ class BlockCache:
     def _buffer(self, length: int) -> bytearray:
         """A buffer of a power of two, at least ``length``; fresh memory costs page faults."""
         if length > CACHE_BLOCK_BYTES // 2:
-            return self._spare.pop() if self._spare else bytearray(CACHE_BLOCK_BYTES)
+            return self._spare.pop() if self._spare else uninitialized(CACHE_BLOCK_BYTES)
         size = SMALLEST_BUFFER_BYTES
         while size < length:
             size *= 2
@@ -209,17 +217,6 @@ class BlockCache:
         if (
             len(buffer) == CACHE_BLOCK_BYTES
             and len(self._spare) < SPARE_BUFFERS_MAX
-            and not _has_views(buffer)
+            and not has_views(buffer)
         ):
             self._spare.append(buffer)
-
-
-def _has_views(buffer: bytearray) -> bool:
-    """Readers and senders hold a buffer only through a memoryview, and a bytearray with a view
-    refuses to be resized (Python's manual, ``memoryview.release``). Reference counts differ between
-    the releases of Python."""
-    try:
-        buffer.append(buffer.pop())
-    except BufferError:
-        return True
-    return False

@@ -73,7 +73,10 @@ class DeferredWrites:
     def _write_inline(self, file: File, offset: int, data: Buffer, *, appends: bool) -> bool:
         """Put a write to a small file into the write-back log, as a Commit with its data."""
         # Earlier changes that are still in the cache would be committed after this one.
-        if file.has_deferred or file.has_changes or file.locks.session is not None:
+        if file.has_deferred or file.has_changes:
+            return False
+        # The change must be lost with the lock, so its record must name the owner of the lock.
+        if file.locks.session is not None and file.inode not in self._backend.bound:
             return False
         length = len(data)
         request = Commit(file.inode, offset + length, None, [Patch(offset, length)], [], 0, False)

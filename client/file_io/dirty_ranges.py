@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from typing import NamedTuple
 
-from ...fs.limits import CHUNK_BYTES, FRAME_PAYLOAD_MAX_BYTES
+from ...fs.limits import CHUNK_BYTES, FRAME_PAYLOAD_MAX_BYTES, JOURNAL_SYNC_MAX_BYTES
 from ...fs.messages.locations import ChunkLocation
 from ..cache.intervals import END_OF_FILE_MAX, IntervalSet, Range
 
@@ -142,8 +142,8 @@ class Unsynced:
             self.forget(index)
 
 
-WRITE_RANGES_MAX = 32
-WRITE_SCATTERED_MAX_BYTES = 256 << 10
+WRITE_RANGES_MAX = 256
+WRITE_SCATTERED_MAX_BYTES = 1 << 20
 """The maximum numbers of ranges and bytes in one scattered write. The limits allow more writes to
 be in flight at once."""
 
@@ -271,7 +271,7 @@ def write_batches(ranges: Iterable[Range]) -> Iterator[list[Range]]:
 
 def only_batch(ranges: IntervalSet) -> list[Range]:
     """The ranges, if they are small and fit in one write request; otherwise an empty list."""
-    batch = ranges.listed(WRITE_RANGES_MAX) if ranges.bytes <= WRITE_SCATTERED_MAX_BYTES else []
+    batch = ranges.listed(WRITE_RANGES_MAX) if ranges.bytes <= JOURNAL_SYNC_MAX_BYTES else []
     is_one = batch and batch[0][0] // CHUNK_BYTES == (batch[-1][1] - 1) // CHUNK_BYTES
     return batch if is_one else []
 

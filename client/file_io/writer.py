@@ -242,7 +242,9 @@ class Writer:
             await trio.sleep(WRITE_BEHIND_AGE_MS / 1000)
             modified = [file for file in self._files.modified() if file.writes.failure is None]
             for file in modified:
-                if file.inode in before and not file.is_busy:
+                # The write-back log has its own timer. A flush would stop the writer meanwhile.
+                is_logged = file.has_deferred and file.parked is None
+                if file.inode in before and not (file.is_busy or is_logged):
                     # A file that waits for its servers must not delay the others.
                     self._backend.nursery.start_soon(self._flush_quietly, file)
             before = {file.inode for file in modified}

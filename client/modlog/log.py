@@ -503,11 +503,10 @@ class WriteBackLog:
 
     @property
     def is_large(self) -> bool:
-        """Whether the log is worth sending before it is due."""
-        return (
-            self.count >= WRITE_BACK_LOG_MAX_CHANGES // 8
-            or self.bytes >= WRITE_BACK_LOG_MAX_BYTES // 8
-        )
+        """Whether the log is worth sending before it is due. Scattered writes alone make larger
+        batches, because each batch interrupts their writer."""
+        large_bytes = WRITE_BACK_LOG_MAX_BYTES // (8 if self._requests else 2)
+        return self.count >= WRITE_BACK_LOG_MAX_CHANGES // 8 or self.bytes >= large_bytes
 
     def add(self, record: Record) -> None:
         """Append a change."""

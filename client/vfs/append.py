@@ -229,6 +229,9 @@ class Appender:
         if file.writes.failure is not None or file.parked is not None:
             await self._writer.flush(file)  # raises the error if it persists
         if self._is_alone(file):
+            # A batch is being staged, or the log is full. The lock would wait for the log too.
+            if file.has_deferred:
+                await self._writer.store_deferred(file)
             await self._lease_under_locks(file, losses)
         if self._is_alone(file):  # the grant may have shown another writer
             append.offset = self._write_deferred(file, append.data)

@@ -5,7 +5,7 @@ on stable storage after ``sync_directory`` of their directory. All failures are 
 NO_SPACE, DEVICE_ERROR, NO_ENTRY, EXISTS, ACCESS_DENIED, NOT_A_DIRECTORY.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple, Protocol
 
 from ..codec import Buffer
@@ -35,6 +35,11 @@ class File(Protocol):
 
     def read_nowait(self, offset: int, length: int) -> Buffer | None:
         """Read bytes, fewer at the end of the file; None when they must be read from the device."""
+        ...
+
+    def read_into_nowait(self, buffer: memoryview, offset: int, following: Iterable[int]) -> bool:
+        """Like ``read_nowait``, but return whether the whole buffer was filled. ``following``: the
+        offsets of further reads of this length. If the device is needed, it reads them together."""
         ...
 
     async def read(self, offset: int, length: int) -> bytes:

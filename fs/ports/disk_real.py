@@ -11,7 +11,7 @@ import os
 import shutil
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import NoReturn, TypeVar
 
@@ -170,6 +170,24 @@ class RealFile:
             self._read_ahead(offset, length)
         return buffer[:count] if is_large else bytes(buffer[:count])
 
+    def read_into_nowait(self, buffer: memoryview, offset: int, following: Iterable[int]) -> bool:
+        length = len(buffer)
+        try:
+            if self._read_cached(buffer, offset) == length:
+                return True
+            for start in following:
+                self._will_read(start, length)
+            reads = self._device.reads
+            if not reads.inline(length):
+                return False
+            return reads.measure(os.preadv, self._descriptor, [buffer], offset) == length
+        except OSError as error:
+            self._fail(error, "reading")
+
+    def _will_read(self, offset: int, length: int) -> None:
+        with contextlib.suppress(OSError):  # advice: posix_fadvise(2)
+            os.posix_fadvise(self._descriptor, offset, length, os.POSIX_FADV_WILLNEED)
+
     def _read_cached(self, buffer: memoryview, offset: int) -> int:
         """Read the prefix of the range that is in the page cache."""
         try:
@@ -188,8 +206,7 @@ class RealFile:
         """After consecutive large reads, make the kernel prefetch the next one. Its own read-ahead
         is only 128 KiB."""
         if offset == self._stream_end:
-            with contextlib.suppress(OSError):  # advice: posix_fadvise(2)
-                os.posix_fadvise(self._descriptor, offset + length, length, os.POSIX_FADV_WILLNEED)
+            self._will_read(offset + length, length)
         self._stream_end = offset + length
 
     async def read(self, offset: int, length: int) -> bytes:

@@ -159,7 +159,7 @@ class Machine:
             stores.create(handle, version, len(data))
         while True:
             store = stores.writable(handle, version)
-            if store and store.write_nowait(handle, version, offset, memoryview(data)) is not None:
+            if store and store.write_nowait(handle, version, [(offset, memoryview(data))])[0]:
                 break
             await stores.preload(handle, offset, len(data))
         await stores.sync(handle, version if end else 0, end)

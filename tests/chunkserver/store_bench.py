@@ -73,9 +73,9 @@ class Bench:
 
 def write(store: Store, handle: int, offset: int, data: bytes, version: int = 1, **options) -> int:
     """Write data whose blocks are all in the page cache."""
-    found = store.write_nowait(handle, version, offset, memoryview(data), **options)
-    assert found is not None
-    return found
+    count, needed = store.write_nowait(handle, version, [(offset, memoryview(data))], **options)
+    assert count == 1
+    return needed
 
 
 async def sync_with_end(store: Store, handle: int, end, version: int = 1) -> None:

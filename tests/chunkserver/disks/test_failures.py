@@ -124,7 +124,7 @@ def test_a_disk_that_returns_may_have_lost_unsynced_bytes():
         async with Machine().running() as machine:
             handle = (await fill(machine))[SECOND][0]
             store, device = machine.stores.writable(handle, 1), machine.disk(SECOND)
-            store.write_nowait(handle, 1, MIB, memoryview(b"x" * MIB))
+            store.write_nowait(handle, 1, [(MIB, memoryview(b"x" * MIB))])
             device.error = Code.DEVICE_ERROR
             await machine.until(lambda: machine.states()[SECOND] == FAILED)
             device.error = None

@@ -145,7 +145,7 @@ def test_a_move_preserves_versions_truncations_deletions_and_the_suspect_flag():
             for handle in (1, 2, 3):
                 await machine.put(handle, b"x" * 3 * MIB)
             store = machine.stores.writable(3, 1)
-            store.write_nowait(3, 1, 3 * MIB, memoryview(b"unsynced"))
+            store.write_nowait(3, 1, [(3 * MIB, memoryview(b"unsynced"))])
             await store.journal.wait_synced(store.journal.last)
         async with machine.running():
             stores = machine.stores

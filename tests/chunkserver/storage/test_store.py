@@ -430,11 +430,11 @@ async def test_more_chunks_than_the_active_chunk_limit(monkeypatch):
                 await store.checkpointer.flush(idle_ns=0)
         for handle in range(20):
             assert await content(store, handle) == bytes([handle]) * 1000
-            while (record := store.write_nowait(handle, 1, 500, memoryview(b"!"))) is None:
+            while not (written := store.write_nowait(handle, 1, [(500, memoryview(b"!"))]))[0]:
                 await store.preload(handle, 500, 1)
                 warmed += 1
                 assert warmed < 200, "what was just read is put back"
-            await store.journal.wait_synced(record)
+            await store.journal.wait_synced(written[1])
         assert len(store.table.active_chunks()) >= 4
     async with bench.store() as store:
         for handle in range(20):

@@ -13,6 +13,8 @@ import random
 import pytest
 import trio
 import trio.testing
+from tidefs.chunkserver.storage import durability
+from tidefs.chunkserver.storage.chunk import Extent
 from tidefs.chunkserver.storage.store import Settings, make_directories
 from tidefs.fs.limits import CHECKSUM_BLOCK_BYTES, KIB, MIB
 from tidefs.fs.messages.chunk import SyncedEnd
@@ -200,28 +202,39 @@ class Run:
         model = self.models[handle]
         if handle in self.busy and model.version != self.store.version(handle):
             return
+        extents = self.scattered() if self.random.random() < 0.3 else [self.extent()]
+        done = wait = 0
+        while done < len(extents):
+            count, needed = self.store.write_nowait(
+                handle, model.version, extents, done, journal_first=self.random.random() < 0.2
+            )
+            for offset, data in extents[done : done + count]:
+                model.write(offset, bytes(data))
+            done, wait = done + count, max(wait, needed)
+            if not count:
+                await self.store.preload(handle, extents[done][0], len(extents[done][1]))
+        if wait:
+            await self.store.journal.wait_synced(wait)
+
+    def extent(self) -> Extent:
         length = self.random.choice([1, 100, 4096, 5000, 64 * KIB, 100_000, 2 * 64 * KIB])
         if self.random.random() < 0.3:
             offset = self.random.randrange(SPACE_BYTES // (64 * KIB)) * 64 * KIB
         else:
             offset = self.random.randrange(SPACE_BYTES)
-        length = min(length, SPACE_BYTES - offset)
         data = self.random.randbytes(16) * (length // 16 + 1)
-        data = data[:length]
-        while True:
-            wait = self.store.write_nowait(
-                handle,
-                model.version,
-                offset,
-                memoryview(data),
-                journal_first=self.random.random() < 0.2,
-            )
-            if wait is not None:
-                break
-            await self.store.preload(handle, offset, length)
-        model.write(offset, data)
-        if wait:
-            await self.store.journal.wait_synced(wait)
+        return offset, memoryview(data)[: min(length, SPACE_BYTES - offset)]
+
+    def scattered(self) -> list[Extent]:
+        """Small extents, which may overlap. A mount sorts them, but another client need not."""
+        offsets = [self.random.randrange(SPACE_BYTES - 9000) for _ in range(8)]
+        if self.random.random() < 0.7:
+            offsets.sort()
+        lengths = self.random.choices([1, 4096, 9000], k=len(offsets))
+        return [
+            (offset, memoryview(self.random.randbytes(length)))
+            for offset, length in zip(offsets, lengths, strict=True)
+        ]
 
     async def sync(self, handle: int) -> None:
         model = self.models[handle]
@@ -280,3 +293,10 @@ def test_a_crash_loses_no_synced_data_and_a_kill_loses_nothing(seed):
 @pytest.mark.parametrize("seed", range(deep(3)))
 def test_the_model_holds_with_a_cold_page_cache(seed):
     determinism.run(lambda: campaign(1000 + seed, cold_percent=30), seed)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("seed", range(deep(6)))
+def test_the_model_holds_with_early_syncs(seed, monkeypatch):
+    monkeypatch.setattr(durability, "EARLY_SYNC_BLOCKS", 2)
+    determinism.run(lambda: campaign(2000 + seed), seed)

@@ -33,5 +33,5 @@ def test_every_byte_is_sent_once_within_the_request_limits(written):
 
 
 def test_small_writes_are_batched():
-    dirty = IntervalSet((number * 100_000, number * 100_000 + 10) for number in range(50))
-    assert [len(group) for group in write_batches(dirty)] == [32, 18]
+    dirty = IntervalSet((number * 100_000, number * 100_000 + 10) for number in range(300))
+    assert [len(group) for group in write_batches(dirty)] == [256, 44]

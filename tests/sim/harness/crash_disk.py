@@ -22,7 +22,7 @@ Never injected: a synced page that changes without ``flip_bit``, a sector that h
 nor the new bytes.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 import trio
@@ -137,6 +137,11 @@ class CrashFile:
         if self._disk.cold():
             return None
         return bytes(self._inode.cache[offset : offset + length])
+
+    def read_into_nowait(self, buffer: memoryview, offset: int, following: Iterable[int]) -> bool:
+        found = self.read_nowait(offset, len(buffer)) or b""
+        buffer[: len(found)] = found
+        return len(found) == len(buffer)
 
     async def read(self, offset: int, length: int) -> bytes:
         self._check()

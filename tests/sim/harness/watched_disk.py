@@ -4,7 +4,7 @@ A server gets a new ``WatchedDisk`` at each start. When its process dies, the op
 unwinding tasks must not reach the disk: a killed process runs no ``finally``.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from math import inf
 
 import trio
@@ -43,6 +43,10 @@ class WatchedFile:
     def read_nowait(self, offset: int, length: int) -> Buffer | None:
         self._disk.check()
         return self._file.read_nowait(offset, length)
+
+    def read_into_nowait(self, buffer: memoryview, offset: int, following: Iterable[int]) -> bool:
+        self._disk.check()
+        return self._file.read_into_nowait(buffer, offset, following)
 
     async def read(self, offset: int, length: int) -> bytes:
         self._disk.check()
