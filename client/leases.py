@@ -105,6 +105,14 @@ class LeaseTable:
         elif lease.state is LeaseState.UNCACHED:
             self._enter(inode, lease, LeaseState.WRITE)
 
+    def granted_all(self, inodes: Iterable[int], generation: int) -> None:
+        """``granted`` for each inode."""
+        for inode in inodes:
+            if inode in self._write:
+                self.granted(inode, generation)
+            else:
+                self.readable.setdefault(inode, generation)
+
     def granted_write(self, inode: int, generation: int) -> None:
         """A write lease was granted, or this client has created the inode under one."""
         if inode not in self._write:

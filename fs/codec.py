@@ -1,7 +1,7 @@
 """Encoding of values: msgpack with fixed options, and the checksum.
 
-Both are defined here, so that one tool can read the log, the wire and the disk. msgspec checks only
-shapes and types; msgpack reads and writes the bytes.
+Both are defined here, so that one tool can read the log, the wire and the disk. msgpack writes all
+bytes, and reads those from outside. msgspec checks their shapes and types.
 """
 
 from collections.abc import Callable, Iterable
@@ -43,6 +43,11 @@ def unpack(data: Buffer) -> Any:
     except Exception as error:
         # msgpack raises several unrelated exceptions for bad input; here they all mean the same.
         raise TideError(Code.MALFORMED, f"not msgpack: {error}") from None
+
+
+unpack_stored: Callable[[Buffer], Any] = msgspec.msgpack.decode
+"""``unpack`` without a Python frame, for a row that this program has packed. An invalid row raises
+msgspec.DecodeError, so that no request can be refused for it on one member only."""
 
 
 def convert(kind: type[M], value: object) -> M:

@@ -361,11 +361,12 @@ class Chunk:
         before = self.overlay_bytes
         for sequence, (offset, data, sums) in enumerate(plans, first):
             block, start = divmod(offset, BLOCK_BYTES)
+            rest = data
             for found in sums:
-                part = data[: BLOCK_BYTES - start]
+                part = rest[: BLOCK_BYTES - start]
                 self._add_patch(block, Patch(sequence, start, part))
                 self.sums[block] = found
-                block, start, data = block + 1, 0, data[len(part) :]
+                block, start, rest = block + 1, 0, rest[len(part) :]
         self.generation += 1
         self.written_ns = now_ns
         return self.overlay_bytes - before

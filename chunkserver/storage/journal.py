@@ -153,7 +153,9 @@ class Journal:
             self._unsynced.append(segment)
         return first
 
-    def _write_all_or_nothing(self, segment: _OpenSegment, records: list[Buffer], size: int) -> None:
+    def _write_all_or_nothing(
+        self, segment: _OpenSegment, records: list[Buffer], size: int
+    ) -> None:
         """A part of one record is invalid, but a part of several has valid records. After their
         numbers were used again, recovery could take them for the end of the journal."""
         segment.file.allocate(segment.end, size)

@@ -28,18 +28,20 @@ class AtimeUpdates:
         self._noted: dict[int, int] = {}
         self.atime_ns: Callable[[int], int | None] = self._noted.get
         """The unsent atime of an inode, if any."""
+        self.has: Callable[[int], bool] = self._noted.__contains__
 
     def __len__(self) -> int:
         return len(self._noted)
 
     def note(self, attributes: Attributes, now_ns: int) -> bool:
         """Record a read of an inode. Return whether its atime changes."""
-        if not self._changes(attributes, now_ns):
+        if not self.is_due(attributes, now_ns):
             return False
         self._noted[attributes.inode] = now_ns
         return True
 
-    def _changes(self, attributes: Attributes, now_ns: int) -> bool:
+    def is_due(self, attributes: Attributes, now_ns: int) -> bool:
+        """Whether a read changes the atime."""
         if self._rule is AccessTimes.NEVER:
             return False
         if attributes.kind is Kind.DIRECTORY and not self._directories:

@@ -5,7 +5,7 @@ ignored.
 """
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
 
 import msgspec
@@ -31,45 +31,29 @@ def may_share_data(old_size: int, size: int) -> bool:
     return size > old_size > 0 or size == old_size > FETCH_MAX_BYTES
 
 
-class Cached:
+class Cached(msgspec.Struct, eq=False, gc=False):
     """The cache entry of an inode. An extended attribute that is None is known to be absent."""
 
-    __slots__ = (
-        "attributes",
-        "changes_in_parts",
-        "changing",
-        "limited",
-        "parent",
-        "scope",
-        "seen_ns",
-        "target",
-        "valid_until_ns",
-        "xattrs",
-        "xattrs_complete",
-        "xattrs_predicted",
-    )
-
-    def __init__(self, attributes: Attributes) -> None:
-        self.attributes = attributes
-        self.seen_ns = 0
-        self.valid_until_ns = 0
-        self.limited = True
-        """Changes must be sent to the servers even under a write lease."""
-        self.scope = ROOT_SCOPE
-        """The volume of the inode and its quotas, as of the last write lease."""
-        self.changing = 0
-        """The number of this client's changes in flight. Other clients may see them before the
-        reply arrives."""
-        self.changes_in_parts = False
-        """See ``File.changes_in_parts``, which this outlasts."""
-        self.parent = 0
-        """The directory in which the inode was last found."""
-        self.target: bytes | None = None
-        self.xattrs: dict[bytes, bytes | None] = {}
-        self.xattrs_complete = False
-        self.xattrs_predicted = False
-        """Whether this client has derived the ACLs from the directory. They are valid only with the
-        lease, because a late creation inherits the default ACL of a later time."""
+    attributes: Attributes
+    seen_ns: int = 0
+    valid_until_ns: int = 0
+    parent: int = 0
+    """The directory in which the inode was last found."""
+    xattrs_complete: bool = False
+    xattrs: dict[bytes, bytes | None] = {}
+    xattrs_predicted: bool = False
+    """Whether this client has derived the ACLs from the directory. They are valid only with the
+    lease, because a late creation inherits the default ACL of a later time."""
+    limited: bool = True
+    """Changes must be sent to the servers even under a write lease."""
+    scope: Scope = ROOT_SCOPE
+    """The volume of the inode and its quotas, as of the last write lease."""
+    changing: int = 0
+    """The number of this client's changes in flight. Other clients may see them before the reply
+    arrives."""
+    changes_in_parts: bool = False
+    """See ``File.changes_in_parts``, which this outlasts."""
+    target: bytes | None = None
 
     def knows(self, xattr: bytes) -> bool:
         """Whether the value of an extended attribute, or its absence, is cached."""
@@ -162,6 +146,26 @@ class AttributesCache:
             if len(self._timed) > 2 * self._capacity:
                 self._timed.intersection_update(self._entries)
         return entry
+
+    def add_leased(self, found: Mapping[int, Attributes], parent: int, generation: int) -> None:
+        """``see`` for leased inodes without an entry, which were found in one directory."""
+        entries, now_ns = self._entries, self._clock.monotonic_ns()
+        for inode, attributes in found.items():
+            entries[inode] = Cached(attributes, now_ns, now_ns, parent, not attributes.has_xattrs)
+        self.leases.granted_all(found, generation)
+        while len(entries) > self._capacity:
+            self.leases.forgotten(entries.popitem(last=False)[0])
+
+    def leased(self, inodes: Iterable[int]) -> dict[int, Attributes]:
+        """The attributes of those inodes that are valid until the end of the session lease. Inodes
+        that other clients wait for are left out, because their use must be recorded."""
+        return {
+            inode: entry.attributes
+            for inode in inodes
+            if inode in self._readable
+            and inode not in self._contended
+            and not (entry := self._entries[inode]).changing
+        }
 
     def recent(self, count: int) -> list[int]:
         """The most recently used inodes, the latest first."""

@@ -10,7 +10,7 @@ No call blocks.
 """
 
 from collections import OrderedDict, deque
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator, Mapping
 from enum import Enum
 from itertools import chain, islice
 from typing import NamedTuple
@@ -168,6 +168,16 @@ class DentryCache:
         directory.names[name] = found
         if self._count > self._capacity:
             self._make_space(inode)
+
+    def put_all(self, inode: int, names: Mapping[bytes, int], version: int) -> None:
+        """``put`` for each of these names."""
+        directory = self._directories.get(inode)
+        if directory is None or directory.version != version:
+            return
+        self._count -= len(directory.names)
+        directory.names.update(names)
+        self._count += len(directory.names)
+        self._make_space(inode)
 
     def may_exist(self, inode: int, name: bytes) -> None:
         """Drop the negative entry of a name that a reply mentions, at whatever version."""

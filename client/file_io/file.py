@@ -198,6 +198,13 @@ class File:
         return self.inline is True and (self._writes is None or self._writes.inline_base is None)
 
     @property
+    def is_at_rest(self) -> bool:
+        """Whether the file is not open, and has nothing to write, drop or report."""
+        if self.openings or self._writes is None:
+            return not self.openings
+        return not (self.needs_flush or self.has_uncommitted or self.lost or self.is_busy)
+
+    @property
     def is_blank(self) -> bool:
         """Whether the file has no local state beyond what the servers have."""
         has_data = self.data.valid.bytes or self.data.unverified.bytes

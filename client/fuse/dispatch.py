@@ -28,6 +28,7 @@ from .callers import is_dying
 from .device import Device
 from .late_replies import ASYNCHRONOUS, ImpliedInvalidations, Unprocessed
 from .nodeids import INODE_MASK, mode_of, node_of, with_inode
+from .postponed import FORGETS, OF_READERS, Postponed
 from .protocol import replies
 from .protocol.opcodes import NAMES, ROOT_NODE, Opcode
 from .protocol.requests import (
@@ -197,6 +198,7 @@ class Dispatcher:
         self.root = root
         self.implied: ImpliedInvalidations = {}
         self.unprocessed: Unprocessed = {}
+        self.postponed = Postponed()
         self.refuses = False
         """Whether every request is answered with ENOTCONN, because the mount is shutting down."""
         self.divert: Callable[[Header, Operation], Operation] | None = None
@@ -245,7 +247,12 @@ class Dispatcher:
             header = with_inode(header)
         if header[PID] in self.unprocessed and header[OPCODE] not in ASYNCHRONOUS:
             del self.unprocessed[header[PID]]
-        if self.implied:
+        postponed = self.postponed
+        if postponed.handles and header[OPCODE] not in OF_READERS:
+            postponed.settle_opens()
+        if postponed.removal is not None and header[OPCODE] not in FORGETS:
+            postponed.before_request(header[OPCODE], header[PID])
+        if self.implied and header[OPCODE] not in FORGETS:
             self._invalidate_implied(header[PID])
         operation = table.get(header[OPCODE])
         if operation is None or self.refuses:

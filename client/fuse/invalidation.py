@@ -27,7 +27,8 @@ attributes, so a recall also waits until the pages are dropped (``PageLocks``).
 
 A name that this mount removes stays in the kernel's cache until the kernel has processed the reply,
 and another mount may see the removal earlier. So a removal also closes the barrier, for all threads
-except the remover.
+except the remover. A buffered removal shows nowhere until something else happens in the mount, so
+its barrier is postponed until then (`postponed.py`).
 """
 
 from collections.abc import Awaitable, Callable, Container, Iterable, Sequence
@@ -39,6 +40,7 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
+from ...fs.attributes import Kind
 from ...fs.errors import Code, TideError
 from ...fs.limits import (
     KERNEL_BARRIER_POLL_MS,
@@ -55,13 +57,17 @@ from ..vfs.interface import MIXED, Known
 from .callers import Callers, uptime_s
 from .dispatch import MS_PER_S, Dispatcher
 from .file_sizes import FileSizes
-from .kernel_cache import NOTHING, KernelCache, KernelInode, Loss
+from .kernel_cache import NOTHING, UNKNOWN, KernelCache, KernelInode, Loss
 from .late_replies import CreatedFiles, RepeatedLookups, Replies
 from .notifications import KernelNotifier
+from .postponed import PostponedRemoval
 from .protocol import notify
 from .protocol.listing import Listing
 
 IMMUTABLE_TTL_MS = 10 * 365 * 24 * 3_600_000
+
+_SEVERAL = -1
+"""In place of a thread."""
 
 T = TypeVar("T")
 
@@ -122,6 +128,10 @@ class KernelCoherence:
         self._lookups = RepeatedLookups(self.replies)
         self._removing: set[tuple[int, bytes]] = set()
         """The names of unanswered removals. The kernel has one removal per directory at a time."""
+        self._postponed = dispatcher.postponed
+        self._receivers: dict[int, int] = {}
+        """By directory, the thread that has received its attributes since they were last
+        invalidated, or _SEVERAL."""
         self.epoch = 0
 
     # --- what the kernel may cache
@@ -190,6 +200,8 @@ class KernelCoherence:
         """Let the kernel cache a name only if the thread's processing of the reply can be
         tracked. A name that is new to the kernel needs this only if ``notifies_unordered``."""
         known = self.current(known)
+        if known.attributes.kind is Kind.DIRECTORY and known.attributes_ttl_ms:
+            self._note_receiver(known.attributes.inode, thread)
         if known.entry_ttl_ms and not self.cached.is_immutable:
             is_ordered = not (is_repeated or self._kernel.notifies_unordered)
             if thread and (is_ordered or self._lookups.note(directory, thread)):
@@ -201,6 +213,8 @@ class KernelCoherence:
     def listed(self, thread: int, directory: int, listing: Listing) -> None:
         """Record the inodes and names that a thread receives in a listing."""
         self.cached.listed(directory, listing.inodes, listing.names)
+        for inode in listing.directories:
+            self._note_receiver(inode, thread)
         self.names_listed(thread, directory, listing)
 
     def names_listed(self, thread: int, directory: int, listing: Listing) -> None:
@@ -214,6 +228,15 @@ class KernelCoherence:
         record, ttl_ms = self._inodes[directory], self._name_ttl_ms + KERNEL_LEASE_MARGIN_MS
         record.names_until_s = max(record.names_until_s, trio.current_time() + ttl_ms / MS_PER_S)
 
+    def _note_receiver(self, directory: int, thread: int) -> None:
+        if self._receivers.setdefault(directory, thread) != thread:
+            self._receivers[directory] = _SEVERAL
+
+    def tracked(self, inodes: Iterable[int]) -> list[int]:
+        """Those inodes that the kernel may have, or that are being invalidated."""
+        records, barriers, dropping = self._inodes, self._barriers, self._dropping
+        return [one for one in inodes if one in records or one in barriers or one in dropping]
+
     def may_cache_attributes(self, inode: int, version: int) -> bool:
         """Whether the kernel may cache attributes, at this data version."""
         # ``has_other_pages`` is inlined, since this runs for every entry of a listing.
@@ -224,12 +247,14 @@ class KernelCoherence:
             and self._inodes.get(inode, NOTHING).pages in (None, version)
         )
 
-    def admit_attributes(self, inode: int, known: Known) -> bool:
+    def admit_attributes(self, thread: int, inode: int, known: Known) -> bool:
         """Record the reply to a GETATTR. Returns False if pages must be invalidated first."""
         if self.has_other_pages(inode, known.attributes.data_version):
             return False
         if known.attributes_ttl_ms:
             self._inodes[inode].attributes = True
+            if known.attributes.kind is Kind.DIRECTORY:
+                self._note_receiver(inode, thread)
         return True
 
     # --- pages
@@ -378,6 +403,8 @@ class KernelCoherence:
     def changing(self, inodes: Iterable[int]) -> None:
         """Invalidate the attributes of inodes that this mount is changing, since other mounts may
         see the change before the kernel gets the reply."""
+        if self._postponed.removal is not None:
+            self._postponed.close_removal()
         self.epoch += 1
         for inode in inodes:
             if self._inodes.get(inode, NOTHING).attributes:
@@ -391,13 +418,26 @@ class KernelCoherence:
         finally:
             self._changing_thread = 0
 
+    def file_changed(self, inode: int) -> None:
+        """Invalidate a file's attributes after a change. The kernel does so itself when it removes
+        a name, and also ignores earlier replies (fs/fuse/dir.c, ``fuse_entry_unlinked``)."""
+        removal = self._postponed.removal
+        if removal is not None and removal.inode == inode:
+            self.epoch += 1
+        else:
+            self.changing((inode,))
+
     def names_changed(self, directory: int) -> None:
         """Invalidate a directory's attributes after a namespace change. The kernel does so itself
         when the changing thread processes the reply, so a notification is needed only if another
-        thread sends a request first."""
+        thread sends a request first.
+
+        It is also needed if another thread may have yet to process a reply with the attributes.
+        Unlike a notification, ``fuse_dir_changed`` (fs/fuse/dir.c) does not void such a reply."""
         self.epoch += 1
-        if self._changing_thread:
-            self._dispatcher.implied[directory] = self._changing_thread, self.changing
+        thread = self._changing_thread
+        if thread and self._receivers.get(directory, thread) == thread:
+            self._dispatcher.implied[directory] = thread, self.changing
         else:
             self.changing((directory,))
 
@@ -406,6 +446,7 @@ class KernelCoherence:
         inode."""
         if inode in self._inodes:
             self._inodes[inode].attributes = False
+        self._receivers.pop(inode, None)
         return self._send_invalidation(inode)
 
     def _send_invalidation(self, inode: int) -> bool:
@@ -429,6 +470,7 @@ class KernelCoherence:
         for inode, count in inodes:
             if self.cached.forgotten(inode, count):
                 self._lookups_left.pop(inode, None)
+                self._receivers.pop(inode, None)
                 self._lookups.forget(inode)
                 barrier = self._barriers.get(inode)
                 if barrier is not None and barrier.expired is None:
@@ -461,6 +503,8 @@ class KernelCoherence:
         removal, is_cached = Removal(thread, names), False
         if len(names) > 1:
             self._lookups.moved([directory for directory, _ in names])
+        elif self._postponed.is_allowed and self._postpone(removal):
+            return removal
         for directory, name in names:
             record = self._inodes[directory]
             is_cached = is_cached or directory in self._barriers or name in (record.names or ())
@@ -473,9 +517,29 @@ class KernelCoherence:
             self.replies.sent(thread)
         return removal
 
+    def _postpone(self, removal: Removal) -> bool:
+        """Postpone the barrier of a removal if the kernel has the name, and no other thread has
+        anything to process that the notifications would void."""
+        thread, (directory, name) = removal.thread, removal.names[0]
+        inode = (self._inodes[directory].names or {}).get(name, UNKNOWN)
+        is_alone = thread and self._receivers.get(directory, thread) == thread
+        if not is_alone or inode == UNKNOWN or directory in self._barriers:
+            return False
+        close = partial(self._close_late, removal, inode)
+        self._postponed.removal = PostponedRemoval(thread, inode, close)
+        return True
+
+    def _close_late(self, removal: Removal, inode: int) -> None:
+        directory, _ = removal.names[0]
+        if directory in self._inodes:  # else the kernel has forgotten it, with all its names
+            self._close(directory).removal = removal
+            self.replies.sent(removal.thread)
+        self.changing((inode,))
+
     def removal_waits(self, removal: Removal) -> None:
         """Record that a removal has to wait. Its names must not become cached meanwhile, since
         only the names that were cached at its start have closed a barrier."""
+        self._postponed.close_removal()
         removal.answered = trio.Event()
         self._removing.update(removal.names)
 

@@ -136,20 +136,24 @@ class KernelCache:
         """Record that the kernel may cache these names, each for an inode."""
         if self.is_immutable:
             return
-        for name, inode in names.items():
-            self._link(directory, name, inode).has_leased_links = True
+        for record in self._link(directory, names):
+            record.has_leased_links = True
 
-    def _link(self, directory: int, name: bytes, inode: int) -> KernelInode:
-        parent, record = self.inodes[directory], self.inodes[inode]
-        if parent.names is None:
-            parent.names = {}
-        parent.names[name] = inode
-        if not record.name or self._target(record.parent, record.name) != inode:
-            record.parent, record.name = directory, name
-        elif record.parent != directory or record.name != name:
-            record.other_links = record.other_links or set()
-            record.other_links.add((directory, name))
-        return record
+    def _link(self, directory: int, names: Mapping[bytes, int]) -> list[KernelInode]:
+        """Add names to a directory, and return the records of their inodes."""
+        parent, records = self.inodes[directory], []
+        for name, inode in names.items():
+            record = self.inodes[inode]
+            if parent.names is None:
+                parent.names = {}
+            parent.names[name] = inode
+            if not record.name or self._target(record.parent, record.name) != inode:
+                record.parent, record.name = directory, name
+            elif record.parent != directory or record.name != name:
+                record.other_links = record.other_links or set()
+                record.other_links.add((directory, name))
+            records.append(record)
+        return records
 
     def _target(self, directory: int, name: bytes) -> int:
         names = self.inodes[directory].names if directory in self.inodes else None
@@ -186,7 +190,7 @@ class KernelCache:
         moved, unleased = names[::-1] if is_exchange else names[1:], []
         for inode, (directory, name) in zip(inodes, moved, strict=False):
             if inode:
-                if not self._link(directory, name, inode).has_leased_links:
+                if not self._link(directory, {name: inode})[0].has_leased_links:
                     unleased.append((directory, name))
             elif name in (in_directory := self.inodes[directory].names or {}):
                 in_directory[name] = UNKNOWN

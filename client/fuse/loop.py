@@ -40,6 +40,7 @@ class Loop:
 
     async def run(self) -> None:
         """Serve requests until cancelled. Raises UnmountedError."""
+        descriptor, catch_up = self._device.descriptor, self.dispatcher.postponed.catch_up
         while True:
             if self._resumed is not None:
                 self._stopped.set()
@@ -47,8 +48,11 @@ class Loop:
                 continue
             with trio.CancelScope() as self._reading:
                 while True:
-                    self._answer_batch()
-                    await reactor.wait_readable(self._device.descriptor, self._answer_batch)
+                    try:
+                        self._answer_batch()
+                    finally:
+                        catch_up()
+                    await reactor.wait_readable(descriptor, self._answer_batch, catch_up)
 
     async def pause(self) -> None:
         """Stop reading requests until ``resume``."""
@@ -74,7 +78,9 @@ class Loop:
         return bool(length)
 
     def _answer_batch(self) -> bool:
-        """Answer up to one batch of pending requests. Returns True to continue the loop."""
+        """Answer up to one batch of pending requests. Returns True to continue the loop. The
+        caller must catch up with the postponed work."""
+        self.dispatcher.postponed.is_allowed = True
         receive, handle = self._device.receive, self.dispatcher.handle
         waiting = self.dispatcher.waiting
         buffer = self._take()

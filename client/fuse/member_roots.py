@@ -128,7 +128,7 @@ def _is_of_listing(opcode: int, arguments: Arguments) -> bool:
 class Unopened:
     """The vfs of a mode until its client is open. Only requests without a guard reach it."""
 
-    revalidation = locking_processes = None
+    revalidation = locking_processes = cached_opens = None
 
     def forget(self, inodes: object) -> None:
         """Nothing is cached."""

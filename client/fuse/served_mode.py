@@ -121,6 +121,9 @@ class ServedMode:
             self.coherence = caches.leases = KernelCoherence(
                 caches, self.callers, dispatcher, is_immutable=is_immutable
             )
+        self.cached_opens = vfs.cached_opens if leases and not number else None
+        if self.cached_opens is not None:
+            dispatcher.postponed.watch(self.cached_opens)
         self.moved_directories = MovedDirectories(dispatcher, self.coherence)
         self.modes = modes
         self.named_by: dict[int, KernelCoherence] = {}

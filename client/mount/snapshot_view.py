@@ -25,6 +25,7 @@ from ...fs.attributes import MODE_XATTR, Attributes, Kind
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
+from ...fs.limits import LISTED_AT_ONCE_MAX
 from ...fs.messages.meta import DirectoryEntry, Lookup, ReadDirectory, Space
 from ...fs.messages.own_snapshots import OMITTED_XATTR
 from ...fs.messages.volumes import ListVolumes
@@ -169,6 +170,8 @@ class SnapshotView:
     """Implements ``FileSystem``, for a read-only mount. After the removal of the snapshot all reads
     fail with STALE_HANDLE."""
 
+    cached_opens = None
+
     def __init__(self, vfs: FileSystem, root: Attributes, name: str) -> None:
         """``root`` is the root of the snapshot. ``name`` is PATH@NAME."""
         self._vfs = vfs
@@ -265,9 +268,9 @@ class SnapshotView:
         return replace(self._vfs.listing_state(handle), ttl_ms=FOREVER_MS)
 
     def readdir(
-        self, handle: int, cookie: int
+        self, handle: int, cookie: int, count_max: int = LISTED_AT_ONCE_MAX
     ) -> MaybeAwaitable[Iterable[tuple[DirectoryEntry, Known]]]:
-        listing = self._checked(self._vfs.readdir, handle, cookie)
+        listing = self._checked(self._vfs.readdir, handle, cookie, count_max)
         return then(listing, lambda found: ((entry, _for_ever(known)) for entry, known in found))
 
     def statfs(self, inode: int) -> MaybeAwaitable[Space]:

@@ -8,6 +8,7 @@ from contextlib import AbstractContextManager, nullcontext
 import trio
 
 from ...fs.errors import TideError
+from ...fs.limits import LISTED_AT_ONCE_MAX
 from ...fs.messages.meta import DirectoryEntry, GetAttributes, Node
 from ...fs.ports.clock import Clock
 from ..cache.attributes import NS_PER_MS
@@ -151,13 +152,13 @@ class Directories:
         return ListingState(stream.entries, stream.listed, ttl_ms)
 
     def readdir(
-        self, handle: int, cookie: int
+        self, handle: int, cookie: int, count_max: int = LISTED_AT_ONCE_MAX
     ) -> MaybeAwaitable[list[tuple[DirectoryEntry, Known]]]:
         directory = self._open.get(handle)
         # rewinddir(3) must show new entries.
         entries = directory.stream.behind(cookie) if cookie else None
         if entries is not None:
-            return self._reply(directory, entries)
+            return self._reply(directory, entries[:count_max])
         if not cookie:
             directory.ahead = self._prefetch.before_listing(directory.inode)
         version = directory.stream.listed if cookie else self._cached_version(directory)
@@ -166,8 +167,8 @@ class Directories:
                 page = self._page_again(directory, cookie, version)
             if page is not None:
                 self._advance(directory, cookie, page)
-                return self._reply(directory, directory.stream.behind(cookie) or [])
-        return self._readdir(directory, cookie, version)
+                return self._reply(directory, (directory.stream.behind(cookie) or [])[:count_max])
+        return self._readdir(directory, cookie, version, count_max)
 
     def _reply(
         self, directory: OpenDirectory, entries: list[DirectoryEntry]
@@ -201,7 +202,7 @@ class Directories:
         return directory.stream.advance(cookie, page)
 
     async def _readdir(
-        self, directory: OpenDirectory, cookie: int, version: int | None
+        self, directory: OpenDirectory, cookie: int, version: int | None, count_max: int
     ) -> list[tuple[DirectoryEntry, Known]]:
         inode, stream = directory.inode, directory.stream
         try:
@@ -225,7 +226,7 @@ class Directories:
             pending = self._pages.fetch(inode, page.last)
             directory.ahead = PageAhead(page.last)
             self._nursery.start_soon(fetch_ahead, pending, directory.ahead)
-        return self._reply(directory, stream.behind(cookie) or [])
+        return self._reply(directory, (stream.behind(cookie) or [])[:count_max])
 
     def _coming(self, directory: OpenDirectory) -> AbstractContextManager[None]:
         # While a page is on its way, the version of the kernel's listing is unknown, and no opendir

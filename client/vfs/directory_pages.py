@@ -116,11 +116,10 @@ class DirectoryPages:
         inode, version = reply.directory.inode, reply.directory.data_version
         self._metadata.absorb(reply.directory, leased=leased)
         collection = self._names.collection(inode)
-        for entry in reply.entries:
-            self._metadata.absorb(entry.attributes, leased=leased)
-            self._names.put(inode, entry.name, entry.attributes.inode, version)
-            self._metadata.is_in(inode, entry.attributes)
-        inodes = [entry.attributes.inode for entry in reply.entries]
+        names = {entry.name: entry.attributes.inode for entry in reply.entries}
+        self._names.put_all(inode, names, version)
+        self._metadata.absorb_listed(inode, reply.entries, leased)
+        inodes = list(names.values())
         # Inside an hourly trash directory, a directory's size is not its number of entries.
         count = sys.maxsize if is_in_trash(inode) else reply.directory.size
         page = Page(cookie, reply.entries, reply.end, inodes, count)

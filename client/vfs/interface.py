@@ -21,6 +21,7 @@ import msgspec
 from ...fs.attributes import Attributes, Kind
 from ...fs.codec import Buffer
 from ...fs.errors import TideError
+from ...fs.limits import LISTED_AT_ONCE_MAX
 from ...fs.messages.meta import DirectoryEntry, Space
 from ...fs.permissions import User
 from ..locks.processes import LockingProcesses
@@ -158,6 +159,8 @@ class FileSystem(Protocol):
     """A driver reports the changing calls of these processes. None: no lock can be lost."""
     revalidation: "Revalidating | None"
     """None: nothing is cached for a time to live."""
+    cached_opens: "UnsettledOpens | None"
+    """None: every open needs ``open``."""
 
     def lookup(self, parent: int, name: bytes) -> MaybeAwaitable[Known]: ...
     def lookup_pinned(
@@ -279,10 +282,10 @@ class FileSystem(Protocol):
 
     def opendir(self, inode: int) -> MaybeAwaitable[OpenedDirectory]: ...
     def readdir(
-        self, handle: int, cookie: int
+        self, handle: int, cookie: int, count_max: int = LISTED_AT_ONCE_MAX
     ) -> MaybeAwaitable[Iterable[tuple[DirectoryEntry, Known]]]:
-        """The entries after ``cookie``. The driver takes only as many as fit in its buffer, so they
-        should be produced lazily."""
+        """Some entries after ``cookie``; none at the end. The driver takes only as many as fit in
+        its buffer, which is at most ``count_max``."""
         ...
 
     def releasedir(self, handle: int) -> None: ...
@@ -367,6 +370,22 @@ MIXED = -1
 """In place of a data version: the data is of several versions, or of an unknown one."""
 
 
+class UnsettledOpens(Protocol):
+    """Opens of which the rest of the vfs does not know yet (`cached_opens.py`)."""
+
+    handles: dict[int, tuple[Attributes, int]]
+    """The driver closes such a file by removing its handle."""
+
+    def open(self, inode: int, flags: int) -> Opened | None:
+        """Open a file for reading. Returns None if that needs ``FileSystem.open``."""
+        ...
+
+    def settle(self) -> None:
+        """Make all these opens ordinary ones. This must precede any other event in the vfs, except
+        ``getattr`` without a handle."""
+        ...
+
+
 class LeasedCaches(Protocol):
     """The kernel's caches in a mode with leases, which are invalidated before a lease ends."""
 
@@ -376,6 +395,11 @@ class LeasedCaches(Protocol):
 
     def may_cache_attributes(self, inode: int, version: int) -> bool:
         """Whether the kernel may now cache the attributes of an inode at this data version."""
+        ...
+
+    def tracked(self, inodes: Iterable[int]) -> list[int]:
+        """Those inodes that the kernel may have, or that are being invalidated. For any other inode
+        ``may_cache_attributes`` holds, and reports of changes have no effect."""
         ...
 
     def pages_version(self, inode: int) -> int | None:
@@ -435,6 +459,10 @@ class LeasedCaches(Protocol):
     def changing(self, inodes: Iterable[int]) -> None:
         """Invalidate, before returning, the attributes of inodes that this mount is changing. Other
         mounts may see the change before the kernel does."""
+        ...
+
+    def file_changed(self, inode: int) -> None:
+        """Report that the attributes of an inode other than a directory have changed."""
         ...
 
     def names_changed(self, directory: int) -> None:

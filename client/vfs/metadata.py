@@ -17,6 +17,7 @@ import msgspec
 from ...fs.attributes import Attributes, Kind, was_only_invalidated
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
+from ...fs.flight_recorder import recorder
 from ...fs.limits import (
     ATIME_UPDATES_MAX,
     INLINE_MAX_BYTES,
@@ -58,7 +59,7 @@ from ..servers.future import at_reply, then
 from ..servers.interface import MetaServers
 from ..servers.maybe_awaitable import MaybeAwaitable
 from .free_space import FreeSpace
-from .interface import Known
+from .interface import Known, LeasedCaches
 from .kernel import Kernel
 
 log = logging.getLogger(__name__)
@@ -216,6 +217,27 @@ class Metadata:
             self._files.see(attributes)
         return cached
 
+    def absorb_listed(self, parent: int, entries: Sequence[DirectoryEntry], leased: int) -> None:
+        """``absorb`` and ``is_in`` for a page of a listing. A leased file of which no cache knows
+        concerns only the attribute cache, so all such files are added at once."""
+        new: dict[int, Attributes] = {}
+        if leased and self._mode.leases and not (self._changes.is_late or recorder.is_on):
+            cached, file = self.attributes.peek, self._files.peek
+            new = {
+                found.inode: found
+                for entry in entries
+                if (found := entry.attributes).kind is Kind.FILE
+                and cached(found.inode) is None
+                and file(found.inode) is None
+            }
+            for inode in () if self._kernel.leased is None else self._kernel.leased.tracked(new):
+                del new[inode]
+            self.attributes.add_leased(new, parent, leased)
+        for entry in entries:
+            if entry.attributes.inode not in new:
+                self.absorb(entry.attributes, leased=leased)
+                self.is_in(parent, entry.attributes)
+
     def _names_changed_elsewhere(self, cached: Cached, own: int, trusted_until_ns: int) -> None:
         inode = cached.attributes.inode
         self.changed_elsewhere_ns = cached.seen_ns
@@ -250,7 +272,7 @@ class Metadata:
         if attributes.kind is Kind.DIRECTORY:
             leased.names_changed(attributes.inode)
         else:
-            leased.changing((attributes.inode,))
+            leased.file_changed(attributes.inode)
 
     def note_shared(self, directory: int, shared_ms: int) -> None:
         """Record how long a directory counts as shared."""
@@ -358,18 +380,36 @@ class Metadata:
         self, parent: int | None, entries: Sequence[DirectoryEntry]
     ) -> list[tuple[DirectoryEntry, Known]]:
         """``known`` for each entry of a directory."""
-        name_ttl_ms = self.name_ttl_ms(parent, self._clock.monotonic_ns(), listed=True)
-        lease_until_ns = self._meta.lease_until_ns
-        find, valid_ns = self.attributes.peek, self.attributes.valid_ns
+        now_ns, lease_until_ns = self._clock.monotonic_ns(), self._meta.lease_until_ns
+        name_ttl_ms = self.name_ttl_ms(parent, now_ns, listed=True)
+        ttl_ms = (lease_until_ns - now_ns) // NS_PER_MS - KERNEL_LEASE_MARGIN_MS
+        kernel = self._kernel.leased
+        plain, epoch = {}, 0
+        if kernel is not None and ttl_ms > 0:
+            plain, epoch = self._plain(kernel, entries), kernel.epoch
         replies = []
         for entry in entries:
-            cached = find(entry.attributes.inode)
-            if cached is None:
+            if (attributes := plain.get(entry.attributes.inode)) is not None:
+                known = Known(attributes, ttl_ms, name_ttl_ms, 0, epoch)
+            elif (cached := self.attributes.peek(entry.attributes.inode)) is None:
                 known = self._uncached(entry.attributes, name_ttl_ms)
             else:
-                known = self.known_of(cached, None, valid_ns(cached, lease_until_ns), name_ttl_ms)
+                valid_ns = self.attributes.valid_ns(cached, lease_until_ns)
+                known = self.known_of(cached, None, valid_ns, name_ttl_ms)
             replies.append((entry, known))
         return replies
+
+    def _plain(
+        self, kernel: LeasedCaches, entries: Sequence[DirectoryEntry]
+    ) -> dict[int, Attributes]:
+        """The leased attributes of the entries for which ``known_of`` would find no exception: they
+        are new to the kernel, and this mount has nothing to add to them."""
+        if self._file_cache is not None or self._files.account.bytes:
+            return {}
+        found = self.attributes.leased([entry.attributes.inode for entry in entries])
+        for inode in [*kernel.tracked(found), *filter(self.atime_updates.has, found)]:
+            found.pop(inode, None)
+        return found
 
     @property
     def unwritten_bytes(self) -> int:

@@ -184,11 +184,17 @@ class Handles(Generic[H]):
         """The object with this handle. Raises STALE_HANDLE if it is not open."""
         self._next = 1
 
-    def add(self, opened: H) -> int:
-        handle = self._next
-        self._next += 1
+    def add(self, opened: H, reserved: int = 0) -> int:
+        """Return the handle of a new object: a new one, unless one was ``reserved``."""
+        handle = reserved or self._next
+        self._next += not reserved
         self._open[handle] = opened
         return handle
+
+    def reserve(self) -> int:
+        """A handle whose object may be added later."""
+        self._next += 1
+        return self._next - 1
 
     def all(self) -> list[H]:
         return list(self._open.values())
@@ -273,11 +279,15 @@ class OpenFiles:
         # The open must wait until the lost changes are dropped, which only the slow path does.
         if file.lost is not None:
             return None
-        if not file.openings:
-            self.unannounced.add(inode)
-        self._meta.opened(inode, known=inode not in self.unannounced)
-        self._files.opened(file)
+        self.open_unannounced(file)
         return file
+
+    def open_unannounced(self, file: File) -> None:
+        """Open a file without a request. The mount must not have acted on the end of its lease."""
+        if not file.openings:
+            self.unannounced.add(file.inode)
+        self._meta.opened(file.inode, known=file.inode not in self.unannounced)
+        self._files.opened(file)
 
     def open_answered(self, reply: Content) -> File:
         """Open a file for which the servers have executed an Open."""

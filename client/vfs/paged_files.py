@@ -87,7 +87,7 @@ class PagedFiles:
     ) -> MaybeAwaitable[Opened]:
         """Open a file, truncating it for O_TRUNC. The truncation updates the times even of an empty
         file (open(3p)), which ninja(1) relies on."""
-        opened, paged = self._handle(file, flags)
+        opened, paged = self.add_handle(file, flags)
         kills = kill_privileges and self._privileges.may_exist(file.inode)
         if flags & os.O_TRUNC:
             return self._truncate(file, opened, kills=kills)
@@ -120,8 +120,8 @@ class PagedFiles:
             self._metadata.forget_xattr(file.inode, CAPABILITY)
         return opened
 
-    def _handle(self, file: File, flags: int) -> tuple[Opened, bool]:
-        """The reply to an open, and ``OpenFile.paged``."""
+    def add_handle(self, file: File, flags: int, reserved: int = 0) -> tuple[Opened, bool]:
+        """The reply to an open, and ``OpenFile.paged``. ``reserved``: see ``Handles.add``."""
         mode = self._mode
         keep_cache = mode.keep_kernel_cache and file.kernel_version == file.version
         file.kernel_version = file.version
@@ -146,7 +146,7 @@ class PagedFiles:
             paged=paged,
             writable=bool(flags & os.O_ACCMODE),
         )
-        return Opened(self._open_files.handles.add(opened), keep_cache, direct), paged
+        return Opened(self._open_files.handles.add(opened, reserved), keep_cache, direct), paged
 
     # --- read and write
 

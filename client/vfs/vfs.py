@@ -35,12 +35,13 @@ from ..cache.dentries import Places
 from ..locks.processes import LockingProcesses
 from ..salvage import WriteError
 from ..servers.open_gate import OpenGate
+from .cached_opens import CachedOpens
 from .core import Core
 from .file_contents import FileContents
 from .file_locks import FileLocks
 from .files import FileOperations, Ranges
 from .gated_opens import GatedOpens
-from .interface import KernelCaches, Revalidating
+from .interface import KernelCaches, Revalidating, UnsettledOpens
 from .paged_files import PagedFiles
 
 log = logging.getLogger(__name__)
@@ -85,6 +86,9 @@ class Vfs:
         files = self.file_operations = FileOperations(core, contents, locks)
         opens = files if gate is None else GatedOpens(files, core, gate)
         self.open, self.create, self.tmpfile = opens.open, opens.create, opens.tmpfile
+        self.cached_opens: UnsettledOpens | None = None
+        if core.mode.leases and isinstance(contents, PagedFiles):
+            self.cached_opens = CachedOpens(core, contents, gate)
         self.read, self.write, self.fsync = files.read, files.write, files.fsync
         self.begin_read = files.begin_read
         self.flush, self.flush_unreported, self.release = (

@@ -36,6 +36,7 @@ class _Watch(NamedTuple):
 
     task: trio.lowlevel.Task
     ready: Callable[[], bool]
+    before_others: Callable[[], None] | None
     errors: list[Exception]
     """The exception that the task raises when it wakes, if any."""
 
@@ -52,6 +53,8 @@ class _Reactor:
         self._trios_number = self._trios.fileno()
         self._trios_is_ready = False
         self._watches: dict[int, _Watch] = {}
+        self._last: tuple[int, _Watch] | None = None
+        """The descriptor and the watch whose ``before_others`` is due."""
         self._epoll = select.epoll()
         self._epoll.register(self._trios_number, select.EPOLLIN)
         runner.io_manager._epoll = self
@@ -69,16 +72,18 @@ class _Reactor:
         """Dispatch the watched descriptors until trio has work, and return trio's own events."""
         while events := self._epoll.poll(timeout_s, EVENTS_MAX):
             run_round(self._dispatch, events)
-            if self._trios_is_ready:
-                self._trios_is_ready = False
-                return self._trios.poll(0, count_max)
-            if self._runnable:
+            if self._trios_is_ready or self._runnable:
                 break
             left_s = self._seconds_until(self._next_deadline())
             if left_s <= 0:
                 break
             timeout_s = min(timeout_s, left_s)
-        return []
+        if self._last is not None:
+            self._leave_last()
+        if not self._trios_is_ready:
+            return []
+        self._trios_is_ready = False
+        return self._trios.poll(0, count_max)
 
     def _dispatch(self, events: Events) -> None:
         for descriptor, _ in events:
@@ -86,18 +91,35 @@ class _Reactor:
             if watch is None:  # it may have been closed in this round
                 self._trios_is_ready |= descriptor == self._trios_number
                 continue
+            if self._last is not None and self._last[1] is not watch:
+                self._leave_last()
+            if watch.before_others is not None:
+                self._last = descriptor, watch
             try:
                 if not watch.ready():
                     self._end(descriptor, watch)
             except Exception as error:
                 self._end(descriptor, watch, error)
 
+    def _leave_last(self) -> None:
+        assert self._last is not None
+        (descriptor, watch), self._last = self._last, None
+        assert watch.before_others is not None
+        try:
+            watch.before_others()
+        except Exception as error:
+            self._end(descriptor, watch, error)
+
     # --- for tasks
 
-    async def watch(self, descriptor: int, ready: Callable[[], bool]) -> None:
+    async def watch(
+        self, descriptor: int, ready: Callable[[], bool], before_others: Callable[[], None] | None
+    ) -> None:
         self._epoll.register(descriptor, select.EPOLLIN)
         errors: list[Exception] = []
-        self._watches[descriptor] = _Watch(trio.lowlevel.current_task(), ready, errors)
+        self._watches[descriptor] = _Watch(
+            trio.lowlevel.current_task(), ready, before_others, errors
+        )
 
         def abort(_: object) -> trio.lowlevel.Abort:
             self._forget(descriptor)
@@ -152,9 +174,12 @@ def decline() -> None:
     _reactor.set(_reactor.get(None))
 
 
-async def wait_readable(descriptor: int, ready: Callable[[], bool]) -> None:
+async def wait_readable(
+    descriptor: int, ready: Callable[[], bool], before_others: Callable[[], None] | None = None
+) -> None:
     """Call ``ready`` in a round (`rounds.py`) whenever the descriptor is readable, until it returns
-    False or raises. ``ready`` may find nothing to read.
+    False or raises. ``ready`` may find nothing to read. After one or more calls of it,
+    ``before_others`` is called before any task runs or another descriptor is served.
 
     Like trio's function of the same name, this may also return instead of calling ``ready``. Raises
     ClosedResourceError after ``notify_closing``.
@@ -163,7 +188,7 @@ async def wait_readable(descriptor: int, ready: Callable[[], bool]) -> None:
     if reactor is None:
         await trio.lowlevel.wait_readable(descriptor)
     else:
-        await reactor.watch(descriptor, ready)
+        await reactor.watch(descriptor, ready, before_others)
 
 
 def notify_closing(descriptor: int) -> None:

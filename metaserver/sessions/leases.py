@@ -138,8 +138,8 @@ class Leases:
         The caller checks ``lacks_space``."""
         if not self.may_lease(session, inodes, has_waited):
             return False
-        for inode in inodes:
-            self._hold(session, inode)
+        if inodes:
+            self._hold(session, inodes)
         return True
 
     def may_lease(self, session: int, inodes: Collection[int], has_waited: bool = False) -> bool:
@@ -165,7 +165,7 @@ class Leases:
         """Grant a write lease. There must be no conflict."""
         assert not self.changing.by_others(session, inode), inode
         assert not self.conflicts(session, (inode,)), inode
-        self._hold(session, inode)
+        self._hold(session, (inode,))
         recorder.record(inode, "write lease granted", session=session)
         self._exclusive[inode] = session
 
@@ -174,7 +174,7 @@ class Leases:
         A change that waits for the inode recalls the lease again."""
         if self.conflicts(session, (inode,)):
             return False
-        self._hold(session, inode)
+        self._hold(session, (inode,))
         recorder.record(inode, "write lease reclaimed or implied", session=session)
         self._exclusive[inode] = session
         return True
@@ -187,24 +187,25 @@ class Leases:
         """Whether ``more`` leases would exceed the limit. If so, call ``recall_oldest`` first."""
         return self.count + more > self.most
 
-    def _hold(self, session: int, inode: int) -> None:
+    def _hold(self, session: int, inodes: Iterable[int]) -> None:
         held = self._inodes.setdefault(session, {})
-        if inode in held:
-            return
-        held[inode] = self._age
-        if recorder.is_on:
-            recorder.record(inode, "lease granted", session=session)
-        self.count += 1
-        self._granted += 1
-        if self._granted % SAME_AGE == 0:
-            self._age += 1
-        holders = self._holders.get(inode)
-        if holders is None:
-            self._holders[inode] = session
-        elif isinstance(holders, set):
-            holders.add(session)
-        else:
-            self._holders[inode] = {holders, session}
+        for inode in inodes:
+            if inode in held:
+                continue
+            held[inode] = self._age
+            if recorder.is_on:
+                recorder.record(inode, "lease granted", session=session)
+            self.count += 1
+            self._granted += 1
+            if self._granted % SAME_AGE == 0:
+                self._age += 1
+            holders = self._holders.get(inode)
+            if holders is None:
+                self._holders[inode] = session
+            elif isinstance(holders, set):
+                holders.add(session)
+            else:
+                self._holders[inode] = {holders, session}
 
     # --- conflicts and recalls ---------------------------------------------------------------
 

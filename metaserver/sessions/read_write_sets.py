@@ -392,7 +392,7 @@ def _of_one(reply: meta.Node | meta.Content) -> Inodes:
 
 
 def _of_listing(reply: meta.Listing) -> Inodes:
-    return (reply.directory.inode, *(entry.attributes.inode for entry in reply.entries))
+    return (reply.directory.inode, *[entry.attributes.inode for entry in reply.entries])
 
 
 def _of_listings(reply: Listings) -> Inodes:

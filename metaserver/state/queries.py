@@ -108,15 +108,13 @@ class Queries:
         if not 0 <= cookie <= NUMBER_MAX:
             raise TideError(Code.INVALID, f"cookie {cookie}")
         count_max = max(1, min(count_max, READDIR_ENTRIES_MAX))
-        entries: list[meta.DirectoryEntry] = []
-        end = True
-        for listed in self.tables.names.listing(inode, cookie):
-            if len(entries) == count_max:
-                end = False
-                break
-            attributes = self.tables.inodes.require(listed.inode).attributes()
-            entries.append(meta.DirectoryEntry(listed.name, listed.cookie, attributes))
-        return meta.Listing(directory.attributes(), entries, end)
+        rows = self.tables.names.page(inode, cookie, count_max + 1)
+        found = self.tables.inodes.attributes_of([number for _, number, _ in rows[:count_max]])
+        entries = [
+            meta.DirectoryEntry(name, at, attributes)
+            for (at, _, name), attributes in zip(rows, found, strict=False)
+        ]
+        return meta.Listing(directory.attributes(), entries, len(rows) <= count_max)
 
     def find_names(self, request: FindNames) -> FoundNames:
         """Search the next page of all directory entries for the names of some inodes."""

@@ -22,6 +22,7 @@ pytestmark = pytest.mark.smoke
 ROLES = ("mount", "metaserver", "chunkserver")
 CALLS = {
     "reread": (86, 0, 0),
+    "reopen": (40, 0, 0),
     "read": (30, 0, 0),
     "overwrite": (419, 635, 138),
     "append": (187, 1, 159),
@@ -35,7 +36,7 @@ TOLERANCE, TOLERANCE_CALLS = 0.03, 4
 ROUNDS = 16
 PAGE = b"x" * PAGESIZE
 PAGES = 32
-PATH = (TOP, b"file")
+PATH, CLOSED = (TOP, b"file"), (TOP, b"closed")
 
 
 class Operations:
@@ -46,8 +47,15 @@ class Operations:
         self._file = file
 
     async def reread(self, _):
-        """Open, read and close a file that the kernel has cached."""
-        file = await self._linux.open(PATH, os.O_RDONLY)
+        """Open, read and close a file that the kernel has cached, and that is open for writing."""
+        await self._read_whole(PATH)
+
+    async def reopen(self, _):
+        """The same with a file that is not open."""
+        await self._read_whole(CLOSED)
+
+    async def _read_whole(self, path):
+        file = await self._linux.open(path, os.O_RDONLY)
         assert await self._linux.read(file, 0) == PAGE
         await self._linux.close(file)
 
@@ -85,6 +93,9 @@ def calls_of(name):
     async def scene(stage):
         (linux,) = await mount_kernels(stage, 1, {"k0": Sight.STACKS})
         linux.connection.step = linux._step = trio.lowlevel.checkpoint
+        closed = await linux.create(CLOSED)
+        await linux.write(closed, 0, PAGE)
+        await linux.close(closed)
         await linux.close(await linux.create(PATH))
         file = await linux.open(PATH, os.O_RDWR)
         for index in range(PAGES):

@@ -184,7 +184,9 @@ class Client(Process):
             return
         if reply.version >= self.versions[inode]:
             self.versions[inode] = reply.version
-            if reply.leased:
+            if reply.leased and kind == "read":  # as for the entries of a listing
+                self.table.granted_all([inode], reply.leased)
+            elif reply.leased:
                 self.table.granted(inode, reply.leased)
         if kind == "claim" and reply.leased:
             self.table.granted_write(inode, reply.leased)

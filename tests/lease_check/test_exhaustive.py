@@ -94,6 +94,10 @@ def _downgrades_all(downgraded):
     return lambda self, wanted: downgraded(self, wanted)[:0]
 
 
+def _in_a_later_generation(granted_all):
+    return lambda self, inodes, generation: granted_all(self, inodes, generation + 100)
+
+
 def _with_row(phase, **fields):
     return patching(
         recall_phases, "ROWS", lambda rows: rows | {phase: rows[phase]._replace(**fields)}
@@ -117,6 +121,11 @@ DEFECTS = {
     "accepts a grant after its recall": (
         patching(Generations, "end", nothing),
         Bounds((READER, CHANGER), 1, 1, ("late-reply",)),
+        "a stale read",
+    ),
+    "misdates the leases of a listing": (
+        patching(LeaseTable, "granted_all", _in_a_later_generation),
+        Bounds((READER, CHANGER)),
         "a stale read",
     ),
     "answers a recall before the turn ends": (

@@ -67,7 +67,7 @@ class MemoryFileSystem:
     def __init__(self, trust_ms: int = 0) -> None:
         self.trust_ms = trust_ms
         self.counters = Counters()
-        self.locking_processes = self.revalidation = None
+        self.locking_processes = self.revalidation = self.cached_opens = None
         self.nodes: dict[int, Node] = {}
         self.handles: dict[int, Node] = {}
         self.counter = 0
@@ -335,14 +335,16 @@ class MemoryFileSystem:
         handle = self.handle_of(self.nodes[inode])
         return OpenedDirectory(handle, keep_listing=False, cache_listing=False)
 
-    def readdir(self, handle: int, cookie: int) -> Iterator[tuple[DirectoryEntry, Known]]:
+    def readdir(
+        self, handle: int, cookie: int, count_max: int = 1000
+    ) -> Iterator[tuple[DirectoryEntry, Known]]:
         behind = sorted(
             (at, name, node) for name, (at, node) in self.handles[handle].names.items()
             if at > cookie
         )  # fmt: skip
         return (
             (DirectoryEntry(name, at, node.attributes()), self.known(node))
-            for at, name, node in behind[:1000]
+            for at, name, node in behind[:count_max]
         )
 
     def releasedir(self, handle: int) -> None:
@@ -389,7 +391,7 @@ class MemoryFileSystem:
 class Late:
     """Wraps a file system so that each reply is an awaitable that really suspends."""
 
-    locking_processes = revalidation = None
+    locking_processes = revalidation = cached_opens = None
 
     AT_ONCE = ("counters", "forget", "releasedir")
 

@@ -182,9 +182,9 @@ class Keeper(MemoryFileSystem):
     def opendir(self, inode: int) -> OpenedDirectory:
         return super().opendir(inode)._replace(keep_listing=self.keeps, cache_listing=True)
 
-    def readdir(self, handle: int, cookie: int) -> Iterator[tuple[DirectoryEntry, Known]]:
+    def readdir(self, *arguments: int) -> Iterator[tuple[DirectoryEntry, Known]]:
         self.read += 1
-        return super().readdir(handle, cookie)
+        return super().readdir(*arguments)
 
 
 @needs("listings")

@@ -54,6 +54,7 @@ class AttributeHandlers:
         self._owners = served.owners
         self._mappings = served.mappings
         self._paged_reads = PagedReads(served)
+        self._postponed = served.dispatcher.postponed
 
     # --- getattr
 
@@ -61,6 +62,8 @@ class AttributeHandlers:
         """Valid attributes let the kernel use the cached names of a directory and the cached pages
         of a file, so stale names and pages are invalidated first."""
         coherence = self._coherence
+        if arguments[0] & o.GETATTR_FH and self._postponed.handles:
+            self._postponed.settle_opens()
         if arguments[0] & o.GETATTR_FH and self._mappings.is_paged(arguments[1]):
             return self._paged_reads.begin(header[PID], header[NODEID], arguments[1])
         if self._directories is not None:
@@ -97,7 +100,7 @@ class AttributeHandlers:
         is_for_io = arguments[0] & o.GETATTR_FH != 0
         has_new_size = coherence.sizes.is_new(known.attributes, header[PID], is_for_io=is_for_io)
         known = _uncached(known) if has_new_size else coherence.current(known)
-        is_admitted = coherence.admit_attributes(header[NODEID], known)
+        is_admitted = coherence.admit_attributes(header[PID], header[NODEID], known)
         if not is_for_io and coherence.sizes.sends_permissions(header[NODEID], header[PID]):
             return known if is_admitted else _uncached(known)
         if not is_admitted:

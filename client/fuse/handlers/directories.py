@@ -87,7 +87,8 @@ class DirectoryHandlers:
         self, header: Header, arguments: Arguments, reply: Listing
     ) -> MaybeAwaitable[Listing]:
         """Add the entries that follow ``.`` and ``..``."""
-        entries = self._vfs.readdir(arguments[0], max(arguments[1] - PARENT_COOKIE, 0))
+        cookie = max(arguments[1] - PARENT_COOKIE, 0)
+        entries = self._vfs.readdir(arguments[0], cookie, reply.count_max)
         return after(entries, self._fill, header, reply)
 
     def _fill(

@@ -41,11 +41,21 @@ class FileHandlers:
         """The coherence state, if the pages of open files follow all writes."""
         self._mappings = served.mappings
         self._passthrough = served.passthrough
+        self._postponed = served.dispatcher.postponed
+        self._cached_opens = served.cached_opens
+        self._unsettled = {} if self._cached_opens is None else self._cached_opens.handles
 
     # --- open
 
     def open(self, header: Header, arguments: Arguments) -> MaybeAwaitable[Opened]:
         flags, more_flags = arguments
+        if self._cached_opens is not None and self._postponed.is_allowed:
+            opened = self._cached_opens.open(header[NODEID], flags)
+            if opened is not None:
+                self._served.openers.opened(opened.handle, header[NODEID], header[PID])
+                return opened
+        if self._unsettled:
+            self._postponed.settle_opens()
         if self._passthrough is not None and flags & (os.O_ACCMODE | os.O_TRUNC):
             self._passthrough.refuse_other(header)
         kills = more_flags & o.OPEN_KILL_SUIDGID != 0
@@ -177,6 +187,10 @@ class FileHandlers:
         thread = header[PID]
         if self._pages is not None:
             self._pages.sizes.flushed(header[NODEID], thread)
+        if handle in self._unsettled:  # a lock or a write would have settled it
+            return None
+        if self._unsettled:
+            self._postponed.settle_opens()
         inherited = self._served.sessions and has_inherited(thread, self._mappings.opener(handle))
         flushing = self._vfs.flush(handle, owner, inherited=inherited)
         return None if flushing is None else self._flushed(thread, handle, flushing)
@@ -199,6 +213,10 @@ class FileHandlers:
         if handle == NO_HANDLE:  # opened by the replayer (`client/notify/gate.py`)
             return None
         self._served.openers.closed(handle)
+        if self._unsettled.pop(handle, None):
+            return None
+        if self._unsettled:
+            self._postponed.settle_opens()
         if self._mappings.files:
             self._mappings.released(handle)
         if self._passthrough is not None:

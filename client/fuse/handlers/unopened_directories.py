@@ -247,7 +247,7 @@ class UnopenedDirectories(DirectoryHandlers):
     ) -> MaybeAwaitable[Listing]:
         stream.handle = handle
         cookie, left = position_of(stream.offset)
-        entries = self._vfs.readdir(handle, cookie)
+        entries = self._vfs.readdir(handle, cookie, reply.count_max)
         return after(entries, self._fill_stream, header, reply, stream, left)
 
     def _fill_stream(

@@ -52,6 +52,12 @@ class Listing:
         self.marks_end = True
         """Whether a reply without entries completes the kernel's listing (``KeptListings``)."""
 
+    @property
+    def count_max(self) -> int:
+        """An upper bound for the entries that still fit. At least 1, since none marks the end."""
+        shortest_bytes = (PLUS_BYTES if self._plus else PLAIN_BYTES) + 8
+        return (len(self._buffer) - self._used) // shortest_bytes or 1
+
     def payload(self) -> memoryview:
         """The entries so far."""
         return memoryview(self._buffer)[: self._used or (0 if self.marks_end else _INCOMPLETE)]

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from ....fs.codec import decode, pack, unpack
+from ....fs.codec import decode, pack, unpack_stored
 from ....fs.messages.access import Access
 from ....fs.messages.authority import OWNER_ROLE, KeyRecord, Phase, Succession
 from ....fs.messages.base import Message
@@ -22,7 +22,7 @@ class Accesses:
         packed = self._kv.get(keys.AUTHORITY)
         if packed is None:
             return None
-        certificate, key = unpack(packed)
+        certificate, key = unpack_stored(packed)
         return certificate, key
 
     def put_authority(self, certificate: bytes, key: bytes) -> None:

@@ -18,7 +18,7 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from ....fs.codec import decode, pack, unpack
+from ....fs.codec import decode, pack, unpack_stored
 from ....fs.messages.base import Message
 from .. import keys
 from ..kv import KeyValue
@@ -66,12 +66,12 @@ class Aliases:
 
     def get(self, handle: int) -> Alias | None:
         packed = self._kv.get(keys.numbered(keys.ALIAS, handle))
-        return None if packed is None else Alias(*unpack(packed))
+        return None if packed is None else Alias(*unpack_stored(packed))
 
     def all(self, after: int = 0) -> Iterator[tuple[int, Alias]]:
         """Every (handle, alias) above the handle ``after``, by handle."""
         for key, packed in self._kv.scan(keys.ALIAS, keys.numbered(keys.ALIAS, after)):
-            yield keys.last_number(key), Alias(*unpack(packed))
+            yield keys.last_number(key), Alias(*unpack_stored(packed))
 
     def add(self, aliases: list[tuple[Alias, int]], floor: int) -> range:
         """Store aliases, each with the length of its data, and return their handles."""
@@ -103,7 +103,7 @@ class Aliases:
     def length_of(self, handle: int) -> int | None:
         """The most bytes of a base that an alias has shared; None: the chunk is no base."""
         packed = self._kv.get(keys.numbered(keys.BASE, handle))
-        return None if packed is None else int(unpack(packed))
+        return None if packed is None else int(unpack_stored(packed))
 
     def is_base(self, handle: int) -> bool:
         return self.may_exist and self.length_of(handle) is not None

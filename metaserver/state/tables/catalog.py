@@ -2,7 +2,7 @@
 
 import msgspec
 
-from ....fs.codec import pack, unpack
+from ....fs.codec import pack, unpack_stored
 from ....fs.errors import Code, TideError
 from .. import keys
 from ..history import History
@@ -124,6 +124,6 @@ _FIELDS = {
 def _totals_in(packed: bytes | None) -> Totals:
     if packed is None:
         return Totals()
-    fields = unpack(packed)
+    fields = unpack_stored(packed)
     check_version(fields[_VERSION_AT] if len(fields) > _VERSION_AT else 0)
     return Totals(*fields)

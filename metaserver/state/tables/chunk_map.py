@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice, pairwise
 from typing import NamedTuple, TypeAlias
 
-from ....fs.codec import pack, unpack
+from ....fs.codec import pack, unpack_stored
 from ....fs.replicated_limits import CHUNK_BYTES, FILE_MAX_BYTES
 from .. import keys
 from ..kv import KeyValue
@@ -50,7 +50,7 @@ def is_mapped(spans: bytes | None, slot: int) -> bool:
 def _slot_in(spans: bytes | None, index: int) -> int:
     if spans is None:
         return index
-    generation = next(found for first, found in reversed(unpack(spans)) if first <= index)
+    generation = next(found for first, found in reversed(unpack_stored(spans)) if first <= index)
     return int(generation) * END + index
 
 
@@ -116,7 +116,9 @@ class ChunkMap:
         """The detached ranges that await deletion, of all files or of one."""
         prefix = keys.DETACHED if inode is None else keys.numbered(keys.DETACHED, inode)
         for key, stop in self._kv.scan(prefix):
-            yield Detached(keys.first_number(key), range(keys.last_number(key), unpack(stop)))
+            yield Detached(
+                keys.first_number(key), range(keys.last_number(key), unpack_stored(stop))
+            )
 
     def detached_at(self, inode: int, index: int) -> int:
         """The highest detached handle at an index that awaits deletion, but no alias; 0: none."""
@@ -157,7 +159,7 @@ class ChunkMap:
 
     def _spans(self, inode: int) -> Spans:
         packed = self._kv.get(keys.numbered(keys.SPANS, inode))
-        return _FIRST_GENERATION if packed is None else unpack(packed)
+        return _FIRST_GENERATION if packed is None else unpack_stored(packed)
 
     def _slot(self, inode: int, index: int) -> int:
         return _slot_in(self._kv.get(keys.numbered(keys.SPANS, inode)), index)
@@ -172,7 +174,7 @@ class ChunkMap:
 
     def _found_at(self, inode: int, slots: range) -> Iterator[tuple[int, int]]:
         for key, handle in self._pairs_at(inode, slots):
-            yield keys.last_number(key) % END, unpack(handle)
+            yield keys.last_number(key) % END, unpack_stored(handle)
 
     def _pairs_at(self, inode: int, slots: range) -> Iterator[tuple[bytes, bytes]]:
         """The records of chunks, as they are stored."""
@@ -187,12 +189,12 @@ class ChunkMap:
         found = list(pairs)
         for key, _ in found:
             self._kv.delete(key)
-        return [(keys.last_number(key) % END, unpack(handle)) for key, handle in found]
+        return [(keys.last_number(key) % END, unpack_stored(handle)) for key, handle in found]
 
     def _everything(self) -> Iterator[tuple[int, int, int]]:
         for key, handle in self._kv.scan(keys.MAP):
-            yield keys.first_number(key), keys.last_number(key), unpack(handle)
+            yield keys.first_number(key), keys.last_number(key), unpack_stored(handle)
 
     def _handle(self, inode: int, slot: int) -> int:
         packed = self._kv.get(keys.paired(keys.MAP, inode, slot))
-        return 0 if packed is None else int(unpack(packed))
+        return 0 if packed is None else int(unpack_stored(packed))

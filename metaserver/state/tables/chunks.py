@@ -30,7 +30,7 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from ....fs.codec import pack, unpack
+from ....fs.codec import pack, unpack_stored
 from ....fs.replicated_limits import CHUNK_BYTES, CHUNKS_DROPPED_MAX, WRITERS_DROPPED_MAX
 from .. import keys
 from ..history import History
@@ -99,7 +99,7 @@ class ChunkWriters:
         key = keys.paired(keys.WRITER, handle, session)
         if (inode := self._kv.get(key)) is not None:
             self._kv.delete(key)
-            self._kv.delete(keys.tripled(keys.WRITTEN, session, unpack(inode), handle))
+            self._kv.delete(keys.tripled(keys.WRITTEN, session, unpack_stored(inode), handle))
 
     def take_all(self, handle: int) -> list[int]:
         """Delete and return the writers of a chunk."""
@@ -123,7 +123,7 @@ def record_key(handle: int) -> bytes:
 
 def decoded_record(handle: int, packed: bytes) -> ChunkRecord:
     """The record of a chunk or an alias."""
-    return (ChunkRecord if handle < FIRST_ALIAS else Alias)(*unpack(packed))
+    return (ChunkRecord if handle < FIRST_ALIAS else Alias)(*unpack_stored(packed))
 
 
 class Chunks:
@@ -455,7 +455,7 @@ class Chunks:
     def all(self, after: int = 0) -> Iterator[tuple[int, ChunkRecord]]:
         """Every (handle, chunk) above the handle ``after``, by handle."""
         for key, packed in self._kv.scan(keys.CHUNK, keys.numbered(keys.CHUNK, after)):
-            handle, chunk = keys.last_number(key), ChunkRecord(*unpack(packed))
+            handle, chunk = keys.last_number(key), ChunkRecord(*unpack_stored(packed))
             if not self._is_detached(handle, chunk):
                 yield handle, chunk
 
@@ -465,7 +465,9 @@ class Chunks:
         which bounds the time."""
         prefix = keys.numbered(keys.CHUNK, after)
         records = list(islice(self._kv.scan(keys.CHUNK, prefix), most))
-        found = [(keys.last_number(key), ChunkRecord(*unpack(packed))) for key, packed in records]
+        found = [
+            (keys.last_number(key), ChunkRecord(*unpack_stored(packed))) for key, packed in records
+        ]
         attached = [
             (handle, chunk) for handle, chunk in found if not self._is_detached(handle, chunk)
         ]
@@ -475,7 +477,7 @@ class Chunks:
         if handle >= FIRST_ALIAS:
             return self._aliases.get(handle)
         packed = self._kv.get(keys.numbered(keys.CHUNK, handle))
-        return None if packed is None else ChunkRecord(*unpack(packed))
+        return None if packed is None else ChunkRecord(*unpack_stored(packed))
 
     def _is_detached(self, handle: int, chunk: ChunkRecord) -> bool:
         return (
@@ -498,7 +500,7 @@ class Chunks:
 
     def _tombstone_at(self, inode: int, index: int) -> int:
         packed = self._kv.get(keys.paired(keys.DROPPED, inode, index))
-        return 0 if packed is None else int(unpack(packed))
+        return 0 if packed is None else int(unpack_stored(packed))
 
     def _put_tombstone(self, inode: int, index: int, handle: int) -> None:
         if handle < FIRST_ALIAS:

@@ -5,7 +5,7 @@ A batch of hundreds of changes adds to the same few rows, which are written once
 
 from collections.abc import Sequence
 
-from ....fs.codec import pack, unpack
+from ....fs.codec import pack, unpack_stored
 from ..kv import KeyValue
 
 
@@ -23,7 +23,7 @@ class Counters:
         if row is not None:
             return row
         packed = self._kv.get(key)
-        return self._zeros if packed is None else [*map(int, unpack(packed))]
+        return self._zeros if packed is None else [*map(int, unpack_stored(packed))]
 
     def add(self, key: bytes, amounts: Sequence[int], sign: int = 1, first: int = 0) -> None:
         """Add amounts to the counters of a row from column ``first`` on, or subtract them (-1)."""

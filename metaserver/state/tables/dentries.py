@@ -13,7 +13,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from ....fs.attributes import Kind
-from ....fs.codec import pack, unpack
+from ....fs.codec import pack, unpack_stored
 from ....fs.errors import Code, TideError
 from ....fs.flight_recorder import recorder
 from ....fs.messages.names import FoundName, FoundNames
@@ -64,14 +64,14 @@ class Names:
     def find(self, directory: Inode, name: bytes) -> Dentry | None:
         """The entry of a name, or None."""
         packed = self._kv.get(keys.named(keys.DENTRY, directory.number, name))
-        return None if packed is None else Dentry(*unpack(packed))
+        return None if packed is None else Dentry(*unpack_stored(packed))
 
     def resolve(self, directory: int, name: bytes) -> int:
         """The number of the inode with this name, 0: none. ``directory`` may be any number."""
         if directory < 0:
             return 0
         packed = self._kv.get(keys.named(keys.DENTRY, directory, name))
-        return 0 if packed is None else int(unpack(packed)[0])
+        return 0 if packed is None else int(unpack_stored(packed)[0])
 
     def require(self, directory: Inode, name: bytes) -> Dentry:
         """The entry of a name; NO_ENTRY when there is none."""
@@ -112,14 +112,23 @@ class Names:
         prefix = keys.numbered(keys.LISTING, directory)
         after = keys.paired(keys.LISTING, directory, cookie)
         for key, packed in self._kv.scan(prefix, after):
-            inode, name = unpack(packed)
+            inode, name = unpack_stored(packed)
             yield Listed(keys.last_number(key), name, inode)
+
+    def page(self, directory: int, cookie: int, count: int) -> list[tuple[int, int, bytes]]:
+        """The first entries of ``listing`` as (cookie, inode, name), without a call for each."""
+        prefix = keys.numbered(keys.LISTING, directory)
+        rows = self._kv.scan(prefix, keys.paired(keys.LISTING, directory, cookie))
+        return [
+            (int.from_bytes(key[len(prefix) :], "big"), *unpack_stored(packed))
+            for key, packed in islice(rows, count)
+        ]
 
     def all(self, directory: int = 0, name: bytes = b"") -> Iterator[tuple[int, bytes, Dentry]]:
         """Every (directory, name, entry) after the given name, in order."""
         after = keys.named(keys.DENTRY, directory, name)
         for key, packed in self._kv.scan(keys.DENTRY, after):
-            yield int.from_bytes(key[1:9], "big"), keys.name_in(key), Dentry(*unpack(packed))
+            yield int.from_bytes(key[1:9], "big"), keys.name_in(key), Dentry(*unpack_stored(packed))
 
     def search(self, inodes: Container[int], directory: int, name: bytes, count: int) -> FoundNames:
         """Find the names of these inodes among the ``count`` entries after the given name. Most
@@ -128,7 +137,7 @@ class Names:
         key = keys.named(keys.DENTRY, directory, name)
         rows = self._kv.scan(keys.DENTRY, key)
         for key, packed in islice(rows, count):
-            inode = unpack(packed)[0]
+            inode = unpack_stored(packed)[0]
             if inode in inodes:
                 found.append(FoundName(inode, keys.first_number(key), keys.name_in(key)))
         return FoundNames(

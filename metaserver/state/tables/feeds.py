@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from ....fs.codec import pack, unpack
+from ....fs.codec import pack, unpack_stored
 from .. import keys
 from ..kv import KeyValue
 
@@ -97,7 +97,7 @@ class Feeds:
     @cached_property
     def records(self) -> dict[int, FeedRecord]:
         """All feeds by volume, including those that have stopped."""
-        found = (FeedRecord(*unpack(packed)) for _, packed in self._kv.scan(keys.FEED))
+        found = (FeedRecord(*unpack_stored(packed)) for _, packed in self._kv.scan(keys.FEED))
         return {feed.volume: feed for feed in found}
 
     def running(self, volume: int) -> FeedRecord | None:
@@ -129,7 +129,7 @@ class Feeds:
         """A stored event."""
         packed = self._kv.get(keys.paired(keys.FEED_EVENT, volume, number))
         assert packed is not None, f"the feed of volume {volume} lacks event {number}"
-        return Recorded(*unpack(packed))
+        return Recorded(*unpack_stored(packed))
 
     def drop_first(self, feed: FeedRecord) -> None:
         """Delete the oldest event, and the states that it has preserved. The caller stores the
@@ -159,20 +159,20 @@ class Feeds:
         prefix = keys.paired(keys.FEED_DIRECTORY, volume, directory)
         after = keys.tripled(keys.FEED_DIRECTORY, volume, directory, number - 1)
         for _, packed in self._kv.scan(prefix, after):
-            return DirectoryState(*unpack(packed))
+            return DirectoryState(*unpack_stored(packed))
         return None
 
     def entry_at(self, volume: int, number: int, directory: int, cookie: int) -> EntryState | None:
         """The state of a directory entry before an event; None: it has not changed since."""
         prefix = keys.tripled(keys.FEED_ENTRY, volume, directory, cookie)
         for _, packed in self._kv.scan(prefix, _entry_key(volume, directory, cookie, number - 1)):
-            return EntryState(*unpack(packed))
+            return EntryState(*unpack_stored(packed))
         return None
 
     def earlier_entries(self, volume: int, directory: int) -> Iterator[tuple[int, EntryState]]:
         """The preserved states of a directory's entries, each after the event that has ended it."""
         for key, packed in self._kv.scan(keys.paired(keys.FEED_ENTRY, volume, directory)):
-            yield keys.last_number(key), EntryState(*unpack(packed))
+            yield keys.last_number(key), EntryState(*unpack_stored(packed))
 
     def next_changed_cookie(self, volume: int, directory: int, cookie: int) -> int:
         """The next cookie of a directory whose entry has a preserved state; 0: there is none."""

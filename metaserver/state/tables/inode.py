@@ -1,18 +1,18 @@
 """The record of one inode."""
 
+from collections.abc import Callable
+
 import msgspec
 
 from ....fs.attributes import Attributes, Kind
-from ....fs.codec import pack, unpack
+from ....fs.codec import pack
 from ....fs.ids import ROOT
-
-_KINDS = {int(kind): kind for kind in Kind}
 
 UNCOUNTED = -1
 """The value of ``xattrs`` in an inode from a release that did not count extended attributes."""
 
 
-class Inode(msgspec.Struct):
+class Inode(msgspec.Struct, array_like=True):
     """The attributes of an inode (see ``Attributes``), and fields that clients do not need."""
 
     number: int
@@ -86,8 +86,5 @@ class Inode(msgspec.Struct):
         self.changed(time_ns)
 
 
-def decoded(packed: bytes) -> Inode:
-    """Decode a record of the inode table."""
-    fields = unpack(packed)
-    fields[1] = _KINDS[fields[1]]
-    return Inode(*fields)
+decoded: Callable[[bytes], Inode] = msgspec.msgpack.Decoder(Inode).decode
+"""Decode a record of the inode table."""

@@ -3,9 +3,9 @@
 An orphan is an inode without a name. It is retained, with ``links`` 0, until it is reaped.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
-from ....fs.attributes import Kind
+from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
 from ....fs.flight_recorder import recorder
 from ....fs.ids import ROOT
@@ -49,6 +49,14 @@ class Inodes:
         if inode is None:
             raise TideError(Code.STALE_HANDLE, f"inode {number}")
         return inode
+
+    def attributes_of(self, numbers: Iterable[int]) -> list[Attributes]:
+        """The attributes of inodes that have names. STALE_HANDLE if one is missing."""
+        found = []
+        for number in numbers:
+            packed = self._kv.get(keys.numbered(keys.INODE, number))
+            found.append((decoded(packed) if packed else self.require(number)).attributes())
+        return found
 
     def directory(self, number: int) -> Inode:
         """A directory; NOT_A_DIRECTORY for any other inode."""

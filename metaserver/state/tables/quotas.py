@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from functools import cached_property
 from typing import NamedTuple
 
-from ....fs.codec import pack, unpack
+from ....fs.codec import pack, unpack_stored
 from ....fs.errors import Code, TideError
 from ....fs.messages.quotas import Owner, OwnerKind, Used, charged_owners
 from ....fs.process.quantities import format_size
@@ -59,7 +59,7 @@ class SessionBudgets:
     def _index(self) -> _Index:
         index = _Index()
         for key, packed in self._kv.scan(keys.BUDGET):
-            budgets = {Owner(*owner): Used(*amount) for owner, amount in unpack(packed)}
+            budgets = {Owner(*owner): Used(*amount) for owner, amount in unpack_stored(packed)}
             index.set(keys.last_number(key), budgets)
         return index
 
@@ -156,7 +156,7 @@ class Quotas:
         found: dict[int, dict[Owner, Used]] = {}
         for key, packed in self._kv.scan(keys.QUOTA):
             owner = owner_in(key)
-            found.setdefault(owner.volume, {})[owner] = Used(*unpack(packed))
+            found.setdefault(owner.volume, {})[owner] = Used(*unpack_stored(packed))
         return found
 
     @property

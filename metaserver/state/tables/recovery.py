@@ -17,7 +17,7 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from ....fs.codec import decode, pack, unpack
+from ....fs.codec import decode, pack, unpack_stored
 from ....fs.ids import version_of
 from ....fs.messages.base import Message
 from ....fs.messages.locations import ServerAddress
@@ -87,7 +87,7 @@ class Recoveries:
     def last_backup_ns(self) -> int:
         """The wall-clock time of the last backup; 0: there was none."""
         packed = self._kv.get(keys.LAST_BACKUP)
-        return 0 if packed is None else int(unpack(packed))
+        return 0 if packed is None else int(unpack_stored(packed))
 
     def put_last_backup(self, wall_ns: int) -> None:
         self._kv.put(keys.LAST_BACKUP, pack(wall_ns))
@@ -106,7 +106,7 @@ class Terms:
         packed = self._kv.get(keys.numbered(keys.TERM, term)) if is_valid else None
         if packed is None:
             return None
-        name, last_index = unpack(packed)
+        name, last_index = unpack_stored(packed)
         return Position(term, name, last_index or self._totals.applied_index)
 
     def name(self, name: bytes) -> None:
@@ -224,7 +224,7 @@ class BackupPins:
         if pin is None or most <= 0:
             return []
         rows = islice(self._kv.scan(keys.numbered(keys.BACKUP_CHUNK, pin.index)), most)
-        lengths = {keys.last_number(key): unpack(packed) for key, packed in rows}
+        lengths = {keys.last_number(key): unpack_stored(packed) for key, packed in rows}
         for handle in lengths:
             self._kv.delete(_key(pin, handle))
         if len(lengths) < most:

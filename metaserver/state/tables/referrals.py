@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from functools import cached_property
 
-from ....fs.codec import convert, pack, unpack
+from ....fs.codec import convert, pack, unpack_stored
 from ....fs.messages.base import Message
 from ....fs.messages.referrals import MOVE_ID_BYTES, Coordinator, Location, Move, Phase
 from ....fs.messages.volumes import VolumeState
@@ -37,14 +37,16 @@ class VolumeStates:
     def get(self, root: int) -> StateRecord | None:
         is_possible = self.any and 0 < root <= keys.NUMBER_MAX
         packed = self._kv.get(keys.numbered(keys.VOLUME_STATE, root)) if is_possible else None
-        return None if packed is None else convert(StateRecord, unpack(packed))
+        return None if packed is None else convert(StateRecord, unpack_stored(packed))
 
     def of(self, root: int) -> VolumeState:
         record = self.get(root)
         return VolumeState.ACTIVE if record is None else record.state
 
     def all(self) -> Iterator[StateRecord]:
-        return (convert(StateRecord, unpack(one)) for _, one in self._kv.scan(keys.VOLUME_STATE))
+        return (
+            convert(StateRecord, unpack_stored(one)) for _, one in self._kv.scan(keys.VOLUME_STATE)
+        )
 
     def put(self, record: StateRecord) -> None:
         self._kv.put(keys.numbered(keys.VOLUME_STATE, record.root), pack(record))
@@ -64,11 +66,11 @@ class MoveRecords:
 
     def get(self, move: bytes) -> Move | None:
         packed = self._kv.get(keys.MOVE + move) if len(move) == MOVE_ID_BYTES else None
-        return None if packed is None else convert(Move, unpack(packed))
+        return None if packed is None else convert(Move, unpack_stored(packed))
 
     def all(self) -> list[Move]:
         """The oldest first."""
-        found = (convert(Move, unpack(packed)) for _, packed in self._kv.scan(keys.MOVE))
+        found = (convert(Move, unpack_stored(packed)) for _, packed in self._kv.scan(keys.MOVE))
         return sorted(found, key=lambda one: one.number)
 
     def open(self) -> list[Move]:

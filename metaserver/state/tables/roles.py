@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from functools import cached_property
 
-from ....fs.codec import convert, pack, unpack
+from ....fs.codec import convert, pack, unpack_stored
 from ....fs.ids import NO_SESSION
 from ....fs.messages.base import Message
 from ....fs.messages.volumes import OtherCluster, Role
@@ -35,13 +35,15 @@ class VolumeRoles:
     def get(self, root: int) -> RoleRecord:
         is_valid = 0 < root <= keys.NUMBER_MAX
         packed = self._kv.get(keys.numbered(keys.VOLUME_ROLE, root)) if is_valid else None
-        return RoleRecord(root) if packed is None else convert(RoleRecord, unpack(packed))
+        return RoleRecord(root) if packed is None else convert(RoleRecord, unpack_stored(packed))
 
     def of(self, root: int) -> Role:
         return self.get(root).role if self.restrict else Role.ACTIVE
 
     def all(self) -> Iterator[RoleRecord]:
-        return (convert(RoleRecord, unpack(one)) for _, one in self._kv.scan(keys.VOLUME_ROLE))
+        return (
+            convert(RoleRecord, unpack_stored(one)) for _, one in self._kv.scan(keys.VOLUME_ROLE)
+        )
 
     def put(self, record: RoleRecord) -> None:
         if record == self.get(record.root):

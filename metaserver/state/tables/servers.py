@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from ....fs.codec import decode, pack, unpack
+from ....fs.codec import decode, pack, unpack_stored
 from ....fs.messages.raft import Configuration
 from .. import keys
 from ..kv import KeyValue
@@ -38,7 +38,7 @@ class Servers:
     def generation(self, server: int) -> GenerationRecord:
         """The generation of a chunkserver; zeros if it has reported none."""
         packed = self._kv.get(keys.numbered(keys.GENERATION, server))
-        return GenerationRecord() if packed is None else GenerationRecord(*unpack(packed))
+        return GenerationRecord() if packed is None else GenerationRecord(*unpack_stored(packed))
 
     def put_generation(self, server: int, record: GenerationRecord) -> None:
         self._kv.put(keys.numbered(keys.GENERATION, server), pack(record))
@@ -66,7 +66,7 @@ class Servers:
     def all(self) -> Iterator[ServerRecord]:
         """Every server, by id."""
         for key, packed in self._kv.scan(keys.SERVER):
-            yield ServerRecord(keys.last_number(key), *unpack(packed))
+            yield ServerRecord(keys.last_number(key), *unpack_stored(packed))
 
 
 def is_replica_count_chosen(kv: KeyValue) -> bool:
@@ -82,7 +82,7 @@ def mark_replica_count_chosen(kv: KeyValue) -> None:
 def maintenance_windows(kv: KeyValue) -> dict[int, int]:
     """The remaining milliseconds of each server in maintenance, as last logged."""
     packed = kv.get(keys.MAINTENANCE)
-    return {} if packed is None else dict(unpack(packed))
+    return {} if packed is None else dict(unpack_stored(packed))
 
 
 def put_maintenance_windows(kv: KeyValue, windows: dict[int, int]) -> None:

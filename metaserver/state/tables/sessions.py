@@ -12,7 +12,7 @@ from collections.abc import Iterator
 import msgspec
 from msgspec.structs import replace
 
-from ....fs.codec import pack, unpack
+from ....fs.codec import pack, unpack_stored
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message, in_version_1, to_version_1, to_wire
 from ....fs.messages.modlog import Reintegrated
@@ -71,7 +71,7 @@ class Sessions:
         if not 0 < session <= keys.NUMBER_MAX:
             return None
         packed = self._kv.get(keys.numbered(keys.SESSION, session))
-        return None if packed is None else SessionRecord(session, *unpack(packed))
+        return None if packed is None else SessionRecord(session, *unpack_stored(packed))
 
     def machine(self, session: int) -> int:
         """The number of the machine of a session, if its access is limited; else 0."""
@@ -81,7 +81,7 @@ class Sessions:
     def find(self, nonce: bytes) -> int:
         """The live session that was opened with ``nonce``; 0: none."""
         packed = self._kv.get(keys.NONCE + nonce)
-        return 0 if packed is None else int(unpack(packed))
+        return 0 if packed is None else int(unpack_stored(packed))
 
     def add(self, record: SessionRecord) -> None:
         packed = pack(record[1:])
@@ -104,7 +104,7 @@ class Sessions:
         if not 0 < session <= keys.NUMBER_MAX:
             return None
         packed = self._kv.get(keys.numbered(keys.RETAINED, session))
-        return None if packed is None else int(unpack(packed)[0])
+        return None if packed is None else int(unpack_stored(packed)[0])
 
     def drop(self, record: SessionRecord, index: int) -> None:
         """Delete a session at this log index, and its slots unless they are retained."""
@@ -117,7 +117,7 @@ class Sessions:
             return
         self._kv.put(keys.numbered(keys.RETAINED, record.session), pack((machine, index)))
         retained = self._kv.scan(keys.RETAINED)
-        ended = [(end, key) for key, packed in retained if (end := unpack(packed)[1])]
+        ended = [(end, key) for key, packed in retained if (end := unpack_stored(packed)[1])]
         if len(ended) > RETAINED_SESSIONS_MAX:
             _, oldest = min(ended)
             self._kv.delete(oldest)
@@ -149,14 +149,14 @@ class Sessions:
         """Every live session with an id above ``after``, the oldest first."""
         start = keys.numbered(keys.SESSION, after) if after else b""
         for key, packed in self._kv.scan(keys.SESSION, start):
-            yield SessionRecord(keys.last_number(key), *unpack(packed))
+            yield SessionRecord(keys.last_number(key), *unpack_stored(packed))
 
     def slot(self, session: int, slot: int) -> SlotRecord | None:
         """The last request in a slot, or None when there was none."""
         if not 0 < session <= keys.NUMBER_MAX or not 0 <= slot < SESSION_SLOTS:
             return None
         packed = self._kv.get(keys.paired(keys.SLOT, session, slot))
-        return None if packed is None else SlotRecord(*unpack(packed))
+        return None if packed is None else SlotRecord(*unpack_stored(packed))
 
     def remember(
         self, session: int, slot: int, sequence: int, method: int, reply: CachedReply
@@ -176,4 +176,4 @@ class Sessions:
     def all_nonces(self) -> Iterator[tuple[bytes, int]]:
         """Every (nonce, session)."""
         for key, packed in self._kv.scan(keys.NONCE):
-            yield key[1:], unpack(packed)
+            yield key[1:], unpack_stored(packed)

@@ -6,7 +6,7 @@ The locks and the slots of such a session stay in their own tables.
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from ....fs.codec import pack, unpack
+from ....fs.codec import pack, unpack_stored
 from .. import keys
 from ..kv import KeyValue
 from ..records import SessionRecord
@@ -49,7 +49,7 @@ class SilentSessions:
     def open_inodes(self, session: int) -> list[int]:
         """The files that a silent session may have open."""
         packed = self._kv.get(keys.numbered(keys.SILENT_FILES, session))
-        return [] if packed is None else list(unpack(packed))
+        return [] if packed is None else list(unpack_stored(packed))
 
     def add(self, silent: SilentSession, open_inodes: list[int]) -> None:
         record, since_ns = silent
@@ -60,7 +60,7 @@ class SilentSessions:
     def leased_volumes(self, session: int) -> list[int]:
         """The roots of the volumes in which a silent session may have unsent changes."""
         packed = self._kv.get(keys.numbered(keys.SILENT_VOLUMES, session))
-        return [] if packed is None else list(unpack(packed))
+        return [] if packed is None else list(unpack_stored(packed))
 
     def set_leased_volumes(self, session: int, volumes: tuple[int, ...]) -> None:
         self._kv.put(keys.numbered(keys.SILENT_VOLUMES, session), pack(volumes))
@@ -89,5 +89,5 @@ class SilentSessions:
 
 
 def _unpacked(session: int, packed: bytes) -> SilentSession:
-    since_ns, *fields = unpack(packed)
+    since_ns, *fields = unpack_stored(packed)
     return SilentSession(SessionRecord(session, *fields), since_ns)

@@ -8,7 +8,7 @@ from functools import cached_property
 from itertools import islice
 from typing import NamedTuple
 
-from ....fs.codec import pack, unpack
+from ....fs.codec import pack, unpack_stored
 from ....fs.messages.tails import KeptTail
 from ....fs.replicated_limits import KEPT_TAILS_MAX
 from .. import keys
@@ -34,7 +34,9 @@ class TailTable:
     @cached_property
     def open(self) -> dict[int, TailRecord]:
         """The open tails by inode. Read only, and always the same object."""
-        records = (TailRecord(*unpack(packed)) for _, packed in self._kv.scan(keys.OPEN_TAIL))
+        records = (
+            TailRecord(*unpack_stored(packed)) for _, packed in self._kv.scan(keys.OPEN_TAIL)
+        )
         return {one.inode: one for one in records}
 
     def named(self, inode: int, token: int) -> TailRecord | None:
@@ -54,7 +56,7 @@ class TailTable:
         """See ``GetKeptTail``."""
         is_valid = 0 < token <= keys.NUMBER_MAX
         packed = self._kv.get(keys.numbered(keys.KEPT_TAIL, token)) if is_valid else None
-        number, *fields = (0,) if packed is None else unpack(packed)
+        number, *fields = (0,) if packed is None else unpack_stored(packed)
         return KeptTail(*fields) if number == inode else KeptTail()
 
     def note_kept(self, tail: TailRecord, kept: KeptTail) -> None:

@@ -10,7 +10,7 @@ The names are in ``trash_tree.py``. Names that were deleted before the migration
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from ....fs.codec import pack, unpack
+from ....fs.codec import pack, unpack_stored
 from .. import keys
 from ..effects import Context
 from ..kv import KeyValue
@@ -58,7 +58,7 @@ class Trash:
         self.tree = tree
         self.bins = bins
         self._of_volumes = {
-            keys.last_number(key): TrashRecord(*unpack(packed))
+            keys.last_number(key): TrashRecord(*unpack_stored(packed))
             for key, packed in kv.scan(keys.TRASH)
         }
 

@@ -16,7 +16,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ....fs.attributes import Attributes, Kind
-from ....fs.codec import decode, pack, unpack
+from ....fs.codec import decode, pack, unpack_stored
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message
 from ....fs.replicated_limits import NAME_MAX_BYTES
@@ -204,7 +204,7 @@ class Bins:
         packed = self._kv.get(key)
         if packed is None:
             return None
-        inode, change = unpack(packed)
+        inode, change = unpack_stored(packed)
         return _Preserved(decoded(inode), change)
 
     def _count(self, inode: int, more: int) -> int:
@@ -218,7 +218,7 @@ class Bins:
     def names_of(self, inode: int) -> int:
         """How many names an inode has in the trash."""
         packed = self._kv.get(_names_key(inode))
-        return 0 if packed is None else int(unpack(packed))
+        return 0 if packed is None else int(unpack_stored(packed))
 
     # --- reading
 
@@ -269,7 +269,7 @@ class Bins:
         prefix = keys.binned(record.epoch, keys.numbered(keys.LISTING, directory))
         after = keys.binned(record.epoch, keys.paired(keys.LISTING, directory, cookie))
         for key, packed in self._kv.scan(prefix, after):
-            inode, name = unpack(packed)
+            inode, name = unpack_stored(packed)
             yield Listed(keys.last_number(key), name, inode)
 
     def _live_ancestors(self, record: Bin, directory: int, cookie: int) -> Iterator[Listed]:
@@ -315,7 +315,7 @@ class Bins:
     def _find(self, epoch: int, directory: int, name: bytes) -> Dentry | None:
         key = keys.binned(epoch, keys.named(keys.DENTRY, directory, name))
         packed = self._kv.get(key)
-        return None if packed is None else Dentry(*unpack(packed))
+        return None if packed is None else Dentry(*unpack_stored(packed))
 
     def _forget_name(
         self, epoch: int, directory: int, name: bytes, dentry: Dentry, context: Context
@@ -344,7 +344,7 @@ class Bins:
             for key, packed in found:
                 self._kv.delete(key)
                 if key.startswith(prefix + keys.DENTRY):
-                    self._release(Dentry(*unpack(packed)), context)
+                    self._release(Dentry(*unpack_stored(packed)), context)
                 elif key.startswith(prefix + _LEADS):
                     self._kv.delete(_into_key(keys.last_number(key), record.epoch))
             swept += len(found)

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from ....fs.acl import ACCESS
 from ....fs.attributes import Kind
-from ....fs.codec import pack, unpack
+from ....fs.codec import pack, unpack_stored
 from ....fs.messages.clones import MARK_XATTR, UNFINISHED
 from ....fs.messages.modlog import Ancestor
 from ....fs.replicated_limits import NAME_MAX_BYTES
@@ -65,7 +65,7 @@ class TrashTree:
     def top(self, volume: int) -> TrashDirectory | None:
         """The parent of a volume's hourly directories; None: nothing was ever deleted in it."""
         packed = self._kv.get(records.hour_key(volume, records.TOP))
-        return None if packed is None else self._stored(unpack(packed))
+        return None if packed is None else self._stored(unpack_stored(packed))
 
     def directory(self, number: int) -> TrashDirectory | None:
         """A directory of the tree; None if its hourly directory is purged."""
@@ -79,7 +79,7 @@ class TrashTree:
         if len(name) > NAME_MAX_BYTES:
             return None
         packed = self._kv.get(records.key_in(directory, records.NAME, name))
-        return None if packed is None else TrashEntry(*unpack(packed))
+        return None if packed is None else TrashEntry(*unpack_stored(packed))
 
     def listing(self, directory: TrashDirectory, cookie: int) -> Iterator[tuple[bytes, TrashEntry]]:
         """The entries after ``cookie``, by cookie."""
@@ -105,7 +105,7 @@ class TrashTree:
         packed = self._kv.get(records.deleted_key(inode))
         if packed is None:
             return None
-        permissions, *others = unpack(packed)
+        permissions, *others = unpack_stored(packed)
         return Deleted(Permissions(*permissions), *others)
 
     def has_name(self, inode: int) -> bool:
@@ -137,11 +137,11 @@ class TrashTree:
         """The hourly directories of a volume, the oldest first."""
         prefix = keys.numbered(keys.TRASH_HOUR, volume)
         for _, packed in self._kv.scan(prefix, records.hour_key(volume, records.TOP)):
-            yield Hour(*unpack(packed))
+            yield Hour(*unpack_stored(packed))
 
     def _stored(self, number: int) -> TrashDirectory | None:
         packed = self._kv.get(records.directory_key(number))
-        return None if packed is None else TrashDirectory(*unpack(packed))
+        return None if packed is None else TrashDirectory(*unpack_stored(packed))
 
     def _permissions_of(self, inode: Inode) -> Permissions:
         acl = self._xattrs.of_name(inode, ACCESS)
@@ -310,7 +310,7 @@ class TrashTree:
         stem = name[:_STEM_MAX_BYTES]
         key = records.key_in(directory, records.VERSION, stem)
         packed = self._kv.get(key)
-        number = 1 if packed is None else unpack(packed) + 1
+        number = 1 if packed is None else unpack_stored(packed) + 1
         while self.find(directory, numbered := b"%s.~%d~" % (stem, number)) is not None:
             number += 1
         self._kv.put(key, pack(number))
@@ -398,7 +398,7 @@ class TrashTree:
                 self._kv.delete(key)
                 if key[records.TAG_AT : records.TAG_AT + 1] == records.NAME:
                     directory = keys.last_number(key[: records.TAG_AT])
-                    self._release(directory, TrashEntry(*unpack(packed)), context)
+                    self._release(directory, TrashEntry(*unpack_stored(packed)), context)
             most -= len(found)
             if most > 0:
                 self._kv.delete(records.directory_key(hour))

@@ -16,7 +16,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from ....fs.codec import pack, unpack
+from ....fs.codec import pack, unpack_stored
 from ....fs.errors import Code, TideError
 from ....fs.ids import ROOT
 from ....fs.messages.volumes import ROOT_VOLUME, Volume, VolumeState
@@ -67,8 +67,12 @@ class Volumes:
         packed = self._kv.get(keys.numbered(keys.VOLUME, number))
         if number != ROOT:
             assert packed is not None, f"volume {number} has no record"
-            return VolumeRecord(*unpack(packed))
-        found = VolumeRecord(ROOT, ROOT_VOLUME) if packed is None else VolumeRecord(*unpack(packed))
+            return VolumeRecord(*unpack_stored(packed))
+        found = (
+            VolumeRecord(ROOT, ROOT_VOLUME)
+            if packed is None
+            else VolumeRecord(*unpack_stored(packed))
+        )
         found.inodes = self._totals.inodes - self._totals.mounted_inodes
         found.stored_bytes = self._totals.stored_bytes - self._totals.mounted_bytes
         return found
@@ -91,7 +95,7 @@ class Volumes:
         """Return a volume with the usage that counts for its quota. The leader purges trash that
         does not fit into the rest of the quota."""
         packed = self._kv.get(keys.numbered(keys.TRASH, volume.root))
-        _, inodes, size = (None, 0, 0) if packed is None else unpack(packed)
+        _, inodes, size = (None, 0, 0) if packed is None else unpack_stored(packed)
         return replace(
             volume, inodes=volume.inodes - inodes, stored_bytes=volume.stored_bytes - size
         )

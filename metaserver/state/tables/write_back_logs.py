@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from ....fs.codec import pack, unpack
+from ....fs.codec import pack, unpack_stored
 from ....fs.errors import Code, TideError
 from ....fs.messages.modlog import Reintegrated
 from ....fs.replicated_limits import (
@@ -100,7 +100,7 @@ class WriteBackLogs:
         if not 0 < number <= keys.NUMBER_MAX:
             return None
         packed = self._kv.get(keys.numbered(keys.MODLOG, number))
-        return None if packed is None else WriteBackLogRecord(number, *unpack(packed))
+        return None if packed is None else WriteBackLogRecord(number, *unpack_stored(packed))
 
     def require(self, number: int) -> WriteBackLogRecord:
         """The log; INVALID when it has ended."""
@@ -201,7 +201,7 @@ class WriteBackLogs:
     def all(self) -> Iterator[WriteBackLogRecord]:
         """Every log."""
         for key, packed in self._kv.scan(keys.MODLOG):
-            yield WriteBackLogRecord(keys.last_number(key), *unpack(packed))
+            yield WriteBackLogRecord(keys.last_number(key), *unpack_stored(packed))
 
 
 def _summary_of(log: WriteBackLogRecord) -> _Summary:

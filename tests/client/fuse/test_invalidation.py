@@ -147,7 +147,9 @@ async def test_unordered_notifications_wait_until_all_replies_are_processed(
     acts = [
         lambda: leases.looked_up(ONE, ROOT, b"found", known(21, leases.epoch)),
         lambda: leases.created(ONE, ROOT, b"made", known(22, leases.epoch)),
-        lambda: leases.listed(ONE, ROOT, SimpleNamespace(inodes=[23], names={b"listed": 23})),
+        lambda: leases.listed(
+            ONE, ROOT, SimpleNamespace(inodes=[23], directories=[], names={b"listed": 23})
+        ),
     ]
     for act in acts:
         hears = trio.Event()
@@ -173,7 +175,7 @@ async def test_attributes_of_a_new_inode_are_not_cached(kernel, leases):
     assert leases.cached.has_name(ROOT, b"new")
     leases.changing([20])
     assert kernel.told == []
-    assert leases.admit_attributes(20, known(20))
+    assert leases.admit_attributes(ONE, 20, known(20))
     leases.changing([20, 20])
     assert kernel.told == [notify.invalidate_attributes(20)]
 

@@ -56,5 +56,11 @@ class Leased:
     def changing(self, inodes):
         self.told.append(("changing", *inodes))
 
+    def file_changed(self, inode):
+        self.changing((inode,))
+
+    def tracked(self, inodes):
+        return [inode for inode in inodes if inode in self.closed or inode in self.bytes]
+
     def names_changed(self, directory):
         self.told.append(("names changed", directory))

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from enum import Enum
 from itertools import count
 from typing import Any
+from weakref import WeakSet
 
 import trio
 from tidefs.client.fuse.directory_modes import serve
@@ -77,6 +78,22 @@ class _Notifier(KernelNotifier):
         await sent.wait()
 
 
+class _CatchUp(trio.abc.Instrument):
+    """Stands for the reactor: postponed work is done before any task but a thread runs."""
+
+    def __init__(self, dispatcher: Dispatcher) -> None:
+        self.threads: WeakSet[trio.lowlevel.Task] = WeakSet()
+        """The tasks of the kernel, which are not in the mount's process."""
+        self._postponed = dispatcher.postponed
+
+    def before_task_step(self, task: trio.lowlevel.Task) -> None:
+        postponed = self._postponed
+        if postponed.is_allowed and task not in self.threads:
+            if postponed.handles or postponed.removal:  # the calls of the loop are not counted
+                postponed.catch_up()
+            postponed.is_allowed = False
+
+
 class Connection:
     """Stands for the ``Device`` and the ``Callers`` of one mount."""
 
@@ -93,6 +110,9 @@ class Connection:
         self._pending: dict[int, tuple[Thread, trio.MemorySendChannel[bytes]]] = {}
         self._dispatcher = Dispatcher(self, vfs.counters, lambda _: None)
         self._dispatcher.nursery = self._dispatcher.outliving = nursery
+        self.postponed = self._dispatcher.postponed
+        self._catch_up = _CatchUp(self._dispatcher)
+        trio.lowlevel.add_instrument(self._catch_up)
         caches = _Notifier(self, self._dispatcher)
         serve(ServedMode(vfs, caches, self._dispatcher, leases=True, callers=self))
         nursery.start_soon(caches.send_forever)
@@ -104,6 +124,7 @@ class Connection:
         """Make the calling task a new thread."""
         thread = Thread(0 if self._sight is Sight.NOTHING else FIRST_THREAD + len(self._threads))
         self._threads[thread.id] = thread
+        self._catch_up.threads.add(trio.lowlevel.current_task())
         CURRENT.set(thread)
         return thread
 
@@ -133,6 +154,7 @@ class Connection:
         """Pass a request to the client."""
         length = IN_HEADER.size + len(body)
         request = IN_HEADER.pack(length, opcode, unique, node, 0, 0, pid, 0, 0) + body
+        self.postponed.is_allowed = True
         self._dispatcher.handle(memoryview(bytearray(request)), length)
 
     async def ask(self, opcode: Opcode, node: int, body: bytes) -> bytes:

@@ -179,6 +179,31 @@ class Program:
     async def read_pages(self) -> None:
         await self._check_pages("page", self._linux.read, os.O_RDONLY, os.O_RDWR)
 
+    async def reopen(self) -> None:
+        """Open, read and close a file, which usually needs no READ."""
+        linux, index = self._linux, self._random.randrange(PAGES)
+
+        async def number() -> int:
+            file = await linux.open(DATA, os.O_RDONLY)
+            found = await _number(linux.read(file, index))
+            await linux.close(file)
+            return found
+
+        register, what = self._registers[DATA, index], f"page {index} of a new open"
+        await register.read(what, number(), is_published=index not in STORED)
+
+    async def write_once(self) -> None:
+        """Write a page, and leave the file closed."""
+        linux = self._linux
+        index = self._random.choice([one for one in range(PAGES) if one not in STORED])
+        register, file = self._registers[DATA, index], await linux.open(DATA, os.O_WRONLY)
+        async with register.writing:
+            value = len(register.values)
+            await register.write(
+                value, linux.write(file, index, value.to_bytes(PAGESIZE, "little"))
+            )
+        await linux.close(file)
+
     async def load_pages(self) -> None:
         await self._check_pages("mapped page", self._linux.load, os.O_RDWR)
 
@@ -189,6 +214,7 @@ SUBJECTS = {
     "sizes": [Program.extend, *[Program.read_end] * 3],
     "mappings": [Program.write_page, *[Program.load_pages] * 3],
     "pages": [Program.write_page, Program.load_pages, *[Program.read_pages] * 2],
+    "opens": [Program.write_once, *[Program.reopen] * 12],
 }
 SUBJECTS["everything"] = [call for calls in SUBJECTS.values() for call in calls]
 
