@@ -47,7 +47,7 @@ def _random_access(trial: Trial, path: Path, size_mib: int) -> None:
                 write_all(file, piece(number, PAGE))
             os.fsync(file.fileno())
     with open(path, "rb", buffering=0) as file:
-        for number in trial.timer().each(range(timer.done)):
+        for number in trial.planned_timer(None).each(range(timer.done)):
             expect(os.pread(file.fileno(), PAGE, offsets[number]), piece(number, PAGE), path)
 
 

@@ -75,7 +75,7 @@ def directories(trial: Trial) -> None:
 def listing(trial: Trial) -> None:
     """List a directory with the attributes of its entries, like ``ls -l``."""
     paths = _paths(trial, trial.sizes.listed)
-    filling = trial.timer()
+    filling = trial.timer("filling")
     for path in filling.each(paths):
         _create(path)
     for row in trial.both_reads("ls_l"):

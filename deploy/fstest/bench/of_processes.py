@@ -19,7 +19,8 @@ def several_at_once(trial: Trial) -> None:
     sizes = trial.sizes
     with trial.row("mixed") as timer, ExitStack() as children:
         pipes = [_start(trial, worker, children) for worker in range(sizes.workers)]
-        timer.done = sum(map(_result, pipes))
+        timer.batch_sizes = list(map(_result, pipes))  # one batch for each worker
+        timer.done = sum(timer.batch_sizes)
         timer.is_cut = timer.done < sizes.workers * sizes.cycles
 
 
@@ -52,7 +53,9 @@ def _result(pipe: BinaryIO) -> int:
 
 
 def _cycles(trial: Trial, worker: int) -> int:
-    timer, directory = trial.timer(), trial.directory / f"worker{worker}"
+    plan = trial.plans.get("mixed")
+    timer = trial.planned_timer(None if plan is None else [plan[worker]])
+    directory = trial.directory / f"worker{worker}"
     directory.mkdir()
     for number in timer.each(range(trial.sizes.cycles)):
         path, content = directory / f"cycle{number}", piece(number * 31 + worker, 16 * KIB)

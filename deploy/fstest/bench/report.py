@@ -65,7 +65,10 @@ def as_json(places: Sequence[BenchDirectory], rows: Sequence[Row], rounds: int) 
     return {
         "version": __version__,
         "rounds": rounds,
-        "paths": [{"path": str(one.path), "label": one.label, "type": one.type} for one in places],
+        "paths": [
+            {"path": str(one.path), "label": one.label, "type": one.type, "remounted": remounted}
+            for one, remounted in zip(places, _remounted(places), strict=True)
+        ],
         "rows": [
             {
                 "name": row.name,
@@ -77,6 +80,14 @@ def as_json(places: Sequence[BenchDirectory], rows: Sequence[Row], rounds: int) 
         ],
         "geometric_mean": mean_ratio(rows),
     }
+
+
+def _remounted(places: Sequence[BenchDirectory]) -> list[bool]:
+    """For each place, whether it was remounted before any read."""
+    return [
+        any(one.caches is CacheState.REMOUNTED for row in place.samples.values() for one in row)
+        for place in places
+    ]
 
 
 def as_text(places: Sequence[BenchDirectory], rows: Sequence[Row], rounds: int) -> str:
@@ -109,9 +120,17 @@ def _notes(places: Sequence[BenchDirectory], rows: Sequence[Row], rounds: int) -
             f"ratio: above 1, {places[0].label} is faster. A row that was cold in only one"
             " directory has no ratio."
         )
+        if sum(remounted := _remounted(places)) == 1:
+            one, other = places if remounted[0] else places[::-1]
+            option = "--compare-remount" if remounted[0] else "--remount"
+            notes.append(
+                f"Only {one.label} was remounted, so only its first reads begin with a new client."
+                f" For a fair comparison, remount {other.label} too, with {option}."
+            )
     figures = [figure for row in rows for figure in row.figures]
     if any(figure.time_limited for figure in figures):
-        notes.append("*: the time limit shortened the workload.")
+        both = ", equally in both directories" if len(places) > 1 else ""
+        notes.append(f"*: the time limit shortened the workload{both}.")
     states = {figure.caches for figure in figures if figure.caches}
     notes += [f"{state}: {meaning}." for state, meaning in MEANINGS.items() if state in states]
     if any(state.is_cold for state in states):

@@ -1,7 +1,8 @@
 """Runs the cases in rounds, alternating between the directories, and divides the time."""
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from itertools import count
 from typing import NamedTuple
 
@@ -20,6 +21,8 @@ from .trial import Missing, Trial
 LIMIT_MIN_S = 0.05
 SHARE_MIN = 0.5
 """When the run is late, a row still gets this part of its even share of the duration."""
+PATIENCE = 2
+"""How many times the limit of a row the second directory may take for the work of the first."""
 PROBE_FILES = 64
 PROBE_S = 0.3
 PROGRESS_S = 2
@@ -45,6 +48,13 @@ def run_rounds(places: Sequence[BenchDirectory], plan: Plan, clock: Clock) -> in
         for place in places:
             place.removals_per_s = _removals_per_s(place, clock)
     shown_s = 0.0
+
+    def show_progress(step: str, place: BenchDirectory, *, is_due: bool) -> None:
+        nonlocal shown_s
+        if is_due or run.seconds() >= shown_s + PROGRESS_S:
+            shown_s = run.seconds()
+            echo(f"{shown_s:3.0f} s  {step}: {place.label}")
+
     for number in count(1):
         weight_left = weight * (1 if plan.rounds is None else plan.rounds - number + 1)
         for position, name in enumerate(plan.cases, 1):
@@ -52,13 +62,10 @@ def run_rounds(places: Sequence[BenchDirectory], plan: Plan, clock: Clock) -> in
             limit_s = (plan.duration_s - run.seconds()) / weight_left / len(places)
             limit_s = max(limit_s, share_s * SHARE_MIN if number == 1 else 0, LIMIT_MIN_S)
             weight_left -= CASES[name].weight
-            for place in places if number % 2 else reversed(places):
-                interruption.check()
-                if number == 1 or run.seconds() >= shown_s + PROGRESS_S:
-                    shown_s = run.seconds()
-                    step = f"round {number}, {position}/{len(plan.cases)} {name}"
-                    echo(f"{shown_s:3.0f} s  {step}: {place.label}")
-                run_case(place, CASES[name], plan.sizes, limit_s, clock)
+            step = f"round {number}, {position}/{len(plan.cases)} {name}"
+            in_turns = places if number % 2 else places[::-1]
+            begins = partial(show_progress, step, is_due=number == 1)
+            run_case(in_turns, CASES[name], plan.sizes, limit_s, clock, begins)
         is_late = run.seconds() * (number + 1) / number > plan.duration_s
         if number == plan.rounds or (plan.rounds is None and is_late):
             break
@@ -77,22 +84,52 @@ def _removals_per_s(place: BenchDirectory, clock: Clock) -> float:
     return creation.done / removal.seconds()
 
 
-def run_case(place: BenchDirectory, case: Case, sizes: Sizes, limit_s: float, clock: Clock) -> None:
-    """Run a case once in a new directory, and add the outcome of each row to the place."""
-    fitted = case.fitted(sizes, place.removals_per_s * limit_s)
-    with place.directory() as directory:
-        trial = Trial(directory, fitted, limit_s, clock, place.caches)
-        try:
-            with trial.attempt(*case.rows):
-                case.run(trial)
-        except WrongAnswerError as error:
-            raise Failure(Exit.FAILURE, f"the file system returned wrong data: {error}") from None
-        except FileNotFoundError as error:
-            message = f"{error.filename} disappeared during the run; check that it is still mounted"
-            raise Failure(Exit.FAILURE, message) from None
-    for row in case.rows:
-        if sample := trial.samples.get(row):
-            is_cut = sample.is_cut or fitted != sizes
-            place.samples.setdefault(row, []).append(sample._replace(is_cut=is_cut))
-        else:
-            place.missing[row] = trial.missing.get(row, Missing("needs a row that has no figure"))
+def run_case(
+    places: Sequence[BenchDirectory],
+    case: Case,
+    sizes: Sizes,
+    limit_s: float,
+    clock: Clock,
+    begins: Callable[[BenchDirectory], None] = lambda _: None,
+) -> None:
+    """Run a case once in one or two places, and add the outcome of each row to its place.
+
+    Both do the same work in each row, because a rate depends on the amount. The second repeats the
+    work of the first. If it is too slow for that, the first repeats the work of the second.
+    """
+    fitted = case.fitted(sizes, min(place.removals_per_s for place in places) * limit_s)
+
+    def run(place: BenchDirectory, plans: Mapping[str, list[int]], patience: float) -> Trial:
+        interruption.check()
+        begins(place)
+        with place.directory() as directory:
+            trial = Trial(directory, fitted, limit_s, clock, place.caches, plans, patience)
+            _run_trial(case, trial)
+        return trial
+
+    trials = [run(places[0], {}, 1)]
+    for other in places[1:]:
+        plans = trials[0].work()
+        trials.append(run(other, plans, PATIENCE))
+        done = trials[1].work()
+        if any(plans.get(name, work) != work for name, work in done.items()):
+            trials[0] = run(places[0], done, math.inf)
+    for place, trial in zip(places, trials, strict=True):
+        for row in case.rows:
+            if sample := trial.samples.get(row):
+                is_cut = sample.is_cut or fitted != sizes
+                place.samples.setdefault(row, []).append(sample._replace(is_cut=is_cut))
+            else:
+                reason = Missing("needs a row that has no figure")
+                place.missing[row] = trial.missing.get(row, reason)
+
+
+def _run_trial(case: Case, trial: Trial) -> None:
+    try:
+        with trial.attempt(*case.rows):
+            case.run(trial)
+    except WrongAnswerError as error:
+        raise Failure(Exit.FAILURE, f"the file system returned wrong data: {error}") from None
+    except FileNotFoundError as error:
+        message = f"{error.filename} disappeared during the run; check that it is still mounted"
+        raise Failure(Exit.FAILURE, message) from None

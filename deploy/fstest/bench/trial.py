@@ -1,7 +1,7 @@
 """One run of one case in one directory: its time limit, and the figures of its rows."""
 
 import errno
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -34,26 +34,42 @@ class Missing(NamedTuple):
 
 @dataclass
 class Trial:
-    """``directory`` is empty at the start. ``limit_s`` applies to each row."""
+    """``directory`` is empty at the start. ``limit_s`` applies to each row.
+
+    ``plans``: by the name of a timer, the work that it has done in another directory. Such a timer
+    does the same work, unless that takes more than ``patience`` times the limit.
+    """
 
     directory: Path
     sizes: Sizes
     limit_s: float
     clock: Clock
     caches: Caches
+    plans: Mapping[str, list[int]] = field(default_factory=dict)
+    patience: float = 1.0
+    timers: dict[str, Timer] = field(default_factory=dict)
     samples: dict[str, Sample] = field(default_factory=dict)
     missing: dict[str, Missing] = field(default_factory=dict)
 
-    def timer(self) -> Timer:
+    def timer(self, name: str) -> Timer:
         """Start a timer with the limit of a row."""
-        return Timer(self.clock, self.limit_s)
+        timer = self.timers[name] = self.planned_timer(self.plans.get(name))
+        return timer
+
+    def planned_timer(self, plan: list[int] | None) -> Timer:
+        """Start a timer whose work is not recorded."""
+        return Timer(self.clock, self.limit_s * (1 if plan is None else self.patience), plan)
+
+    def work(self) -> dict[str, list[int]]:
+        """The ``plans`` of a trial that repeats this one."""
+        return {name: timer.work for name, timer in self.timers.items() if timer.done}
 
     @contextmanager
     def row(self, name: str, caches: CacheState | None = None) -> Iterator[Timer]:
         """Time the block as a row. After an unsupported operation, the case continues."""
         if caches is None:
             settle(self.directory)
-        timer = self.timer()
+        timer = self.timer(name)
         with self.attempt(name):
             yield timer
             if timer.done:

@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.fstest.bench import contents, of_data, of_names, of_processes, of_tree, report
+from tidefs.deploy.fstest.bench import rounds as bench_rounds
 from tidefs.deploy.fstest.bench.caches import Caches, CacheState
 from tidefs.deploy.fstest.bench.cases import CASES
 from tidefs.deploy.fstest.bench.place import BenchDirectory
@@ -44,7 +45,7 @@ def place(tmp_path):
 
 
 def measure(place, case):
-    run_case(place, CASES[case], TINY, math.inf, RealClock())
+    run_case([place], CASES[case], TINY, math.inf, RealClock())
 
 
 def failing(number):
@@ -122,7 +123,7 @@ def test_slow_removal_reduces_the_files_and_marks_the_rows(place, monkeypatch):
     created = []
     monkeypatch.setattr(of_names, "_create", lambda path: created.append(path.touch()))
     place.removals_per_s = 0.1
-    run_case(place, CASES["files"], STANDARD, 50, SteppingClock(0))
+    run_case([place], CASES["files"], STANDARD, 50, SteppingClock(0))
     assert len(created) == 20
     assert place.samples["create_empty"][0].is_cut
 
@@ -152,3 +153,43 @@ def test_ratios_compare_medians_of_rows_with_like_caches(tmp_path):
     rows = report.rows_of(places, ["directories", "listing"])
     assert [row.ratio for row in rows] == [0.5, 8, None, None]
     assert report.mean_ratio(rows) == pytest.approx(2)
+
+
+@pytest.mark.parametrize("slow", ["first", "second"])
+@pytest.mark.parametrize("case", CASES)
+def test_both_directories_do_the_same_work_in_each_row(case, slow, tmp_path, monkeypatch):
+    places = [BenchDirectory(tmp_path, label, Caches()) for label in ("first", "second")]
+    clock, work, run_trial = SteppingClock(0), {}, bench_rounds._run_trial
+
+    def begins(place):
+        clock.step_s, clock.place = 0.4 if place.label == slow else 0.0001, place.label
+
+    def recorded(case, trial):
+        run_trial(case, trial)
+        work[clock.place] = trial.work()
+
+    monkeypatch.setattr(bench_rounds, "_run_trial", recorded)
+    sizes = replace(QUICK, files=20, listed=20, tree_files=60, cycles=20, stream_mib=24)
+    run_case(places, CASES[case], sizes, 1, clock, begins)
+    assert work["first"] == work["second"]
+    assert set(CASES[case].rows) <= set(work["first"])
+    cuts = [{row: one.is_cut for row, (one,) in place.samples.items()} for place in places]
+    assert cuts[0] == cuts[1]
+    assert any(cuts[0].values())
+
+
+def test_the_report_says_that_only_one_directory_was_remounted(tmp_path):
+    places = [BenchDirectory(tmp_path, label, Caches()) for label in "ab"]
+
+    def reports(*states):
+        for place, state in zip(places, states, strict=True):
+            place.samples = {row: [Sample(1, caches=state)] for row in CASES["listing"].rows}
+        rows = report.rows_of(places, ["listing"])
+        paths = report.as_json(places, rows, 1)["paths"]
+        return report.as_text(places, rows, 1), [path["remounted"] for path in paths]
+
+    text, remounted = reports(CacheState.DROPPED, CacheState.REMOUNTED)
+    assert remounted == [False, True]
+    assert "Only b was remounted" in text
+    assert "remount a too, with --remount" in text
+    assert "Only" not in reports(CacheState.REMOUNTED, CacheState.REMOUNTED)[0]
