@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 import trio
 from tidefs.chunkserver.storage.chunk_format import unpack_header
+from tidefs.chunkserver.storage.scrub import SCRUB
 from tidefs.client.modlog.log import WriteBackLog
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CLOCK_DRIFT_PARTS
@@ -272,9 +273,10 @@ class Server(Process):
         return [path for path in self.disk.paths() if path.startswith("chunks/")]
 
     def chunk_files(self) -> list[tuple[str, bytes]]:
-        """The path and data of each stored chunk, provided that the disk has no unsynced writes.
+        """The path and data of each stored chunk, provided that no chunk has unsynced writes.
         Chunks whose checksums are only in the server's memory are omitted."""
-        if any(inode.dirty for inode in self.disk._files.values()):
+        files = self.disk._files.items()
+        if any(inode.dirty for path, inode in files if path != SCRUB):  # that is never synced
             return []
         found = []
         for path, inode in sorted(self.disk._files.items()):
