@@ -109,19 +109,22 @@ class Inventory:
         known = table.index, table.unindexed, table.installing, self._checkpointer.pinned
         return not any(handle in some for some in known) and not table.files.is_missing(handle)
 
-    async def load(self, handle: ChunkHandle) -> None:
-        """Read the header of a chunk, unless that was done since the start."""
+    async def load(self, handle: ChunkHandle) -> bool:
+        """Read the header of a chunk, unless that was done since the start. Returns whether this
+        call has found the index file wrong."""
         table = self._table
         if handle in table.unindexed:
             await self._index(handle, self._crashed)
         elif handle in table.unverified:
             entry = await self._read_entry(handle)
             if handle not in table.unverified:
-                return  # another task has verified or deleted it
+                return False  # another task has verified or deleted it
             if entry is not None and entry.agrees_with(table.index[handle]):
                 table.add(handle, entry)
             else:
                 await self._correct(handle)
+                return True
+        return False
 
     async def _correct(self, handle: ChunkHandle) -> None:
         table = self._table

@@ -9,6 +9,7 @@ from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle
 from ...fs.limits import CHUNK_BYTES, MIB
 from .chunk import DamagedError
+from .chunk_format import HEADER_OFFSET
 from .store import Store
 
 PIECE_BYTES = 1 * MIB
@@ -27,7 +28,9 @@ async def damaged_blocks(
     ``pause`` is awaited after each piece, with its length. Raises NO_CHUNK or DEVICE_ERROR.
     """
     damaged: list[int] = []
-    await store.inventory.load(ChunkHandle(handle))
+    is_wrong = await store.inventory.load(ChunkHandle(handle))
+    if is_wrong and store.entry(handle) is None:
+        return [HEADER_OFFSET]
     try:
         await store.check_header(handle)
     except DamagedError as error:
