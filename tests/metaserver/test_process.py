@@ -224,7 +224,9 @@ def test_foreign_directory_is_refused(tmp_path):
 
 async def test_descriptor_limit_is_raised_to_the_hard_limit(tmp_path):
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (256, hard))  # inherited by the server
+    low = max(map(int, os.listdir("/proc/self/fd"))) + 64  # this process needs some, too
+    assert low < hard
+    resource.setrlimit(resource.RLIMIT_NOFILE, (low, hard))  # inherited by the server
     try:
         process = start(tmp_path)
     finally:

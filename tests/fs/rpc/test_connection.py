@@ -409,7 +409,7 @@ def test_a_field_that_the_other_side_does_not_know(rate):
     ends.flow()
     assert [asked.request for asked in ends.asked] == [BEAT]
     assert to_wire(Grown(10, 5, rate=rate)) == (
-        (10, 5) if rate == 0 else (10, 5, 0, None, 0, False, 5)
+        (10, 5) if rate == 0 else (10, 5, 0, None, 0, False, 0, (), 5)
     )
 
 

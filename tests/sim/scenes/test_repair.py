@@ -1,5 +1,6 @@
 """Re-replication on disks of limited speed: its rate, its order and its progress."""
 
+import math
 from collections import Counter
 
 import pytest
@@ -124,7 +125,7 @@ def test_small_chunks_overlap_and_cost_the_target_two_syncs_each(copies):
         target.disk.wait_for_device = serve
         await until(lambda: len(ended) == chunks)
         assert max(requests) >= 16
-        assert len(requests) <= 2 * chunks
+        assert len(requests) <= 2 * chunks + 1  # all share the sync of the journal for the index
 
     play(scene, chunkservers=3, replicas=3)
 
@@ -143,9 +144,11 @@ def test_chunks_that_lose_a_second_replica_overtake_the_repair(copies):
         counts, earlier = Counter(replica_counts(stage).values()), len(begun)
         assert counts[2] > counts[1] >= 10
         await until(lambda: min(replica_counts(stage).values()) == 2, 0.5)
-        sources = [count for _, _, count in begun[earlier:]]
-        assert sources[0] == 1
-        assert sources == sorted(sources)
+        urgent, others = (
+            [at_s for at_s, _, count in begun[earlier:] if count == sources] for sources in (1, 2)
+        )
+        # Copies that are ordered together begin in any order, within a round trip.
+        assert max(urgent) <= min(others, default=math.inf) + 0.01
 
     play(scene, chunkservers=5, replicas=3)
 
