@@ -41,6 +41,7 @@ import trio
 from msgspec.structs import replace
 
 from ...fs.attributes import Kind
+from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import (
     KERNEL_BARRIER_POLL_MS,
@@ -263,6 +264,18 @@ class KernelCoherence:
         """The data version of the pages that the kernel may have of a file: MIXED, or None if
         none."""
         return MIXED if inode in self._dropping else self._inodes.get(inode, NOTHING).pages
+
+    def store_pages(self, inode: int, version: int, data: Buffer) -> bool:
+        """Put a whole file into the page cache, if the kernel has none of its pages. The file must
+        not be open: STORE waits for locked pages, and only a request on a handle keeps one locked
+        (fs/fuse/dev.c, ``fuse_notify_store``). It also raises the size."""
+        record = self._inodes[inode]
+        if record.has_pages or record.pages is not None or not self._kernel.can_store:
+            return False
+        record.has_pages, record.pages = True, version
+        record.sent_version, record.sent_size = version, len(data)
+        self._kernel.send(notify.store(inode, 0, len(data)), memoryview(data))
+        return True
 
     def has_other_pages(self, inode: int, version: int) -> bool:
         """Whether the kernel may have pages of a file from another data version."""

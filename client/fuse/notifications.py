@@ -133,6 +133,10 @@ Commit b46e09667411 ("fuse: enable large folios", for Linux 7.4) has no flag in 
 ``fuse_init_file_inode``. One page in any of these would split each read(2) or write(2) into pages
 (fs/fuse/file.c, ``fuse_direct_io``), and neither would be atomic. So a mount can only warn."""
 
+STORING_KERNEL_MIN = 6, 11
+"""Earlier kernels may leave old memory in the rest of a page that STORE has filled up to the end of
+the file (CVE-2024-44947), where a mapping must have zeros."""
+
 UNMOUNTED = (errno.ENOTCONN, errno.ENODEV, errno.EBADF)
 
 _UNREADABLE = memoryview(mmap.mmap(-1, 1, prot=0))
@@ -178,6 +182,7 @@ class KernelNotifier:
         <= UNORDERED_NOTIFY_KERNELS[1]
     )
     has_single_pages = linux_version(os.uname().release) <= SINGLE_PAGE_KERNEL_MAX
+    can_store = linux_version(os.uname().release) >= STORING_KERNEL_MIN
 
     def __init__(self, device: int, dispatcher: Dispatcher, mode: int = 0) -> None:
         """``mode`` is the number of the consistency mode to which all notifications apply
@@ -219,7 +224,7 @@ class KernelNotifier:
         (``fuse_notify_store`` in fs/fuse/), so STORE of an unreadable last byte fails with EFAULT
         after it has raised the size, and changes no page.
         """
-        store = notify.store_byte(inode, size - 1)
+        store = notify.store(inode, size - 1, 1)
         await self.send_from_thread([store], partial(self.send, data=_UNREADABLE))
 
     async def expire_entry(self, parent: int, name: bytes) -> None:

@@ -4,16 +4,22 @@ The reader of such a file sends no READ, so the mount sees only OPEN, FLUSH and 
 needs to know of the open. It is therefore only an entry in ``handles`` at first. The driver calls
 ``settle`` before anything else happens in the mount (`client/fuse/postponed.py`), which makes it an
 ordinary open under a lease. So no recall, expiry, keep-alive or takeover ever meets such an open.
+
+A small prefetched file is put into the page cache at its open. A READ would cost more, and the kernel
+would request the attributes again after it, for their atime (fs/fuse/file.c, ``fuse_readpages_end``).
 """
 
 import os
 
 from ...fs.attributes import Attributes
+from ...fs.limits import CACHE_BLOCK_BYTES
+from ..file_io.file import File
 from ..servers.open_gate import OpenGate
 from .core import Core
-from .interface import Opened
+from .interface import LeasedCaches, Opened
 from .paged_files import PagedFiles
 
+STORED_MAX_BYTES = CACHE_BLOCK_BYTES
 _UNUSUAL = os.O_ACCMODE | os.O_TRUNC | os.O_APPEND | os.O_DIRECT
 
 
@@ -30,6 +36,7 @@ class CachedOpens:
         self._files = core.files
         self._metadata = core.metadata
         self._open_files = core.open_files
+        self._prefetch = core.content_prefetch
 
     def open(self, inode: int, flags: int) -> Opened | None:
         """Open a file for reading. Returns None if that needs ``FileSystem.open``."""
@@ -41,10 +48,15 @@ class CachedOpens:
         if (file is not None and not file.is_at_rest) or inode in self._files.errors.inodes:
             return None
         version = kernel.pages_version(inode)
-        cached = None if version is None else metadata.attributes.get_valid(inode)
-        if cached is None or cached.attributes.data_version != version:
+        if version is None and inode not in self._prefetch.unused:
             return None
-        if not cached.attributes.links or (file is not None and file.version != version):
+        cached = metadata.attributes.get_valid(inode)
+        if cached is None or not cached.attributes.links:
+            return None
+        current = cached.attributes.data_version
+        if version not in (None, current) or (file is not None and file.version != current):
+            return None
+        if version is None and not (file is not None and self._store(kernel, file)):
             return None
         is_due = metadata.atime_updates.is_due(cached.attributes, self._clock.wall_ns())
         if is_due and not flags & os.O_NOATIME:
@@ -52,6 +64,15 @@ class CachedOpens:
         handle = self._open_files.handles.reserve()
         self.handles[handle] = cached.attributes, flags
         return Opened(handle, True, False)
+
+    def _store(self, kernel: LeasedCaches, file: File) -> bool:
+        """Give a prefetched file to the kernel, if it is small and still in memory."""
+        if not (0 < file.size <= STORED_MAX_BYTES and file.data.valid.covers(0, file.size)):
+            return False
+        if not kernel.store_pages(file.inode, file.version, file.data.get(0, file.size)):
+            return False
+        self._prefetch.hit(file.inode)
+        return True
 
     def settle(self) -> None:
         """Make all these opens ordinary ones. The lease need not be valid any more: it was at the

@@ -412,6 +412,11 @@ class LeasedCaches(Protocol):
         version (or MIXED)."""
         ...
 
+    def store_pages(self, inode: int, version: int, data: Buffer) -> bool:
+        """Give the kernel the whole data of a file that is not open. Returns False if it cannot
+        take the data."""
+        ...
+
     def invalidate_pages(self, inode: int, /) -> None:
         """Start to invalidate all pages of a file."""
         ...

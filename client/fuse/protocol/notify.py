@@ -32,9 +32,10 @@ def invalidate_pages(inode: int, offset: int = 0, length: int = 0) -> bytes:
     return _inval_inode(inode, offset, length)
 
 
-def store_byte(inode: int, offset: int) -> bytes:
-    """Store one byte in the page cache (struct fuse_notify_store_out). The byte must follow."""
-    return s.STORE.pack(s.STORE.size + 1, Notification.STORE, _NO_REQUEST, inode, offset, 1)
+def store(inode: int, offset: int, length: int) -> bytes:
+    """Store data in the page cache (struct fuse_notify_store_out). The data must follow."""
+    size = s.STORE.size + length
+    return s.STORE.pack(size, Notification.STORE, _NO_REQUEST, inode, offset, length)
 
 
 def invalidate_name(parent: int, name: bytes) -> bytes:

@@ -23,6 +23,9 @@ class Leased:
     def note_pages(self, inode, version):
         self.bytes[inode] = version
 
+    def store_pages(self, inode, version, data):
+        return False
+
     def invalidate_pages(self, inode):
         self.told.append(("forget bytes", inode))
         del self.bytes[inode]
