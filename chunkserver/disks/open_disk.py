@@ -299,8 +299,14 @@ class _MonitoredFile:
     def _read_failed(self, error: TideError) -> None:
         self._disk.read_failed(self._path, error)
 
-    def read_nowait(self, offset: int, length: int) -> Buffer | None:
-        return self._disk.call(self._read_failed, self._file.read_nowait, offset, length)
+    def read_nowait(self, offset: int, length: int, *, may_wait: bool = True) -> Buffer | None:
+        read = (
+            self._file.read_nowait if may_wait else partial(self._file.read_nowait, may_wait=False)
+        )
+        return self._disk.call(self._read_failed, read, offset, length)
+
+    def prefetch(self, offset: int, length: int) -> bool:
+        return self._file.prefetch(offset, length)
 
     def read_into_nowait(self, buffer: memoryview, offset: int, following: Iterable[int]) -> bool:
         read = self._file.read_into_nowait

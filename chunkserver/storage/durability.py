@@ -42,7 +42,7 @@ JOURNAL_MAX_BYTES = 256 * MIB
 OVERLAY_TARGET_BYTES = 16 * MIB
 OVERLAY_MAX_BYTES = 64 * MIB
 APPLY_BYTES_PER_TURN = 4 * MIB
-EARLY_SYNC_BLOCKS = 8 * MIB // BLOCK_BYTES
+EARLY_SYNC_BLOCKS = 4 * MIB // BLOCK_BYTES
 """So much unsynced data of a chunk is synced while more arrives, or the disk would be idle until
 fsync(2). Starting the write-back would not suffice: a device with a write cache does most of its
 work at the flush."""

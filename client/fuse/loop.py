@@ -14,6 +14,7 @@ from ..servers.counters import Counters
 from .device import Device, UnmountedError
 from .dispatch import Dispatcher
 from .protocol.negotiation import MESSAGE_MAX_BYTES
+from .protocol.requests import PID
 
 BATCH_REQUESTS = 128
 """The number of requests answered before other tasks run: about a millisecond of work."""
@@ -32,6 +33,8 @@ class Loop:
         self._device = device
         self._spare: list[memoryview] = []
         self._busy_poll = BusyPoll(trio.current_time)
+        self._waiter = 0
+        """The thread of the last request that was the first to wait."""
         self._reading = trio.CancelScope()
         self._stopped = trio.Event()
         self._resumed: trio.Event | None = None
@@ -100,7 +103,10 @@ class Loop:
                 if handle(buffer, length):
                     buffer = into[0] = self._take()
                 if was_idle and waiting:
-                    return True  # the only caller, probably, now waits for its reply
+                    request = next(iter(waiting.values()))
+                    before, self._waiter = self._waiter, request.header[PID]
+                    if before == self._waiter:
+                        return True  # the only caller, probably, now waits for its reply
             return True
         finally:
             self._release_buffer(buffer)

@@ -57,6 +57,7 @@ from ...fs.messages.locations import ChunkLocation, ServerAddress
 from ...fs.messages.meta import Layout, ReportFailure
 from ...fs.ports import Ports
 from ...fs.ports.happy_eyeballs import AllFailedError, first_success
+from ...fs.ports.rounds import at_end_of_round
 from ...fs.round_trip import FIRST_CALL_ROUND_TRIPS
 from ...fs.rpc.backoff import Backoff
 from ...fs.rpc.peer import Mutation, Peer
@@ -269,11 +270,11 @@ class ChunkClient:
             if not self._cached.cache.is_bypassed:
                 return None
         began_ns = self._meter.begin()
-        local_data = self._local.read(location.handle, version, offset, length)
-        if local_data is not None:
-            if began_ns is not None:
-                self._meter.end(began_ns, LOCAL_READ, location.handle, len(local_data))
-            return resolved(lambda: _exactly(length, memoryview(local_data)))
+        wanted = location.handle, version, offset, length
+        if (local_data := self._local.read(*wanted, may_wait=False)) is not None:
+            return resolved(partial(self._read_locally, local_data, wanted, began_ns))
+        if self._local.prefetch(location.handle, offset, length):
+            return self._read_after_round(wanted, began_ns)
         replica = self._in_order(location)[0] if location.replicas else None
         peer = None if replica is None else self._connections.now(replica)
         if replica is None or peer is None:
@@ -299,6 +300,29 @@ class ChunkClient:
         )
         peer.post(request, timeout_ms=timeout_ms, done=self._meter.timed(request, (), completed))
         return result.add_step(lambda data: _exactly(length, data), None)
+
+    def _read_locally(
+        self, data: Buffer | None, wanted: tuple[int, int, int, int], began_ns: int | None
+    ) -> Sequence[Buffer]:
+        handle, _, _, length = wanted
+        if data is None:
+            raise TideError(Code.UNAVAILABLE, f"the file of chunk {handle:016x} lacks the data")
+        if began_ns is not None:
+            self._meter.end(began_ns, LOCAL_READ, handle, len(data))
+        return _exactly(length, memoryview(data))
+
+    def _read_after_round(
+        self, wanted: tuple[int, int, int, int], began_ns: int | None
+    ) -> Future[Sequence[Buffer]]:
+        """Wait for the disk only when all reads of this round have been requested from it."""
+        result: Future[Buffer | None] = Future()
+
+        def finish() -> None:
+            result.resolve(self._local.read(*wanted))
+
+        if not at_end_of_round(finish):
+            finish()
+        return result.add_step(lambda data: self._read_locally(data, wanted, began_ns), None)
 
     def _locate(self, peer: Peer, location: ChunkLocation, version: int) -> None:
         """Ask a server on this machine where the file of a chunk is."""

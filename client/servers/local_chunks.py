@@ -44,7 +44,13 @@ class _LocalChunk(NamedTuple):
     length: int
     sums: "array[int]"
 
-    def read(self, offset: int, length: int) -> Buffer | None:
+    def prefetch(self, offset: int, length: int) -> bool:
+        begin = offset - offset % BLOCK_BYTES
+        return self.file.prefetch(
+            self.start + begin, blocks_below(offset + length) * BLOCK_BYTES - begin
+        )
+
+    def read(self, offset: int, length: int, may_wait: bool) -> Buffer | None:
         """Read a range, short at the end of the chunk. Returns None if the chunkserver must serve
         it."""
         end = min(offset + length, self.length)
@@ -53,7 +59,7 @@ class _LocalChunk(NamedTuple):
         first, stop = offset // BLOCK_BYTES, blocks_below(end)
         begin = first * BLOCK_BYTES
         wanted = min(stop * BLOCK_BYTES, self.length) - begin
-        found = self.file.read_nowait(self.start + begin, wanted)
+        found = self.file.read_nowait(self.start + begin, wanted, may_wait=may_wait)
         if found is None or len(found) < wanted or stop > len(self.sums):
             return None
         content = memoryview(found)
@@ -77,9 +83,11 @@ class LocalChunks:
         self._checks = 0
         self._opened = trio.Event()
 
-    def read(self, handle: int, version: int, offset: int, length: int) -> Buffer | None:
+    def read(
+        self, handle: int, version: int, offset: int, length: int, *, may_wait: bool = True
+    ) -> Buffer | None:
         """Read from a chunk of a file at this data version. None: the chunkserver must serve the
-        read."""
+        read. ``may_wait``: see ``File.read_nowait``."""
         chunk = self._chunks.get(handle)
         if chunk is None:
             return None
@@ -88,10 +96,15 @@ class LocalChunks:
             return None
         self._chunks.move_to_end(handle)
         try:
-            return chunk.read(offset, length)
+            return chunk.read(offset, length, may_wait)
         except TideError:
             self.forget(handle)
             return None
+
+    def prefetch(self, handle: int, offset: int, length: int) -> bool:
+        """Ask a fast disk for the blocks of a range. Returns whether ``read`` will wait."""
+        chunk = self._chunks.get(handle)
+        return chunk is not None and chunk.prefetch(offset, length)
 
     def is_wanted(self, handle: int) -> bool:
         """Count a read from a local server, and return whether to locate the chunk's file. Failed

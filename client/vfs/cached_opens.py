@@ -5,8 +5,8 @@ needs to know of the open. It is therefore only an entry in ``handles`` at first
 ``settle`` before anything else happens in the mount (`client/fuse/postponed.py`), which makes it an
 ordinary open under a lease. So no recall, expiry, keep-alive or takeover ever meets such an open.
 
-A small prefetched file is put into the page cache at its open. A READ would cost more, and the kernel
-would request the attributes again after it, for their atime (fs/fuse/file.c, ``fuse_readpages_end``).
+A small prefetched file is put into the page cache at its open. A READ would cost as much, and the
+kernel would request the attributes again after it (fs/fuse/file.c, ``fuse_invalidate_atime``).
 """
 
 import os
@@ -48,15 +48,14 @@ class CachedOpens:
         if (file is not None and not file.is_at_rest) or inode in self._files.errors.inodes:
             return None
         version = kernel.pages_version(inode)
-        if version is None and inode not in self._prefetch.unused:
-            return None
-        cached = metadata.attributes.get_valid(inode)
+        has_data = version is not None or inode in self._prefetch.unused
+        cached = metadata.attributes.get_valid(inode) if has_data else None
         if cached is None or not cached.attributes.links:
             return None
         current = cached.attributes.data_version
-        if version not in (None, current) or (file is not None and file.version != current):
+        if file is not None and file.version != current:
             return None
-        if version is None and not (file is not None and self._store(kernel, file)):
+        if version != current and not (version is None and file and self._store(kernel, file)):
             return None
         is_due = metadata.atime_updates.is_due(cached.attributes, self._clock.wall_ns())
         if is_due and not flags & os.O_NOATIME:

@@ -33,8 +33,14 @@ class DiskSpace(NamedTuple):
 class File(Protocol):
     """One open file. Offsets and lengths are in bytes."""
 
-    def read_nowait(self, offset: int, length: int) -> Buffer | None:
-        """Read bytes, fewer at the end of the file; None when they must be read from the device."""
+    def read_nowait(self, offset: int, length: int, *, may_wait: bool = True) -> Buffer | None:
+        """Read bytes, fewer at the end of the file; None when they must be read from the device.
+        With ``may_wait``, a device that is fast enough to block the event loop is used."""
+        ...
+
+    def prefetch(self, offset: int, length: int) -> bool:
+        """Ask the device for a range, if ``read_nowait`` would wait for it. Returns whether it
+        would."""
         ...
 
     def read_into_nowait(self, buffer: memoryview, offset: int, following: Iterable[int]) -> bool:

@@ -155,13 +155,14 @@ class RealFile:
         self._in_threads = 0
         self._closing = False
 
-    def read_nowait(self, offset: int, length: int) -> Buffer | None:
+    def read_nowait(self, offset: int, length: int, *, may_wait: bool = True) -> Buffer | None:
         is_large = length >= REUSED_MIN_BYTES
         buffer = unzeroed(length) if is_large else self._device.scratch[:length]
         try:
             count = self._read_cached(buffer, offset)
-            if not self._is_all(offset, count, length) and self._device.reads.inline(length):
-                count = self._device.reads.measure(os.preadv, self._descriptor, [buffer], offset)
+            reads = self._device.reads
+            if may_wait and not self._is_all(offset, count, length) and reads.inline(length):
+                count = reads.measure(os.preadv, self._descriptor, [buffer], offset)
         except OSError as error:
             self._fail(error, "reading")
         if not self._is_all(offset, count, length):
@@ -169,6 +170,11 @@ class RealFile:
         if length >= STREAM_MIN_BYTES:
             self._read_ahead(offset, length)
         return buffer[:count] if is_large else bytes(buffer[:count])
+
+    def prefetch(self, offset: int, length: int) -> bool:
+        if is_fast := self._device.reads.inline(length):
+            self._will_read(offset, length)
+        return is_fast
 
     def read_into_nowait(self, buffer: memoryview, offset: int, following: Iterable[int]) -> bool:
         length = len(buffer)

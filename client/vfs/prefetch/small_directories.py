@@ -1,7 +1,9 @@
 """Selects all files of a small directory for a program that reads them in no predictable order.
 
 An interpreter that imports a package is such a program. The evidence is two misses in a row in one
-directory, which a random reader of a large data set rarely has. Nothing here waits.
+directory, which a random reader of a large data set rarely has. A larger directory that fits
+the window is selected when the misses in a row have cost about as much as all its files will.
+Nothing here waits.
 """
 
 from __future__ import annotations
@@ -20,6 +22,8 @@ from .tree_order import PrefetchWindow, entries_of
 WAIT_MS, WAIT_ROUND_TRIPS = 2 * QUEUE_MS, 4
 """The files that could not be requested within the sum of these are dropped. The rate of the link
 then limits the program, and unneeded files would only delay it."""
+FILES_PER_MISS = 16
+"""In a larger directory, each miss justifies the prefetch of this many files."""
 
 
 class SmallDirectories:
@@ -40,6 +44,7 @@ class SmallDirectories:
         self._window = window
         self._size_of = size_of
         self._repetitions = Repetitions(backend.clock)
+        self._window_bytes = size_max
         self._credit = self._size_max = min(size_max, PREFETCHED_DIRECTORY_MAX_BYTES)
         self._renewed_ns = 0
         """When the credit is full again, even without hits."""
@@ -61,28 +66,39 @@ class SmallDirectories:
         is_same = directory == self._directory and now_ns < self._pauses_ns
         self._directory, self._misses = directory, self._misses + 1 if is_same else 1
         self._pauses_ns = now_ns + PREFETCH_PAUSE_MS * NS_PER_MS
-        if self._misses != 2 or self._window.is_random:
+        cached = self._metadata.attributes.get_valid(directory)
+        entries = 0 if cached is None else cached.attributes.size
+        if self._misses == 2 and 0 < entries <= SMALL_DIRECTORY_ENTRIES:
+            files = self._on_credit(directory, now_ns)
+        elif self._misses == entries // FILES_PER_MISS > SMALL_DIRECTORY_ENTRIES // FILES_PER_MISS:
+            files = self._files_of(directory, self._window_bytes)
+            is_fitting = 0 < sum(map(self._size_of, files)) <= self._window_bytes
+            files = files if is_fitting and self._repetitions.allows(directory) else []
+        else:
             return False
-        if now_ns >= self._renewed_ns:
-            self._credit = self._size_max
-        files = self._files_of(directory)
-        size = sum(map(self._size_of, files))
-        if not 0 < size <= self._credit or not self._repetitions.allows(directory):
-            return False
-        self._credit -= size
-        self._renewed_ns = now_ns + MEMORY_MS * NS_PER_MS
         timeout_ms = self._meta.round_trip().timeout_ms(WAIT_MS, WAIT_ROUND_TRIPS)
         files.sort(key=lambda one: one.size)  # each saves one round trip, whatever its size
         self._waiting[:0] = [(one, now_ns + timeout_ms * NS_PER_MS) for one in files]
-        return True
+        return bool(files)
 
-    def _files_of(self, directory: int) -> list[Attributes]:
-        """The files of a directory, if it is small."""
-        cached = self._metadata.attributes.get_valid(directory)
-        if cached is None or cached.attributes.size > SMALL_DIRECTORY_ENTRIES:
+    def _on_credit(self, directory: int, now_ns: int) -> list[Attributes]:
+        """The files of a small directory, if earlier guesses have left credit for them."""
+        if self._window.is_random:
             return []
+        if now_ns >= self._renewed_ns:
+            self._credit = self._size_max
+        files = self._files_of(directory, self._size_max)
+        size = sum(map(self._size_of, files))
+        if not 0 < size <= self._credit or not self._repetitions.allows(directory):
+            return []
+        self._credit -= size
+        self._renewed_ns = now_ns + MEMORY_MS * NS_PER_MS
+        return files
+
+    def _files_of(self, directory: int, size_max: int) -> list[Attributes]:
+        """The files of a directory, if they have at most this total size."""
         files = [one for one in entries_of(self._metadata, directory) if one.kind is Kind.FILE]
-        return files if sum(one.size for one in files) <= self._size_max else []
+        return files if sum(one.size for one in files) <= size_max else []
 
     def take(self, space: int, count_max: int) -> list[Attributes]:
         """The next files to prefetch, of at most this total size. They enter the window."""

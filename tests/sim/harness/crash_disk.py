@@ -132,11 +132,14 @@ class CrashFile:
         assert self._life == self._disk.lives, f"{self._path}: used after its process died"
         assert self._open, f"{self._path}: used after close"
 
-    def read_nowait(self, offset: int, length: int) -> bytes | None:
+    def read_nowait(self, offset: int, length: int, *, may_wait: bool = True) -> bytes | None:
         self._check()
         if self._disk.cold():
             return None
         return bytes(self._inode.cache[offset : offset + length])
+
+    def prefetch(self, offset: int, length: int) -> bool:
+        return False
 
     def read_into_nowait(self, buffer: memoryview, offset: int, following: Iterable[int]) -> bool:
         found = self.read_nowait(offset, len(buffer)) or b""

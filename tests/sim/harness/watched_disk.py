@@ -40,9 +40,12 @@ class WatchedFile:
         self._path = path
         self._file = file
 
-    def read_nowait(self, offset: int, length: int) -> Buffer | None:
+    def read_nowait(self, offset: int, length: int, *, may_wait: bool = True) -> Buffer | None:
         self._disk.check()
         return self._file.read_nowait(offset, length)
+
+    def prefetch(self, offset: int, length: int) -> bool:
+        return False
 
     def read_into_nowait(self, buffer: memoryview, offset: int, following: Iterable[int]) -> bool:
         self._disk.check()
