@@ -434,11 +434,13 @@ class KernelCoherence:
     def file_changed(self, inode: int) -> None:
         """Invalidate a file's attributes after a change. The kernel does so itself when it removes
         a name, and also ignores earlier replies (fs/fuse/dir.c, ``fuse_entry_unlinked``)."""
-        removal = self._postponed.removal
-        if removal is not None and removal.inode == inode:
-            self.epoch += 1
-        else:
-            self.changing((inode,))
+        self.epoch += 1
+        if (removal := self._postponed.removal) is not None:
+            if removal.inode == inode:
+                return
+            self._postponed.close_removal()
+        if self._inodes.get(inode, NOTHING).attributes:
+            self._invalidate_attributes(inode)
 
     def names_changed(self, directory: int) -> None:
         """Invalidate a directory's attributes after a namespace change. The kernel does so itself

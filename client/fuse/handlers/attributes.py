@@ -73,6 +73,8 @@ class AttributeHandlers:
         if coherence.is_closed(header[NODEID], header[PID]):
             return self._getattr_at_barrier(coherence, header, arguments)
         found = self._attributes(header, arguments)
+        if type(found) is Known:
+            return self._found(coherence, header, arguments, found)
         return after(found, self._found, coherence, header, arguments)
 
     def _attributes(self, header: Header, arguments: Arguments) -> MaybeAwaitable[Known]:
