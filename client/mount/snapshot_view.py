@@ -35,7 +35,15 @@ from ..options import SnapshotName, snapshot_names
 from ..servers.future import settled, then
 from ..servers.interface import MetaServers
 from ..servers.maybe_awaitable import MaybeAwaitable
-from ..vfs.interface import FileSystem, Known, ListingState, Opened, OpenedDirectory, PagedRead
+from ..vfs.interface import (
+    FileSystem,
+    Known,
+    ListingState,
+    Opened,
+    OpenedDirectory,
+    PagedRead,
+    UnsettledOpens,
+)
 from .snapshot_xattr import FAILED_READS_XATTR, SNAPSHOT_XATTR
 
 NAMES_SHOWN = 10
@@ -170,7 +178,7 @@ class SnapshotView:
     """Implements ``FileSystem``, for a read-only mount. After the removal of the snapshot all reads
     fail with STALE_HANDLE."""
 
-    cached_opens = None
+    cached_opens: UnsettledOpens | None = None
 
     def __init__(self, vfs: FileSystem, root: Attributes, name: str) -> None:
         """``root`` is the root of the snapshot. ``name`` is PATH@NAME."""

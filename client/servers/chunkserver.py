@@ -69,6 +69,7 @@ from .disk_cache import DiskCache
 from .future import Future, resolved
 from .interface import MetaServers
 from .local_chunks import LocalChunks
+from .maybe_awaitable import MaybeAwaitable
 from .pace import NS_PER_MS, Pace
 
 log = logging.getLogger(__name__)
@@ -270,11 +271,35 @@ class ChunkClient:
             if not self._cached.cache.is_bypassed:
                 return None
         began_ns = self._meter.begin()
-        wanted = location.handle, version, offset, length
-        if (local_data := self._local.read(*wanted, may_wait=False)) is not None:
-            return resolved(partial(self._read_locally, local_data, wanted, began_ns))
-        if self._local.prefetch(location.handle, offset, length):
-            return self._read_after_round(wanted, began_ns)
+        wanted = location, offset, length, version
+        data = self._local.read(location.handle, version, offset, length, may_wait=False)
+        if data is not None:
+            return resolved(partial(self._after_local_read, wanted, began_ns, data))
+        if not self._local.prefetch(location.handle, offset, length):
+            return self._start_server_read(*wanted)
+        # The disk is awaited only when all reads of this round have been requested from it.
+        result: Future[Buffer | None] = Future()
+
+        def finish() -> None:
+            result.resolve(self._local.read(location.handle, version, offset, length))
+
+        if not at_end_of_round(finish):
+            finish()
+        return result.add_step(partial(self._after_local_read, wanted, began_ns), None)
+
+    def _after_local_read(
+        self, wanted: tuple[ChunkLocation, int, int, int], began_ns: int | None, data: Buffer | None
+    ) -> MaybeAwaitable[Sequence[Buffer]]:
+        location, offset, length, _ = wanted
+        if data is None:
+            return self._start_server_read(*wanted) or self.read(location, offset, length)
+        if began_ns is not None:
+            self._meter.end(began_ns, LOCAL_READ, location.handle, len(data))
+        return _exactly(length, memoryview(data))
+
+    def _start_server_read(
+        self, location: ChunkLocation, offset: int, length: int, version: int
+    ) -> Future[Sequence[Buffer]] | None:
         replica = self._in_order(location)[0] if location.replicas else None
         peer = None if replica is None else self._connections.now(replica)
         if replica is None or peer is None:
@@ -300,29 +325,6 @@ class ChunkClient:
         )
         peer.post(request, timeout_ms=timeout_ms, done=self._meter.timed(request, (), completed))
         return result.add_step(lambda data: _exactly(length, data), None)
-
-    def _read_locally(
-        self, data: Buffer | None, wanted: tuple[int, int, int, int], began_ns: int | None
-    ) -> Sequence[Buffer]:
-        handle, _, _, length = wanted
-        if data is None:
-            raise TideError(Code.UNAVAILABLE, f"the file of chunk {handle:016x} lacks the data")
-        if began_ns is not None:
-            self._meter.end(began_ns, LOCAL_READ, handle, len(data))
-        return _exactly(length, memoryview(data))
-
-    def _read_after_round(
-        self, wanted: tuple[int, int, int, int], began_ns: int | None
-    ) -> Future[Sequence[Buffer]]:
-        """Wait for the disk only when all reads of this round have been requested from it."""
-        result: Future[Buffer | None] = Future()
-
-        def finish() -> None:
-            result.resolve(self._local.read(*wanted))
-
-        if not at_end_of_round(finish):
-            finish()
-        return result.add_step(lambda data: self._read_locally(data, wanted, began_ns), None)
 
     def _locate(self, peer: Peer, location: ChunkLocation, version: int) -> None:
         """Ask a server on this machine where the file of a chunk is."""

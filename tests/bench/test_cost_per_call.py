@@ -22,13 +22,15 @@ pytestmark = pytest.mark.smoke
 ROLES = ("mount", "metaserver", "chunkserver")
 CALLS = {
     "reread": (86, 0, 0),
-    "reopen": (40, 0, 0),
+    "reopen": (35, 0, 0),
     "read": (30, 0, 0),
-    "overwrite": (419, 635, 138),
+    "overwrite": (419, 618, 138),
     "append": (187, 1, 159),
+    "scatter": (1533, 618, 280),
+    "list": (429, 259, 0),
     "create": (336, 377, 0),
-    "rename": (206, 255, 0),
-    "unlink": (181, 222, 0),
+    "rename": (206, 240, 0),
+    "unlink": (176, 210, 0),
 }
 """The calls of each role for one operation. A commit that raises a figure states the reason."""
 TOLERANCE, TOLERANCE_CALLS = 0.03, 4
@@ -36,6 +38,7 @@ TOLERANCE, TOLERANCE_CALLS = 0.03, 4
 ROUNDS = 16
 PAGE = b"x" * PAGESIZE
 PAGES = 32
+ENTRIES = 50
 PATH, CLOSED = (TOP, b"file"), (TOP, b"closed")
 
 
@@ -70,6 +73,16 @@ class Operations:
     async def append(self, index):
         await self.overwrite(PAGES + index)
 
+    async def scatter(self, index):
+        """Overwrite every other page, and sync once."""
+        for page in range(index % 2, PAGES, 2):
+            await self._linux.write(self._file, page, PAGE)
+        await self.fsync()
+
+    async def list(self, index):
+        """Fetch a directory of another mount, and return its first page to the kernel."""
+        await self._linux.list(await self._linux.resolve((TOP, b"list%d" % index)))
+
     async def create(self, index):
         file = await self._linux.create((TOP, b"new%d" % index))
         await self._linux.write(file, 0, PAGE)
@@ -84,6 +97,14 @@ class Operations:
     async def fsync(self):
         body = FSYNC_IN.pack(self._file.handle, 0)
         await self._linux.connection.ask(Opcode.FSYNC, self._file.inode.node, body)
+
+
+async def fill_directories(user):
+    for index in range(ROUNDS + 1):
+        directory = TOP, b"list%d" % index
+        await user.mkdir(directory, 0o755)
+        for number in range(ENTRIES):
+            await (await user.create((*directory, b"%d" % number), 0o644)).close()
 
 
 def calls_of(name):
@@ -104,6 +125,8 @@ def calls_of(name):
         if name in ("rename", "unlink"):
             for index in range(ROUNDS + 1):
                 await operations.create(index)
+        if name == "list":
+            await fill_directories(await stage.mount("maker", "nfs"))
         await operations.fsync()
         await getattr(operations, name)(0)  # fills the caches
         await operations.fsync()

@@ -10,7 +10,8 @@ from tidefs.client.servers.local_chunks import CHECK_INTERVAL_MS, CHECKS_MAX, Lo
 from tidefs.fs.chunk_blocks import BLOCK_BYTES
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.chunk import ChunkFile
-from tidefs.fs.ports.disk_real import RealDisk
+from tidefs.fs.ports.disk_real import LatencyTracker, RealDisk, RealFile
+from tidefs.fs.ports.rounds import run_round
 from tidefs.tests.chunkserver.local_reader import HANDLE, LENGTH, Reader
 from tidefs.tests.depth import deep
 
@@ -52,6 +53,29 @@ async def test_local_and_remote_reads_return_the_written_data(reader, seed):
         else:
             await reader.write(offset, chance.randbytes(length), sync=chance.random() < 0.5)
     await read_until_local(reader)
+
+
+async def test_the_cold_reads_of_a_round_are_all_requested_before_one_waits(reader, monkeypatch):
+    await read_until_local(reader)
+    events, reads, preadv = [], [], os.preadv
+    offsets = 100, BLOCK_BYTES + 100
+
+    def waited(*arguments):
+        events.append("wait")
+        return preadv(*arguments)
+
+    def start():
+        reads.extend(reader.client.start_read(reader.place, at, 10, 1) for at in offsets)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(RealFile, "_read_cached", lambda *_: 0)
+        patch.setattr(RealFile, "_will_read", lambda *_: events.append("request"))
+        patch.setattr(LatencyTracker, "inline", lambda *_: True)
+        patch.setattr(os, "preadv", waited)
+        run_round(start)
+    assert events == ["request", "request", "wait", "wait"]
+    for at, read in zip(offsets, reads, strict=True):
+        assert b"".join(await read) == reader.model[at : at + 10]
 
 
 async def test_a_new_file_version_is_read_from_the_server(reader):

@@ -119,10 +119,11 @@ class Names:
         """The first entries of ``listing`` as (cookie, inode, name), without a call for each."""
         prefix = keys.numbered(keys.LISTING, directory)
         rows = self._kv.scan(prefix, keys.paired(keys.LISTING, directory, cookie))
-        return [
-            (int.from_bytes(key[len(prefix) :], "big"), *unpack_stored(packed))
-            for key, packed in islice(rows, count)
-        ]
+        found = []
+        for key, packed in islice(rows, count):
+            inode, name = unpack_stored(packed)
+            found.append((int.from_bytes(key[len(prefix) :], "big"), inode, name))
+        return found
 
     def all(self, directory: int = 0, name: bytes = b"") -> Iterator[tuple[int, bytes, Dentry]]:
         """Every (directory, name, entry) after the given name, in order."""

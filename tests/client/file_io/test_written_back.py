@@ -294,6 +294,51 @@ async def test_a_file_can_be_reopened_and_read_after_its_lock_was_lost(
     caplog.clear()
 
 
+@pytest.mark.parametrize("is_owner", [True, False])
+async def test_only_the_owner_of_a_lock_defers_writes_to_an_inline_file(
+    autojump_clock, cluster, on_alone, is_owner
+):
+    """The write is lost with the lock. Another process has no owner, so its write is sent."""
+    async with on_alone("strict", "strict") as (mount, other):
+        inode, handle = await make(mount, data=b"before")
+        await mount.setlk(handle, 1, LockRange(True, 0, 1 << 62, 7), wait=False, flock=False)
+        await mount.fsync(handle, False)
+        processes = mount.vfs.core.locking_processes
+        if is_owner:
+            processes.begin_call(processes.by_pid[7], inode, print)
+        calls(cluster)
+        await mount.write(handle, 0, b"locked")
+        if is_owner:
+            processes.end_call(processes.by_pid[7], print)
+        assert calls(cluster) == ([] if is_owner else ["Commit"])
+        mount.meta.expire_session()
+        cluster.leases.clear()
+        await trio.sleep(10)
+        theirs = await other.open(inode, RW)
+        found = await other.read(theirs.handle, 0, 6)
+        assert bytes(found) == (b"before" if is_owner else b"locked")
+        with pytest.raises(TideError):
+            await mount.flush(handle)
+        await mount.release(handle)
+
+
+async def test_a_lone_appender_waits_for_a_batch_and_takes_no_lock(
+    autojump_clock, cluster, on_alone
+):
+    async with on_alone() as mount:
+        inode, _ = await make_large(mount, cluster, LARGE)
+        handle = (await mount.open(inode, os.O_WRONLY | os.O_APPEND)).handle
+        async with trio.open_nursery() as nursery:
+            for number in range(20):
+                await mount.write(handle, len(LARGE) + number, b"x")
+                nursery.start_soon(mount.vfs.beforehand.flusher.flush)
+                for _ in range(number):  # each append meets another step of the batch
+                    await trio.lowlevel.checkpoint()
+        await mount.fsync(handle, False)
+        assert set(calls(cluster)).isdisjoint({"SetLock", "Commit"})
+        assert cluster.state.tables.inodes.get(inode).size == len(LARGE) + 20
+
+
 async def test_late_data_waits_for_a_contested_write_lease(
     autojump_clock, cluster, on_alone, caplog
 ):

@@ -2,6 +2,7 @@
 
 import socket
 import threading
+from functools import partial
 
 import pytest
 import trio
@@ -141,3 +142,39 @@ async def test_descriptors_that_are_ready_together_share_a_round_and_may_close_e
             theirs.send(b"x")
             theirs.close()
     assert log == ["ready", "ready", "end", "end"]
+
+
+@pytest.mark.parametrize("other", ["descriptor", "task", "deadline"])
+async def test_a_watch_catches_up_before_anything_else_runs(pair, other):
+    ours, theirs = pair
+    second, sender = socket.socketpair()
+    events, woken = [], trio.Event()
+
+    def ready():
+        events.append(ours.recv(1))
+        if len(events) < 3:
+            theirs.send(b"x")
+        elif other == "descriptor":
+            sender.send(b"y")
+        elif other == "task":
+            woken.set()
+        else:
+            scope.deadline = trio.current_time() + 0.001
+        return True
+
+    def second_ready():
+        events.append(second.recv(1))
+        woken.set()
+        return False
+
+    with second, sender:
+        async with trio.open_nursery() as nursery:
+            catch_up = partial(events.append, "caught up")
+            nursery.start_soon(reactor.wait_readable, ours.fileno(), ready, catch_up)
+            nursery.start_soon(reactor.wait_readable, second.fileno(), second_ready)
+            await trio.testing.wait_all_tasks_blocked()
+            theirs.send(b"x")
+            with trio.CancelScope() as scope:
+                await woken.wait()
+            assert events == [*[b"x"] * 3, "caught up", *[b"y"] * (other == "descriptor")]
+            nursery.cancel_scope.cancel()

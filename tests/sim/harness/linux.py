@@ -116,6 +116,7 @@ class Linux:
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
         connection.notify, connection.notify_now = self._notify, self._invalidate_attributes
+        connection.store_now = self._store
         self._ask, self._step = connection.ask, connection.step
         self._inodes = {o.ROOT_NODE: Inode(o.ROOT_NODE)}
         self._attr_version = 1
@@ -420,6 +421,16 @@ class Linux:
             self._advance(inode)
             inode.until_s = -inf
         return inode is not None
+
+    def _store(self, notification: bytes, data: bytes) -> bool:
+        """``fuse_notify_store`` of a whole file, from the client's only thread."""
+        inode = self._inodes[s.STORE.unpack(notification)[3]]
+        self._written(inode, len(data))
+        for index, start in enumerate(range(0, len(data), PAGESIZE)):
+            page = inode.pages.setdefault(index, _Page())
+            assert page.lock.value, "the client would wait for a page that waits for the client"
+            page.data = data[start : start + PAGESIZE].ljust(PAGESIZE, b"\0")
+        return True
 
     async def _notify(self, notification: bytes) -> None:
         _, code, _, node, *_ = s.INVAL_ENTRY.unpack_from(notification)

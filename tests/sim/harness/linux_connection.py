@@ -57,12 +57,15 @@ class _Notifier(KernelNotifier):
     can_expire = True
     notifies_unordered = False
     has_single_pages = True
+    can_store = True
 
     def __init__(self, connection: "Connection", dispatcher: Dispatcher) -> None:
         super().__init__(-1, dispatcher)
         self._connection = connection
 
     def _write(self, notification: bytes, data: memoryview | None = None) -> bool:
+        if data is not None:
+            return self._connection.store_now(notification, bytes(data))
         return self._connection.notify_now(notification)
 
     async def send_from_thread(self, wanted: Iterable[bytes], send: Any = None) -> None:
@@ -98,6 +101,7 @@ class Connection:
     """Stands for the ``Device`` and the ``Callers`` of one mount."""
 
     notify_now: Callable[[bytes], bool]
+    store_now: Callable[[bytes, bytes], bool]
     notify: Callable[[bytes], Awaitable[None]]
 
     def __init__(self, vfs: Vfs, nursery: trio.Nursery, seed: str, sight: Sight) -> None:

@@ -130,6 +130,38 @@ def test_a_closed_file_leaves_no_trace():
     play(scene)
 
 
+@SIGHTS
+def test_the_stored_pages_of_a_prefetched_file_are_dropped_by_a_recall(sight):
+    def untracked(store_pages):
+        def store(self, inode, version, data):
+            is_stored = store_pages(self, inode, version, data)
+            self.cached.inodes[inode].has_pages, self.cached.inodes[inode].pages = False, None
+            return is_stored
+
+        return store
+
+    async def scene(stage):
+        here, there = await kernels(stage, sight)
+        paths = [(TOP, b"%d" % number) for number in range(4)]
+        for path in paths:
+            file = await there.create(path)
+            await there.write(file, 0, PAGE)
+            await there.close(file)
+        await trio.sleep(30)  # the leases of the writer are no obstacle to a prefetch then
+        for path in paths:
+            await here.resolve(path)
+        for path in paths[:-1]:
+            file = await here.open(path, os.O_RDONLY)
+            assert await here.read(file, 0) == PAGE
+            await here.close(file)
+        opened = await here.open(paths[-1], os.O_RDONLY)
+        assert opened.inode.pages[0].data == PAGE
+        await there.write(await there.open(paths[-1], os.O_WRONLY), 0, bytes(PAGESIZE))
+        assert await here.load(opened, 0) == bytes(PAGESIZE)
+
+    check(scene, patching(KernelCoherence, "store_pages", untracked))
+
+
 # --- removals
 
 

@@ -141,6 +141,25 @@ def test_a_random_reader_fetches_few_other_files(directories, monkeypatch):
     play(scene)
 
 
+@pytest.mark.parametrize(("reads", "is_fetched"), [(15, False), (320, True)])
+def test_a_larger_directory_is_fetched_after_many_misses(reads, is_fetched):
+    async def scene(stage):
+        files = directory(b"d", [100] * 320)
+        await make(stage, files)
+        user = await stage.mount("c0")
+        await user.entries((b"d",))
+        for path in random.Random(3).sample([*files], reads):
+            await read_file(user, path, 100)
+        assert user.vfs.counters.round_trips["GetContents"] < 40
+        cached = sum(
+            bool(user.vfs.core.metadata.version_held(entry.attributes.inode))
+            for entry in await user.entries((b"d",))
+        )
+        assert cached == 320 if is_fetched else cached < 100
+
+    play(scene)
+
+
 def test_a_slow_link_does_not_carry_a_whole_directory():
     async def scene(stage):
         await make(stage)
