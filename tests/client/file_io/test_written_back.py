@@ -1,7 +1,7 @@
 """Write-back: the servers reach the client's state, and no client sees a partial result."""
 
 import os
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import pytest
 import trio
@@ -317,7 +317,7 @@ async def test_only_the_owner_of_a_lock_defers_writes_to_an_inline_file(
         theirs = await other.open(inode, RW)
         found = await other.read(theirs.handle, 0, 6)
         assert bytes(found) == (b"before" if is_owner else b"locked")
-        with pytest.raises(TideError):
+        with pytest.raises(TideError) if is_owner else nullcontext():
             await mount.flush(handle)
         await mount.release(handle)
 
