@@ -518,6 +518,10 @@ SYNCS_IN_FLIGHT_MAX = 8
 JOURNAL_SYNC_MAX_BYTES = 256 * KIB
 """The most new data of a chunk that a chunkserver syncs through its journal, which takes one sync
 but writes the data twice. For more data, it syncs the chunk file."""
+EARLY_SYNC_BYTES = 4 * MIB
+"""A chunkserver syncs so much unsynced data of a chunk while more arrives, or its disk would be
+idle until fsync(2). Starting the write-back would not suffice: a device with a write cache does
+most of its work at the flush."""
 DIRECT_MAX_BYTES = 64 * KIB
 """The largest synchronous write that is sent to all replicas in parallel. A larger write passes
 along the replica chain."""

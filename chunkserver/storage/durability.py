@@ -21,7 +21,7 @@ import trio
 from ...fs.chunk_blocks import BLOCK_BYTES
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
-from ...fs.limits import JOURNAL_SYNC_MAX_BYTES, MIB
+from ...fs.limits import EARLY_SYNC_BYTES, JOURNAL_SYNC_MAX_BYTES, MIB
 from ...fs.ports.clock import Clock
 from ...fs.ports.disk import Disk
 from ...fs.quick_lock import QuickLock
@@ -42,10 +42,7 @@ JOURNAL_MAX_BYTES = 256 * MIB
 OVERLAY_TARGET_BYTES = 16 * MIB
 OVERLAY_MAX_BYTES = 64 * MIB
 APPLY_BYTES_PER_TURN = 4 * MIB
-EARLY_SYNC_BLOCKS = 4 * MIB // BLOCK_BYTES
-"""So much unsynced data of a chunk is synced while more arrives, or the disk would be idle until
-fsync(2). Starting the write-back would not suffice: a device with a write cache does most of its
-work at the flush."""
+EARLY_SYNC_BLOCKS = EARLY_SYNC_BYTES // BLOCK_BYTES
 TRIM_RECORDS = 256
 """After a crash, each chunk that the journal names costs seeks before the server starts."""
 WORKERS = 4

@@ -7,6 +7,8 @@ method is replaced for as long as a run lasts.
 from typing import Any
 from unittest import mock
 
+from tidefs.chunkserver.storage import durability
+from tidefs.chunkserver.storage.chunk import Chunk
 from tidefs.chunkserver.storage.journal import Done, Journal
 from tidefs.fs.messages.raft import RequestVote
 from tidefs.metaserver.raft import replication
@@ -24,6 +26,7 @@ from ..harness.cluster import Lies
 from ..harness.options import Timeout
 from ..harness.watched_disk import NEVER, Lie
 from ..workloads.taste import Taste
+from . import writes
 from .disconnection import BROKEN_DISCONNECTION
 from .fault_scripts import restart_after_lost_replies, scripted, two_leaders_replicate_nothing
 from .locks import BROKEN_LOCKS, TWO
@@ -159,6 +162,17 @@ MUTATIONS: dict[str, Mutation] = {
             "faults": ("crash_chunkserver",),
             "pause_max_s": 2.0,
         },
+        set_up=_only("create", "write", "fsync", "close"),
+    ),
+    "calls-streams-synced": Mutation(
+        patched=patching(durability.Checkpointer, "sync_if_long", writes.calls_streams_synced),
+        options={**TWO, "clients": 1, "applications": 2, "steps": 30, "pause_max_s": 2.0}
+        | {"faults": ("crash_chunkserver",)},
+        set_up=_only("create", "write", "fsync", "close"),
+    ),
+    "applies-the-first-patch-only": Mutation(
+        patched=patching(Chunk, "patches_done", writes.applies_the_first_patch_only),
+        options={**TWO, "clients": 1, "applications": 2, "steps": 100, "faults": ()},
         set_up=_only("create", "write", "fsync", "close"),
     ),
     "client-closes-early": Mutation(

@@ -31,6 +31,8 @@ CAUGHT_BY = {
     "metaserver-replies-early": (1, LOST_ENTRY),
     "metaserver-never-syncs": (1, LOST_ENTRY),
     "chunkserver-replies-early": (3, r"nothing new of: w\d fsync|byte \d+ is|its data is lost"),
+    "calls-streams-synced": (29, "do not match their checksum"),
+    "applies-the-first-patch-only": (11, r"byte \d+ is"),
     "client-closes-early": (1, r"the size is \d+, allowed is"),
     "votes-twice": (1, r"assert .* stored.vote in"),
     "commits-old-terms": (3, "could lead without it"),
