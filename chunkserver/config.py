@@ -76,7 +76,7 @@ class ChunkserverConfig(Config, frozen=True, kw_only=True):
             ("cluster", bool(self.cluster), "must be the id of the cluster"),
             ("server", 0 < self.server < 1 << 63, "must be between 1 and 2^63 - 1"),
             ("data", bool(self.data), "must name a directory"),
-            ("disks", all(one.startswith("/") for one in self.disks), "must be absolute paths"),
+            ("disks", all(path.startswith("/") for path in self.disks), "must be absolute paths"),
             ("disks", len(self.disks) < DISKS_MAX, f"must be fewer than {DISKS_MAX}"),
             ("listen", bool(self.listen), "must name an address, such as tcp:127.0.0.1:0"),
             ("metaservers", bool(self.metaservers), "must name the address of a metaserver"),

@@ -68,12 +68,12 @@ class Generation:
                 handles = asked[start : start + VERIFIED_AT_ONCE]
                 for handle in handles:
                     await stores.read_header(handle)
-                some = [
+                digests = [
                     await _digest(stores, handle, entry.version)
                     for handle in handles
                     if (entry := stores.entry(handle)) is not None
                 ]
-                reply = await leader.call(VerifyReplicas(some, len(asked) - start + len(left)))
+                reply = await leader.call(VerifyReplicas(digests, len(asked) - start + len(left)))
                 left += reply.postponed
                 unverified += reply.alone
             if left:

@@ -100,7 +100,9 @@ class PendingReports:
 
     def take(self) -> ReportBad | None:
         """Remove and return the next report, which covers one chunk. None if no report is ready."""
-        handle = next((one.handle for one in self._found if one.handle not in self._suspects), 0)
+        handle = next(
+            (block.handle for block in self._found if block.handle not in self._suspects), 0
+        )
         if not handle:
             return None
         blocks = [block for block in self._found if block.handle == handle]
@@ -275,11 +277,11 @@ class Reporter:
         handles = sorted(self._store.handles() - listed)
         next_beat = trio.current_time() + pause_s
         for start in range(0, max(len(handles), complete), REPORT_CHUNKS_PER_MESSAGE):
-            some = handles[start : start + REPORT_CHUNKS_PER_MESSAGE]
-            last = complete and start + len(some) == len(handles)
+            batch = handles[start : start + REPORT_CHUNKS_PER_MESSAGE]
+            last = complete and start + len(batch) == len(handles)
             if self._store.creation_floor is None:  # the failed disk must be reported first
                 return listed
-            await peer.call(ReportChunks(self._store.reports(some), last))
+            await peer.call(ReportChunks(self._store.reports(batch), last))
             if trio.current_time() >= next_beat:
                 await self._send_heartbeat(peer)
                 next_beat = trio.current_time() + pause_s

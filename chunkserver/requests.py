@@ -251,7 +251,9 @@ class Service:
 
     def _send_receipts(self, incoming: Incoming, request: GetReceipts) -> None:
         found = self._store.receipts(request.handle)
-        incoming.reply(ChunkReceipts([one for one in found if request.session in (0, one.session)]))
+        incoming.reply(
+            ChunkReceipts([receipt for receipt in found if request.session in (0, receipt.session)])
+        )
 
     def _add_receipts(self, handle: int, receipts: Iterable[Receipt]) -> None:
         for receipt in sorted(receipts):
@@ -369,16 +371,18 @@ class Service:
             except TideError:
                 if not found and source is request.sources[-1]:
                     raise
-        return sorted(found, key=lambda one: _newest_write(one[1]), reverse=True)
+        return sorted(found, key=lambda source: _newest_write(source[1]), reverse=True)
 
     async def _copy_from(
         self, handle: ChunkHandle, version: ChunkVersion, sources: list[_Source]
     ) -> None:
         """Copy a replica with its receipts. A receipt that one of the sources lacks is in doubt."""
         receipts = {
-            one if all(one in others for _, others in sources) else one._replace(in_doubt=True)
+            receipt
+            if all(receipt in others for _, others in sources)
+            else receipt._replace(in_doubt=True)
             for _, own in sources
-            for one in own
+            for receipt in own
         }
         for disk in self._store.disks:
             await disk.store.receipts.erase(handle)
@@ -394,7 +398,7 @@ class Service:
     async def _copy(self, request: CopyChunk) -> None:
         handle, version = ChunkHandle(request.handle), ChunkVersion(request.version)
         sources = await self._receipts_at(request)
-        alike = [one for one in sources if one[1] == sources[0][1]]
+        alike = [source for source in sources if source[1] == sources[0][1]]
         try:
             await self._copy_from(handle, version, alike)
         except TideError:
@@ -407,7 +411,7 @@ class Service:
 
 
 def _newest_write(receipts: Iterable[Receipt]) -> tuple[int, int]:
-    return max((one[:2] for one in receipts if not one.in_doubt), default=(0, 0))
+    return max((receipt[:2] for receipt in receipts if not receipt.in_doubt), default=(0, 0))
 
 
 def _handles_of(request: Request[Any], stores: Stores) -> Iterable[int]:
@@ -465,8 +469,8 @@ async def read_all(stores: Stores, request: ReadAll) -> ChunksRead:
     for disk in stores.disks:
         await disk.store.inventory.complete.wait()
     until = trio.current_time() + READ_S
-    after, some = request.after, request.only or stores.handles()
-    handles = sorted(handle for handle in some if handle > after)
+    after, candidates = request.after, request.only or stores.handles()
+    handles = sorted(handle for handle in candidates if handle > after)
     damaged: list[tuple[int, int, int]] = []
     unread: list[tuple[int, str]] = []
     count = read_bytes = 0

@@ -58,25 +58,27 @@ class NotCovered(NamedTuple):
             f" {self.member_volume} of the member cluster {self.member_cluster}: run"
             f" `{self.command}`"
         )
-        return "".join(one if one.isprintable() else ascii(one)[1:-1] for one in text)
+        return "".join(
+            character if character.isprintable() else ascii(character)[1:-1] for character in text
+        )
 
 
 def not_covered(found: Iterable[FoundReferral], command: str, top: str = "") -> list[NotCovered]:
     """``command``: the subcommand that covers a referral, with {path}, {cluster} or {volume}.
     ``top``: the searched directory, as the user has named it."""
     described = []
-    for one in found:
-        whole = one.path and top.rstrip("/").encode(errors="surrogateescape") + one.path
+    for referral in found:
+        whole = referral.path and top.rstrip("/").encode(errors="surrogateescape") + referral.path
         path = whole.decode(errors="backslashreplace")
-        cluster, volume = one.location.contact.name, one.location.volume
+        cluster, volume = referral.location.contact.name, referral.location.volume
         words = command.format(path=shlex.quote(path), cluster=shlex.quote(cluster), volume=volume)
-        described.append(NotCovered(one.name, path, cluster, volume, f"tidefs {words}"))
+        described.append(NotCovered(referral.name, path, cluster, volume, f"tidefs {words}"))
     return described
 
 
 def json_keys(uncovered: list[NotCovered]) -> dict[str, object]:
     """What a command adds to its JSON output."""
-    return {"not_covered": [one._asdict() for one in uncovered]} if uncovered else {}
+    return {"not_covered": [referral._asdict() for referral in uncovered]} if uncovered else {}
 
 
 def has_files(volume: Volume) -> bool:
@@ -87,10 +89,10 @@ def has_files(volume: Volume) -> bool:
 async def omissions(leader: _Leader, volumes: list[Volume], command: str) -> list[str]:
     """A sentence for each volume whose files this cluster does not serve."""
     uncovered = not_covered(await referrals_in(leader, volumes), command)
-    return [one.sentence() for one in uncovered] + [
-        f"volume {one.name} is skipped: it is the retained copy of a moved volume"
-        for one in volumes
-        if one.state is VolumeState.MOVED
+    return [referral.sentence() for referral in uncovered] + [
+        f"volume {volume.name} is skipped: it is the retained copy of a moved volume"
+        for volume in volumes
+        if volume.state is VolumeState.MOVED
     ]
 
 

@@ -71,8 +71,8 @@ async def split_segments(read: Read, start: int, end: int, seed: int) -> list[Se
         wanted = min(max(CONTAINER_PIECE_BYTES, 2 * SEGMENT_MAX_BYTES), end - start)
         data = await read(start, wanted)
         found += [
-            Segment(at := start + one.offset, at + one.length, fingerprint(one.data, seed))
-            for one in cutter.cut_buf(data)
+            Segment(at := start + cut.offset, at + cut.length, fingerprint(cut.data, seed))
+            for cut in cutter.cut_buf(data)
         ]
         if len(data) < wanted or start + wanted == end:
             break
@@ -82,7 +82,9 @@ async def split_segments(read: Read, start: int, end: int, seed: int) -> list[Se
 
 def pack_segments(segments: Iterable[Segment]) -> bytes:
     """Encode adjacent segments, each as its length (32 bits, little-endian) and fingerprint."""
-    return b"".join(_PACKED.pack(one.end - one.start, one.fingerprint) for one in segments)
+    return b"".join(
+        _PACKED.pack(segment.end - segment.start, segment.fingerprint) for segment in segments
+    )
 
 
 def unpack_segments(packed: Buffer, start: int) -> list[Segment]:

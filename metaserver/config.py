@@ -218,7 +218,10 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
     @property
     def member_addresses(self) -> list[ServerAddress]:
         """The addresses of the configured members."""
-        return [ServerAddress(one.server, one.host, list(one.addresses)) for one in self.members]
+        return [
+            ServerAddress(member.server, member.host, list(member.addresses))
+            for member in self.members
+        ]
 
     @property
     def own_address(self) -> ServerAddress:

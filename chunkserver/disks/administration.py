@@ -107,7 +107,9 @@ class DiskAdministration:
         if path in paths:  # avoids I/O on a disk, which could hang
             return paths[path]
         resolve = self._directories.resolve
-        return next((one for own, one in paths.items() if resolve(own) == resolve(path)), None)
+        return next(
+            (record for own, record in paths.items() if resolve(own) == resolve(path)), None
+        )
 
     def _require(self, path: str) -> DiskRecord:
         record = self._find(path)
@@ -223,10 +225,12 @@ class DiskAdministration:
         disk = await disks.reopen(record)
         # Record the disk before it accepts a replica, or a restart would not find the replica.
         table.removed += [
-            one.path for one in table.disks if one not in others and self._is_configured(one.path)
+            other.path
+            for other in table.disks
+            if other not in others and self._is_configured(other.path)
         ]
         table.disks = [*others, record]
-        table.removed = [one for one in table.removed if one != path]
+        table.removed = [removed_path for removed_path in table.removed if removed_path != path]
         try:
             await self._save()
         except TideError as error:
@@ -249,7 +253,9 @@ class DiskAdministration:
                     Code.FOREIGN_FOLDER,
                     f"{path} has the identity of the disk {disks.path_of(other)}, which is in use",
                 )
-        others = [one for one in disks.table.disks if one is not known and one.id != label.id]
+        others = [
+            other for other in disks.table.disks if other is not known and other.id != label.id
+        ]
         if len(others) >= DISKS_MAX:
             raise TideError(Code.IN_USE, f"a chunkserver can have at most {DISKS_MAX} disks")
         check_not_nested(directories, path, map(disks.path_of, others))
@@ -295,9 +301,13 @@ class DiskAdministration:
         all_disks = self._disks.stores.disks
         staying = self._staying_without(disk)
         # A move within one file system frees as much as it uses.
-        shared = set() if self._setup.settings.capacity_bytes else {one.device for one in staying}
-        leaving = [one for one in all_disks if one not in staying and one.device not in shared]
-        needed = sum(one.store.table.stored_bytes_estimate for one in leaving)
+        shared = (
+            set() if self._setup.settings.capacity_bytes else {other.device for other in staying}
+        )
+        leaving = [
+            other for other in all_disks if other not in staying and other.device not in shared
+        ]
+        needed = sum(other.store.table.stored_bytes_estimate for other in leaving)
         free_bytes = combined(staying).free_bytes
         if needed > free_bytes:
             raise TideError(
@@ -336,7 +346,7 @@ class DiskAdministration:
                 raise TideError(
                     Code.IN_USE, f"{path} has replicas: empty it first, with `tidefs disk drain`"
                 )
-        disks.table.disks = [one for one in disks.table.disks if one is not record]
+        disks.table.disks = [other for other in disks.table.disks if other is not record]
         if self._is_configured(path):
             disks.table.removed.append(path)
         is_closed = await disks.close(record, 0 if disk is None else CLOSE_TIMEOUT_S)

@@ -147,7 +147,9 @@ class DiskSet:
             return
         if not self.has_table and self._last_error is not None:
             raise self._last_error
-        causes = "; ".join(f"{self.path_of(one)}: {one.failure}" for one in self.table.disks)
+        causes = "; ".join(
+            f"{self.path_of(record)}: {record.failure}" for record in self.table.disks
+        )
         raise TideError(
             Code.DEVICE_ERROR,
             f"all disks have failed ({causes}). Mount or repair one; or, to start without any"
@@ -163,7 +165,7 @@ class DiskSet:
             parent, name = posixpath.split(setup.table_file)
             await self._consider(directories.disk(parent), name)
         seen = {FIRST_PATH}
-        while paths := {*setup.configured, *(one.path for one in self.table.disks)} - seen:
+        while paths := {*setup.configured, *(record.path for record in self.table.disks)} - seen:
             seen |= paths
             for path in sorted(paths):
                 await self._consider(directories.disk(path), TABLE)
@@ -226,7 +228,7 @@ class DiskSet:
         starting: list[OpenDisk] = []
         before = self.table.pack()
         self.table.home = self._home()
-        self.table.disks = [one for one in self.table.disks if one.id]
+        self.table.disks = [record for record in self.table.disks if record.id]
         for record in self.table.disks:
             try:
                 starting.append(await self.reopen(record))
@@ -302,8 +304,8 @@ class DiskSet:
         stores.disks = [*stores.disks, disk]
         if disk.chunks:
             stores.changes += 1
-        for one in stores.disks:
-            one.store.table.files.limit(self.setup.settings.files_max // len(stores.disks))
+        for open_disk in stores.disks:
+            open_disk.store.table.files.limit(self.setup.settings.files_max // len(stores.disks))
         disk.start_scrub(self.ports.clock, self.setup.scrub_bytes_per_s)
         self._observer.disks_changed()
 
@@ -312,7 +314,7 @@ class DiskSet:
         disk = self._opened.pop(record, None)
         if disk is None:
             return True
-        self.stores.disks = [one for one in self.stores.disks if one is not disk]
+        self.stores.disks = [other for other in self.stores.disks if other is not disk]
         disk.store.stop()
         with trio.move_on_after(timeout_s):
             await disk.ended.wait()
@@ -327,7 +329,7 @@ class DiskSet:
 
     def _on_failure(self, disk: OpenDisk, error: TideError) -> None:
         self._last_error = error
-        self.stores.disks = [one for one in self.stores.disks if one is not disk]
+        self.stores.disks = [other for other in self.stores.disks if other is not disk]
         self._note_failure(disk.record, error)
         self._failed.set()
 
@@ -400,8 +402,8 @@ async def remove_duplicates(stores: Stores, new: OpenDisk) -> None:
     await stores.wait_unstaged(new)
     handles = new.handles()
     for start in range(0, len(handles), CHUNKS_PER_TURN):
-        some = handles[start : start + CHUNKS_PER_TURN]
-        await _resolve(stores, new, [h for h in some if stores.find(h) or stores.is_unread(h)])
+        batch = handles[start : start + CHUNKS_PER_TURN]
+        await _resolve(stores, new, [h for h in batch if stores.find(h) or stores.is_unread(h)])
         await trio.lowlevel.checkpoint()
 
 

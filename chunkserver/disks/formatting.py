@@ -42,12 +42,12 @@ async def format_data(
                 identity.cluster, identity.server, disks=[DiskRecord(FIRST_PATH, FIRST_ID)]
             )
             table.generation += 1
-            former = [one for one in table.disks if one.id]
+            former = [record for record in table.disks if record.id]
             unused = os.path.join(parent, "replaced-disk")
-            for one in former:
-                one.path = one.path or f"{unused}-{table.generation}"
+            for former_disk in former:
+                former_disk.path = former_disk.path or f"{unused}-{table.generation}"
             table.disks = [DiskRecord(FIRST_PATH, label.id), *former]
             await replace_file(disk_at(parent), name, [table.pack()])
         lines = label.lines() if had_disk else []
         await format_directory(disk, identity, Settings(identity.server), lines)
-    return [one.path for one in former]
+    return [record.path for record in former]

@@ -126,8 +126,8 @@ class Stores:
 
     def receipts(self, handle: int) -> list[Receipt]:
         """Return the receipts of a chunk, which stay behind when it moves to another disk."""
-        found = (one for disk in self.disks for one in disk.store.receipts.of(handle))
-        return [one for one in found if one.version > self.lost(handle)]
+        found = (receipt for disk in self.disks for receipt in disk.store.receipts.of(handle))
+        return [receipt for receipt in found if receipt.version > self.lost(handle)]
 
     def handles(self) -> set[int]:
         """Return the handles of all indexed chunks."""
@@ -270,7 +270,7 @@ class Stores:
         with self._used(handles):
             async with trio.open_nursery() as nursery:
                 for disk in self.disks:
-                    if own := [one for one in chunks if disk.holds(one[0])]:
+                    if own := [chunk for chunk in chunks if disk.holds(chunk[0])]:
                         nursery.start_soon(delete_on, disk, own)
         if errors:
             raise errors[0]
@@ -390,7 +390,9 @@ def _share(own: int, claimed: int, whole: int) -> int:
 
 
 def _sum(spaces: Sequence[DiskSpace]) -> DiskSpace:
-    return DiskSpace(sum(one.total_bytes for one in spaces), sum(one.free_bytes for one in spaces))
+    return DiskSpace(
+        sum(space.total_bytes for space in spaces), sum(space.free_bytes for space in spaces)
+    )
 
 
 def combined(disks: Sequence[OpenDisk]) -> DiskSpace:
@@ -400,7 +402,7 @@ def combined(disks: Sequence[OpenDisk]) -> DiskSpace:
 
 def with_inodes(disks: Sequence[OpenDisk]) -> list[OpenDisk]:
     """Return the disks on which the file of a new replica can be created."""
-    return [one for one in disks if not one.disk.lacks_inodes()]
+    return [open_disk for open_disk in disks if not open_disk.disk.lacks_inodes()]
 
 
 def choose(disks: Sequence[OpenDisk], below: Callable[[int], int]) -> OpenDisk:

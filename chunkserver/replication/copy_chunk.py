@@ -97,7 +97,7 @@ async def copy_chunk(
         async with store.loaded(handle) as chunk:
             ends += [chunk.end] if chunk.version == version else []
     # Any replica may supply a block, and only the earliest end is certain to have its data in all.
-    end = min(ends, key=lambda one: one or ())
+    end = min(ends, key=lambda synced_end: synced_end or ())
     async with large_copies:
         await _copy(store, handle, version, partial(_read_any, [*damaged, own]), end)
     log.info("chunk %016x was assembled from %d damaged replicas", handle, len(damaged))

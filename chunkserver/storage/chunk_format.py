@@ -86,7 +86,9 @@ def digest_of(sums: "array[int]") -> int:
     """Return one checksum of a chunk's content, computed from its block checksums. A block of
     zeros counts as a hole, which it becomes in a copy and in a recovery."""
     if _SUM_OF_ZEROS in sums:
-        sums = array(sums.typecode, (0 if one == _SUM_OF_ZEROS else one for one in sums))
+        sums = array(
+            sums.typecode, (0 if stored_sum == _SUM_OF_ZEROS else stored_sum for stored_sum in sums)
+        )
     return checksum(sums.tobytes().rstrip(b"\0"))
 
 

@@ -267,8 +267,8 @@ class Checkpointer:
             directory = chunk_directory(chunk.handle)
             covered = [chunk, *self._unsynced_names.pop(directory, ())]
             await self._disk.sync_directory(directory)
-            for one in covered:
-                one.name_synced = True
+            for covered_chunk in covered:
+                covered_chunk.name_synced = True
 
     async def drain(self, chunk: Chunk) -> None:
         """Write the whole overlay to the file. Requires the lock and no writers. Raises

@@ -49,7 +49,7 @@ def check_vacant(disk: Disk, directory: str) -> None:
             unexpected += [f"{CHUNKS}/{below}/{name}" for name in disk.names(f"{CHUNKS}/{below}")]
     for own in (JOURNAL, INCOMING):
         if disk.exists(own):
-            unexpected += [f"{own}/{one}" for one in disk.names(own) if handle_of(one) is None]
+            unexpected += [f"{own}/{name}" for name in disk.names(own) if handle_of(name) is None]
     if unexpected:
         raise not_vacant(directory, unexpected)
 

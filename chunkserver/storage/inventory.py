@@ -107,7 +107,9 @@ class Inventory:
     def _is_stray(self, handle: ChunkHandle) -> bool:
         table = self._table
         known = table.index, table.unindexed, table.installing, self._checkpointer.pinned
-        return not any(handle in some for some in known) and not table.files.is_missing(handle)
+        return not any(handle in handles for handles in known) and not table.files.is_missing(
+            handle
+        )
 
     async def load(self, handle: ChunkHandle) -> bool:
         """Read the header of a chunk, unless that was done since the start. Returns whether this

@@ -45,7 +45,7 @@ class Receipts:
             for slot, (packed, stored) in enumerate(_SLOT.iter_unpack(content))
             if stored == checksum(packed)
         ]
-        for (handle, *fields), slot in sorted(found, key=lambda one: one[0][1:]):
+        for (handle, *fields), slot in sorted(found, key=lambda record: record[0][1:]):
             self._enter(handle, Receipt(*fields), slot)
         self._free = sorted({*range(len(content) // _SLOT.size)} - {*self._slots.values()})
 

@@ -102,7 +102,9 @@ class Guard:
                 Code.ACCESS_DENIED,
                 "this machine has no access any more: create a new token with `tidefs access add`",
             )
-        connections = sum(one.number == access.number for one in self._peers.values())
+        connections = sum(
+            peer_access.number == access.number for peer_access in self._peers.values()
+        )
         if access.number != OWNER and connections >= CONNECTIONS_MAX:
             raise TideError(
                 Code.BUSY, f"{access.name} has {connections} connections, the maximum: try again"

@@ -73,7 +73,7 @@ class IdentityFiles(NamedTuple):
             applies = pinned == fingerprint(authorities[0]).hex()
             certificate = (self.directory / CERTIFICATE).read_bytes()
             trust_state = TrustState(
-                certificate, authorities, [bytes.fromhex(one) for one in pins if applies]
+                certificate, authorities, [bytes.fromhex(pin) for pin in pins if applies]
             )
             trust_state.own()
             return trust_state
@@ -103,7 +103,9 @@ class IdentityFiles(NamedTuple):
             after = before.after(renewal)
             if after.pins and after.pins != before.pins:
                 lines = [fingerprint(after.authorities[0]), *after.pins]
-                _replace(self.access / PINS, "".join(f"{one.hex()}\n" for one in lines).encode())
+                _replace(
+                    self.access / PINS, "".join(f"{digest.hex()}\n" for digest in lines).encode()
+                )
             if after.authorities != before.authorities:
                 _replace(self.access / AUTHORITY, b"".join(after.authorities))
             if after.certificate != before.certificate:
@@ -121,9 +123,11 @@ class IdentityFiles(NamedTuple):
         """Return the existing command identities that the cluster directory lists."""
         with self._failures():
             listed = _optional(self.access / COMMAND_IDENTITIES).split(b"\0")
-            found = [self.access / os.fsdecode(one) for one in listed if one]
+            found = [self.access / os.fsdecode(name) for name in listed if name]
             return [
-                IdentityFiles(one, one) for one in found if local_paths.exists(one / CERTIFICATE)
+                IdentityFiles(directory, directory)
+                for directory in found
+                if local_paths.exists(directory / CERTIFICATE)
             ]
 
     @contextmanager

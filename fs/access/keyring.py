@@ -90,7 +90,7 @@ class Keyring:
         """Find the newest identity for an address, which another cluster may have used earlier. An
         address given with a token takes precedence over a discovered address."""
         found = self._directory.glob("*/addresses")
-        lists = sorted(found, key=lambda one: one.stat().st_mtime_ns, reverse=True)
+        lists = sorted(found, key=lambda path: path.stat().st_mtime_ns, reverse=True)
         for listed in lists:
             if address in listed.read_text().splitlines():
                 return listed.parent

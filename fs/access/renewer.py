@@ -63,7 +63,9 @@ class Renewer:
             places = (await peer.call(GetMember())).configuration.places
             if not places:
                 raise TideError(Code.UNAVAILABLE, f"{peer.name} is not a member yet")
-            learned[:] = [one for at in places for one in at.addresses if one.startswith("tcp:")]
+            learned[:] = [
+                address for at in places for address in at.addresses if address.startswith("tcp:")
+            ]
             timeout_ms = RENEW_WAIT_MS + CALL_TIMEOUT_MS
             await self._follow(lambda request: peer.call(request, timeout_ms=timeout_ms))
 

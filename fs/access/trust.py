@@ -78,9 +78,11 @@ class TrustState(NamedTuple):
         trust, newest = renewal.trust, self.authorities[-1]
         if trust.authorities == self.authorities[:-1]:
             return self  # another process has stored a later phase
-        for one in renewal.successions:
-            if has_signed(newest, succession_statement(one.certificate), one.signature):
-                newest = one.certificate
+        for succession in renewal.successions:
+            if has_signed(
+                newest, succession_statement(succession.certificate), succession.signature
+            ):
+                newest = succession.certificate
         if trust.authorities[-1:] != [newest] or not has_signed(
             newest, trust_statement(trust), renewal.signature
         ):

@@ -122,12 +122,16 @@ class MemberLinks:
     def shortest_round_trip(self) -> RoundTrip:
         """The round trip to the nearest connected member."""
         known = (peer.round_trip for peer in self._peers.values() if not peer.closed)
-        return min(known, key=lambda one: one.estimate_ms, default=RoundTrip())
+        return min(known, key=lambda round_trip: round_trip.estimate_ms, default=RoundTrip())
 
     @property
     def longest_round_trip(self) -> RoundTrip:
         """The round trip to the most distant address that has answered a part of a handshake."""
-        return max(self._round_trips.values(), key=lambda one: one.estimate_ms, default=RoundTrip())
+        return max(
+            self._round_trips.values(),
+            key=lambda round_trip: round_trip.estimate_ms,
+            default=RoundTrip(),
+        )
 
     async def query_status(self, contact: Contact, timeout_ms: int) -> Answer | None:
         """Query the status of a member, and close its connection after a timeout.
@@ -325,7 +329,9 @@ class Watch:
     def _others(self) -> list[Contact]:
         members = self._members
         contacts = members.contacts()
-        return [one for one in contacts if members.server_of(one) != self._leader.server]
+        return [
+            contact for contact in contacts if members.server_of(contact) != self._leader.server
+        ]
 
     async def _query(self, others: list[Contact], tasks: trio.Nursery) -> dict[int, MemberStatus]:
         """Query the status of the leader and of ``others``. Return the replies by server id,

@@ -107,7 +107,9 @@ class StallWatch:
         before: dict[int, _Wait] = {}
         while True:
             waits = self._waits()
-            await self._close_if_down([one for one in waits if waits[one] == before.get(one)])
+            await self._close_if_down(
+                [server for server in waits if waits[server] == before.get(server)]
+            )
             self._note_delay()
             self._checked_ns = self._ports.clock.monotonic_ns() if waits else None
             if not waits:

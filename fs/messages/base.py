@@ -94,9 +94,9 @@ def for_version_1(value: Any) -> Any:
     """Prepare any record for a format with the fields of version 1: each message in it that
     has ``Since2`` fields becomes a tuple of its other fields."""
     if isinstance(value, list | tuple):
-        return [for_version_1(one) for one in value]
+        return [for_version_1(element) for element in value]
     if isinstance(value, dict):
-        return {key: for_version_1(one) for key, one in value.items()}
+        return {key: for_version_1(element) for key, element in value.items()}
     if not isinstance(value, msgspec.Struct):
         return value
     kind: Any = type(value)
@@ -130,12 +130,12 @@ def _trimmed(kind: Any, value: Any, known: Callable[[Any], Sequence[Any]], embed
         return value
     origin, arguments = get_origin(kind), get_args(kind)
     if origin in (Annotated, Union, UnionType):  # msgspec allows one array type in a union
-        for one in arguments:
-            value = _trimmed(one, value, known, embedded)
+        for argument in arguments:
+            value = _trimmed(argument, value, known, embedded)
         return value
     if type(value) is dict:
         inner = arguments[1] if origin is dict else object
-        return {key: _trimmed(inner, one, known, embedded) for key, one in value.items()}
+        return {key: _trimmed(inner, element, known, embedded) for key, element in value.items()}
     if origin is list or ... in arguments:
         types = [arguments[0]] * len(value)
     elif origin is tuple and len(arguments) == len(value):
@@ -146,7 +146,10 @@ def _trimmed(kind: Any, value: Any, known: Callable[[Any], Sequence[Any]], embed
             types[1], embedded = METHODS.get(value[0]), False
     else:
         return value
-    return [_trimmed(inner, one, known, embedded) for inner, one in zip(types, value, strict=False)]
+    return [
+        _trimmed(inner, element, known, embedded)
+        for inner, element in zip(types, value, strict=False)
+    ]
 
 
 @cache
@@ -156,7 +159,9 @@ def _field_types(kind: type[Message]) -> list[Any]:
 
 @cache
 def _version_1_types(kind: type[Message]) -> list[Any]:
-    return list(takewhile(lambda one: _SINCE_2 not in get_args(one), _field_types(kind)))
+    return list(
+        takewhile(lambda field_type: _SINCE_2 not in get_args(field_type), _field_types(kind))
+    )
 
 
 def to_wire(message: Message) -> tuple[object, ...]:
@@ -180,7 +185,7 @@ def to_version_1(message: Message) -> tuple[object, ...]:
 def _defaults(kind: type[Message]) -> tuple[object, ...]:
     """Return the defaults of the trailing fields, last field first. Factories are called."""
     found = reversed(kind.__struct_defaults__)
-    return tuple(one.factory() if hasattr(one, "factory") else one for one in found)
+    return tuple(default.factory() if hasattr(default, "factory") else default for default in found)
 
 
 R = TypeVar("R", bound=Message)

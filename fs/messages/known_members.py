@@ -26,7 +26,7 @@ class KnownMembers(msgspec.Struct, frozen=True):
         removed = {*self.removed, *newer.removed}
         updated = {member.server for member in newer.places}
         older = [member for member in self.places if member.server not in updated]
-        places = [one for one in (*newer.places, *older) if one.server not in removed]
+        places = [member for member in (*newer.places, *older) if member.server not in removed]
         in_use = {address for member in places for address in member.addresses}
         moved = {old: new for old, new in (self.moved | newer.moved).items() if old in in_use}
         kept = sorted(places[:KNOWN_MEMBERS_MAX], key=lambda member: member.server)

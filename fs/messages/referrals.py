@@ -25,7 +25,9 @@ class Contact(Message):
     @property
     def name(self) -> str:
         """A SOURCE for commands and messages."""
-        remote = [one.removeprefix("tcp:") for one in self.addresses if one.startswith("tcp:")]
+        remote = [
+            address.removeprefix("tcp:") for address in self.addresses if address.startswith("tcp:")
+        ]
         return ",".join(remote) or self.directory or ",".join(self.addresses)
 
 

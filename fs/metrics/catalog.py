@@ -261,7 +261,7 @@ GROUPS = (
     ),
 )
 
-HELP = {name: one.help for group in GROUPS for name, one in group.metrics.items()}
+HELP = {name: metric.help for group in GROUPS for name, metric in group.metrics.items()}
 
 
 def help_of(name: str) -> str:
@@ -283,4 +283,7 @@ def process_info(role: str, **labels: str) -> Sample:
 
 def labelled(samples: list[Sample], **labels: str) -> list[Sample]:
     """The samples with additional labels."""
-    return [Sample(one.name, one.value, one.labels | labels, one.buckets) for one in samples]
+    return [
+        Sample(sample.name, sample.value, sample.labels | labels, sample.buckets)
+        for sample in samples
+    ]

@@ -238,7 +238,7 @@ class RealNetwork:
                 raise _cannot_listen(parsed, error) from None
             return RealListener(listening, address, parsed.path)
         listening = _listen_on_all(parsed, await _resolve(parsed, Code.INVALID))
-        bound = [one.getsockname()[0] for one in listening]
+        bound = [listener.getsockname()[0] for listener in listening]
         if all(map(is_loopback, bound)) and not is_loopback(parsed.host):
             log.warning(
                 "no other machine can reach %s, which resolves to the loopback address %s here:"
@@ -261,7 +261,7 @@ async def wait_resolved(addresses: Sequence[str]) -> None:
             await _resolve(parsed, Code.DISCONNECTED)
 
     with contextlib.suppress(AllFailedError):
-        await first_success([partial(attempt, one) for one in addresses], 0)
+        await first_success([partial(attempt, address) for address in addresses], 0)
 
 
 async def _connect_unix(parsed: Address) -> socket.socket:
@@ -283,7 +283,8 @@ async def _connect_unix(parsed: Address) -> socket.socket:
 async def _connect_tcp(parsed: Address) -> socket.socket:
     """Connect to the address that answers first, each tried after a delay (RFC 8305)."""
     first, *others = await _resolve(parsed, Code.DISCONNECTED)
-    others.sort(key=lambda one: one[0] == first[0])  # a whole address family may be unusable
+    # A whole address family may be unusable.
+    others.sort(key=lambda endpoint: endpoint[0] == first[0])
     failures: list[int] = []
     with contextlib.ExitStack() as closing:
 
@@ -297,7 +298,7 @@ async def _connect_tcp(parsed: Address) -> socket.socket:
                 raise TideError(Code.DISCONNECTED) from None
             return connecting
 
-        attempts = [partial(attempt, *one) for one in (first, *others)]
+        attempts = [partial(attempt, *endpoint) for endpoint in (first, *others)]
         try:
             _, connected = await first_success(attempts, NEXT_ADDRESS_MS)
         except AllFailedError:
@@ -358,8 +359,8 @@ def _listen_on_all(parsed: Address, found: Found, tries: int = PORT_TRIES) -> li
     else:
         if listening:
             return listening
-    for one in listening:
-        one.close()
+    for listener in listening:
+        listener.close()
     if port != parsed.port and failure.errno == errno.EADDRINUSE and tries > 1:
         return _listen_on_all(parsed, found, tries - 1)
     raise _cannot_listen(parsed, failure)

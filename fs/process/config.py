@@ -75,7 +75,7 @@ def _expanded(value: object, name: str, key: str) -> object:
     """Replace ``~`` and ``~user``. Releases up to 0.2 made a directory named ``~`` in the working
     directory; a server whose data is there keeps using it."""
     if isinstance(value, list):
-        return [_expanded(one, name, key) for one in value]
+        return [_expanded(element, name, key) for element in value]
     if (
         not isinstance(value, str)
         or not value.startswith("~")

@@ -129,8 +129,8 @@ async def stop_at_signal(
             signalled.set()
 
     def on_signal(number: int, _: object) -> None:
-        for one in orders if number != signal.SIGHUP else ():
-            signal.signal(one, signal.SIG_DFL)
+        for signal_number in orders if number != signal.SIGHUP else ():
+            signal.signal(signal_number, signal.SIG_DFL)
         with suppress(trio.RunFinishedError):
             token.run_sync_soon(begin, number)
 

@@ -31,7 +31,9 @@ DURATION_UNITS_MS = {
 }
 
 UNIT_WORDS = "day hour minute second"
-_SHOWN_UNITS_MS = DURATION_UNITS_MS | {one: DURATION_UNITS_MS[one[0]] for one in UNIT_WORDS.split()}
+_SHOWN_UNITS_MS = DURATION_UNITS_MS | {
+    word: DURATION_UNITS_MS[word[0]] for word in UNIT_WORDS.split()
+}
 
 _QUANTITY = re.compile(r"\s*(\d+(?:\.\d+)?)\s*([a-z]*)\s*", re.ASCII | re.IGNORECASE)
 

@@ -228,9 +228,11 @@ def examine(certificate: bytes, authorities: Sequence[bytes]) -> ParsedCertifica
         public = parsed.public_key()
     except _invalid():
         principal = None
-    if principal is None or not all(0 <= one < 1 << 64 for one in principal[2:]):
+    if principal is None or not all(0 <= number < 1 << 64 for number in principal[2:]):
         raise TideError(Code.INVALID, "that is not the certificate of a TideFS process")
-    issuer = next((one for one in reversed(authorities) if _has_issued(one, parsed)), b"")
+    issuer = next(
+        (authority for authority in reversed(authorities) if _has_issued(authority, parsed)), b""
+    )
     spki = serialization.PublicFormat.SubjectPublicKeyInfo
     return ParsedCertificate(
         principal, public.public_bytes(serialization.Encoding.PEM, spki), issuer

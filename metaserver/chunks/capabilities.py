@@ -97,7 +97,7 @@ class Capabilities:
     def _generate_keys(self, still_valid: Sequence[bytes], retired: tuple[bytes, ...] = ()) -> None:
         self.retired = retired
         now_s = self._clock.wall_ns() // 10**9
-        living = [one for one in self._state.accesses() if not 0 < one.until_s <= now_s]
+        living = [access for access in self._state.accesses() if not 0 < access.until_s <= now_s]
         self.keys = Keys(
             [self._randomness.bytes(KEY_BYTES), *still_valid],
             [server for access in living for _, server in access.servers],

@@ -187,7 +187,10 @@ class ChunkManager:
 
     def all_servers(self) -> list[Chunkserver]:
         """All chunkservers. Those that have not registered in this term come last, and are down."""
-        found, draining = {one.server: one for one in self.servers.all()}, self._state.draining()
+        found, draining = (
+            {chunkserver.server: chunkserver for chunkserver in self.servers.all()},
+            self._state.draining(),
+        )
         for server, record in self._state.chunkservers().items():
             if server not in found:
                 address = ServerAddress(server, record.host, record.addresses)
@@ -540,10 +543,10 @@ class Duplicates:
                 self._check(address, pid, known, now_ns)
             if recorded is not None and recorded != address and now_ns >= until_ns:
                 self._displaced[address.server] = recorded, now_ns + self._hold_ns
-        self._refusals = [one for one in self._refusals if one.address != address]
+        self._refusals = [refusal for refusal in self._refusals if refusal.address != address]
 
     def _check(self, address: ServerAddress, pid: int, known: Chunkserver, now_ns: int) -> None:
-        refusal = next((one for one in self._refusals if one.address == address), None)
+        refusal = next((refusal for refusal in self._refusals if refusal.address == address), None)
         if known.address == address and (known.pid == pid or not known.connected):
             return
         is_held = refusal is not None and refusal.is_duplicate
@@ -569,12 +572,14 @@ class Duplicates:
         )
 
     def _forget_stopped(self, now_ns: int) -> None:
-        self._refusals = [one for one in self._refusals if now_ns - one.last_ns < FORGET_AFTER_NS]
+        self._refusals = [
+            refusal for refusal in self._refusals if now_ns - refusal.last_ns < FORGET_AFTER_NS
+        ]
 
     def found(self, now_ns: int) -> Iterator[ServerAddress]:
         """The addresses of the duplicates that still try to register."""
         self._forget_stopped(now_ns)
-        return (one.address for one in self._refusals if one.is_duplicate)
+        return (refusal.address for refusal in self._refusals if refusal.is_duplicate)
 
 
 def format_address(address: ServerAddress) -> str:

@@ -32,7 +32,7 @@ async def compare_replicas(
         return not (is_changing or chunks.grants.is_busy(handle)) and state.chunk(handle) == chunk
 
     def holders(handle: int, chunk: ChunkRecord) -> list[int]:
-        return [one.server for one in chunks.servers.intact(handle, chunk.version)]
+        return [holder.server for holder in chunks.servers.intact(handle, chunk.version)]
 
     async def compare(handle: int, chunk: ChunkRecord) -> None:
         servers, was_at_rest = holders(handle, chunk), is_at_rest(handle, chunk)
@@ -57,5 +57,5 @@ async def compare_replicas(
     async with trio.open_nursery() as nursery:
         for handle, chunk in records:
             nursery.start_soon(compare, handle, chunk)
-    divergent.update(one.handle for one in found if len(divergent) < REMEMBERED_MAX)
+    divergent.update(divergence.handle for divergence in found if len(divergent) < REMEMBERED_MAX)
     return ReplicasCompared(last, len(records), found, len(busy), len(unanswered))

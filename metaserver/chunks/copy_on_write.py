@@ -89,7 +89,7 @@ class ChunkCloner:
             base = self._state.chunk(alias.base)
             assert base is not None, "its alias exists"
             await self._grants.check_not_lost(alias.base, base)
-            sources = [one.server for one in self._servers.intact(alias.base, base.version)]
+            sources = [holder.server for holder in self._servers.intact(alias.base, base.version)]
             if not self._grants.is_unsettled(alias.base, base):
                 try:
                     return await self._replace(handle, alias.base, base.version, sources)
@@ -112,7 +112,7 @@ class ChunkCloner:
         is_frozen = pins.covers(handle) and chunk.version <= pins.floor
         if not is_frozen or self._grants.is_unsettled(handle, chunk):
             return []
-        return [one.server for one in self._servers.intact(handle, chunk.version)]
+        return [holder.server for holder in self._servers.intact(handle, chunk.version)]
 
     async def _replace(self, handle: int, source: int, version: int, sources: list[int]) -> Grant:
         """Replace ``handle`` with a clone of ``source``, which ``sources`` have at ``version``."""
@@ -163,7 +163,7 @@ class ChunkCloner:
             for server, outcome in outcomes.items()
             if isinstance(outcome, Cloned)
         }
-        errors = [one for one in outcomes.values() if isinstance(one, TideError)]
+        errors = [outcome for outcome in outcomes.values() if isinstance(outcome, TideError)]
         if len({*cloned.values()}) == 1 and len(cloned) >= self._grants.minimum(request.handle):
             return sorted(cloned)
         await self._grants.replicas.delete(request.handle, request.version, [*cloned])
@@ -201,10 +201,10 @@ class PendingTruncations:
     async def examine_aliases(self) -> None:
         """Find the pending truncations of all aliases, which no scan of chunks visits."""
         after = 0
-        while some := list(islice(self._state.tables.aliases.all(after), CHUNKS_PER_SLICE)):
-            for handle, alias in some:
+        while batch := list(islice(self._state.tables.aliases.all(after), CHUNKS_PER_SLICE)):
+            for handle, alias in batch:
                 self.examine(handle, alias)
-            after = some[-1][0]
+            after = batch[-1][0]
             await trio.lowlevel.checkpoint()
 
     async def apply(self, directory: int, *, with_paths: bool) -> None:

@@ -168,7 +168,9 @@ class CopyScheduler:
             target = idlest[self._below(len(idlest))].server
         else:
             [target] = place(idlest, 1, self._below)
-        sources = sorted(plan.sources - {target}, key=lambda one: (self._sending.load(one), one))
+        sources = sorted(
+            plan.sources - {target}, key=lambda server: (self._sending.load(server), server)
+        )
         order = self.running[plan.handle] = CopyOrder(plan, sources, target)
         self._charge(order, 1)
         return order

@@ -214,7 +214,9 @@ class Layouts:
         for chunk in self._state.chunks(request.inode, request.first, request.count):
             if chunk.alias:  # the writers of its base have written another file
                 continue
-            others = (one for one in self._state.writers.of(chunk.handle) if one != session)
+            others = (
+                writer for writer in self._state.writers.of(chunk.handle) if writer != session
+            )
             for other in filter(None, map(self._state.session, others)):
                 if not (own and own.leases and other.leases):
                     raise TideError(Code.IN_USE, f"inode {request.inode} has another writer")

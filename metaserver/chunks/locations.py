@@ -377,10 +377,10 @@ class Chunkservers:
         for handle in handles:
             together.setdefault(self._table.holders(handle), []).append(handle)
         found: dict[int, list[int]] = {}
-        for holders, some in together.items():
+        for holders, held in together.items():
             for server in holders:
                 if self._servers[server].connected:
-                    found.setdefault(server, []).extend(some)
+                    found.setdefault(server, []).extend(held)
         return found
 
     def is_fully_replicated(self, handle: int, version_min: int, wanted: int) -> bool:

@@ -175,8 +175,8 @@ class Maintenance:
             await self._scan_all()
         # The awaited server may have been removed, or have returned without a replica.
         self._chunks.servers.changed.update(HandleSet(self._waiting))
-        while some := self._chunks.servers.changed.take(CHUNKS_PER_SLICE):
-            for handle in some:
+        while handles := self._chunks.servers.changed.take(CHUNKS_PER_SLICE):
+            for handle in handles:
                 self._examine(handle, self._state.chunk(handle))
             await trio.lowlevel.checkpoint()
         await self._summarize()
@@ -188,8 +188,8 @@ class Maintenance:
         servers.changed.clear()
         last, is_over = 0, False
         while not is_over:
-            some, last = self._state.tables.chunks.some(last, CHUNKS_PER_SLICE)
-            for handle, chunk in some:
+            records, last = self._state.tables.chunks.some(last, CHUNKS_PER_SLICE)
+            for handle, chunk in records:
                 known.add(handle)
                 self._examine(handle, chunk)
             is_over = not last
@@ -220,7 +220,9 @@ class Maintenance:
             self._unsettled.examine(handle, chunk)
             if servers.best(handle, chunk.version) and not servers.good(handle, chunk.version):
                 self._waiting.add(handle)
-                need = UnderReplicated(0, handle, wanted, (), tuple(one.server for one in holders))
+                need = UnderReplicated(
+                    0, handle, wanted, (), tuple(holder.server for holder in holders)
+                )
         elif chunk.in_doubt:
             self._unsettled.examine(handle, chunk)
         if need is None:
@@ -247,13 +249,13 @@ class Maintenance:
             self._lost_in = await files_with_any(self._state, self._lost)
         lost = len(self._lost)
         explained = self._waiting.union(self._lost)
-        some = under_replicated.some_unavailable(len(explained) + UNAVAILABLE_LISTED)
+        unavailable = under_replicated.some_unavailable(len(explained) + UNAVAILABLE_LISTED)
         self._summary = ReplicationSummary(
             len(under_replicated),
             under_replicated.unavailable - lost,
             lost,
             self._lost_in,
-            [handle for handle in some if handle not in explained],
+            [handle for handle in unavailable if handle not in explained],
             sorted(self._waiting),
         )
 
@@ -335,8 +337,8 @@ class GarbageSweeper:
             log.info("garbage collection waits: %s", error)
             return False
         found_any = False
-        while some := self._suspects.take(CHUNKS_PER_SLICE):
-            found_any |= self._collect_some(some)
+        while handles := self._suspects.take(CHUNKS_PER_SLICE):
+            found_any |= self._collect_some(handles)
             await trio.lowlevel.checkpoint()
         if found_any:
             self._later_ns = 0
@@ -453,9 +455,9 @@ class NewerReplicas:
     async def adopt(self) -> bool:
         """Log the versions of the queued chunks. Return whether any was logged."""
         adopted = HandleSet()
-        while some := self._found.take(LOGGED_AT_ONCE):
+        while handles := self._found.take(LOGGED_AT_ONCE):
             async with trio.open_nursery() as nursery:
-                for handle in some:
+                for handle in handles:
                     nursery.start_soon(self._adopt, handle, adopted)
         self._servers.changed.update(adopted)
         return bool(adopted)

@@ -33,17 +33,19 @@ async def check_replicas(
     if request.handles:
         requested = request.handles[:CHUNKS_AT_ONCE]
         found = [_check_chunk(state, chunks, handle, state.chunk(handle)) for handle in requested]
-        wrong = [one for one in found if one is not None]
+        wrong = [finding for finding in found if finding is not None]
         return ReplicasChecked(0, len(requested), wrong, True, (), has_all_reports)
     records, last = state.tables.chunks.some(request.after, CHUNKS_AT_ONCE)
     garbage = _without_file(chunks, request.after + 1, last or NUMBER_MAX, records)
-    some = garbage.lowest(CHUNKS_AT_ONCE)
-    if len(garbage) > len(some):
-        last = some[-1]
+    garbage_handles = garbage.lowest(CHUNKS_AT_ONCE)
+    if len(garbage) > len(garbage_handles):
+        last = garbage_handles[-1]
         records = [(handle, chunk) for handle, chunk in records if handle <= last]
     found = [_check_chunk(state, chunks, handle, chunk) for handle, chunk in records]
-    found += [_check_chunk(state, chunks, handle, state.chunk(handle)) for handle in some]
-    wrong = [one for one in found if one is not None]
+    found += [
+        _check_chunk(state, chunks, handle, state.chunk(handle)) for handle in garbage_handles
+    ]
+    wrong = [finding for finding in found if finding is not None]
     rewritten = await _rewritten_files(state, chunks, records)
     return ReplicasChecked(last, len(records), wrong, not last, rewritten, has_all_reports)
 
@@ -60,13 +62,13 @@ async def _rewritten_files(
 
     async def examine(handle: int, version: int) -> None:
         origins = await chunks.grants.replicas.origins(handle)
-        if not any(one.written < lost.start and version <= one.version for one in origins):
+        if not any(origin.written < lost.start and version <= origin.version for origin in origins):
             handles.add(handle)
 
     async with trio.open_nursery() as nursery:
         for handle, chunk in records:
-            held = (one.replicas[handle].version for one in chunks.servers.holders(handle))
-            if versions := [one for one in (chunk.version, *held) if one in lost]:
+            held = (holder.replicas[handle].version for holder in chunks.servers.holders(handle))
+            if versions := [version for version in (chunk.version, *held) if version in lost]:
                 nursery.start_soon(examine, handle, max(versions))
     return tuple(filter(None, await files_with_any(state, handles)))
 
@@ -161,6 +163,6 @@ def _suspects(state: State, servers: Chunkservers, leaving_ids: set[int]) -> Ite
         return
     last, is_over = 0, False
     while not is_over:
-        some, last = state.tables.chunks.some(last, CHUNKS_PER_SLICE)
-        yield from (handle for handle, _ in some)
+        records, last = state.tables.chunks.some(last, CHUNKS_PER_SLICE)
+        yield from (handle for handle, _ in records)
         is_over = not last

@@ -65,7 +65,7 @@ def move_apart(
 ) -> Move | None:
     """Choose the move for a misplaced chunk; None if no better server is available now."""
     first = choose_surplus(holders, holders)
-    sources = [first] if first.draining else sorted(holders, key=lambda one: one is not first)
+    sources = [first] if first.draining else sorted(holders, key=lambda holder: holder is not first)
     moves = (_move_from(source, handle, holders, candidates, below) for source in sources)
     return next(filter(None, moves), None)
 

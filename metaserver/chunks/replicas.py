@@ -155,7 +155,9 @@ class Replicas:
         logged."""
         taken = VersionOutcome([], [], [])
         # A server that has restarted may not have reported its replica as unclean yet.
-        holders = [one for one in self._servers.holders(request.handle) if one.server in servers]
+        holders = [
+            holder for holder in self._servers.holders(request.handle) if holder.server in servers
+        ]
         if all(holder.replicas[request.handle].clean for holder in holders):
             request = replace(request, only_if_clean=True)
         outcomes = await self._connections.call_all(servers, request, REQUEST_TIMEOUT_MS)
@@ -262,7 +264,7 @@ class Replicas:
             found.setdefault(reply.digest, []).append(server)
         return max(
             found.values(),
-            key=lambda same: (max(digests[one].newest_write for one in same), len(same)),
+            key=lambda same: (max(digests[server].newest_write for server in same), len(same)),
             default=[],
         )
 
@@ -272,7 +274,11 @@ class Replicas:
         """The digests of the servers that answer, in the order of ``servers``."""
         request = DigestChunk(handle, version)
         outcomes = await self._connections.call_all(servers, request, REQUEST_TIMEOUT_MS)
-        return {one: reply for one in servers if isinstance(reply := outcomes[one], ChunkDigest)}
+        return {
+            server: reply
+            for server in servers
+            if isinstance(reply := outcomes[server], ChunkDigest)
+        }
 
     async def ask_for_report(self, handle: int, servers: Sequence[int]) -> None:
         """Any request for a chunk makes a starting server read its header, and report it."""
@@ -289,7 +295,11 @@ class Replicas:
         """The synced ends of the servers that answer."""
         request = GetSyncedEnd(handle, version)
         outcomes = await self._connections.call_all(servers, request, SYNC_TIMEOUT_MS)
-        return {server: one.end for server, one in outcomes.items() if isinstance(one, ChunkEnd)}
+        return {
+            server: outcome.end
+            for server, outcome in outcomes.items()
+            if isinstance(outcome, ChunkEnd)
+        }
 
     def note_origin(self, handle: int, origin: Origin) -> None:
         """Send an origin to the replicas of its version, without waiting for the replies."""
@@ -300,9 +310,9 @@ class Replicas:
 
     async def origins(self, handle: int) -> list[Origin]:
         """The origins of the replicas that answer."""
-        servers = [one.server for one in self._servers.holders(handle)]
+        servers = [holder.server for holder in self._servers.holders(handle)]
         outcomes = await self._connections.call_all(servers, GetOrigin(handle), REQUEST_TIMEOUT_MS)
-        return [one for one in outcomes.values() if isinstance(one, Origin)]
+        return [outcome for outcome in outcomes.values() if isinstance(outcome, Origin)]
 
     async def delete(self, handle: int, version_max: int, servers: Sequence[int]) -> list[int]:
         """Delete unneeded replicas. Return the servers that succeeded."""
@@ -369,8 +379,8 @@ class Deletion:
         """Send (handle, version_max) deletions to a chunkserver now, without waiting for the
         reply."""
         for start in range(0, len(chunks), DELETED_AT_ONCE):
-            some = chunks[start : start + DELETED_AT_ONCE]
-            self._post(server, some, partial(self._deleted, server, some))
+            batch = chunks[start : start + DELETED_AT_ONCE]
+            self._post(server, batch, partial(self._deleted, server, batch))
 
     def _add(self, piece: Callable[[], None]) -> None:
         self._pieces.append(piece)

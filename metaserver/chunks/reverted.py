@@ -59,7 +59,7 @@ class RevertedServers:
 
     def remaining(self) -> dict[int, int]:
         """The servers that are being verified, with the number of replicas that are left."""
-        return {one: left for one, (peer, left) in self._verifying.items() if not peer.closed}
+        return {server: left for server, (peer, left) in self._verifying.items() if not peer.closed}
 
     def begin(self, peer: Peer) -> None:
         """Expect a verification on this connection."""
@@ -101,13 +101,13 @@ class RevertedServers:
         handle, chunk = replica.handle, self._state.chunk(replica.handle)
         if chunk is None or not self._is_current(replica):
             return _Verdict.HARMLESS
-        others = [one.server for one in self._servers.best(handle, chunk.version)]
+        others = [holder.server for holder in self._servers.best(handle, chunk.version)]
         if not others:
             return _Verdict.ALONE if self._have_others_reported() else _Verdict.POSTPONED
         digests = await self._grants.replicas.digests(handle, chunk.version, others)
         if not digests:
             return _Verdict.POSTPONED
-        if {one.digest for one in digests.values()} == {replica.digest}:
+        if {reply.digest for reply in digests.values()} == {replica.digest}:
             return _Verdict.HARMLESS
         log.warning("a reverted replica of %s differs: it becomes stale", name_of(handle))
         await self._driver.perform(AddWriter(FAULT, [handle]))
@@ -118,5 +118,6 @@ class RevertedServers:
         """Two reverted servers do not wait for each other."""
         others = self._state.chunkservers().keys() - self.remaining().keys()
         return self._servers.have_reported(others) and not any(
-            one.has_failed_disk or one.is_report_incomplete for one in self._servers.up()
+            chunkserver.has_failed_disk or chunkserver.is_report_incomplete
+            for chunkserver in self._servers.up()
         )

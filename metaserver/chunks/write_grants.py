@@ -582,13 +582,15 @@ class Grants:
         if version > state.write_floor:
             return False
         writers = map(state.session, state.writers.of(handle))
-        return any(one is None or not one.leases for one in writers) and (
+        return any(writer is None or not writer.leases for writer in writers) and (
             state.is_in_snapshot(handle) or state.tables.chunks.is_in_backup(handle)
         )
 
     def _is_unclean(self, handle: int, version_min: int) -> bool:
         good = self._servers.good(handle, version_min)
-        return any(not one.replicas[handle].clean and handle not in one.damaged for one in good)
+        return any(
+            not holder.replicas[handle].clean and handle not in holder.damaged for holder in good
+        )
 
     async def _record_loss(self, handle: int) -> None:
         """Log that all usable replicas may have lost data that clients have cached. A new version
@@ -691,6 +693,12 @@ class Grants:
         if chunk is None or not self.have_all_reported():
             return False
         good = self._servers.good(handle, chunk.version)
-        others = [one.candidate for one in self._servers.not_draining() if one not in good]
+        others = [
+            chunkserver.candidate
+            for chunkserver in self._servers.not_draining()
+            if chunkserver not in good
+        ]
         missing = self.minimum(handle) - len(good)
-        return bool(good) and sum(one.has_space for one in others) < missing <= len(others)
+        return bool(good) and sum(candidate.has_space for candidate in others) < missing <= len(
+            others
+        )

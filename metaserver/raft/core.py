@@ -96,7 +96,7 @@ class Member(Core):
         if state.leadership is not None:
             return state.leadership.deadline_ns(state.now_ns)
         deadlines = (state.timer.deadline_ns, state.forwarded_reads.deadline_ns)
-        return min((one for one in deadlines if one is not None), default=None)
+        return min((deadline for deadline in deadlines if deadline is not None), default=None)
 
     @property
     def elections(self) -> int:

@@ -101,9 +101,9 @@ class Heartbeats:
         """Derive the lease duration from the shortest timeout of any voter, as each is configured
         separately. A voter that reports no timeout is assumed to have this member's."""
         own_ns = self._timing.election_min_ns
-        voters = (self._followers.get(one) for one in self._membership.voters)
+        voters = (self._followers.get(voter) for voter in self._membership.voters)
         reported_ns = [
-            one.vote_timeout_ns for one in voters if one is not None and one.vote_timeout_ns
+            voter.vote_timeout_ns for voter in voters if voter is not None and voter.vote_timeout_ns
         ]
         self._lease_ns = lease_ns(self._timing, min([own_ns, *reported_ns]))
 

@@ -108,7 +108,7 @@ class Leadership:
         ):
             return False
         rank, voters = self._rank(server), self._membership.voters
-        ahead = [self._server, *(one for one in self._followers if self._rank(one) > rank)]
+        ahead = [self._server, *(other for other in self._followers if self._rank(other) > rank)]
         return server in voters and len(voters.intersection(ahead)) * 2 > len(voters)
 
     def _rank(self, server: int) -> tuple[int, int, int]:

@@ -106,7 +106,7 @@ class Membership:
     def is_majority(self, servers: Iterable[int]) -> bool:
         """Whether ``servers`` hold a majority (of each voter set)."""
         chosen = frozenset(servers)
-        return all(len(chosen.intersection(one)) * 2 > len(one) for one in self.voter_sets)
+        return all(len(chosen.intersection(voters)) * 2 > len(voters) for voters in self.voter_sets)
 
 
 def _majority_value(voters: Sequence[int], value_of: Callable[[int], int]) -> int:

@@ -93,7 +93,7 @@ class FollowerReads:
     def deadline_ns(self) -> int | None:
         """When ``tick`` must be called next."""
         batches = self._pending.values()
-        return min((min(one.repeat_ns, one.expiry_ns) for one in batches), default=None)
+        return min((min(batch.repeat_ns, batch.expiry_ns) for batch in batches), default=None)
 
     def add(self, token: int) -> None:
         self._new.append(token)

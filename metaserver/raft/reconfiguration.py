@@ -120,7 +120,9 @@ class Reconfiguration:
     def rolled_back(self) -> None:
         """Update the followers after the leader has discarded unsent records, which may include a
         configuration."""
-        for server in [one for one in self._followers if one not in self._membership.peers]:
+        for server in [
+            follower for follower in self._followers if follower not in self._membership.peers
+        ]:
             self.forget(server)
 
 

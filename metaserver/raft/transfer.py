@@ -70,5 +70,5 @@ class Transfer:
 
     def most_up_to_date(self) -> int:
         """Return the other voter with the highest match index; 0: there is none."""
-        others = [one for one in self._membership.current.voters if one in self._followers]
-        return max(others, key=lambda one: self._followers[one].match_index, default=0)
+        others = [voter for voter in self._membership.current.voters if voter in self._followers]
+        return max(others, key=lambda voter: self._followers[voter].match_index, default=0)

@@ -257,10 +257,12 @@ class Driver:
         if not self.leads():
             raise self._loop.not_leader()
         voters = self.core.configuration.voters
-        found = {one: known for one, known in self.core.progress().items() if one in voters}
+        found = {
+            server: known for server, known in self.core.progress().items() if server in voters
+        }
         if not found:
             raise TideError(Code.INVALID, "there is no other voter in the group that could lead")
-        return max(found, key=lambda one: found[one].match_index)
+        return max(found, key=lambda voter: found[voter].match_index)
 
     async def wait_leading(self) -> int:
         """Wait until this member leads and has applied all entries of earlier terms. Return the

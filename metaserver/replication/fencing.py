@@ -79,7 +79,7 @@ class Fencing:
         """Notify whichever metaserver has a former member's address: it may belong to an earlier
         restoration."""
         members = self._driver.core.configuration.places
-        taken = {(one.host, address) for one in members for address in one.addresses}
+        taken = {(current.host, address) for current in members for address in current.addresses}
         for address in member.addresses:
             is_reachable = member.host == host or not address.startswith("unix:")
             if is_reachable and (member.host, address) not in taken:

@@ -157,15 +157,15 @@ class Reconfiguration:
 
     def _up(self) -> set[int]:
         progress = self._driver.core.progress()
-        return {self._server, *(one for one in progress if self._is_active(progress[one]))}
+        return {self._server, *(server for server in progress if self._is_active(progress[server]))}
 
     def _is_active(self, progress: FollowerProgress) -> bool:
         silent_ns = elapsed_ns(self._clock) - progress.heard_ns
         return progress.heard_ns > 0 and silent_ns <= ACTIVE_WITHIN_MS * 10**6
 
 
-def _same_addresses(some: list[ServerAddress], others: list[ServerAddress]) -> bool:
-    return sorted(some, key=_id_of) == sorted(others, key=_id_of)
+def _same_addresses(addresses: list[ServerAddress], others: list[ServerAddress]) -> bool:
+    return sorted(addresses, key=_id_of) == sorted(others, key=_id_of)
 
 
 def _id_of(member: ServerAddress) -> int:

@@ -22,10 +22,10 @@ class Plan(NamedTuple):
 
     def as_learners(self, now: Configuration) -> "Plan":
         """The preparatory step: no member is removed, and the new members join as learners."""
-        learners = [*now.learners, *(one for one in self.new if one not in now.learners)]
+        learners = [*now.learners, *(server for server in self.new if server not in now.learners)]
         places = {member.server: member for member in [*now.places, *self.places]}
         return Plan(
-            now.voters, learners, [places[one] for one in [*now.voters, *learners]], self.new
+            now.voters, learners, [places[server] for server in [*now.voters, *learners]], self.new
         )
 
 
@@ -40,9 +40,11 @@ def plan_change(
     adding = [member.server for member in add]
     _check_ids(now, adding, remove)
     places = {member.server: member for member in [*now.places, *add]}
-    voters = [one for one in now.voters if one not in remove]
-    voters += [one for one in adding if one not in voters]
-    learners = [one for one in now.learners if one not in remove and one not in adding]
+    voters = [voter for voter in now.voters if voter not in remove]
+    voters += [server for server in adding if server not in voters]
+    learners = [
+        learner for learner in now.learners if learner not in remove and learner not in adding
+    ]
     if not voters:
         raise TideError(
             Code.INVALID,
@@ -53,15 +55,15 @@ def plan_change(
     plan = Plan(
         voters,
         learners,
-        [places[one] for one in [*voters, *learners]],
-        [one for one in voters if one not in now.voters],
+        [places[server] for server in [*voters, *learners]],
+        [voter for voter in voters if voter not in now.voters],
     )
     return None if _is_current(plan, now) else plan
 
 
 def check_majority(voters: Sequence[int], up: Collection[int], now: Configuration) -> None:
     """Raise UNAVAILABLE, naming the members that are down, unless most ``voters`` are up."""
-    down = [one for one in voters if one not in up]
+    down = [voter for voter in voters if voter not in up]
     needed = len(voters) // 2 + 1
     if len(voters) - len(down) >= needed:
         return

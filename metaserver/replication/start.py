@@ -78,7 +78,10 @@ async def _checked(file: HardStateFile, last_term: int, begin: Begin) -> HardSta
     if last_term <= file.state.term:
         return file.state
     known = [begin.configuration, *(configuration for _, configuration in begin.later)]
-    if any([*one.voters, *one.voters_before] != [begin.server] for one in known):
+    if any(
+        [*configuration.voters, *configuration.voters_before] != [begin.server]
+        for configuration in known
+    ):
         raise TideError(
             Code.CORRUPT,
             f"hard_state is of term {file.state.term}, but the log has records of term {last_term}:"

@@ -158,8 +158,8 @@ class Authorization:
         if isinstance(request, modlog.Reintegrate):
             if not self._owns_log(access, request.log):
                 raise TideError(Code.INVALID, f"there is no modification log {request.log}")
-            for one in request.changes:
-                rights.check_volume(one.request)
+            for change in request.changes:
+                rights.check_volume(change.request)
         if isinstance(request, meta.CreateUnnamed) and not request.linkable and access.groups:
             # The client creates such files itself, to stage the data that it will publish.
             gid = request.gid if request.gid in access.groups else access.groups[0]
@@ -174,11 +174,15 @@ class Authorization:
             return found
         if access.directory:
             top = self._state.tables.inodes.get(access.directory)
-            own = [one for one in found.volumes if top and top.links and one.root == top.volume]
+            own = [
+                volume
+                for volume in found.volumes
+                if top and top.links and volume.root == top.volume
+            ]
             return volumes.Volumes(
-                [replace(one, root=access.directory, parent=0, entry=b"") for one in own]
+                [replace(volume, root=access.directory, parent=0, entry=b"") for volume in own]
             )
-        return volumes.Volumes([one for one in found.volumes if one.root == access.volume])
+        return volumes.Volumes([volume for volume in found.volumes if volume.root == access.volume])
 
     def is_limited(self, peer: Peer, inode: int, *, scoped: bool) -> bool:
         """Whether the leader may refuse a change of the inode that the client considers valid."""
@@ -316,7 +320,9 @@ class PathAuthorization:
 
     def _forget_ended(self) -> None:
         exists = self._state.tables.sessions.holder
-        self._unverified = {one: of for one, of in self._unverified.items() if exists(one)}
+        self._unverified = {
+            session: of for session, of in self._unverified.items() if exists(session)
+        }
 
     def reclaiming(self, session: int, silent: int) -> None:
         """An open file that was not verified stays so in the next session."""
@@ -325,21 +331,21 @@ class PathAuthorization:
         unverified.update(self._unverified.get(silent, ()))
         if silent in self._sessions.silence.of_earlier_terms:
             opened = self._sessions.open_files.of(silent)
-            unverified.update(one for one in opened if not self._state.is_orphan(one))
+            unverified.update(inode for inode in opened if not self._state.is_orphan(inode))
 
     def note_reply(self, access: Access, reply: Message) -> None:
         """Remember where the machine has found inodes with more links than a check examines."""
         if isinstance(reply, meta.EntryReply):
             directory, found = reply.parent.inode, [reply.attributes]
         elif isinstance(reply, meta.Listing):
-            directory, found = reply.directory.inode, [one.attributes for one in reply.entries]
+            directory, found = reply.directory.inode, [entry.attributes for entry in reply.entries]
         else:
             return
         directory = split(directory)[1] if is_in_snapshot(directory) else directory
-        for one in found:
-            if one.links > LINKED_DIRECTORIES_MAX and one.kind is not Kind.DIRECTORY:
-                self._links.pop((access.number, one.inode), None)
-                self._links[access.number, one.inode] = directory
+        for attributes in found:
+            if attributes.links > LINKED_DIRECTORIES_MAX and attributes.kind is not Kind.DIRECTORY:
+                self._links.pop((access.number, attributes.inode), None)
+                self._links[access.number, attributes.inode] = directory
                 if len(self._links) > LINKS_REMEMBERED_MAX:
                     del self._links[next(iter(self._links))]
 
@@ -390,7 +396,7 @@ class PathAuthorization:
             request,
             changes=[*map(admitted, changes)],
             overwritten=[*filter(has_path, overwritten)],
-            closes=[one for one in request.closes if has_path(one.inode)],
+            closes=[close for close in request.closes if has_path(close.inode)],
         )
 
     def _refusal(
@@ -425,9 +431,12 @@ class PathAuthorization:
         held = self._sessions.leases
         if not exclusive:
             return held.is_held_by(session, inode)
-        recalls = [one for one in held.pending(NO_SESSION, (inode,)) if one.session == session]
+        recalls = [
+            recall for recall in held.pending(NO_SESSION, (inode,)) if recall.session == session
+        ]
         return inode not in self._unverified.get(session, ()) and (
-            held.is_exclusive_to(session, inode) or any(inode in one.exclusive for one in recalls)
+            held.is_exclusive_to(session, inode)
+            or any(inode in recall.exclusive for recall in recalls)
         )
 
     def _is_trash(self, request: meta.Lookup) -> bool:

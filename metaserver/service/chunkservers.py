@@ -143,7 +143,9 @@ class ChunkserverAdministration:
 
 def listed(leader: Leader) -> list[Chunkserver]:
     """The status of all chunkservers, by id."""
-    return sorted(map(_described, leader.chunks.all_servers()), key=lambda one: one.server)
+    return sorted(
+        map(_described, leader.chunks.all_servers()), key=lambda chunkserver: chunkserver.server
+    )
 
 
 def _described(server: locations.Chunkserver) -> Chunkserver:
@@ -173,10 +175,16 @@ SAMPLE = 200
 def obstacle(leader: Leader, leaving: Collection[int]) -> str:
     """Why ``leaving`` and the servers already draining cannot be drained; empty if they can."""
     servers, state = leader.chunks.servers, leader.state
-    departing = [one for one in servers.all() if one.draining or one.server in leaving]
-    if not leaving and not any(one.replicas for one in departing):
+    departing = [
+        chunkserver
+        for chunkserver in servers.all()
+        if chunkserver.draining or chunkserver.server in leaving
+    ]
+    if not leaving and not any(chunkserver.replicas for chunkserver in departing):
         return ""
-    remaining = [one for one in servers.not_draining() if one not in departing]
+    remaining = [
+        chunkserver for chunkserver in servers.not_draining() if chunkserver not in departing
+    ]
     wanted = highest_count(state)
     if not leader.config.move_rate:
         return "the metaservers are configured with `move_rate = 0`, so nothing is moved"
@@ -185,9 +193,9 @@ def obstacle(leader: Leader, leaving: Collection[int]) -> str:
             f"{len(remaining)} chunkservers that are up would be left for {wanted} replicas; add"
             " others first, with `tidefs chunkserver add`"
         )
-    needed_bytes = sum(_stored_bytes(leader, one) for one in departing)
-    candidates = [one.candidate for one in remaining]
-    free_bytes = sum(one.free_bytes for one in candidates if one.has_space)
+    needed_bytes = sum(_stored_bytes(leader, chunkserver) for chunkserver in departing)
+    candidates = [chunkserver.candidate for chunkserver in remaining]
+    free_bytes = sum(candidate.free_bytes for candidate in candidates if candidate.has_space)
     if needed_bytes > free_bytes:
         return (
             f"{format_size(needed_bytes)} must be moved, and the others have"
@@ -251,7 +259,10 @@ class DiskRequests:
 
     async def list_all(self, request: ListDisks) -> Answer:
         """Answer a ``ListDisks``."""
-        hosts = {one.server: one.address.host for one in self._leader.chunks.all_servers()}
+        hosts = {
+            chunkserver.server: chunkserver.address.host
+            for chunkserver in self._leader.chunks.all_servers()
+        }
         wanted = [server for server in sorted(hosts) if request.server in (0, server)]
         outcomes = await self._connections.call_all(wanted, GetDisks(), LIST_TIMEOUT_MS)
         found = []
@@ -286,8 +297,13 @@ class DiskRequests:
         await self._leader.chunks.wait_settled()
         up = self._servers.up()
         return (
-            *((one.server, ONLY_DISK) for one in up if not one.disks),
-            *((one.server, disk.id) for one in up for disk in one.disks if disk.state != FAILED),
+            *((chunkserver.server, ONLY_DISK) for chunkserver in up if not chunkserver.disks),
+            *(
+                (chunkserver.server, disk.id)
+                for chunkserver in up
+                for disk in chunkserver.disks
+                if disk.state != FAILED
+            ),
         )
 
     def _check_may_add(self, server: int, principal: Principal | None) -> None:
@@ -307,13 +323,13 @@ class DiskRequests:
         """Refuse to remove a failed disk that may hold the last replica of a chunk, which would
         then count as lost."""
         disks = (await self._connections.call(server.server, GetDisks(), LIST_TIMEOUT_MS)).disks
-        failed = {one.id for one in disks if one.state == FAILED and one.id}
-        if not failed or any(one.path == path and one.id not in failed for one in disks):
+        failed = {disk.id for disk in disks if disk.state == FAILED and disk.id}
+        if not failed or any(disk.path == path and disk.id not in failed for disk in disks):
             return
         await self._leader.chunks.wait_settled()
-        if any(one.is_report_incomplete for one in self._servers.up()) or not failed <= {
-            d.id for d in server.disks if d.state == FAILED
-        }:
+        if any(
+            chunkserver.is_report_incomplete for chunkserver in self._servers.up()
+        ) or not failed <= {d.id for d in server.disks if d.state == FAILED}:
             raise TideError(Code.BUSY, "a chunkserver is reporting its replicas", delay_ms=200)
         if files := await files_only_on(self._leader.state, self._servers, [NO_SERVER]):
             shown = file_list(self._leader, files)

@@ -59,7 +59,9 @@ class ClientAdministration:
         """Answer a ``ListClients``."""
         count = max(1, min(request.count, CLIENTS_LISTED_MAX))
         table, after = self._leader.state.tables.sessions, min(request.after, NUMBER_MAX)
-        records = heapq.merge(table.all(after), (one.record for one in table.silent.all(after)))
+        records = heapq.merge(
+            table.all(after), (silent.record for silent in table.silent.all(after))
+        )
         found = list(islice(records, count + 1))
         described = [self._described(record) for record in found[:count]]
         return Answer(ClientSessions(described, end=len(found) <= count))
@@ -72,9 +74,9 @@ class ClientAdministration:
         if request.name:
             inode = state.resolve(inode, request.name)
         leases, opened = sessions.leases, {*sessions.open_files.holders(inode)}
-        recalled = {one.session: one for one in leases.pending(NO_SESSION, (inode,))}
+        recalled = {recall.session: recall for recall in leases.pending(NO_SESSION, (inode,))}
         leased = {*leases.holders(inode), *recalled}
-        found = sorted(one for one in leased | opened if one > request.after)
+        found = sorted(session for session in leased | opened if session > request.after)
         clients = []
         for session in found[:CLIENTS_LISTED_MAX]:
             record, recall = state.tables.sessions.holder(session), recalled.get(session)

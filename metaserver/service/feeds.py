@@ -83,7 +83,9 @@ class FeedKeeper:
 
     def may_lack(self, volume: int, peer: Peer, since_s: float) -> bool:
         """Whether another client may have made a change between a time and the start of a feed."""
-        others = (at_s for one, at_s in self._unrecorded.get(volume, {}).items() if one is not peer)
+        others = (
+            at_s for other, at_s in self._unrecorded.get(volume, {}).items() if other is not peer
+        )
         return max(others, default=self._began_s) >= since_s
 
     def was_read(self, volume: int, peer: Peer, *, to_end: bool) -> None:

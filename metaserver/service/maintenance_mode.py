@@ -41,7 +41,7 @@ class MaintenanceMode:
         if not DURATION_MIN_MS <= request.duration_ms <= DURATION_MAX_MS:
             raise TideError(Code.INVALID, "a maintenance window lasts from 1 second to 7 days")
         self._leader.state.precheck(SetWindows([]))
-        known = {one.server for one in all_servers(self._leader)}
+        known = {listed.server for listed in all_servers(self._leader)}
         for server in request.servers:
             if server not in known:
                 raise TideError(Code.NO_ENTRY, f"the cluster has no server {server:016x}")
@@ -64,26 +64,26 @@ class MaintenanceMode:
         return self._answer([])
 
     def _unreachable_risks(self, unreachable: set[int]) -> Iterator[str]:
-        for one in all_servers(self._leader):
-            if one.server in unreachable:
-                name = server_title(one.role, one.server, one.host)
+        for server in all_servers(self._leader):
+            if server.server in unreachable:
+                name = server_title(server.role, server.server, server.host)
                 yield f"{name} cannot be reached at its recorded address"
 
     def _majority_risks(self, new: set[int], before: set[int]) -> Iterator[str]:
         group = group_of(self._leader)
         absent = new | before
         for voters in (group.configuration.voters, group.configuration.voters_before):
-            left = sum(one not in absent and not group.is_down(one) for one in voters)
+            left = sum(voter not in absent and not group.is_down(voter) for voter in voters)
             if new.intersection(voters) and left <= len(voters) // 2:
                 yield f"{left} of {len(voters)} metaservers would be left, which is not a majority"
 
     async def _data_risks(self, new: set[int], before: set[int]) -> list[str]:
         state, servers = self._leader.state, self._leader.chunks.servers
-        chunkservers = {one.server for one in self._leader.chunks.all_servers()}
+        chunkservers = {chunkserver.server for chunkserver in self._leader.chunks.all_servers()}
         if new.isdisjoint(chunkservers):
             return []
         absent, risks = (new | before) & chunkservers, []
-        left = sum(one.server not in absent for one in servers.up())
+        left = sum(chunkserver.server not in absent for chunkserver in servers.up())
         wanted = highest_count(state)
         needed = min(wanted, self._leader.config.replicas_min)
         if left < needed:
@@ -97,27 +97,29 @@ class MaintenanceMode:
         remaining_ms = self._windows.remaining_ms()
         servers = [
             ServerWindow(
-                one.role,
-                one.server,
-                one.host,
-                one.addresses,
-                one.state != "down",
-                remaining_ms.get(one.server, 0),
+                server.role,
+                server.server,
+                server.host,
+                server.addresses,
+                server.state != "down",
+                remaining_ms.get(server.server, 0),
             )
-            for one in all_servers(self._leader)
+            for server in all_servers(self._leader)
         ]
-        reachable = [one for one in servers if one.server not in unreachable]
+        reachable = [window for window in servers if window.server not in unreachable]
         return Answer(Windows(servers, self._successor(reachable), risks))
 
     def _successor(self, servers: list[ServerWindow]) -> int:
         """The available voter with the longest log, if the leader is in maintenance."""
         group = group_of(self._leader)
         usable = {
-            one.server
-            for one in servers
-            if one.role == METASERVER and one.is_up and not one.remaining_ms
+            window.server
+            for window in servers
+            if window.role == METASERVER and window.is_up and not window.remaining_ms
         }
         if group.server not in self._windows.remaining_ms():
             return 0
-        voters = [one for one in group.configuration.voters if one in usable & set(group.progress)]
-        return max(voters, key=lambda one: group.progress[one].match_index, default=0)
+        voters = [
+            voter for voter in group.configuration.voters if voter in usable & set(group.progress)
+        ]
+        return max(voters, key=lambda voter: group.progress[voter].match_index, default=0)

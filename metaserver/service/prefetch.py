@@ -111,7 +111,7 @@ class Prefetches:
 def _subdirectories(listing: Listing) -> list[int]:
     """The directories into which a walk descends."""
     return [
-        one.attributes.inode
-        for one in listing.entries
-        if one.attributes.kind is Kind.DIRECTORY and not one.attributes.caching
+        entry.attributes.inode
+        for entry in listing.entries
+        if entry.attributes.kind is Kind.DIRECTORY and not entry.attributes.caching
     ]

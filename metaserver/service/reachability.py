@@ -59,9 +59,13 @@ class Reachability:
             }
             if failed:
                 await trio.sleep(RETRY_AFTER_MS / 1000)
-                suspects = {one.server: one for one in live_addresses() if one.server in failed}
+                suspects = {
+                    target.server: target for target in live_addresses() if target.server in failed
+                }
                 failed = await self.probe(suspects.values())
-                self._unreachable = {one: (suspects[one], why) for one, why in failed.items()}
+                self._unreachable = {
+                    server: (suspects[server], why) for server, why in failed.items()
+                }
 
     async def probe(self, places: Iterable[ServerAddress]) -> dict[int, str]:
         """By id, the reason for each server that answers at none of its network addresses."""
@@ -86,8 +90,10 @@ class Reachability:
     def _network_addresses(self, target: ServerAddress) -> list[str]:
         """The addresses to probe. The leader's machine cannot lose its loopback addresses, so those
         are skipped."""
-        found = [one for one in target.addresses if one.startswith("tcp:")]
-        is_local = target.host == self._host and all(one.startswith(_LOOPBACK) for one in found)
+        found = [address for address in target.addresses if address.startswith("tcp:")]
+        is_local = target.host == self._host and all(
+            address.startswith(_LOOPBACK) for address in found
+        )
         return [] if is_local else found[:ADDRESSES_PROBED_MAX]
 
     async def _failure_at(self, server: int, address: str) -> str:

@@ -135,7 +135,7 @@ class Renewals:
         found = (
             records.of(OWNER_ROLE) if is_owner else [records.get(principal.role, principal.number)]
         )
-        return [one for one in found if one is not None and one.key == holder.key]
+        return [record for record in found if record is not None and record.key == holder.key]
 
     # --- requests ----------------------------------------------------------------------------
 
@@ -215,7 +215,7 @@ class Renewals:
         longest = max(len(request.certificate), len(request.sponsor))
         if longest > CERTIFICATE_MAX_BYTES or len(request.stage) != KEY_ID_BYTES:
             raise TideError(Code.INVALID, "that is not the report of an identity")
-        successor = [one.certificate for one in view.rotation.successions[-1:]]
+        successor = [succession.certificate for succession in view.rotation.successions[-1:]]
         holder = examine(request.certificate, [*successor, view.authority.certificate])
         if holder.principal.cluster != self._cluster:
             raise TideError(Code.WRONG_CLUSTER, "that is an identity of another cluster")
@@ -244,7 +244,7 @@ class Renewals:
                 return True
         if principal.role == METASERVER:
             return principal.number in members_of(self._driver.core.configuration)
-        return any((one.role, one.server) == principal[1:3] for one in state.servers())
+        return any((server.role, server.server) == principal[1:3] for server in state.servers())
 
     def _entries(
         self, request: Renew, holder: ParsedCertificate, view: _View, origin: str
@@ -258,13 +258,13 @@ class Renewals:
             return []
         records = self._records_of(holder)
         entries = [
-            RecordKey(replace(one, stage=request.stage), is_vouched=False)
-            for one in records
-            if one.stage != request.stage
+            RecordKey(replace(recorded, stage=request.stage), is_vouched=False)
+            for recorded in records
+            if recorded.stage != request.stage
         ]
         if request.sponsor:
             sponsor = self._sponsor(request, holder)
-            if all(one.number != sponsor for one in records):
+            if all(recorded.number != sponsor for recorded in records):
                 record = KeyRecord(role, sponsor, holder.key, request.stage, "its metaserver")
                 entries.append(
                     RecordKey(record, is_vouched=view.rotation.phase is not Phase.STEADY)

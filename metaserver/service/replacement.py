@@ -84,12 +84,15 @@ class AuthorityReplacement:
             raise TideError(
                 Code.IN_USE, "the machines or their keys have changed meanwhile: repeat the command"
             )
-        known = [one for one in found.holders if one.key]
-        if not self._is_majority({one.number for one in known if one.role == METASERVER}):
+        known = [holder for holder in found.holders if holder.key]
+        if not self._is_majority({holder.number for holder in known if holder.role == METASERVER}):
             raise TideError(
                 Code.IN_USE, "the keys of most metaservers are not recorded yet: repeat the command"
             )
-        records = [KeyRecord(one.role, one.number, one.key, b"", one.origin) for one in known]
+        records = [
+            KeyRecord(holder.role, holder.number, holder.key, b"", holder.origin)
+            for holder in known
+        ]
         members = members_of(self._driver.core.configuration)
         await self._driver.perform(BeginReplacement(records, members, request.force))
         log.info("replacing the certificate authority, for %d identities", len(records))
@@ -101,15 +104,19 @@ class AuthorityReplacement:
         role, number = request.role, request.number
         found = await self._confirmed(b"")
         holders, is_replacing = found.holders, found.phase is not Phase.STEADY
-        own = (one for one in holders if (one.role, one.number) == (METASERVER, self._server))
-        is_checked = not incoming.peer.closed and any(one.is_current for one in own)
+        own = (
+            holder
+            for holder in holders
+            if (holder.role, holder.number) == (METASERVER, self._server)
+        )
+        is_checked = not incoming.peer.closed and any(holder.is_current for holder in own)
         if is_replacing and incoming.peer.principal is not None and not is_checked:
             # Connections with forged certificates may not be closed yet.
             raise TideError(Code.UNAVAILABLE, "a phase of the replacement has just begun")
         if role == OWNER_ROLE:
             number = owner_number(request.key)
         elif not (
-            any((one.role, one.number) == (role, number) for one in holders)
+            any((holder.role, holder.number) == (role, number) for holder in holders)
             or _is_enrolled_chunkserver(self._driver.state, role, number)
         ):
             raise TideError(
@@ -156,11 +163,11 @@ class AuthorityReplacement:
         # A member counts only if its recorded key also answers at its address.
         reached = {self._server, *self._transport.connected()}
         behind = [
-            one
-            for one in found.holders
-            if not one.is_current or (one.role == METASERVER and one.number not in reached)
+            holder
+            for holder in found.holders
+            if not holder.is_current or (holder.role == METASERVER and holder.number not in reached)
         ]
-        ready = reached - {one.number for one in behind if one.role == METASERVER}
+        ready = reached - {holder.number for holder in behind if holder.role == METASERVER}
         if behind and not (is_overdue and self._is_majority(ready)):
             return
         await self._driver.perform(self._next(found))
@@ -217,13 +224,18 @@ def replacement_in(state: State, group: Configuration, now_s: int, owner: bytes)
     rotation = state.tables.key_records.rotation()
     trust = trust_in(state, rotation)
     stage, members = wanted_stage(trust), members_of(group)
-    records = {(one.role, one.number): one for one in state.tables.key_records.of(*ROLES)}
+    records = {
+        (record.role, record.number): record for record in state.tables.key_records.of(*ROLES)
+    }
     accesses = state.accesses()
-    enrolled = [one for one in accesses if not one.token]
+    enrolled = [access for access in accesses if not access.token]
 
     hosts = {member.server: member.host for member in group.places}
     machines = {(METASERVER, server): hosts.get(server, "") for server in members}
-    machines |= {(CHUNKSERVER, one.server): one.host for one in state.chunkservers().values()}
+    machines |= {
+        (CHUNKSERVER, chunkserver.server): chunkserver.host
+        for chunkserver in state.chunkservers().values()
+    }
     for access in enrolled:
         if not 0 < access.until_s <= now_s:
             machines[CLIENT, access.number] = access.name
@@ -246,19 +258,19 @@ def replacement_in(state: State, group: Configuration, now_s: int, owner: bytes)
     for named, machine in machines.items():
         record = records.get(named) or KeyRecord(*named, b"")
         holders.append(Holder(*named, machine, record.key, record.origin, record.stage == stage))
-    tokens = [one.name for one in accesses if one.token]
+    tokens = [access.name for access in accesses if access.token]
     metaservers = {
         access.name: {server for role, server in access.servers if role == METASERVER}
         for access in enrolled
     }
     demoted = [name for name, own in metaservers.items() if own and own.isdisjoint(members)]
-    listed = [(one.role, one.number, one.key) for one in holders]
+    listed = [(holder.role, holder.number, holder.key) for holder in holders]
     digest = sha256(pack((trust.authorities, listed, tokens, demoted))).digest()
     return Replacement(rotation.phase, rotation.generation, holders, tokens, demoted, digest)
 
 
 def machines_of(holders: Iterable[Holder]) -> str:
     """The names of the holders' machines, for a message."""
-    names = sorted({one.machine or f"{one.role} {one.number:016x}" for one in holders})
+    names = sorted({holder.machine or f"{holder.role} {holder.number:016x}" for holder in holders})
     more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
     return ", ".join(names[:NAMED_MAX]) + more

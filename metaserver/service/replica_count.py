@@ -15,33 +15,41 @@ from .leader import Leader
 
 def followers(state: State) -> list[VolumeRecord]:
     """The volumes that have no replica count of their own."""
-    return [one for one in _with_data(state) if not (one.copies or one.removed)]
+    return [volume for volume in _with_data(state) if not (volume.copies or volume.removed)]
 
 
 def highest_count(state: State) -> int:
     """The highest replica count of any volume."""
-    return max(state.replica_count_of(one.root) for one in _with_data(state))
+    return max(state.replica_count_of(volume.root) for volume in _with_data(state))
 
 
 def _with_data(state: State) -> list[VolumeRecord]:
     volumes, states = state.tables.volumes.all(), state.tables.volume_states
-    return [one for one in volumes if states.of(one.root) is not VolumeState.REFERRAL]
+    return [volume for volume in volumes if states.of(volume.root) is not VolumeState.REFERRAL]
 
 
 def machine_count(state: State) -> int:
     """How many machines have chunkservers. Cloned machines often share a host name, so another IP
     address also counts as another machine."""
-    return len({(one.host, _ip_addresses(one)) for one in _chunkservers(state)})
+    return len(
+        {(chunkserver.host, _ip_addresses(chunkserver)) for chunkserver in _chunkservers(state)}
+    )
 
 
 def _ip_addresses(record: ServerRecord) -> frozenset[str]:
-    return frozenset(one.rpartition(":")[0] for one in record.addresses if one.startswith("tcp:"))
+    return frozenset(
+        address.rpartition(":")[0] for address in record.addresses if address.startswith("tcp:")
+    )
 
 
 def _chunkservers(state: State) -> list[ServerRecord]:
     """The chunkservers, up or down, except those that are being drained."""
     draining = state.draining()
-    return [one for one in state.chunkservers().values() if one.server not in draining]
+    return [
+        chunkserver
+        for chunkserver in state.chunkservers().values()
+        if chunkserver.server not in draining
+    ]
 
 
 async def set_replica_count(leader: Leader, request: SetReplicaCount) -> Answer:

@@ -133,7 +133,8 @@ class SnapshotOwners:
         start = bisect_right(epochs, request.after)
         page = epochs[start : start + LISTED_AT_ONCE]
         listed = [
-            ListedSnapshot(described(history.list.at(one)), history.space.of(one)) for one in page
+            ListedSnapshot(described(history.list.at(epoch)), history.space.of(epoch))
+            for epoch in page
         ]
         after = page[-1] if start + len(page) < len(epochs) else 0
         return Answer(SnapshotPage(listed, self._scheduler.state_of(request.inode), after))
@@ -143,7 +144,9 @@ class SnapshotOwners:
         if not 0 <= request.after <= keys.NUMBER_MAX:
             raise TideError(Code.INVALID, f"{request.after} is not the number of a directory")
         directories = scheduled_after(self._state, request.after)
-        return Answer(SchedulePage([self._scheduler.state_of(one) for one in directories]))
+        return Answer(
+            SchedulePage([self._scheduler.state_of(directory) for directory in directories])
+        )
 
     # --- permission and limits
 
@@ -173,14 +176,14 @@ class SnapshotOwners:
             if is_root:  # the superuser can give directories to any number of users
                 await self._check_limit(
                     added(),
-                    lambda one: one.volume == directory.volume,
+                    lambda counted: counted.volume == directory.volume,
                     SNAPSHOTS_PER_VOLUME_MAX,
                     "this volume",
                 )
             if not is_root or request.uid != SUPERUSER:
                 await self._check_limit(
                     added(),
-                    lambda one: one.uid == directory.uid,
+                    lambda counted: counted.uid == directory.uid,
                     SNAPSHOTS_PER_USER_MAX,
                     f"user {directory.uid}",
                 )

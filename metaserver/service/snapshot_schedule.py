@@ -55,7 +55,7 @@ def scheduled_names(state: State, directory: int) -> list[bytes]:
     """The names of the snapshots that a schedule has created. Their nonce equals their name."""
     snapshots = state.tables.history.list
     records = map(snapshots.at, snapshots.of_directory(directory))
-    return [one.name for one in records if one.nonce == one.name]
+    return [record.name for record in records if record.nonce == record.name]
 
 
 def schedule_of(state: State, directory: int) -> Schedule:

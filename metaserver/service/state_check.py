@@ -89,12 +89,12 @@ class StateChecks:
         if run.failure is not None:
             raise run.failure
         is_over = run.over.is_set()
-        some = run.found[request.known : request.known + FINDINGS_PER_REPLY]
+        page = run.found[request.known : request.known + FINDINGS_PER_REPLY]
         return StateChecked(
             run.read.rows if run.read else 0,
             run.read.total if run.read else 0,
-            [_described(finding) for finding in some],
-            is_over and request.known + len(some) == len(run.found),
+            [_described(finding) for finding in page],
+            is_over and request.known + len(page) == len(run.found),
             run.is_complete,
         )
 

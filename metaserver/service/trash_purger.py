@@ -116,13 +116,13 @@ class TrashPurger:
                 is_ageing = oldest or self._has_data() or self._state.tables.sessions.silent
                 if is_ageing and self._is_idle():
                     await self._driver.perform(Noop())
-                for one, reason in self._due(oldest):
+                for hour, reason in self._due(oldest):
                     volumes = self._state.tables.volumes
-                    if not volumes.exists(one.volume):
+                    if not volumes.exists(hour.volume):
                         continue  # the volume was removed during the previous purge
-                    name = volumes.get(one.volume).name
+                    name = volumes.get(hour.volume).name
                     log.info("an hour of trash in volume %s %s", name, reason)
-                    await self._purge(one)
+                    await self._purge(hour)
                     self._purged()
                     self._purged_s = trio.current_time()
             except TideError as error:
@@ -172,29 +172,31 @@ class TrashPurger:
                 age_ns = self._state.totals.time_ns - hour.last_ns
                 is_only = next(hours, None) is None
                 found[volume] = Oldest(volume, age_ns, is_only, PurgeHour(volume, hour.number))
-        for one in reversed(trash.bins.live):
-            age_ns = self._clock.wall_ns() - one.begun_ns - HOUR_NS
-            is_only = one.volume not in found
-            found[one.volume] = Oldest(one.volume, age_ns, is_only, EmptyBin(one.epoch))
+        for trash_bin in reversed(trash.bins.live):
+            age_ns = self._clock.wall_ns() - trash_bin.begun_ns - HOUR_NS
+            is_only = trash_bin.volume not in found
+            found[trash_bin.volume] = Oldest(
+                trash_bin.volume, age_ns, is_only, EmptyBin(trash_bin.epoch)
+            )
         return list(found.values())
 
     def _due(self, oldest: Sequence[Oldest]) -> list[tuple[Oldest, str]]:
         """The hours to purge now, each with the reason."""
         trash = self._state.tables.trash
         due = {
-            one: "has expired"
-            for one in oldest
-            if one.age_ns > (trash.retention_s(one.volume) or 0) * 10**9
+            hour: "has expired"
+            for hour in oldest
+            if hour.age_ns > (trash.retention_s(hour.volume) or 0) * 10**9
         }
         if due or not oldest or self._is_purging():
             return list(due.items())
-        for one in oldest:
-            if self._is_over_quota(one.volume):
-                due[one] = "is purged early: it does not fit into the quota"
+        for candidate in oldest:
+            if self._is_over_quota(candidate.volume):
+                due[candidate] = "is purged early: it does not fit into the quota"
         if self._is_disk_full():
-            largest = max(oldest, key=lambda one: trash.of(one.volume).stored_bytes)
+            largest = max(oldest, key=lambda hour: trash.of(hour.volume).stored_bytes)
             due[largest] = "is purged early: a disk is nearly full"
-        fullest = max(oldest, key=lambda one: trash.of(one.volume).inodes)
+        fullest = max(oldest, key=lambda hour: trash.of(hour.volume).inodes)
         if trash.inodes() > INODES_MAX and not fullest.is_only:
             due[fullest] = f"is purged early: the trash has more than {INODES_MAX:,} files"
         if len(trash.bins.live) > BINS_MAX * 3 // 4:
@@ -202,8 +204,8 @@ class TrashPurger:
         return list(due.items())
 
     def _with_most_bins(self, oldest: Sequence[Oldest]) -> Oldest:
-        counts = Counter(one.volume for one in self._state.tables.trash.bins.live)
-        return max(oldest, key=lambda one: counts[one.volume])
+        counts = Counter(trash_bin.volume for trash_bin in self._state.tables.trash.bins.live)
+        return max(oldest, key=lambda hour: counts[hour.volume])
 
     def _is_purging(self) -> bool:
         """Whether a purge has yet to take effect. Until it has, the need for another is unknown."""
@@ -275,14 +277,14 @@ async def largest_share(tables: Tables, oldest: PurgeHour, *, by_count: bool) ->
     if not files:
         return Choice([oldest], [])
     uid = max(shares, key=shares.__getitem__)
-    hour = next(one.hour for one in files if one.uid == uid)
-    own = [one for one in files if (one.hour, one.uid) == (hour, uid)]
+    hour = next(file.hour for file in files if file.uid == uid)
+    own = [file for file in files if (file.hour, file.uid) == (hour, uid)]
     purges = [PurgeHour(oldest.volume, hour)]
-    if examined == EXAMINED_MAX or any(one.hour == hour and one.uid != uid for one in files):
-        only = tuple((one.directory, one.cookie) for one in own)
+    if examined == EXAMINED_MAX or any(file.hour == hour and file.uid != uid for file in files):
+        only = tuple((file.directory, file.cookie) for file in own)
         starts = range(0, len(only), NAMES_AT_ONCE)
         purges = [PurgeHour(oldest.volume, hour, only[at : at + NAMES_AT_ONCE]) for at in starts]
-    return Choice(purges, [one.inode for one in own])
+    return Choice(purges, [file.inode for file in own])
 
 
 def _walk(tree: TrashTree, volume: int) -> Iterator[tuple[int, int, TrashEntry]]:
@@ -291,8 +293,8 @@ def _walk(tree: TrashTree, volume: int) -> Iterator[tuple[int, int, TrashEntry]]
     while pending:
         number, cookie = pending.pop()
         if (directory := tree.directory(number)) is not None:
-            some = [entry for _, entry in islice(tree.listing(directory, cookie), NAMES_AT_ONCE)]
-            if len(some) == NAMES_AT_ONCE:
-                pending.append((number, some[-1].cookie))
-            pending += [(entry.target, 0) for entry in some if entry.is_directory]
-            yield from ((directory.hour, number, entry) for entry in some)
+            entries = [entry for _, entry in islice(tree.listing(directory, cookie), NAMES_AT_ONCE)]
+            if len(entries) == NAMES_AT_ONCE:
+                pending.append((number, entries[-1].cookie))
+            pending += [(entry.target, 0) for entry in entries if entry.is_directory]
+            yield from ((directory.hour, number, entry) for entry in entries)

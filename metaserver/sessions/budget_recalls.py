@@ -70,7 +70,9 @@ class BudgetRecalls:
         withheld."""
         if not isinstance(change, ReserveBudgets):
             return change
-        return replace(change, owners=[one for one in change.owners if not self._is_withheld(one)])
+        return replace(
+            change, owners=[owner for owner in change.owners if not self._is_withheld(owner)]
+        )
 
     def check(self, session: int, change: Change[Any]) -> None:
         """Raise an error if budgets prevent the change from being logged now."""
@@ -91,7 +93,7 @@ class BudgetRecalls:
         return TideError(Code.BUSY, error.detail, delay_ms=BUSY_DELAY_MS)
 
     def _is_withheld(self, owner: Owner) -> bool:
-        until_ns = max(self._withheld_until_ns.get(one, 0) for one in (owner, (owner.volume,)))
+        until_ns = max(self._withheld_until_ns.get(scope, 0) for scope in (owner, (owner.volume,)))
         return self._coherence.changes_quotas or self._clock.now_ns() < until_ns
 
     def _check_late_batch(self, session: int, batch: Reintegrate) -> None:
@@ -101,9 +103,11 @@ class BudgetRecalls:
         found = tables.write_back_logs.get(batch.log)
         if found is None or found.session == session or batch.batch != found.batch + 1:
             return
-        requests = (one.request for one in batch.changes)
-        numbers = {getattr(one, "parent", 0) or getattr(one, "inode", 0) for one in requests}
-        for volume in sorted({one.volume for one in map(tables.inodes.get, numbers) if one}):
+        requests = (change.request for change in batch.changes)
+        numbers = {
+            getattr(request, "parent", 0) or getattr(request, "inode", 0) for request in requests
+        }
+        for volume in sorted({inode.volume for inode in map(tables.inodes.get, numbers) if inode}):
             tables.quotas.check_unreserved(volume)
 
     async def _recall_from(self, session: int) -> None:

@@ -42,21 +42,23 @@ class FailedWriters:
         answer a recall until it has the reply.
         """
         chunks_of = self._state.writers.chunks_of
-        chunks = [(inode, one) for inode in sorted({*inodes}) for one in chunks_of(session, inode)]
+        chunks = [
+            (inode, handle) for inode in sorted({*inodes}) for handle in chunks_of(session, inode)
+        ]
         for at in range(0, len(chunks), WRITERS_DROPPED_MAX):
-            some = chunks[at : at + WRITERS_DROPPED_MAX]
-            handles = [handle for _, handle in some]
+            batch = chunks[at : at + WRITERS_DROPPED_MAX]
+            handles = [handle for _, handle in batch]
             if not failed:
                 await self._driver.perform(DropWriter(session, handles, failed=False))
-            elif self._leases.conflicts(NO_SESSION, (inode for inode, _ in some)):
+            elif self._leases.conflicts(NO_SESSION, (inode for inode, _ in batch)):
                 await self._driver.perform(AddWriter(FAULT, handles))
             else:
                 await self._doubt(FAULT, handles, recalls=False)
 
     async def before_close(self, session: int) -> None:
         """Leave no more records than ``EndSession`` deletes."""
-        while len(some := self._state.writers.some(session)) == WRITERS_DROPPED_MAX:
-            handles = [handle for _, handle in some]
+        while len(chunks := self._state.writers.some(session)) == WRITERS_DROPPED_MAX:
+            handles = [handle for _, handle in chunks]
             await self._driver.perform(DropWriter(session, handles, failed=False))
 
     async def before_expiry(self, session: int) -> None:
@@ -68,9 +70,11 @@ class FailedWriters:
         """
         await self._doubt_unrecorded(session)
         after = (0, 0)
-        while some := self._state.writers.some(session, after):
-            after = some[-1]
-            free = [one for inode, one in some if not self._leases.conflicts(session, (inode,))]
+        while chunks := self._state.writers.some(session, after):
+            after = chunks[-1]
+            free = [
+                handle for inode, handle in chunks if not self._leases.conflicts(session, (inode,))
+            ]
             await self._doubt(session, free, recalls=False)
 
     async def _doubt_unrecorded(self, session: int) -> None:
@@ -106,9 +110,9 @@ class FailedWriters:
     async def _doubt_ended(self) -> None:
         for session in list(self._state.writers.sessions()):
             after, has_ended = (0, 0), self._state.tables.sessions.get(session) is None
-            while has_ended and (some := self._state.writers.some(session, after)):
-                after = some[-1]
-                await self._doubt(session, [handle for _, handle in some], recalls=True)
+            while has_ended and (chunks := self._state.writers.some(session, after)):
+                after = chunks[-1]
+                await self._doubt(session, [handle for _, handle in chunks], recalls=True)
 
     async def _doubt(self, session: int, handles: list[int], *, recalls: bool) -> None:
         if not handles:

@@ -83,12 +83,14 @@ class HeldFiles:
 
     def closed(self, inodes: Iterable[int]) -> None:
         """Handle files that no session has open any more."""
-        if self._uploads and any(one in self._uploads for one in inodes):
+        if self._uploads and any(inode in self._uploads for inode in inodes):
             self._sums = None
 
     def orphaned(self, inode: int) -> None:
         """Handle an inode that has just lost its last name."""
-        if self._silent and any(one in self._silent for one in self._open_files.holders(inode)):
+        if self._silent and any(
+            session in self._silent for session in self._open_files.holders(inode)
+        ):
             self.examine([inode])
 
     @property
@@ -100,7 +102,7 @@ class HeldFiles:
         self._orphans = {*filter(self._state.is_orphan, self._orphans)}
         for number in sorted(self._orphans.union(filter(self._state.is_orphan, self._uploads))):
             sessions = self._open_files.holders(number)
-            if all(one in self._silent for one in sessions):
+            if all(session in self._silent for session in sessions):
                 inode = self._state.tables.inodes.require(number)
                 yield HeldFile(inode, sessions, number in self._uploads)
 
@@ -109,14 +111,14 @@ class HeldFiles:
         volumes = {owner.volume for owner in self.sums().by_owner}
         tables = self._state.tables
         return self._has_released or any(
-            tables.volumes.exists(one) and tables.quotas.kinds_in(one) for one in volumes
+            tables.volumes.exists(volume) and tables.quotas.kinds_in(volume) for volume in volumes
         )
 
     def sums(self) -> HeldSums:
         """The usage of the files that are not released. Cached, because statfs(2) needs it."""
         if self._sums is None or self._now_ns() - self._summed_ns >= SUMS_TTL_NS:
             files = list(self.all())
-            self._sums = HeldSums(one for one in files if not one.is_released)
-            self._has_released = any(one.is_released for one in files)
+            self._sums = HeldSums(file for file in files if not file.is_released)
+            self._has_released = any(file.is_released for file in files)
             self._summed_ns = self._now_ns()
         return self._sums

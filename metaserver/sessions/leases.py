@@ -217,8 +217,13 @@ class Leases:
     @property
     def exclusive(self) -> tuple[int, ...]:
         """All inodes whose write lease is held or being recalled."""
-        recalls = (one for of_one in self._pending_by_session.values() for one in of_one)
-        return (*self._exclusive, *(inode for one in recalls for inode in sorted(one.exclusive)))
+        recalls = (
+            recall for of_session in self._pending_by_session.values() for recall in of_session
+        )
+        return (
+            *self._exclusive,
+            *(inode for recall in recalls for inode in sorted(recall.exclusive)),
+        )
 
     def exclusive_by_session(self) -> dict[int, list[int]]:
         """The inodes under write leases, by session."""
@@ -248,14 +253,14 @@ class Leases:
 
     def is_held_by(self, session: int, inode: int) -> bool:
         """Whether the session's lease on the inode is held or being recalled."""
-        recalled = (one.session for one in self._pending.get(inode, ()))
+        recalled = (recall.session for recall in self._pending.get(inode, ()))
         return session in recalled or session in self.holders(inode)
 
     def exclusive_to(self, session: int) -> list[int]:
         """The inodes on which the session's write lease is held or being recalled."""
         found = {inode for inode in self._inodes.get(session, ()) if inode in self._exclusive}
-        for one in self._pending_by_session.get(session, ()):
-            found |= one.exclusive
+        for recall in self._pending_by_session.get(session, ()):
+            found |= recall.exclusive
         return sorted(found)
 
     def is_exclusive_to(self, session: int, inode: int) -> bool:
@@ -279,7 +284,7 @@ class Leases:
             if holders is not None and holders != session:
                 return True
             if self._pending and any(
-                one.session != session for one in self._pending.get(inode, ())
+                recall.session != session for recall in self._pending.get(inode, ())
             ):
                 return True
         return False
@@ -309,20 +314,20 @@ class Leases:
     def pending(self, session: int, inodes: Iterable[int]) -> list[PendingRecall]:
         """The pending recalls of other sessions' leases on these inodes."""
         found = {
-            one: None
+            recall: None
             for inode in inodes
-            for one in self._pending.get(inode, ())
-            if one.session != session
+            for recall in self._pending.get(inode, ())
+            if recall.session != session
         }
         return list(found)
 
     def pending_exclusive(self, session: int, inodes: Iterable[int]) -> list[PendingRecall]:
         """Like ``pending``, but only for write leases."""
         found = {
-            one: None
+            recall: None
             for inode in inodes
-            for one in self._pending.get(inode, ())
-            if one.session != session and inode in one.exclusive
+            for recall in self._pending.get(inode, ())
+            if recall.session != session and inode in recall.exclusive
         }
         return list(found)
 

@@ -45,4 +45,4 @@ def _free_waits(state: State) -> set[tuple[int, int]]:
         return set()
     locks = state.tables.locks
     arbiter = Arbiter(locks)
-    return {(one.ticket, one.inode) for one in locks.all_waiting() if arbiter.is_free(one)}
+    return {(lock.ticket, lock.inode) for lock in locks.all_waiting() if arbiter.is_free(lock)}

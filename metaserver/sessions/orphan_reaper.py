@@ -152,7 +152,7 @@ class OrphanReaper:
             return False
         is_fresh = self._now_ns() - self._orphaned_ns < REAP_TIMEOUT_MS * 10**6
         orphans = self._state.tables.inodes.orphans()
-        return is_fresh and any(one not in self._gathered for one in orphans)
+        return is_fresh and any(orphan not in self._gathered for orphan in orphans)
 
     async def run(self) -> None:
         """Delete orphans and leftovers, until cancelled. Raises NOT_LEADER when the term ends."""
@@ -208,7 +208,7 @@ class OrphanReaper:
         else:
             # An inode in the trash may be restored, and its holders still rely on their leases.
             inodes = self._state.tables.inodes
-            self._leases.forget([one for one in unused if inodes.get(one) is None])
+            self._leases.forget([orphan for orphan in unused if inodes.get(orphan) is None])
 
 
 NS_PER_MS = 1_000_000

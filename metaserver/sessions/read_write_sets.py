@@ -172,16 +172,16 @@ def _restored_entries(state: State, request: trash.RestoreEntries) -> Inodes:
         return NONE
     cookie = max(0, min(request.cookie, source.next_cookie))
     entries = next_entries(state.tables, source, cookie)
-    return (source.restored_as, *(one.target for _, one in entries if not one.is_directory))
+    return (source.restored_as, *(entry.target for _, entry in entries if not entry.is_directory))
 
 
 def _reintegration(state: State, request: modlog.Reintegrate) -> Inodes:
     """Includes the created inodes, which are leased to the session before others can find them."""
-    created = [one.inode for one in request.changes if one.inode]
+    created = [change.inode for change in request.changes if change.inode]
     return (
         *created,
         *(guard.inode for guard in request.guards or ()),
-        *(inode for one in request.changes for inode in write_set(state, one.request)),
+        *(inode for change in request.changes for inode in write_set(state, change.request)),
     )
 
 
@@ -202,8 +202,12 @@ def _snapshot(state: State, request: Any) -> Inodes:
 
 def snapshot_inodes(state: State, change: snapshots.RemoveSnapshot) -> range:
     """The range of inode numbers in a snapshot. A later snapshot may reuse them."""
-    one = state.tables.history.list.named(change.directory, change.name)
-    return range(0) if one is None else range(inode_in(one.number, 0), inode_in(one.number + 1, 0))
+    snapshot = state.tables.history.list.named(change.directory, change.name)
+    return (
+        range(0)
+        if snapshot is None
+        else range(inode_in(snapshot.number, 0), inode_in(snapshot.number + 1, 0))
+    )
 
 
 def _mount(state: State, request: volumes.MountVolume) -> Inodes:
@@ -213,10 +217,14 @@ def _mount(state: State, request: volumes.MountVolume) -> Inodes:
 def _corrected(state: State, change: entries.CorrectRecords) -> Inodes:
     """The keys of an inode's records begin with its number. A directory entry also affects its
     target inode."""
-    found = [one for one in change.changes if one.key[:1] in _OF_INODES]
-    names = [one.after or one.before for one in found if one.key[:1] == keys.DENTRY]
+    found = [correction for correction in change.changes if correction.key[:1] in _OF_INODES]
+    names = [
+        correction.after or correction.before
+        for correction in found
+        if correction.key[:1] == keys.DENTRY
+    ]
     return (
-        *(keys.first_number(one.key) for one in found),
+        *(keys.first_number(correction.key) for correction in found),
         *(unpack(packed)[0] for packed in names if packed),
     )
 
@@ -322,7 +330,7 @@ def _both_names(change: meta.Rename | trash.Restore) -> Names:
 
 
 def _all_names(change: modlog.Reintegrate) -> Names:
-    return tuple(name for one in change.changes for name in changed_names(one.request))
+    return tuple(name for logged in change.changes for name in changed_names(logged.request))
 
 
 CHANGED_NAMES: dict[type[meta.Change[Any]], Callable[[Any], Names]] = {

@@ -188,7 +188,7 @@ class Recalls:
             return
         if self._connections.peer_of(session) is peer:
             kept = set(reply.kept)
-            self._leases.downgrade(session, (one for one in inodes if one not in kept))
+            self._leases.downgrade(session, (inode for inode in inodes if inode not in kept))
 
     def _send(self, recall: PendingRecall, now_ns: int) -> None:
         recall.then(lambda _: self._note_duration(now_ns))

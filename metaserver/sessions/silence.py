@@ -65,8 +65,10 @@ class Silence:
         """The sessions to end now, each with the reason."""
         self._work = trio.Event()
         self._freed_by_ns = 0
-        for one in sorted(state.tables.sessions.silent.all(), key=lambda one: one.since_ns):
-            self.began(one.record.session, state.totals.time_ns - one.since_ns)
+        for silent in sorted(
+            state.tables.sessions.silent.all(), key=lambda silent: silent.since_ns
+        ):
+            self.began(silent.record.session, state.totals.time_ns - silent.since_ns)
         self.of_earlier_terms = frozenset(self._since_ns)
 
     # --- live sessions
@@ -113,10 +115,14 @@ class Silence:
         # A locked file is open, even if its client has opened it under a lease.
         opened = {*self._open_files.of(session), *self._state.tables.locks.inodes_of(session)}
         opened.update(leased)
-        inodes = sorted(opened, key=lambda one: (not self._state.is_orphan(one), one))
+        inodes = sorted(opened, key=lambda inode: (not self._state.is_orphan(inode), inode))
         if not has_resumed:
             orphans = islice(self._state.tables.inodes.orphans(), self._assumed_max)
-            inodes += [one for one in orphans if one < self._first_new_inode and one not in opened]
+            inodes += [
+                orphan
+                for orphan in orphans
+                if orphan < self._first_new_inode and orphan not in opened
+            ]
         can_protect = self._state.totals.version >= LOCK_PROTECTION and self._protection_ms > 0
         protects = can_protect and not has_hung_up
         return SilenceSession(session, inodes[:SILENT_OPEN_FILES_MAX], protects, leased_volumes)
@@ -173,7 +179,9 @@ class Silence:
         whether more space is about to be free."""
         if self._now_ns() >= self._freed_by_ns:
             files = self._oldest_first(self.held.all())
-            if (file := next((one for one in files if helps(one.inode)), None)) is not None:
+            if (
+                file := next((candidate for candidate in files if helps(candidate.inode)), None)
+            ) is not None:
                 self._release(file)
                 self._freed_by_ns = self._now_ns() + FREED_WITHIN_MS * _MS
         return self._now_ns() < self._freed_by_ns
@@ -191,17 +199,17 @@ class Silence:
         Return whether it is about to fit."""
 
         def suffice(sums: HeldSums) -> bool:
-            return all(max(over.minus(sums.of(one))) <= 0 for one, over in error.excess.items())
+            return all(max(over.minus(sums.of(owner))) <= 0 for owner, over in error.excess.items())
 
         if not (suffice(self.held.sums()) or self._orphans.frees_space):
             return False
         is_trashed = self._state.tables.inodes.is_trashed  # the trash is charged to no quota
-        files = [one for one in self.held.all() if not is_trashed(one.inode.number)]
+        files = [file for file in self.held.all() if not is_trashed(file.inode.number)]
         if not suffice(HeldSums(files)):
             return False
         for owner, excess in error.excess.items():
             left = excess
-            for file in self._oldest_first(one for one in files if owner in one.owners):
+            for file in self._oldest_first(file for file in files if owner in file.owners):
                 if any(min(amounts) > 0 for amounts in zip(left, file.used, strict=True)):
                     self._release(file)
                     left = left.minus(file.used)
@@ -212,8 +220,10 @@ class Silence:
         among them the uploads last, since the others are about to be deleted anyway."""
 
         def cost(file: HeldFile) -> tuple[list[int], bool]:
-            remaining = (one for one in file.sessions if one not in self._ending)
-            return sorted((self._since_ns[one] for one in remaining), reverse=True), file.is_upload
+            remaining = (session for session in file.sessions if session not in self._ending)
+            return sorted(
+                (self._since_ns[session] for session in remaining), reverse=True
+            ), file.is_upload
 
         return sorted(files, key=cost)
 
@@ -254,7 +264,9 @@ class Silence:
 
     async def _end_protections(self) -> None:
         now_ns = self._now_ns()
-        for session in [one for one, until in self._protected_until_ns.items() if until <= now_ns]:
+        for session in [
+            session for session, until in self._protected_until_ns.items() if until <= now_ns
+        ]:
             await self._driver.perform(EndProtection(session))
             self._protected_until_ns.pop(session, None)
 

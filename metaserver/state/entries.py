@@ -549,5 +549,7 @@ class FollowMove(Change[Done]):
     phase: referrals.Phase
 
 
-INTERNAL_METHODS = frozenset(one for one, kind in METHODS.items() if kind.__module__ == __name__)
+INTERNAL_METHODS = frozenset(
+    number for number, kind in METHODS.items() if kind.__module__ == __name__
+)
 """Changes that a client may not request: all that are defined above."""

@@ -156,7 +156,7 @@ class History:
         if holder and self.versions.first(key, holder, epoch) is None:
             self._store(Version(key, holder, value))
         elif handle:
-            return [(one, length) for one in self._unpin(handle)]
+            return [(released, length) for released in self._unpin(handle)]
         return []
 
     # --- records

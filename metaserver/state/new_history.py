@@ -183,13 +183,13 @@ def _raise_versions(state: State, jump: int, progress: Callable[[], None]) -> No
     kv = state.tables.kv
     for prefix in (*_VERSIONS, keys.PRESERVED):
         after = b""
-        while some := list(islice(kv.scan(prefix, after), RECORDS_AT_ONCE)):
-            for key, value in some:
+        while records := list(islice(kv.scan(prefix, after), RECORDS_AT_ONCE)):
+            for key, value in records:
                 if prefix != keys.PRESERVED:
                     kv.put(key, _raised(value, _VERSIONS[prefix], jump))
                 elif value and key[_PRESERVED_KEY_AT:].startswith(keys.INODE):
                     kv.put(key, value[:1] + _raised(value[1:], _VERSIONS[keys.INODE], jump))
-            after = some[-1][0]
+            after = records[-1][0]
             progress()
 
 
@@ -227,7 +227,7 @@ def _replace_group(state: State, founding: Founding, term: int) -> None:
 def _highest_chunk_version(state: State) -> int:
     highest, after = 0, 0
     while True:
-        some, after = state.tables.chunks.some(after, RECORDS_AT_ONCE)
-        highest = max([highest, *(chunk.version for _, chunk in some)])
+        records, after = state.tables.chunks.some(after, RECORDS_AT_ONCE)
+        highest = max([highest, *(chunk.version for _, chunk in records)])
         if not after:
             return highest

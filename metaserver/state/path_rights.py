@@ -83,5 +83,8 @@ class PathRights:
     def _ancestry(self, tables: Tables, top: int, volume: int = 0) -> Ancestry:
         rights = self._rights
         return Ancestry(
-            tables, top, volume=volume, may_search=lambda one: rights.may_search(tables, one)
+            tables,
+            top,
+            volume=volume,
+            may_search=lambda directory: rights.may_search(tables, directory),
         )

@@ -298,8 +298,8 @@ class Queries:
             if length := history.space.length_of(handle):
                 return length
             earlier = history.versions.of_key(keys.numbered(keys.INODE, chunk.inode))
-            versions += [decoded(one.value) for one in earlier if one.value]
-        size = max((one.size for one in versions if one is not None), default=0)
+            versions += [decoded(version.value) for version in earlier if version.value]
+        size = max((inode.size for inode in versions if inode is not None), default=0)
         return max(0, min(size - chunk.index * CHUNK_BYTES, CHUNK_BYTES))
 
     # --- volumes, sessions and servers
@@ -309,20 +309,22 @@ class Queries:
         found = map(self.tables.volumes.without_trash, self.tables.volumes.all())
         return [
             described(
-                one,
-                self.mounted_in(one.root),
-                self.tables.trash.of(one.root).retention_s,
-                self.tables.volume_states.of(one.root),
-                self.tables.volume_roles.get(one.root),
+                volume,
+                self.mounted_in(volume.root),
+                self.tables.trash.of(volume.root).retention_s,
+                self.tables.volume_states.of(volume.root),
+                self.tables.volume_roles.get(volume.root),
             )
-            for one in found
+            for volume in found
         ]
 
     def access_roots(self, volume: int) -> AccessRoots:
         """Answer a ``ListAccessRoots``."""
-        wanted = {one.directory for one in self.tables.accesses.all()} - {0, volume}
+        wanted = {access.directory for access in self.tables.accesses.all()} - {0, volume}
         found = filter(None, map(self.tables.inodes.get, sorted(wanted)))
-        return AccessRoots([one.number for one in found if one.volume == volume and one.links])
+        return AccessRoots(
+            [inode.number for inode in found if inode.volume == volume and inode.links]
+        )
 
     def check_space(self, inode: int) -> None:
         """Raise OVER_QUOTA if a quota that applies to a file is certainly exhausted."""
@@ -399,7 +401,11 @@ class Queries:
 
     def chunkservers(self) -> dict[int, ServerRecord]:
         """The chunkservers that were admitted, by id."""
-        return {one.server: one for one in self.tables.servers.all() if one.role == CHUNKSERVER}
+        return {
+            record.server: record
+            for record in self.tables.servers.all()
+            if record.role == CHUNKSERVER
+        }
 
     def draining(self) -> list[int]:
         """The chunkservers that are being drained."""

@@ -41,7 +41,7 @@ def list_quotas(tables: Tables, request: ListQuotas) -> Quotas:
         raise TideError(Code.INVALID, f"no page of quotas ends with {request.after}")
     after = None if request.after is None else Owner(volume, *request.after)
     using = islice(tables.owners.owners(volume, after), LISTED_AT_ONCE + 1)
-    limited = (one for one in tables.quotas.limits_in(volume) if after is None or one > after)
+    limited = (owner for owner in tables.quotas.limits_in(volume) if after is None or owner > after)
     owners = sorted({*using, *limited})
     page = [quota_of(tables, owner) for owner in owners[:LISTED_AT_ONCE]]
     return Quotas(page, more=len(owners) > LISTED_AT_ONCE)

@@ -187,7 +187,9 @@ def get_names(state: State, request: GetNames) -> NamesOfInodes:
     """Answer ``GetNames``."""
     check_migrated(state.tables)
     inodes = request.inodes[:NAMES_MAX]
-    if not all(0 <= one <= keys.NUMBER_MAX for one in (*inodes, request.directory, request.cookie)):
+    if not all(
+        0 <= number <= keys.NUMBER_MAX for number in (*inodes, request.directory, request.cookie)
+    ):
         raise TideError(Code.INVALID, "an inode number or cookie is out of range")
     if request.snapshot:
         snapshot = snapshot_with(state, request.snapshot)
@@ -223,7 +225,9 @@ def get_tree_size(state: State, request: GetTreeSize) -> TreeTotals:
         is_exact = is_exact and reach is not Reach.UNDECIDED
         if reach is Reach.REACHED and directory != top:
             total = [sum(pair) for pair in zip(total, sizes.difference(directory), strict=True)]
-    occupied_bytes, apparent_bytes, files, directories = (max(0, one) for one in total)
-    linked = (state.mounted_in(one.root) for one in tables.volume_states.all() if one.location)
+    occupied_bytes, apparent_bytes, files, directories = (max(0, amount) for amount in total)
+    linked = (
+        state.mounted_in(record.root) for record in tables.volume_states.all() if record.location
+    )
     below = sum(subtree.inside(parent) is not Reach.OUTSIDE for parent in linked if parent)
     return TreeTotals(occupied_bytes, apparent_bytes, files, directories, is_exact, below)

@@ -216,10 +216,10 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     tails.GetKeptTail: _of_inode(Need.VISIBLE),
     modlog.BeginLog: _nothing,
     modlog.Reintegrate: lambda request: [
-        *(Needed(one, Need.WRITE) for one in request.overwritten),
+        *(Needed(inode, Need.WRITE) for inode in request.overwritten),
         *(
-            Needed(one.inode, Need.SEARCH if one.entries else Need.VISIBLE)
-            for one in request.guards or ()
+            Needed(guard.inode, Need.SEARCH if guard.entries else Need.VISIBLE)
+            for guard in request.guards or ()
         ),
     ],
     locks.SetLock: _set_lock,
@@ -303,8 +303,10 @@ class Rights:
     def allowed(self, request: Request[Any]) -> list[int]:
         """The inodes of a request for which the machine may get an answer."""
         needs = _needs(request)
-        needs = [one for one in needs if self._is_in_volume(one.inode) and self._permits(one)]
-        return [one.inode for one in needs if self._is_open(one.inode)]
+        needs = [
+            needed for needed in needs if self._is_in_volume(needed.inode) and self._permits(needed)
+        ]
+        return [needed.inode for needed in needs if self._is_open(needed.inode)]
 
     def attributes(self, number: int) -> Attributes | None:
         """The attributes by which the permissions for an inode are decided, if it exists."""
@@ -359,7 +361,9 @@ class Rights:
             return True
         entries = None if acl is None else decode(acl)
         wanted = _sufficient(needed.need, inode, self._tables.totals.version)
-        if not any(permits(self._user, one, inode.attributes(), entries) for one in wanted):
+        if not any(
+            permits(self._user, permission, inode.attributes(), entries) for permission in wanted
+        ):
             return False
         if not (needed.removed and inode.mode & _STICKY):
             return True

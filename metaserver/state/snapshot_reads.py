@@ -64,12 +64,14 @@ def list_snapshots(state: State, request: ListSnapshots) -> Snapshots:
     """Answer ``ListSnapshots``. NO_BUFFER_ROOM if the reply would not fit into a frame."""
     snapshots = state.tables.history.list
     records = [*map(snapshots.at, _epochs(state, request.directory))]
-    if sum(len(one.name) + _LISTED_BYTES for one in records) > _LIST_BYTES_MAX:
+    if sum(len(record.name) + _LISTED_BYTES for record in records) > _LIST_BYTES_MAX:
         raise TideError(
             Code.NO_BUFFER_ROOM,
             f"{len(records)} snapshots do not fit into one reply: list them with a newer `tidefs`",
         )
-    schedules = [one for one in state.schedules() if request.directory in (0, one.directory)]
+    schedules = [
+        schedule for schedule in state.schedules() if request.directory in (0, schedule.directory)
+    ]
     return Snapshots([*map(described, records)], schedules)
 
 
@@ -78,7 +80,8 @@ def list_snapshot_usage(state: State, request: ListSnapshotUsage) -> SnapshotUsa
     history = state.tables.history
     epochs, end = _page(_epochs(state, request.directory), request.after, READDIR_ENTRIES_MAX)
     found = [
-        SnapshotUsage(described(history.list.at(one)), history.space.of(one)) for one in epochs
+        SnapshotUsage(described(history.list.at(epoch)), history.space.of(epoch))
+        for epoch in epochs
     ]
     return SnapshotUsages(found, epochs[-1] if epochs else request.after, end)
 
@@ -148,7 +151,7 @@ def chunks_of(state: State, number: int, first: int, count: int) -> list[FileChu
     record = snapshot_with(state, snapshot)
     _reached(state, record, inode)
     found = state.at(record).chunks(inode, first, count)
-    return [msgspec.structs.replace(one, cut=NO_CUT) for one in found]
+    return [msgspec.structs.replace(chunk, cut=NO_CUT) for chunk in found]
 
 
 def read_snapshot(
@@ -221,8 +224,10 @@ def _read_directory(state: State, request: Request[Any], directory: int) -> Mess
         most = max(1, min(request.count_max, READDIR_ENTRIES_MAX))
         epochs, end = _page(snapshots.of_directory(directory), request.cookie - FIRST_COOKIE, most)
         entries = [
-            meta.DirectoryEntry(one.name, FIRST_COOKIE + one.epoch, _root(state, one))
-            for one in map(snapshots.at, epochs)
+            meta.DirectoryEntry(
+                snapshot.name, FIRST_COOKIE + snapshot.epoch, _root(state, snapshot)
+            )
+            for snapshot in map(snapshots.at, epochs)
         ]
         return meta.Listing(current, entries, end)
     if isinstance(request, meta.ListXattrs | meta.GetXattr):
@@ -238,7 +243,9 @@ def _read_acl(state: State, request: meta.ListXattrs | meta.GetXattr, directory:
         return meta.Names([] if stored is None else [acl.ACCESS])
     if request.name != acl.ACCESS or stored is None:
         raise TideError(Code.NO_ATTRIBUTE, f"inode {request.inode}")
-    entries = (one._replace(permissions=one.permissions & ~WRITE) for one in acl.decode(stored))
+    entries = (
+        entry._replace(permissions=entry.permissions & ~WRITE) for entry in acl.decode(stored)
+    )
     return meta.Value(acl.encode(tuple(entries)))
 
 
@@ -290,8 +297,8 @@ def _renumbered(message: M, record: SnapshotRecord) -> M:
             changed[field] = _numbered(value, record)
         elif isinstance(message, meta.Listing) and field == "entries":
             changed[field] = [
-                msgspec.structs.replace(one, attributes=_numbered(one.attributes, record))
-                for one in value
+                msgspec.structs.replace(entry, attributes=_numbered(entry.attributes, record))
+                for entry in value
             ]
     return msgspec.structs.replace(message, **changed)
 
@@ -330,10 +337,10 @@ def list_changes(state: State, request: ListChanges) -> Changes:
         number = keys.first_number(key)
         if key[:1] == keys.DENTRY:
             names += (
-                one
-                for one in _changed_name(key, before, after)
-                if (one.before and old.may_have_names_of(number))
-                or (one.after and new.may_have_names_of(number))
+                change
+                for change in _changed_name(key, before, after)
+                if (change.before and old.may_have_names_of(number))
+                or (change.after and new.may_have_names_of(number))
             )
         elif _is_changed(key, before, after, exact=request.exact) and new.may_have(number):
             inodes.add(number)
@@ -373,7 +380,7 @@ def _preserved_between(
     """Yield the keys after ``cursor`` of all records that changed between two snapshots, in order,
     each with its value at the older snapshot."""
     history = state.tables.history
-    epochs = [one for one in history.epochs if since.epoch <= one < until.epoch]
+    epochs = [epoch for epoch in history.epochs if since.epoch <= epoch < until.epoch]
     for table in sorted(tables):
         if cursor[:1] <= table:
             after = cursor if cursor[:1] == table else b""
@@ -386,7 +393,9 @@ def _preserved_between(
 
 
 def _changed_name(key: bytes, before: bytes | None, after: bytes | None) -> Iterator[ChangedName]:
-    old, new = (_NOTHING if one is None else Dentry(*unpack(one)) for one in (before, after))
+    old, new = (
+        _NOTHING if packed is None else Dentry(*unpack(packed)) for packed in (before, after)
+    )
     if old.inode != new.inode:
         yield ChangedName(
             keys.first_number(key),

@@ -114,12 +114,12 @@ def _list(state: State, where: Bin, directory: Inode, request: meta.ReadDirector
 def entries_of_bins(tables: Tables, volume: int, cookie: int) -> Iterator[meta.DirectoryEntry]:
     """The bins of a volume after a cookie. A bin is renamed if the tree has the same hour."""
     top = tables.trash.tree.top(volume)
-    for one in tables.trash.bins.live:
-        is_wanted = one.volume == volume and FIRST_COOKIE + one.epoch > cookie
-        if is_wanted and (root := tables.trash.bins.inode(one, volume)) is not None:
-            name = hour_name(one.begun_ns)
+    for trash_bin in tables.trash.bins.live:
+        is_wanted = trash_bin.volume == volume and FIRST_COOKIE + trash_bin.epoch > cookie
+        if is_wanted and (root := tables.trash.bins.inode(trash_bin, volume)) is not None:
+            name = hour_name(trash_bin.begun_ns)
             if top is not None and tables.trash.tree.find(top, name) is not None:
                 name += b".~0~"
             yield meta.DirectoryEntry(
-                name, FIRST_COOKIE + one.epoch, shown_in_bin(root.attributes(), one)
+                name, FIRST_COOKIE + trash_bin.epoch, shown_in_bin(root.attributes(), trash_bin)
             )

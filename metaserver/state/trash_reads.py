@@ -41,7 +41,9 @@ def is_trash(state: State, request: meta.Lookup) -> bool:
         return False
     trash = state.tables.trash
     top = trash.tree.top(volume)
-    return bool(top and top.entries) or any(one.volume == volume for one in trash.bins.live)
+    return bool(top and top.entries) or any(
+        trash_bin.volume == volume for trash_bin in trash.bins.live
+    )
 
 
 def look_up_trash(state: State, request: meta.Lookup) -> meta.EntryReply:
@@ -77,7 +79,9 @@ def _lookup(tables: Tables, current: Attributes, name: bytes) -> Attributes:
     if view == TRASH:
         if name == b"..":
             return tables.inodes.require(own).attributes()
-        found = next((one for one in _entries(tables, current, 0) if one.name == name), None)
+        found = next(
+            (listed for listed in _entries(tables, current, 0) if listed.name == name), None
+        )
         if found is not None:
             return found.attributes
     else:
@@ -112,7 +116,7 @@ def _entries(tables: Tables, current: Attributes, cookie: int) -> Iterator[meta.
     hours = () if top is None else _entries_of_tree(tables, top, max(0, cookie - _HOUR_COOKIES))
     return chain(
         trash_bin_reads.entries_of_bins(tables, own, cookie),
-        (msgspec.structs.replace(one, cookie=_HOUR_COOKIES + one.cookie) for one in hours),
+        (msgspec.structs.replace(entry, cookie=_HOUR_COOKIES + entry.cookie) for entry in hours),
     )
 
 

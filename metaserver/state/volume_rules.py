@@ -119,7 +119,7 @@ def check_change(tables: Tables, request: Request[Any], session: int) -> None:
 
 def check_batch(tables: Tables, batch: Reintegrate) -> None:
     """A batch waits as a whole, because the refusal of one of its changes would be final."""
-    for inode in (inode for one in batch.changes for inode in _changed(one.request)):
+    for inode in (inode for change in batch.changes for inode in _changed(change.request)):
         if state_at(tables, inode) in SWITCHING:
             raise _refusal(tables, inode)
 

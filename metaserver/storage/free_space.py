@@ -157,5 +157,5 @@ def _is_essential(request: Message) -> bool:
     if isinstance(request, MountVolume):
         return not request.parent  # the removal of a volume detaches the volumes within it
     if isinstance(request, Reintegrate):
-        return all(_is_essential(one.request) for one in request.changes)
+        return all(_is_essential(change.request) for change in request.changes)
     return isinstance(request, _ESSENTIAL)

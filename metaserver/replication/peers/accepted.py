@@ -59,7 +59,7 @@ class AcceptedMembers:
             for before in process.open_peers() if process else ():
                 before.close("the other side was restarted")
             self._processes = {
-                one: known for one, known in self._processes.items() if known.open_peers()
+                member: known for member, known in self._processes.items() if known.open_peers()
             }
             process = self._processes[server] = _MemberProcess(run, [], 0)
         if peer not in process.peers:
@@ -106,9 +106,10 @@ class AcceptedMembers:
         """A sentence for each member whose id a second process has claimed recently."""
         since_ns = self._clock.monotonic_ns() - DUPLICATE_REPORTED_MS * MS
         return [
-            f"two processes have the id of metaserver {_name(server)}; {one.duplicate} is refused"
-            for server, one in self._processes.items()
-            if one.duplicate and one.duplicate_ns > since_ns
+            f"two processes have the id of metaserver {_name(server)};"
+            f" {process.duplicate} is refused"
+            for server, process in self._processes.items()
+            if process.duplicate and process.duplicate_ns > since_ns
         ]
 
     def _check_not_removed(self, server: int) -> None:

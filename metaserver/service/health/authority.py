@@ -37,7 +37,7 @@ def _replacement(leader: Leader) -> Iterator[Alert]:
         return
     now_s = leader.ports.clock.wall_ns() // 10**9
     found = replacement_in(leader.state, leader.driver.core.configuration, now_s, b"")
-    behind = machines_of(one for one in found.holders if not one.is_current)
+    behind = machines_of(holder for holder in found.holders if not holder.is_current)
     if not is_steady:
         yield Alert(
             "AUTHORITY_REPLACEMENT_INCOMPLETE",
@@ -67,14 +67,16 @@ def _refused_keys(leader: Leader) -> Iterator[Alert]:
     if not recent:
         return
     now_s = leader.ports.clock.wall_ns() // 10**9
-    for one in replacement_in(leader.state, leader.driver.core.configuration, now_s, b"").holders:
+    for holder in replacement_in(
+        leader.state, leader.driver.core.configuration, now_s, b""
+    ).holders:
         for is_certified, severity in ((True, WARNING), (False, NOTICE)):
-            if recent.get((one.role, one.number, is_certified), one.key) != one.key:
+            if recent.get((holder.role, holder.number, is_certified), holder.key) != holder.key:
                 yield Alert(
                     "KEY_REFUSED",
                     severity,
-                    f"{one.role} {one.number:016x} on {machines_of([one])} is refused a new"
-                    " certificate, because its key is not recorded",
+                    f"{holder.role} {holder.number:016x} on {machines_of([holder])} is refused a"
+                    " new certificate, because its key is not recorded",
                     "run the `tidefs access readmit` command from its log or error message; if it"
                     " shows none, another machine uses its name",
                 )

@@ -45,7 +45,9 @@ def _names_only(check: Check) -> Check:
     """Wrap a check so that it yields one finding for each name and severity, without the causes."""
 
     def reduced(leader: Leader) -> Iterator[Alert]:
-        for name, severity in dict.fromkeys((one.name, one.severity) for one in check(leader)):
+        for name, severity in dict.fromkeys(
+            (alert.name, alert.severity) for alert in check(leader)
+        ):
             cause = f"the check {name} has findings, which this machine may not see"
             yield Alert(name, severity, cause, "run `tidefs status` with unlimited access")
 

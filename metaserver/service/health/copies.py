@@ -56,13 +56,13 @@ def check_promotion(leader: Leader) -> Iterator[Alert]:
 
 def _obstacles(tables: Tables) -> Iterator[str]:
     volumes = _living(tables)
-    states = [one.root for one in volumes if one.name == MIRROR_STATE_VOLUME]
+    states = [volume.root for volume in volumes if volume.name == MIRROR_STATE_VOLUME]
     states = [root for root in states if tables.xattrs.get(root, MIRROR_STATE_XATTR)]
     for root in states:
         noted = tables.xattrs.get(root, MIRROR_OBSTACLES_XATTR) or b""
         yield from map(_printable, noted.decode(errors="replace").splitlines())
         needed = (tables.xattrs.get(root, MIRROR_NEEDED_XATTR) or b"").split()
-        if {*needed} - {b"%d" % one.root for one in volumes}:
+        if {*needed} - {b"%d" % volume.root for volume in volumes}:
             yield "a standby volume that a promotion needs was removed"
     for volume in volumes:
         is_standby = tables.volume_roles.of(volume.root) is Role.STANDBY
@@ -95,9 +95,13 @@ def check_rivals(leader: Leader) -> Iterator[Alert]:
 def check_demoted(leader: Leader) -> Iterator[Alert]:
     """Explain why the volumes of a former source refuse changes."""
     tables = leader.state.tables
-    demoted = [one for one in tables.volume_roles.all() if one.role is Role.RETIRED and one.partner]
+    demoted = [
+        record
+        for record in tables.volume_roles.all()
+        if record.role is Role.RETIRED and record.partner
+    ]
     if demoted:
-        names = _listed([tables.volumes.get(one.root).name for one in demoted])
+        names = _listed([tables.volumes.get(record.root).name for record in demoted])
         cause = f"`tidefs mirror demote` has retired {names}, so changes fail with EROFS"
         remedy = (
             "finish the switch: repeat that command if it has failed, promote the other cluster,"
@@ -108,7 +112,7 @@ def check_demoted(leader: Leader) -> Iterator[Alert]:
 
 
 def _living(tables: Tables) -> list[VolumeRecord]:
-    return [one for one in tables.volumes.all() if not one.removed]
+    return [volume for volume in tables.volumes.all() if not volume.removed]
 
 
 def _listed(volumes: list[str]) -> str:
@@ -118,4 +122,4 @@ def _listed(volumes: list[str]) -> str:
 
 def _printable(text: str) -> str:
     """A client has written the text."""
-    return "".join(one if one.isprintable() else "?" for one in text[:_TEXT_MAX])
+    return "".join(character if character.isprintable() else "?" for character in text[:_TEXT_MAX])

@@ -164,7 +164,11 @@ def check_damage(leader: Leader) -> Iterator[Alert]:
     """The findings about bad blocks."""
     # A chunk that cannot be repaired is read repeatedly, and its damage is reported each time.
     incidents = leader.incidents.recent(leader.clock.now_ns())
-    recent = list({(one.server, one.handle, one.offset): one for one in incidents}.values())
+    recent = list(
+        {
+            (incident.server, incident.handle, incident.offset): incident for incident in incidents
+        }.values()
+    )
     causes = [_cause(leader, incident) for incident in recent[:INCIDENTS_LISTED]]
     if len(recent) > INCIDENTS_LISTED:
         causes.append(f"{len(recent) - INCIDENTS_LISTED} more bad blocks were found")
@@ -318,7 +322,7 @@ def former_members(leader: Leader) -> Iterator[Alert]:
     """Report the members of a replaced group that have come back."""
     recovery = leader.state.tables.recoveries.last
     hosts = {member.server: member.host for member in (recovery.fenced if recovery else ())}
-    own = (one for one in leader.config.own_address.addresses if one.startswith("tcp:"))
+    own = (address for address in leader.config.own_address.addresses if address.startswith("tcp:"))
     address = next(own, "HOST:PORT").removeprefix("tcp:")
     for server, (is_stopped, met_s) in sorted(leader.driver.former_members.items()):
         host = f" on {hosts[server]}" if hosts.get(server) else ""

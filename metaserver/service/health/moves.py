@@ -56,10 +56,10 @@ def _of_coordinator(move: Move) -> Alert:
 def check_incoming(leader: Leader) -> Iterator[Alert]:
     """Report the migrations into this cluster that are running, or were abandoned."""
     tables = leader.state.tables
-    for one in tables.volumes.all():
-        is_named = one.name.endswith(STATE_ENDING) and not one.removed
-        if is_named and tables.xattrs.get(one.root, MIRROR_STATE_XATTR):
-            cause = f"volume {one.name} has the state of an unfinished migration"
+    for volume in tables.volumes.all():
+        is_named = volume.name.endswith(STATE_ENDING) and not volume.removed
+        if is_named and tables.xattrs.get(volume.root, MIRROR_STATE_XATTR):
+            cause = f"volume {volume.name} has the state of an unfinished migration"
             remedy = "unless `tidefs volume migrate` is running, repeat that command"
             yield Alert("MIGRATION_INCOMING", NOTICE, cause, remedy)
 
@@ -67,14 +67,14 @@ def check_incoming(leader: Leader) -> Iterator[Alert]:
 def check_unprotected(leader: Leader) -> Iterator[Alert]:
     """Report the arrived volumes that lack the backups or the mirror of their former cluster."""
     tables, unsaved, unmirrored = leader.state.tables, list[str](), list[str]()
-    for one in tables.volumes.all():
-        copies, state = tables.volume_roles.get(one.root), tables.volume_states.of(one.root)
-        if one.removed or copies.role is not Role.ACTIVE or state is not VolumeState.ACTIVE:
+    for volume in tables.volumes.all():
+        copies, state = tables.volume_roles.get(volume.root), tables.volume_states.of(volume.root)
+        if volume.removed or copies.role is not Role.ACTIVE or state is not VolumeState.ACTIVE:
             continue
-        if tables.xattrs.get(one.root, LACKS_BACKUP_XATTR):
-            unsaved.append(one.name)
-        if copies.partner is None and tables.xattrs.get(one.root, LACKS_MIRROR_XATTR):
-            unmirrored.append(one.name)
+        if tables.xattrs.get(volume.root, LACKS_BACKUP_XATTR):
+            unsaved.append(volume.name)
+        if copies.partner is None and tables.xattrs.get(volume.root, LACKS_MIRROR_XATTR):
+            unmirrored.append(volume.name)
     for names, protection, command in (
         (unsaved, "file backups", "backup run SOURCE -- COMMAND..."),
         (unmirrored, "a mirror", "mirror run SOURCE TARGET"),
@@ -93,14 +93,16 @@ def check_unprotected(leader: Leader) -> Iterator[Alert]:
 def check_retained(leader: Leader) -> Iterator[Alert]:
     """Report the copies that finished moves have left here."""
     tables = leader.state.tables
-    finished = (one for one in tables.volume_states.all() if one.coordinator is None)
-    moved = (tables.volumes.get(one.root) for one in finished if one.state is VolumeState.MOVED)
-    if retained := [one for one in moved if not one.removed]:
-        largest = max(retained, key=lambda one: one.stored_bytes)
+    finished = (record for record in tables.volume_states.all() if record.coordinator is None)
+    moved = (
+        tables.volumes.get(record.root) for record in finished if record.state is VolumeState.MOVED
+    )
+    if retained := [volume for volume in moved if not volume.removed]:
+        largest = max(retained, key=lambda volume: volume.stored_bytes)
         size = format_size(largest.stored_bytes)
         cause = f"volume {largest.name}, the retained copy of a moved volume, uses {size}"
         if len(retained) > 1:
-            total = format_size(sum(one.stored_bytes for one in retained))
+            total = format_size(sum(volume.stored_bytes for volume in retained))
             cause += f" ({len(retained)} retained copies use {total})"
         remedy = f"`tidefs volume remove SOURCE {largest.name} --force` frees its space"
         yield Alert("RETAINED_COPY", NOTICE, cause, remedy)

@@ -58,10 +58,10 @@ def down_chunkservers(leader: Leader) -> dict[int, str]:
     """By id, a sentence about each chunkserver that is down."""
     servers, now_ns = leader.chunks.servers, leader.clock.now_ns()
     found = {
-        one.server: f"{server_title(CHUNKSERVER, one.server, one.address.host)} is down for"
-        f" {(now_ns - one.down_since_ns) // _SECOND_NS} s"
-        for one in servers.all()
-        if not one.connected
+        known.server: f"{server_title(CHUNKSERVER, known.server, known.address.host)} is down for"
+        f" {(now_ns - known.down_since_ns) // _SECOND_NS} s"
+        for known in servers.all()
+        if not known.connected
     }
     for record in leader.state.chunkservers().values():
         if servers.get(record.server) is None:
@@ -236,8 +236,8 @@ def check_internal_errors(leader: Leader) -> Iterator[Alert]:
 def check_maintenance(leader: Leader) -> Iterator[Alert]:
     """One notice for each server in maintenance."""
     remaining_ms = leader.windows.remaining_ms()
-    for one in all_servers(leader) if remaining_ms else ():
-        if left_ms := remaining_ms.get(one.server):
-            name = server_title(one.role, one.server, one.host)
+    for server in all_servers(leader) if remaining_ms else ():
+        if left_ms := remaining_ms.get(server.server):
+            name = server_title(server.role, server.server, server.host)
             cause = f"{name} is in maintenance for another {format_time_span(left_ms * 10**6)}"
             yield Alert("MAINTENANCE", NOTICE, cause, "`tidefs maintenance stop` ends it earlier")

@@ -97,7 +97,7 @@ class Measurement:
     async def report(self) -> Activity:
         """Collect the data operations of the clients, and return the sums."""
         self._requested_ns = self._now_ns()
-        sessions = [one.session for one in self.leader.state.sessions()]
+        sessions = [record.session for record in self.leader.state.sessions()]
         self._forget_ended(set(sessions))
         for number, session in enumerate(sessions, 1):
             self._request_transfers(session)

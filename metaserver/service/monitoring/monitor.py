@@ -137,10 +137,10 @@ async def cluster_samples(leader: Leader) -> list[Sample]:
 
 def _health(leader: Leader) -> Iterator[Sample]:
     found = alerts(leader)
-    for (name, severity), count in Counter((one.name, one.severity) for one in found).items():
+    for (name, severity), count in Counter((alert.name, alert.severity) for alert in found).items():
         yield Sample("health_check", count, {"name": name, "severity": severity})
     for severity in (ERROR, WARNING, NOTICE):
-        count = sum(one.severity == severity for one in found)
+        count = sum(alert.severity == severity for alert in found)
         yield Sample("health_findings", count, {"severity": severity})
 
 
@@ -170,15 +170,20 @@ def _totals(leader: Leader) -> Iterator[Sample]:
 
 def _chunkservers(leader: Leader) -> Iterator[Sample]:
     servers = listed(leader)
-    yield Sample("space_size_bytes", sum(one.total_bytes for one in servers))
-    yield Sample("space_free_bytes", sum(one.free_bytes for one in servers if one.state != DOWN))
-    for one in servers:
-        labels = {"chunkserver": server_name(ServerId(one.server)), "host": one.host}
-        yield Sample("chunkserver_up", int(one.state != DOWN), labels)
-        yield Sample("chunkserver_draining", int(one.draining), labels)
-        yield Sample("chunkserver_size_bytes", one.total_bytes, labels)
-        yield Sample("chunkserver_free_bytes", one.free_bytes, labels)
-        yield Sample("chunkserver_replicas", one.chunks, labels)
+    yield Sample("space_size_bytes", sum(server.total_bytes for server in servers))
+    yield Sample(
+        "space_free_bytes", sum(server.free_bytes for server in servers if server.state != DOWN)
+    )
+    for chunkserver in servers:
+        labels = {
+            "chunkserver": server_name(ServerId(chunkserver.server)),
+            "host": chunkserver.host,
+        }
+        yield Sample("chunkserver_up", int(chunkserver.state != DOWN), labels)
+        yield Sample("chunkserver_draining", int(chunkserver.draining), labels)
+        yield Sample("chunkserver_size_bytes", chunkserver.total_bytes, labels)
+        yield Sample("chunkserver_free_bytes", chunkserver.free_bytes, labels)
+        yield Sample("chunkserver_replicas", chunkserver.chunks, labels)
 
 
 def _disks(leader: Leader) -> Iterator[Sample]:
@@ -200,17 +205,25 @@ def _disks(leader: Leader) -> Iterator[Sample]:
 
 def _maintenance(leader: Leader) -> Iterator[Sample]:
     remaining_ms = leader.windows.remaining_ms()
-    for one in all_servers(leader):
+    for server in all_servers(leader):
         # The label "server" would mark the series as one of the reporting metaserver.
-        labels = {"id": server_name(ServerId(one.server)), "role": one.role, "host": one.host}
-        seconds = remaining_ms.get(one.server, 0) / 1000
+        labels = {
+            "id": server_name(ServerId(server.server)),
+            "role": server.role,
+            "host": server.host,
+        }
+        seconds = remaining_ms.get(server.server, 0) / 1000
         yield Sample("maintenance_remaining_seconds", seconds, labels)
 
 
 def _volumes(leader: Leader) -> Iterator[Sample]:
     tables = leader.state.tables
     # A volume that is being removed may have the name of a new one.
-    live = [(one, tables.trash.of(one.root)) for one in tables.volumes.all() if not one.removed]
+    live = [
+        (volume, tables.trash.of(volume.root))
+        for volume in tables.volumes.all()
+        if not volume.removed
+    ]
     for volume, trash in live:
         labels = {"volume": volume.name}
         yield Sample("volume_stored_bytes", volume.stored_bytes - trash.stored_bytes, labels)

@@ -23,7 +23,7 @@ async def report_to(ports: Ports, coordinator: Coordinator, request: ReportMove)
             raise TideError(Code.DISCONNECTED, "the authority of the home cluster is missing")
         anonymous = Credentials("", "", coordinator.authority.decode(errors="replace"))
         network = TlsNetwork(
-            network, anonymous, admits=lambda one: one.principal.role == METASERVER
+            network, anonymous, admits=lambda certificate: certificate.principal.role == METASERVER
         )
     ports, identity = ports._replace(network=network), Identity(contact.cluster, CLIENT, 0)
     answers: list[MoveProgress] = []
@@ -31,7 +31,9 @@ async def report_to(ports: Ports, coordinator: Coordinator, request: ReportMove)
 
     async def ask(address: str) -> None:
         try:
-            answers.append(await with_peer(ports, identity, address, lambda one: one.call(request)))
+            answers.append(
+                await with_peer(ports, identity, address, lambda peer: peer.call(request))
+            )
         except TideError as error:
             failures[address] = error.detail
         else:

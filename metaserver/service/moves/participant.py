@@ -101,7 +101,7 @@ class MoveParticipant:
         """Answer a ``FindWriters``."""
         self._tables.volumes.require(request.root)
         found = await self._writers.blockers(request.root, is_recalled=True)
-        found = [one for one in found if one.use in (Use.WRITING, Use.LOCKED)]
+        found = [blocker for blocker in found if blocker.use in (Use.WRITING, Use.LOCKED)]
         return Blockers(found[:BLOCKERS_NAMED], len(found))
 
     # --- voting ------------------------------------------------------------------------------

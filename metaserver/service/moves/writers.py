@@ -48,20 +48,23 @@ class WriterSearch:
         """``is_recalled``: no client has a write lease. Until then, buffered data and cached locks
         do not count, because a recall ends them. ``counts_all_uses``: see ``FreezeVolume``."""
         tables = self._tables
-        records = [*tables.sessions.all(), *(one.record for one in tables.sessions.silent.all())]
-        owners = {one.session: (one.host, one.pid) for one in records}
+        records = [
+            *tables.sessions.all(),
+            *(silent.record for silent in tables.sessions.silent.all()),
+        ]
+        owners = {record.session: (record.host, record.pid) for record in records}
         request = ListWriters(volume if counts_all_uses else 0)
         uses: set[tuple[int, Use, int]] = set()
 
         async def ask(session: int) -> None:
             if (reply := await self._reply_of(session, request)) is None:
-                found = [(Use.OPEN, one) for one in self._sessions.open_files.of(session)]
+                found = [(Use.OPEN, inode) for inode in self._sessions.open_files.of(session)]
             else:
                 found = self._uses_in(reply, request, is_recalled=is_recalled)
             if counts_all_uses:
                 found += self._traces_of(session, volume)
             uses.update(
-                (one, use, session) for use, one in found if volume_of(tables, one) == volume
+                (inode, use, session) for use, inode in found if volume_of(tables, inode) == volume
             )
 
         async with trio.open_nursery() as nursery:
@@ -85,9 +88,9 @@ class WriterSearch:
         self, reply: Writers, request: ListWriters, *, is_recalled: bool
     ) -> list[tuple[Use, int]]:
         written = [*reply.open, *reply.unsent] if is_recalled else reply.open
-        found = [(Use.MOUNTED, reply.root), *((Use.WRITING, one) for one in written)]
+        found = [(Use.MOUNTED, reply.root), *((Use.WRITING, inode) for inode in written)]
         if volume := request.volume:
-            found += ((Use.READING, one) for one in reply.reading)
+            found += ((Use.READING, inode) for inode in reply.reading)
             for use, inode in ((Use.HOARDED, reply.hoarded), (Use.LOGGED, reply.logged)):
                 if inode:  # it may exist only in the client
                     is_known = volume_of(self._tables, inode) == volume
@@ -96,7 +99,9 @@ class WriterSearch:
 
     def _traces_of(self, session: int, volume: int) -> list[tuple[Use, int]]:
         """The uses that the leader knows without an answer of the client."""
-        found = [(Use.LEASED, one) for one in self._tables.sessions.silent.leased_volumes(session)]
+        found = [
+            (Use.LEASED, root) for root in self._tables.sessions.silent.leased_volumes(session)
+        ]
         last = self._last_opens.get(volume, {}).get(session)
         if last is not None and trio.current_time() < last[1] + MOVE_QUIET_MS / 1000:
             found.append((Use.JUST_OPENED, last[0]))

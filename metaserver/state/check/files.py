@@ -155,7 +155,7 @@ class Files:
     def _missing_below(self, end: int) -> Iterator[Finding]:
         for table in self._all:
             while table.inode < end:
-                yield from self._missing(min(one.inode for one in self._all))
+                yield from self._missing(min(cursor.inode for cursor in self._all))
 
     def _missing(self, number: int) -> Iterator[Finding]:
         """Check the records of a missing inode. If it has directory entries or data, which may
@@ -296,7 +296,7 @@ class Reach:
             return
         parent = self._tables.inodes.get(directory.parent)
         names = () if parent is None else self._tables.names.listing(parent.number, 0)
-        name = next((one.name for one in names if one.inode == directory.number), b"")
+        name = next((entry.name for entry in names if entry.inode == directory.number), b"")
         repair = Reconnect(directory.number, packed, directory.parent, name)
         what = f"directory {directory.number}"
         yield Finding(what, "it cannot be reached from a root", (repair,))

@@ -51,7 +51,7 @@ def next_repairs(findings: Iterable[Finding]) -> list[Change[Any]]:
     """Return the repairs to apply next. Check again afterwards, until no repairs remain."""
     repairs = [change for finding in findings for change in finding.repair]
     for kind in _ORDER:
-        some: list[Change[Any]] = [change for change in repairs if isinstance(change, kind)]
-        if some:
-            return some
+        of_kind: list[Change[Any]] = [change for change in repairs if isinstance(change, kind)]
+        if of_kind:
+            return of_kind
     return []

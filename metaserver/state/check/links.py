@@ -54,9 +54,9 @@ class Tally:
     def compare(self) -> list[range]:
         """After the first pass, return the ranges of inodes whose counts may differ, in order."""
         found = {bucket for bucket, difference in self._sums.items() if difference} | self._suspects
-        some = sorted(found)[: COUNTED_MAX // self._span + 1]
-        self._unequal = frozenset(some)
-        return [range(bucket * self._span, (bucket + 1) * self._span) for bucket in some]
+        buckets = sorted(found)[: COUNTED_MAX // self._span + 1]
+        self._unequal = frozenset(buckets)
+        return [range(bucket * self._span, (bucket + 1) * self._span) for bucket in buckets]
 
 
 def check_links(tables: Tables, names: Tally) -> Iterator[Finding]:
@@ -133,6 +133,9 @@ def _other_names(tables: Tables, directory: Inode) -> Iterator[Finding]:
             number, name, dentry = entry
             key = keys.named(keys.DENTRY, number, name)
             line_key = keys.paired(keys.LISTING, number, dentry.cookie)
-            changes = [RecordChange(one, tables.kv.get(one), None) for one in (key, line_key)]
+            changes = [
+                RecordChange(record_key, tables.kv.get(record_key), None)
+                for record_key in (key, line_key)
+            ]
             what = f"name {printable(name)} in directory {number}"
             yield found(what, f"directory {directory.number} has another name", *changes)

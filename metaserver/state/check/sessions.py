@@ -25,7 +25,7 @@ def check_sessions(tables: Tables) -> Iterator[Finding]:
             yield found(f"slots of session {session}", "the session has ended")
     for session in set(tables.quotas.budgets.sessions()) - set(nonces.values()):
         yield found(f"budgets of session {session}", "the session has ended")
-    silent = {one.record.session for one in tables.sessions.silent.all()}
+    silent = {silent_session.record.session for silent_session in tables.sessions.silent.all()}
     for session in silent.intersection(nonces.values()):
         yield found(f"session {session}", "it is both live and silent")
     if silent != {keys.last_number(key) for key, _ in tables.kv.scan(keys.SILENT_FILES)}:
@@ -69,9 +69,11 @@ def lock_findings(tables: Tables) -> Iterator[str]:
     for lock in waiting:
         if arbiter.may_be_granted(lock):
             yield f"{_describe(lock)}: nothing blocks it, but it still waits"
-        holders = {one.session for one in arbiter.blockers(lock)}
-        yielding = [one for one in holders if lock.exclusive or not silent.is_protected(one)]
-        if any(one in silent for one in (lock.session, *yielding)):
+        holders = {blocker.session for blocker in arbiter.blockers(lock)}
+        yielding = [
+            holder for holder in holders if lock.exclusive or not silent.is_protected(holder)
+        ]
+        if any(session in silent for session in (lock.session, *yielding)):
             yield f"{_describe(lock)}: it waits in or for a silent session"
     for inode in tables.locks.all_lost():
         if tables.inodes.get(inode) is None:
@@ -95,10 +97,10 @@ def _check_conflicts(locks: list[LockRecord]) -> Iterator[str]:
     pairs only if there is a conflict."""
     if _may_be_held(locks):
         return
-    for one, other in combinations(locks, 2):
-        if conflict(one, other) or (one.owner_key == other.owner_key and overlap(one, other)):
+    for lock, other in combinations(locks, 2):
+        if conflict(lock, other) or (lock.owner_key == other.owner_key and overlap(lock, other)):
             yield (
-                f"{_describe(one)}: it overlaps a lock of session {other.session}"
+                f"{_describe(lock)}: it overlaps a lock of session {other.session}"
                 f" from {other.start}"
             )
 

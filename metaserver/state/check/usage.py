@@ -143,7 +143,7 @@ def _owners(tables: Tables) -> Iterator[Finding]:
 
 
 def _difference(expected: Sequence[int], stored: Sequence[int]) -> list[int]:
-    return [one - other for one, other in zip(expected, stored, strict=True)]
+    return [wanted - other for wanted, other in zip(expected, stored, strict=True)]
 
 
 def check_volumes(tables: Tables) -> Iterator[Finding]:
@@ -166,7 +166,7 @@ def _check_volume(tables: Tables, volume: VolumeRecord) -> Iterator[Finding]:
     if parent and tables.names.resolve(parent, volume.entry) != root.number:
         key = keys.numbered(keys.VOLUME, volume.root)
         names = tables.names.listing(parent, 0)
-        name = next((one.name for one in names if one.inode == root.number), None)
+        name = next((entry.name for entry in names if entry.inode == root.number), None)
         changes = []
         if name is not None:
             expected = pack(replace(volume, entry=name))

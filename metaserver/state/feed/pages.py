@@ -54,7 +54,9 @@ def parse_cursor(tables: Tables, text: str) -> Cursor:
     match = _FORM.fullmatch(text)
     if match is None or match[2] != _check_digits(match[1]):
         raise TideError(Code.INVALID, f"{text[:_SHOWN_MAX]!r} is not a cursor of a change feed")
-    cluster, history, volume, begun, *position = (int(one, 16) for one in match[1].split("-")[:-1])
+    cluster, history, volume, begun, *position = (
+        int(field, 16) for field in match[1].split("-")[:-1]
+    )
     own_cluster, own_history = _origin(tables)
     if cluster != own_cluster:
         raise TideError(Code.INVALID, "the cursor belongs to another cluster")
@@ -121,7 +123,9 @@ def cursor_since(state: State, feed: FeedRecord, wall_ns: int | None) -> str:
     skipped = len(numbers)
     if wall_ns is not None:
         event = state.tables.feeds.event
-        skipped = bisect_left(numbers, wall_ns, key=lambda one: event(feed.volume, one).wall_ns)
+        skipped = bisect_left(
+            numbers, wall_ns, key=lambda number: event(feed.volume, number).wall_ns
+        )
     return cursor_text(state.tables, feed, Position(feed.oldest + skipped))
 
 
@@ -215,9 +219,9 @@ class _Page:
             # The inode of a CREATE has no earlier state, so the view would show its present one.
             is_new = recorded.kind == EventKind.CREATE
             subjects = filter(None, (recorded.inode, recorded.replaced))
-            hidden = [one for one in subjects if is_new or view.listed(one) is None]
+            hidden = [inode for inode in subjects if is_new or view.listed(inode) is None]
         view.advance(recorded)
-        return next((one for one in hidden if view.listed(one) is not None), 0)
+        return next((inode for inode in hidden if view.listed(inode) is not None), 0)
 
     def _next_implied(self, recorded: Recorded, top: int) -> Event | None:
         """Take one step of a depth-first walk through the tree below ``top``."""
@@ -265,7 +269,9 @@ class _Page:
         return replace(event, kind=EventKind.CREATE, is_moved=True) if kind in _RENAMES else event
 
     def _is_above(self, recorded: Recorded) -> bool:
-        return any(one in (recorded.inode, recorded.replaced) for one, _ in self._view.way_up())
+        return any(
+            directory in (recorded.inode, recorded.replaced) for directory, _ in self._view.way_up()
+        )
 
     def _seen_on_watched(self, recorded: Recorded) -> Event | None:
         kind = EventKind(recorded.kind)

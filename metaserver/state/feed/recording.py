@@ -52,7 +52,9 @@ def _attributes(tables: Tables, request: meta.SetAttributes) -> Subjects:
 def _doubted(tables: Tables, request: entries.DoubtChunks | entries.DropWriter) -> Subjects:
     """A lost writer may have overwritten these chunks in place."""
     chunks = map(tables.chunks.record, request.handles)
-    return [(inode, EventKind.MODIFY) for inode in sorted({one.inode for one in chunks if one})]
+    return [
+        (inode, EventKind.MODIFY) for inode in sorted({chunk.inode for chunk in chunks if chunk})
+    ]
 
 
 SUBJECTS: dict[type[Request[Any]], Callable[[Tables, Any], Subjects]] = {
@@ -116,7 +118,9 @@ class Recorder:
         tables.names.changes = changes
         reply = perform(context)
         tables.names.changes = None
-        self._record_names([one for one in changes if self._feeds.running(one.volume)])
+        self._record_names(
+            [name_change for name_change in changes if self._feeds.running(name_change.volume)]
+        )
         for before, kind, state in subjects:
             after = tables.inodes.require(before.number)
             if after.change != before.change:
@@ -151,7 +155,10 @@ class Recorder:
 
     def _corrected(self, request: entries.CorrectRecords) -> None:
         """No events can describe the repair of a damaged tree, so watchers must list it again."""
-        if any(one.key[:1] in _OF_TREE and one.after != one.before for one in request.changes):
+        if any(
+            correction.key[:1] in _OF_TREE and correction.after != correction.before
+            for correction in request.changes
+        ):
             for feed in self._feeds.records.values():
                 feed.restart(self._context.log_index)
                 self._grown[feed.volume] = feed
@@ -202,9 +209,10 @@ class Recorder:
         assert subject is not None
         event = self._event(kind, subject.inode, subject.kind, new.directory, new.name)
         changes = [new] if old is None else [new, old]
-        arrivals = (self._directory(one.after, volume) for one in changes)
+        arrivals = (self._directory(change.after, volume) for change in changes)
         event = event._replace(
-            cookie=subject.cookie, affects_entries=any(one and one.size for one in arrivals)
+            cookie=subject.cookie,
+            affects_entries=any(directory and directory.size for directory in arrivals),
         )
         if new.before is not None and new.after is not None:
             event = event._replace(replaced=new.before.inode, replaced_kind=new.before.kind)

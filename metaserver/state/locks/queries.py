@@ -63,11 +63,11 @@ def blocking_lock(tables: Tables, request: TestLock) -> LockList:
     if first is None:
         return LockList([], end=True)
     own = [
-        one for one in tables.locks.held(*resource_of(first)) if one.owner_key == first.owner_key
+        lock for lock in tables.locks.held(*resource_of(first)) if lock.owner_key == first.owner_key
     ]
     found = _described(tables, extent(own, first), {})
-    silent, holders = tables.sessions.silent, {one.session for one in blockers}
-    if all(one in silent for one in holders) and any(map(silent.is_protected, holders)):
+    silent, holders = tables.sessions.silent, {blocker.session for blocker in blockers}
+    if all(holder in silent for holder in holders) and any(map(silent.is_protected, holders)):
         found = replace(found, exclusive=True)
     return LockList([found], end=True)
 

@@ -68,18 +68,18 @@ def by_start(lock: LockRecord) -> tuple[int, int, int]:
     return lock.start, lock.session, lock.owner
 
 
-def overlap(one: LockRecord, other: LockRecord) -> bool:
+def overlap(lock: LockRecord, other: LockRecord) -> bool:
     """Whether the ranges have a byte in common."""
-    return one.start < other.end and other.start < one.end
+    return lock.start < other.end and other.start < lock.end
 
 
-def conflict(one: LockRecord, other: LockRecord) -> bool:
+def conflict(lock: LockRecord, other: LockRecord) -> bool:
     """Whether the locks exclude each other."""
     return (
-        (one.exclusive or other.exclusive)
-        and one.start < other.end
-        and other.start < one.end
-        and one.owner_key != other.owner_key
+        (lock.exclusive or other.exclusive)
+        and lock.start < other.end
+        and other.start < lock.end
+        and lock.owner_key != other.owner_key
     )
 
 

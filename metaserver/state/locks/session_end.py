@@ -35,9 +35,9 @@ def silence_locks(locks: Locks, session: int, token: int, *, is_protected: bool)
     freed = _drop_waits(locks, arbiter, session)
     revoked: list[Effect] = []
     for inode in locks.inodes_of(session):
-        waiting = [one for kind in _OF_APPLICATIONS for one in locks.waiting(inode, kind)]
-        revoking = [one for one in waiting if one.exclusive or not is_protected]
-        if any(held.session == session for one in revoking for held in arbiter.blockers(one)):
+        waiting = [lock for kind in _OF_APPLICATIONS for lock in locks.waiting(inode, kind)]
+        revoking = [lock for lock in waiting if lock.exclusive or not is_protected]
+        if any(held.session == session for lock in revoking for held in arbiter.blockers(lock)):
             freed |= _release(locks, arbiter, session, inode, _OF_APPLICATIONS, expired=True)
             revoked.append(LocksRevoked(session, inode))
         freed |= _release(locks, arbiter, session, inode, (LockKind.APPEND,), expired=True)
@@ -84,9 +84,9 @@ def silent_blockers(
         return []
     spares = is_test or _is_of_reader(locks, wanted, waits=waits)
     yielding, staying = set[int](), set[int]()
-    for one in Arbiter(locks).blockers(wanted):
-        is_spared = spares and can_be_protected(one) and silent.is_protected(one.session)
-        (yielding if one.session in silent and not is_spared else staying).add(one.session)
+    for blocker in Arbiter(locks).blockers(wanted):
+        is_spared = spares and can_be_protected(blocker) and silent.is_protected(blocker.session)
+        (yielding if blocker.session in silent and not is_spared else staying).add(blocker.session)
     if not waits:
         return [] if staying else sorted(yielding)
     if yielding and wanted.kind is LockKind.RANGE and Arbiter(locks).would_deadlock(wanted):
@@ -107,7 +107,7 @@ def grant_after_revocation(locks: Locks, inodes: Iterable[int], token: int) -> l
     """Grant the locks that have waited for a protected session on these files."""
     arbiter = Arbiter(locks)
     arbiter.grant_waiting(
-        (Resource(one, kind) for one in inodes for kind in _OF_APPLICATIONS), token
+        (Resource(inode, kind) for inode in inodes for kind in _OF_APPLICATIONS), token
     )
     return arbiter.effects()
 

@@ -59,22 +59,22 @@ class Arbiter:
         found = self._locks.overlapping(
             *resource_of(lock), max(0, lock.start - 1), lock.end + 1, (True, False)
         )
-        return sorted((one for one in found if one.owner_key == lock.owner_key), key=by_start)
+        return sorted((held for held in found if held.owner_key == lock.owner_key), key=by_start)
 
     def blockers(self, lock: LockRecord) -> Iterator[LockRecord]:
         """The held locks that conflict with ``lock``."""
         modes = (True, False) if lock.exclusive else (True,)
-        for one in self._locks.overlapping(*resource_of(lock), lock.start, lock.end, modes):
-            if one.owner_key != lock.owner_key:
-                yield one
+        for held in self._locks.overlapping(*resource_of(lock), lock.start, lock.end, modes):
+            if held.owner_key != lock.owner_key:
+                yield held
 
     def ahead(self, lock: LockRecord) -> Iterator[LockRecord]:
         """The earlier waiting locks that conflict with ``lock``, by ticket."""
-        for one in self.waiting(resource_of(lock)):
-            if one.ticket >= lock.ticket:
+        for earlier in self.waiting(resource_of(lock)):
+            if earlier.ticket >= lock.ticket:
                 return
-            if conflict(one, lock):
-                yield one
+            if conflict(earlier, lock):
+                yield earlier
 
     def is_free(self, lock: LockRecord) -> bool:
         """Whether no held lock conflicts with ``lock``."""
@@ -84,7 +84,7 @@ class Arbiter:
         """Whether ``lock`` can be granted: no held lock conflicts with it, and it must overtake
         each waiting lock that is ahead of it."""
         return self.is_free(lock) and all(
-            self._must_overtake(lock, one) for one in self.ahead(lock)
+            self._must_overtake(lock, earlier) for earlier in self.ahead(lock)
         )
 
     def would_deadlock(self, lock: LockRecord) -> bool:
@@ -92,13 +92,15 @@ class Arbiter:
 
         The wait may be direct or transitive, but only waits for held locks count.
         """
-        return self._waits_for([one.owner_key for one in self.blockers(lock)], lock.owner_key, 0)
+        return self._waits_for(
+            [blocker.owner_key for blocker in self.blockers(lock)], lock.owner_key, 0
+        )
 
     # --- the wait-for graph
 
-    def _must_overtake(self, lock: LockRecord, one: LockRecord) -> bool:
-        """Whether ``lock`` must overtake ``one``, which is ahead of it, because the owner of
-        ``one`` waits for the owner of ``lock``.
+    def _must_overtake(self, lock: LockRecord, earlier: LockRecord) -> bool:
+        """Whether ``lock`` must overtake ``earlier``, which is ahead of it, because the owner of
+        ``earlier`` waits for the owner of ``lock``.
 
         Only the queueing of locks older than ``lock`` counts. So only the youngest lock of a cycle
         overtakes.
@@ -106,7 +108,7 @@ class Arbiter:
         owner_key = lock.owner_key
         if not self._locks.holds_any(owner_key) and not self._waits_elsewhere(lock):
             return False  # no owner waits for this owner
-        return self._waits_for([one.owner_key], owner_key, lock.ticket)
+        return self._waits_for([earlier.owner_key], owner_key, lock.ticket)
 
     def _waits_elsewhere(self, lock: LockRecord) -> bool:
         return any(wait.ticket != lock.ticket for wait in self._waits_of(lock.owner_key))
@@ -133,7 +135,7 @@ class Arbiter:
         for wait in self._waits_of(owner_key):
             found += self._holders_against(wait)
             if wait.ticket < older_than:
-                found += [one.owner_key for one in self.ahead(wait)]
+                found += [earlier.owner_key for earlier in self.ahead(wait)]
         return found
 
     def _waits_of(self, owner_key: Owner) -> list[LockRecord]:
@@ -145,7 +147,7 @@ class Arbiter:
     def _holders_against(self, wait: LockRecord) -> list[Owner]:
         found = self._holders.get(wait.ticket)
         if found is None:
-            found = list(dict.fromkeys(one.owner_key for one in self.blockers(wait)))
+            found = list(dict.fromkeys(blocker.owner_key for blocker in self.blockers(wait)))
             self._holders[wait.ticket] = found
         return found
 
@@ -157,8 +159,8 @@ class Arbiter:
     def _resources_reached(self, first: Iterable[Owner]) -> set[Resource]:
         """The resources awaited by these owners and by the owners that they wait for. If another
         owner starts to wait for these owners, locks on those resources may overtake others."""
-        reached = {one for step in self._walk(first, NEWEST) for one in step}
-        return {resource_of(wait) for one in reached for wait in self._waits_of(one)}
+        reached = {owner for step in self._walk(first, NEWEST) for owner in step}
+        return {resource_of(wait) for owner in reached for wait in self._waits_of(owner)}
 
     # --- changes
 
@@ -180,7 +182,9 @@ class Arbiter:
             self._locks.set_lost(lock.inode, False)
         held = lock._replace(token=token, after_loss=after_loss)
         own, moved = self.own(lock), set[Resource]()
-        if not lock.exclusive and any(one.exclusive and overlap(one, lock) for one in own):
+        if not lock.exclusive and any(
+            own_lock.exclusive and overlap(own_lock, lock) for own_lock in own
+        ):
             moved.add(resource_of(lock))
         self._locks.change(own, replace(own, held))
         self._clear_caches()
@@ -210,7 +214,7 @@ class Arbiter:
         self._clear_caches()
         self._waiting.pop(resource_of(lock), None)
         self.grant_waiting(
-            self._resources_reached([one.owner_key for one in self.blockers(lock)]), token
+            self._resources_reached([blocker.owner_key for blocker in self.blockers(lock)]), token
         )
 
     def drop_wait(self, lock: LockRecord) -> None:
@@ -219,7 +223,7 @@ class Arbiter:
         self._clear_caches()
         resource = resource_of(lock)
         self._waiting[resource] = [
-            one for one in self.waiting(resource) if one.ticket != lock.ticket
+            other for other in self.waiting(resource) if other.ticket != lock.ticket
         ]
 
     def grant_waiting(self, resources: Iterable[Resource], token: int) -> None:

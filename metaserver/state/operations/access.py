@@ -98,7 +98,9 @@ def remove_access(tables: Tables, request: RemoveAccess, payload: Buffer) -> Per
 def use_token(tables: Tables, request: UseToken, payload: Buffer) -> Perform:
     """Apply ``UseToken``."""
     check_secured(tables)
-    waiting = (one for one in tables.accesses.all() if one.token and one.token == request.token)
+    waiting = (
+        access for access in tables.accesses.all() if access.token and access.token == request.token
+    )
     found = next(waiting, None)
     if found is None:
         raise TideError(
@@ -215,12 +217,17 @@ def begin_replacement(tables: Tables, request: BeginReplacement, payload: Buffer
     check_no_replacement(tables)
     for record in request.records:
         _check_record(record)
-    records, approved = tables.key_records, {(one.role, one.number) for one in request.records}
+    records, approved = (
+        tables.key_records,
+        {(record.role, record.number) for record in request.records},
+    )
     members = {(METASERVER, server) for server in request.members}
 
     def perform(context: Context) -> Message:
         for access in list(tables.accesses.all()):
-            retained = [one for one in access.servers if one[0] != METASERVER or one in members]
+            retained = [
+                server for server in access.servers if server[0] != METASERVER or server in members
+            ]
             if access.token:
                 tables.accesses.remove(access)
             elif retained != access.servers:

@@ -52,8 +52,8 @@ def _within_file_limit(tables: Tables, lock: LockRecord, decide: Callable[[], Pe
     try:
         return decide()
     except _FileLimitError:
-        holders = {one.session for one in tables.locks.held(*resource_of(lock))}
-        silent = sorted(one for one in holders if one in tables.sessions.silent)
+        holders = {held.session for held in tables.locks.held(*resource_of(lock))}
+        silent = sorted(holder for holder in holders if holder in tables.sessions.silent)
         if not silent:
             raise
     return _after_revoking(tables, silent, lock, decide)

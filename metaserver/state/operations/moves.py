@@ -57,7 +57,7 @@ def begin_move(tables: Tables, request: BeginMove, payload: Buffer) -> Perform:
         raise TideError(Code.STALE_HANDLE, f"volume {volume.name} has moved meanwhile")
     referrals.check_not_linked(tables, target)
     moves = tables.moves.all()
-    finished = [one for one in moves if protocol.may_forget(one.progress.phase)]
+    finished = [move for move in moves if protocol.may_forget(move.progress.phase)]
     if len(moves) >= MOVES_MAX and not finished:
         raise TideError(Code.IN_USE, f"{MOVES_MAX} moves are unfinished, which is the limit")
 
@@ -112,9 +112,12 @@ def progress_after(tables: Tables, move: Move, report: NoteReport) -> MoveProgre
     after = protocol.after_source_report if report.is_source else protocol.after_target_report
     result = after(progress, report.state)
     if progress.phase is Phase.OPEN and result.phase is Phase.COMMITTED:
-        for one, state in ((move.source, VolumeState.FROZEN), (move.target, VolumeState.PREPARED)):
-            is_local = one.contact.cluster == tables.totals.cluster
-            if is_local and tables.volume_states.of(one.root) is not state:
+        for location, state in (
+            (move.source, VolumeState.FROZEN),
+            (move.target, VolumeState.PREPARED),
+        ):
+            is_local = location.contact.cluster == tables.totals.cluster
+            if is_local and tables.volume_states.of(location.root) is not state:
                 return protocol.after_abort(progress)  # it was reopened by force
     return result
 
@@ -247,24 +250,24 @@ def _retain(tables: Tables, record: StateRecord, context: Context) -> None:
 
 
 def _rename_retained(tables: Tables, root: int, name: str) -> None:
-    taken = {one.name for one in tables.volumes.all()}
+    taken = {volume.name for volume in tables.volumes.all()}
     endings = (f".moved-{number}" for number in count(1))
     names = (name[: VOLUME_NAME_MAX - len(ending)] + ending for ending in endings)
-    free = next(one for one in names if one not in taken)
+    free = next(candidate for candidate in names if candidate not in taken)
     tables.volumes.put(replace(tables.volumes.get(root), name=free, entry=b""))
 
 
 def _rename(tables: Tables, root: int, name: str) -> None:
     """The volume retains its name if the new one has been taken."""
-    if all(one.removed or one.name != name for one in tables.volumes.all()):
+    if all(volume.removed or volume.name != name for volume in tables.volumes.all()):
         tables.volumes.put(replace(tables.volumes.get(root), name=name))
 
 
 def _check_no_nested(tables: Tables, volume: int) -> None:
-    for one in tables.volumes.all():
-        root = tables.inodes.get(one.root)
+    for other in tables.volumes.all():
+        root = tables.inodes.get(other.root)
         if root is not None and volume_of(tables, root.mounted_in) == volume:
-            detail = f"volume {one.name} is mounted in this volume, and would lose its path"
+            detail = f"volume {other.name} is mounted in this volume, and would lose its path"
             raise TideError(Code.INVALID, detail)
 
 
@@ -272,4 +275,4 @@ def locks_in(tables: Tables, volume: int) -> list[tuple[int, int]]:
     """The (session, inode) of the locks that applications hold in a volume."""
     held = (keys.lock_of(key) for key, _ in tables.kv.scan(keys.HELD))
     found = {(session, inode) for inode, kind, *_, session, _ in held if kind != LockKind.APPEND}
-    return sorted(one for one in found if volume_of(tables, one[1]) == volume)
+    return sorted(lock for lock in found if volume_of(tables, lock[1]) == volume)

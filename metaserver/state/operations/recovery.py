@@ -88,7 +88,7 @@ def end_hold(tables: Tables, request: EndHold, payload: Buffer) -> Perform:
 def note_generation(tables: Tables, request: NoteGeneration, payload: Buffer) -> Perform:
     """Apply ``NoteGeneration``."""
     check_supported(tables, GENERATIONS)
-    if all(one.server != request.server for one in tables.servers.all()):
+    if all(record.server != request.server for record in tables.servers.all()):
         raise TideError(Code.INVALID, f"server {request.server} is not admitted")
 
     def perform(context: Context) -> Message:

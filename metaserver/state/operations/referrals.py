@@ -81,9 +81,9 @@ def refer(tables: Tables, root: Inode, location: Location, context: Context) -> 
 
 def check_not_linked(tables: Tables, location: Location) -> None:
     """Linux allows only one path to a directory (``d_splice_alias`` in fs/dcache.c)."""
-    for one in tables.volume_states.all():
-        if one.location is not None and one.location.key == location.key:
-            name = tables.volumes.get(one.root).name
+    for record in tables.volume_states.all():
+        if record.location is not None and record.location.key == location.key:
+            name = tables.volumes.get(record.root).name
             raise TideError(Code.IN_USE, f"that volume is linked already, as volume {name}")
 
 
@@ -97,7 +97,7 @@ def check_location(location: Location) -> None:
 def check_contact(contact: Contact) -> None:
     """Clients use the id as a file name, and print the other texts."""
     text = " ".join([contact.cluster, contact.directory, *contact.addresses])
-    if len(text.encode()) > CONTACT_MAX_BYTES or any(one < " " for one in text):
+    if len(text.encode()) > CONTACT_MAX_BYTES or any(character < " " for character in text):
         detail = f"the addresses of a cluster are at most {CONTACT_MAX_BYTES} bytes of plain text"
         raise TideError(Code.INVALID, detail)
     if not (contact.cluster.isascii() and contact.cluster.replace("-", "").isalnum()):

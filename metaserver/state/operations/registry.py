@@ -91,11 +91,11 @@ def unconditional(
     perform phase."""
 
     def register(function: Callable[[Tables, Q, Context], None]) -> Operation[Q]:
-        def perform(tables: Tables, one: Q, context: Context) -> Message:
-            function(tables, one, context)
+        def perform(tables: Tables, change: Q, context: Context) -> Message:
+            function(tables, change, context)
             return Done()
 
-        return operation(request)(lambda tables, one, payload: partial(perform, tables, one))
+        return operation(request)(lambda tables, change, payload: partial(perform, tables, change))
 
     return register
 

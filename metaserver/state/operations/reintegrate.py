@@ -84,9 +84,9 @@ def reintegrate(tables: Tables, request: Reintegrate, payload: Buffer) -> Perfor
         check_batch(tables, request)
     todo = [(batched, batched.request) for batched in request.changes]
     takes_xattrs = request.guards is not None or tables.totals.version >= BUFFERED_XATTRS
-    if not takes_xattrs and any(isinstance(one, XATTR_CHANGES) for _, one in todo):
+    if not takes_xattrs and any(isinstance(change, XATTR_CHANGES) for _, change in todo):
         raise TideError(Code.MALFORMED, "an extended attribute outside a transaction")
-    if tables.totals.version < SHARED_DATA and any(type(one) is ShareData for _, one in todo):
+    if tables.totals.version < SHARED_DATA and any(type(change) is ShareData for _, change in todo):
         raise TideError(Code.MALFORMED, f"method {ShareData.METHOD:#06x} in a write-back log")
 
     def run(tables: Tables, log: WriteBackLogRecord, context: Context) -> _Result:
@@ -110,7 +110,7 @@ def reintegrate(tables: Tables, request: Reintegrate, payload: Buffer) -> Perfor
             if errors and isinstance(errors[0][1], ReservedError):
                 return errors[0][1]
         reply = Reintegrated(
-            [Refused(at, int(one.code), one.detail) for at, one in errors], versions
+            [Refused(at, int(error.code), error.detail) for at, error in errors], versions
         )
         log.batch, log.used_ns = request.batch, context.cluster_ns
         log.overwritten = request.overwritten
@@ -134,7 +134,10 @@ def foreseen_errors(
     if not all(_holds(tables, guard) for guard in request.guards or ()):
         return []
     _check(log, request, payload)
-    scratch, todo = Tables(Overlay(tables.kv)), [(one, one.request) for one in request.changes]
+    scratch, todo = (
+        Tables(Overlay(tables.kv)),
+        [(logged, logged.request) for logged in request.changes],
+    )
     index, wall_ns = totals.applied_index + 1, totals.wall_ns
     context = Context(index, wall_ns, [], 0, totals.time_ns, wall_ns, session)
     with scratch.quotas.drawing_on(log.session):
@@ -164,7 +167,7 @@ def _holds(tables: Tables, guard: Guard) -> bool:
     return (
         inode is not None
         and guard.admits(inode.attributes())
-        and all(tables.names.resolve(guard.inode, name) == one for name, one in guard.entries)
+        and all(tables.names.resolve(guard.inode, name) == target for name, target in guard.entries)
     )
 
 
@@ -189,9 +192,9 @@ def _apply_batch(
     def record_closes(at: int) -> None:
         """A file with a refused change is incomplete."""
         if recorder is not None and at in closed:
-            incomplete = {getattr(todo[one][1], "inode", 0) for one, _ in refused}
+            incomplete = {getattr(todo[position][1], "inode", 0) for position, _ in refused}
             recorder.record_closes(
-                (one for one in closed[at] if one not in incomplete), log.machine
+                (inode for inode in closed[at] if inode not in incomplete), log.machine
             )
 
     for at, (batched, request) in enumerate(todo):

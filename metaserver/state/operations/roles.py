@@ -21,7 +21,7 @@ def set_role(tables: Tables, request: SetRole, payload: Buffer) -> Perform:
     """Apply ``SetRole``."""
     check_supported(tables, VOLUME_ROLES)
     name = tables.volumes.require(request.root).name
-    is_moving = any(one.root == request.root for one in tables.moves.open())
+    is_moving = any(move.root == request.root for move in tables.moves.open())
     if is_moving or tables.volume_states.of(request.root) is not VolumeState.ACTIVE:
         raise TideError(Code.IN_USE, f"volume {name} is moving, has moved, or is a referral")
 

@@ -134,7 +134,7 @@ def inherit_session(tables: Tables, request: InheritSession, context: Context) -
 @unconditional(RevokeLocks)
 def revoke(tables: Tables, request: RevokeLocks, context: Context) -> None:
     """Revoke the locks that another session has tested."""
-    silent = [one for one in request.sessions if one in tables.sessions.silent]
+    silent = [session for session in request.sessions if session in tables.sessions.silent]
     if tables.inodes.get(request.inode) is not None:
         context.effects.extend(revoke_locks(tables.locks, silent, request.inode))
         granted = grant_after_revocation(tables.locks, [request.inode], context.log_index)

@@ -114,7 +114,9 @@ def _read_source(tables: Tables, request: ShareData) -> _Source:
     found = list(islice(ChunkMap(past).of_file(number, first, stop), SHARED_CHUNKS_MAX + 1))
     if len(found) > SHARED_CHUNKS_MAX:
         raise TideError(Code.TOO_LARGE, f"share at most {SHARED_CHUNKS_MAX} chunks at a time")
-    chunks = [(index - first + request.first, tables.chunks.data_of(one)) for index, one in found]
+    chunks = [
+        (index - first + request.first, tables.chunks.data_of(handle)) for index, handle in found
+    ]
     if not all(tables.chunks.record(base) for _, base in chunks):
         raise TideError(Code.DEVICE_ERROR, f"inode {number} is damaged: run `tidefs fsck`")
     return _Source(length, b"", chunks, snapshot.floor)

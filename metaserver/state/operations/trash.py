@@ -53,7 +53,10 @@ def set_trash(tables: Tables, request: SetTrash, payload: Buffer) -> Perform:
 @operation(EmptyBin)
 def empty_bin(tables: Tables, request: EmptyBin, payload: Buffer) -> Perform:
     """Apply ``EmptyBin``."""
-    found = next((one for one in tables.trash.bins.live if one.epoch == request.epoch), None)
+    found = next(
+        (trash_bin for trash_bin in tables.trash.bins.live if trash_bin.epoch == request.epoch),
+        None,
+    )
 
     def perform(context: Context) -> Message:
         if found is not None:
@@ -230,7 +233,9 @@ def next_entries(
     """The entries that one RestoreEntries visits. A range of cookies selects them, so removing an
     entry does not pull in another whose leases were not recalled."""
     last = cookie + RESTORED_AT_ONCE
-    return takewhile(lambda one: one[1].cookie <= last, tables.trash.tree.listing(source, cookie))
+    return takewhile(
+        lambda listed: listed[1].cookie <= last, tables.trash.tree.listing(source, cookie)
+    )
 
 
 def _is_latest(tables: Tables, source: TrashDirectory, entry: TrashEntry) -> bool:

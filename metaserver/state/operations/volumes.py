@@ -170,7 +170,7 @@ def movable(tables: Tables, number: int, *, removed: bool = False) -> VolumeReco
     volume = tables.volumes.require(number, removed=removed)
     record = tables.volume_states.get(number)
     has_voted = record and record.coordinator and record.state is not VolumeState.ACTIVE
-    if has_voted or any(one.root == number for one in tables.moves.open()):
+    if has_voted or any(move.root == number for move in tables.moves.open()):
         raise TideError(
             Code.IN_USE, f"volume {volume.name} is moving: wait for the end of the move"
         )

@@ -62,8 +62,8 @@ class HeldSpace:
         return {epoch: self.of(epoch) for epoch in epochs}
 
     def _add(self, epoch: int, length: int) -> None:
-        for one in (epoch, TOTAL):
-            self.counters.add(keys.numbered(keys.HELD_BYTES, one), (length,))
+        for account in (epoch, TOTAL):
+            self.counters.add(keys.numbered(keys.HELD_BYTES, account), (length,))
 
     def _length(self, version: Version) -> int:
         """The length to charge. A chunk past the end of its file, which cluster version 2 may have

@@ -302,7 +302,7 @@ class Versions:
     def index_older(self, most: int) -> list[Version]:
         """Index the next ``most`` versions from before the migration, and return them."""
         versions = islice(self.all(self._cursor), most)
-        older = [one for one in versions if one.epoch < self._totals.migrated_index]
+        older = [version for version in versions if version.epoch < self._totals.migrated_index]
         for version in older:
             self._kv.put(*index_row(version))
         is_last = len(older) < most

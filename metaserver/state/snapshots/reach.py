@@ -99,8 +99,10 @@ class Reach:
             self._trim_caches()
             key = keys.numbered(keys.SPANS, number)
             self._earlier_spans[number] = list(self._versions.of_key(key))
-        earlier = (one for one in self._earlier_spans[number] if one.epoch < epoch)
-        last = max((one.epoch for one in earlier if is_mapped(one.value, slot)), default=0)
+        earlier = (version for version in self._earlier_spans[number] if version.epoch < epoch)
+        last = max(
+            (version.epoch for version in earlier if is_mapped(version.value, slot)), default=0
+        )
         return newest_of(self._snapshots.live, last)
 
     def _spans_at(self, number: int, epoch: int) -> bytes | None:

@@ -129,4 +129,4 @@ class Aliases:
         found = self._kv.scan(keys.numbered(keys.REFERENCE, base), after)
         page = [key for key, _ in islice(found, most)]
         aliases = filter(None, (self.get(keys.last_number(key)) for key in page))
-        return [one.inode for one in aliases], page[-1] if len(page) == most else b""
+        return [alias.inode for alias in aliases], page[-1] if len(page) == most else b""

@@ -126,7 +126,7 @@ class ChunkMap:
             return 0
         slots = (part.slot_of(index) for part in self.all_detached(inode))
         handles = (self._handle(inode, slot) for slot in slots if slot is not None)
-        return max((one for one in handles if one < FIRST_ALIAS), default=0)
+        return max((handle for handle in handles if handle < FIRST_ALIAS), default=0)
 
     def detached_key(self, inode: int, index: int, handle: int) -> bytes | None:
         """The key of the record of a detached chunk; None: no such record is left."""

@@ -367,12 +367,16 @@ class Chunks:
     def sweep_snapshots(self, most: int) -> list[int]:
         """Delete up to ``most`` records that only removed snapshots needed, and return the handles
         of the chunks among them."""
-        lengths = {one: length for one, length in self._kv.sweep(most) if not self.is_mapped(one)}
+        lengths = {
+            handle: length for handle, length in self._kv.sweep(most) if not self.is_mapped(handle)
+        }
         released = self._unshared(lengths) if self._aliases.may_exist else list(lengths)
         unused = (
-            one
-            for one in released
-            if not self._pins.hold(one, self._shared_length(one) or lengths.get(one, CHUNK_BYTES))
+            handle
+            for handle in released
+            if not self._pins.hold(
+                handle, self._shared_length(handle) or lengths.get(handle, CHUNK_BYTES)
+            )
         )
         return self._delete(list(unused))
 

@@ -228,7 +228,7 @@ class BackupPins:
         for handle in lengths:
             self._kv.delete(_key(pin, handle))
         if len(lengths) < most:
-            self._update(pins=tuple(one for one in self._record.pins if one != pin))
+            self._update(pins=tuple(other for other in self._record.pins if other != pin))
         else:
             self._charge(pin, -sum(lengths.values()))
         return [
@@ -237,7 +237,7 @@ class BackupPins:
 
     def _charge(self, pin: Pin, length: int) -> None:
         charged = replace(pin, held_bytes=pin.held_bytes + length)
-        self._update(pins=tuple(charged if one == pin else one for one in self._record.pins))
+        self._update(pins=tuple(charged if other == pin else other for other in self._record.pins))
 
 
 def _key(pin: Pin, handle: int) -> bytes:

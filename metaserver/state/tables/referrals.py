@@ -45,7 +45,8 @@ class VolumeStates:
 
     def all(self) -> Iterator[StateRecord]:
         return (
-            convert(StateRecord, unpack_stored(one)) for _, one in self._kv.scan(keys.VOLUME_STATE)
+            convert(StateRecord, unpack_stored(stored))
+            for _, stored in self._kv.scan(keys.VOLUME_STATE)
         )
 
     def put(self, record: StateRecord) -> None:
@@ -71,10 +72,10 @@ class MoveRecords:
     def all(self) -> list[Move]:
         """The oldest first."""
         found = (convert(Move, unpack_stored(packed)) for _, packed in self._kv.scan(keys.MOVE))
-        return sorted(found, key=lambda one: one.number)
+        return sorted(found, key=lambda move: move.number)
 
     def open(self) -> list[Move]:
-        return [one for one in self.all() if one.progress.phase is Phase.OPEN]
+        return [move for move in self.all() if move.progress.phase is Phase.OPEN]
 
     def put(self, move: Move) -> None:
         self._kv.put(keys.MOVE + move.id, pack(move))

@@ -30,7 +30,7 @@ class VolumeRoles:
     @cached_property
     def restrict(self) -> bool:
         """Whether a volume is not active. If all are, no request needs a check."""
-        return any(one.role is not Role.ACTIVE for one in self.all())
+        return any(record.role is not Role.ACTIVE for record in self.all())
 
     def get(self, root: int) -> RoleRecord:
         is_valid = 0 < root <= keys.NUMBER_MAX
@@ -42,7 +42,8 @@ class VolumeRoles:
 
     def all(self) -> Iterator[RoleRecord]:
         return (
-            convert(RoleRecord, unpack_stored(one)) for _, one in self._kv.scan(keys.VOLUME_ROLE)
+            convert(RoleRecord, unpack_stored(stored))
+            for _, stored in self._kv.scan(keys.VOLUME_ROLE)
         )
 
     def put(self, record: RoleRecord) -> None:

@@ -35,7 +35,7 @@ def cacheable(reply: Message | TideError, version: int) -> CachedReply:
     if version < ERROR_CODES_ONLY:
         return tuple(in_version_1(reply, msgspec.structs.astuple(reply)))
     if isinstance(reply, Reintegrated):
-        reply = replace(reply, refused=[replace(one, detail="") for one in reply.refused])
+        reply = replace(reply, refused=[replace(refusal, detail="") for refusal in reply.refused])
     return to_version_1(reply) if version < PROTOCOL_2_FIELDS else to_wire(reply)
 
 

@@ -37,7 +37,7 @@ class TailTable:
         records = (
             TailRecord(*unpack_stored(packed)) for _, packed in self._kv.scan(keys.OPEN_TAIL)
         )
-        return {one.inode: one for one in records}
+        return {tail.inode: tail for tail in records}
 
     def named(self, inode: int, token: int) -> TailRecord | None:
         """The tail, unless it is closed."""

@@ -147,9 +147,9 @@ class Trash:
 
     def remove_volume(self, volume: int) -> None:
         """Purge the trash of a volume that is removed."""
-        for one in self.bins.live:
-            if one.volume == volume:
-                self.bins.remove(one)
+        for trash_bin in self.bins.live:
+            if trash_bin.volume == volume:
+                self.bins.remove(trash_bin)
         self.tree.purge_volume(volume)
 
     @property

@@ -79,16 +79,16 @@ class Bins:
     @property
     def live(self) -> Sequence[Bin]:
         """The bins that are not purged, the oldest first."""
-        return [one for one in self._bins if not one.removed]
+        return [trash_bin for trash_bin in self._bins if not trash_bin.removed]
 
     def numbered(self, number: int) -> Bin | None:
         """The unpurged bin with this number."""
-        return next((one for one in self.live if one.number == number), None)
+        return next((trash_bin for trash_bin in self.live if trash_bin.number == number), None)
 
     def _put(self, record: Bin) -> None:
         self._kv.put(keys.numbered(keys.BIN, record.epoch), pack(record))
-        others = [one for one in self._bins if one.epoch != record.epoch]
-        self._bins = sorted([*others, record], key=lambda one: one.epoch)
+        others = [trash_bin for trash_bin in self._bins if trash_bin.epoch != record.epoch]
+        self._bins = sorted([*others, record], key=lambda trash_bin: trash_bin.epoch)
 
     def _bin(self, volume: int, context: Context) -> Bin | None:
         """Return the bin of the current hour, creating it if necessary. None: no number is free,
@@ -96,13 +96,17 @@ class Bins:
         hour_ns = context.time_ns - context.time_ns % HOUR_NS
         if hour_ns < -(1 << 63):
             return None
-        for one in reversed(self._bins):
-            if one.volume == volume and one.begun_ns == hour_ns and not one.removed:
-                return one
+        for trash_bin in reversed(self._bins):
+            if (
+                trash_bin.volume == volume
+                and trash_bin.begun_ns == hour_ns
+                and not trash_bin.removed
+            ):
+                return trash_bin
         if len(self._bins) >= BINS_MAX:
             return None
-        taken = {one.number for one in self._bins}
-        number = next(one for one in range(TRASH + 1, NUMBER_END) if one not in taken)
+        taken = {trash_bin.number for trash_bin in self._bins}
+        number = next(number for number in range(TRASH + 1, NUMBER_END) if number not in taken)
         created = Bin(context.log_index, number, volume, hour_ns)
         self._put(created)
         return created
@@ -114,7 +118,7 @@ class Bins:
     @property
     def has_removed(self) -> bool:
         """Whether there is anything to sweep."""
-        return any(one.removed for one in self._bins)
+        return any(trash_bin.removed for trash_bin in self._bins)
 
     # --- deletions
 
@@ -151,7 +155,7 @@ class Bins:
             return []
         prefix = keys.binned(_ALL_BINS, keys.numbered(_LEADS_INTO, directory.number))
         found = {keys.last_number(key) for key, _ in self._kv.scan(prefix)}
-        return [one.epoch for one in self.live if one.epoch in found]
+        return [trash_bin.epoch for trash_bin in self.live if trash_bin.epoch in found]
 
     def _add_name(
         self, epoch: int, directory: int, name: bytes, dentry: Dentry, context: Context
@@ -247,7 +251,7 @@ class Bins:
         number = self._names.resolve(directory, name)
         if name.endswith(_numbered(b"", _LIVE)):
             ancestors = self._live_ancestors(record, directory, 0)
-            number = next((one.inode for one in ancestors if one.name == name), 0)
+            number = next((ancestor.inode for ancestor in ancestors if ancestor.name == name), 0)
         alive = self._inodes.get(number)
         if alive is None or alive.kind is not Kind.DIRECTORY or not self._leads_to(record, alive):
             return None
@@ -259,7 +263,7 @@ class Bins:
             self._removed(record, directory, cookie),
             self._live_ancestors(record, directory, cookie),
         )
-        for listed in heapq.merge(*both, key=lambda one: one.cookie):
+        for listed in heapq.merge(*both, key=lambda entry: entry.cookie):
             found = self.inode(record, listed.inode)
             if found is not None:
                 yield listed, found
@@ -278,7 +282,7 @@ class Bins:
         leading = {keys.last_number(key) for key, _ in self._kv.scan(prefix)}
         alive = {inode for inode in leading if self._is_in(inode, directory)}
         lines = self._names.listing(directory, max(0, (cookie + 1) // _COOKIES - 1))
-        for line in islice((one for one in lines if one.inode in alive), len(alive)):
+        for line in islice((entry for entry in lines if entry.inode in alive), len(alive)):
             is_taken = self._find(record.epoch, directory, line.name) is not None
             name = _numbered(line.name, _LIVE) if is_taken else line.name
             yield Listed((line.cookie + 1) * _COOKIES - 1, name, line.inode)
@@ -338,7 +342,7 @@ class Bins:
         """Delete up to ``most`` records of removed bins, and return their number."""
         swept = 0
         while swept < most and self.has_removed:
-            record = next(one for one in self._bins if one.removed)
+            record = next(trash_bin for trash_bin in self._bins if trash_bin.removed)
             prefix = keys.binned(record.epoch, b"")
             found = list(islice(self._kv.scan(prefix), most - swept))
             for key, packed in found:
@@ -350,7 +354,9 @@ class Bins:
             swept += len(found)
             if swept < most:
                 self._kv.delete(keys.numbered(keys.BIN, record.epoch))
-                self._bins = [one for one in self._bins if one.epoch != record.epoch]
+                self._bins = [
+                    trash_bin for trash_bin in self._bins if trash_bin.epoch != record.epoch
+                ]
         return swept
 
 

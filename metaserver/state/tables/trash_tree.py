@@ -355,7 +355,7 @@ class TrashTree:
         """Purge an hourly directory, if it exists; ``sweep`` deletes its records."""
         top = self.top(volume)
         entries = () if top is None else self.listing(top, 0)
-        found = next((one for one in entries if one[1].target == hour), None)
+        found = next((listed for listed in entries if listed[1].target == hour), None)
         if top is not None and found is not None:
             self.remove(top, *found, context)
             self.put(top)
