@@ -1,7 +1,12 @@
-"""The four ports to the outside world: clock, randomness, disk, network.
+"""The four ports to the outside world, which let a whole cluster run in a simulator.
 
-Each is a small Protocol with a real implementation; the simulator has its own. Waiting is done
-with trio, whose clock is virtual in the simulator, too.
+The ports are clock, randomness, disk and network. Each is a small Protocol with a real
+implementation; the simulator has its own. Waiting is done with trio, whose clock is virtual in the
+simulator, too. Written bytes are durable after a sync of their file, and names after a sync of
+their directory. No network call blocks the process.
+
+Begin with the contracts in `disk.py` and `network.py`. `real.py` builds the ports of a process that
+runs outside the simulator.
 """
 
 from typing import NamedTuple

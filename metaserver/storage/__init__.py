@@ -1,1 +1,10 @@
-"""The on-disk storage of a metaserver: log, hard state, checkpoints, recovery."""
+"""Keeps the data of one metaserver across crashes: its log, term and vote, and checkpoints.
+
+The log is authoritative. The working copy of the state is never synced, and only avoids a replay;
+after a reboot, recovery begins with the newest valid checkpoint. A torn record that was never
+acknowledged is truncated, but an acknowledged one never silently. A metaserver does not start on an
+unformatted directory, because a member that has lost its disk could vote twice.
+
+Begin with `recovery.py`, which opens the log and a matching state, then `log.py` and
+`checkpoint.py`.
+"""

@@ -1,4 +1,13 @@
-"""The operations on the state, by subject. Importing them fills the registry."""
+"""The operations on the state, by subject: what each kind of log entry does to the metadata.
+
+Importing them fills the registry. An operation has two phases. The first reads the tables, may
+raise an error, and changes nothing. The second changes the tables, and raises no error. So a failed
+operation changes nothing, except for some lock operations and for a batch without guards, whose
+changes fail individually.
+
+Begin with `registry.py`, which has the structure of an operation, and then `create.py` or
+`unlink.py` as an example.
+"""
 
 from . import (  # noqa: F401
     access,
