@@ -115,9 +115,9 @@ def snapshot_names(text: str) -> list[SnapshotName]:
     """All ways to read PATH@NAME, shortest path first: both parts may contain ``@``."""
     splits = (SnapshotName(text[:at], text[at + 1 :]) for at in range(len(text)) if text[at] == "@")
     return [
-        one
-        for one in splits
-        if one.path and "/" not in one.name and one.name not in ("", ".", "..")
+        split
+        for split in splits
+        if split.path and "/" not in split.name and split.name not in ("", ".", "..")
     ]
 
 
@@ -445,9 +445,9 @@ def given_fields(texts: Iterable[str]) -> frozenset[str]:
 
 
 def _check_combination(given: dict[str, str]) -> None:
-    for one, other in combinations(given, 2):
-        if _contradict(one, other):
-            raise TideError(Code.INVALID, f"-o {one},{other}: one excludes the other")
+    for option, other in combinations(given, 2):
+        if _contradict(option, other):
+            raise TideError(Code.INVALID, f"-o {option},{other}: one excludes the other")
     if "timeout" in given and "soft" not in given:
         raise TideError(Code.INVALID, "-o timeout: only soft mounts have a timeout; add soft")
     if "disk_cache_size" in given and "disk_cache" not in given:
@@ -475,9 +475,9 @@ def _for_snapshot(options: MountOptions, given: Iterable[str]) -> MountOptions:
     return options._replace(read_only=True)
 
 
-def _contradict(one: str, other: str) -> bool:
-    first, second = OPTIONS[one], OPTIONS[other]
-    if first.field != second.field or {one, other} == _TOGETHER:
+def _contradict(option: str, other: str) -> bool:
+    first, second = OPTIONS[option], OPTIONS[other]
+    if first.field != second.field or {option, other} == _TOGETHER:
         return False
     return bool(first.parse or second.parse) or first.constant != second.constant
 

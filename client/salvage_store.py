@@ -228,7 +228,7 @@ class SalvageStore:
     def _unrecorded(self, inodes: Collection[int], error: TideError) -> TideError:
         places = self._scan_places()
         detail = self._with_paths(error.detail, places)
-        if paths := first_names(self._path(one, places) or f"inode-{one}" for one in inodes):
+        if paths := first_names(self._path(inode, places) or f"inode-{inode}" for inode in inodes):
             detail = f"check {paths}, and repeat the last changes: {detail}".removesuffix(": ")
         return error.copy(detail)
 
@@ -350,9 +350,9 @@ class SalvageStore:
         disk = self._ports.disk
         self._batches += 1
         path = directory / f"{LOST_PREFIX}{self._writer}.{self._batches:08x}"
-        new = list(takewhile(lambda one: not disk.exists(str(one)), path.parents))
-        for one in reversed(new):  # os.makedirs makes only the last directory private
-            disk.make_directory(str(one))
+        new = list(takewhile(lambda ancestor: not disk.exists(str(ancestor)), path.parents))
+        for ancestor in reversed(new):  # os.makedirs makes only the last directory private
+            disk.make_directory(str(ancestor))
         with closing(disk.open(str(path), create=True)) as file:
             if pending.waiting:
                 self._waiting[pending.waiting] = path, _locked(disk.open(str(path)))
@@ -361,14 +361,14 @@ class SalvageStore:
                 file.write(offset, [part])
                 offset += len(part)
             await file.sync()
-        for container in (one.container for one in batch.changes if one.container):
+        for container in (change.container for change in batch.changes if change.container):
             try:
                 with closing(disk.open(str(directory / container))) as file:
                     await file.sync()
             except TideError as error:
                 if error.code is not Code.NO_ENTRY:  # the user may have discarded it
                     raise
-        for parent in dict.fromkeys(one.parent for one in (path, path.parent, *new)):
+        for parent in dict.fromkeys(created.parent for created in (path, path.parent, *new)):
             await disk.sync_directory(str(parent))
         return path
 

@@ -139,7 +139,7 @@ class DentryCache:
 
     def places(self, without: Container[tuple[int, bytes]] = ()) -> Places:
         """Scan the cache for the last known entry of each inode that is not in ``without``."""
-        current = ((inode, one.names) for inode, one in self._directories.items())
+        current = ((inode, directory.names) for inode, directory in self._directories.items())
         return {
             found: (parent, name)
             for parent, names in chain(self._outdated, current)

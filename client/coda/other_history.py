@@ -55,8 +55,14 @@ async def _list_all(ports: Ports, local: Local, aside: str) -> None:
     """Replace the contents of the journal with conflicts, in one commit."""
     disk, tree, now_ns = ports.disk, local.tree, ports.clock.wall_ns()
     others = [
-        Conflict(Kind.DAMAGED, one.path, one.kept, f"{one.detail}. Then {CAUSE}", one.time_ns)
-        for _, one in local.conflicts.all()
+        Conflict(
+            Kind.DAMAGED,
+            conflict.path,
+            conflict.kept,
+            f"{conflict.detail}. Then {CAUSE}",
+            conflict.time_ns,
+        )
+        for _, conflict in local.conflicts.all()
     ]
     if local.log:
         lines = "".join(f"{described(change, tree)}\n" for _, change in local.log.all())

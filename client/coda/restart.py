@@ -251,7 +251,7 @@ class Leftovers:
         """Adopt, drop or quarantine each container, newest first. Return the quarantine paths."""
         kept = []
         found = [*self._containers.index.local_only(), *self._containers.index.left]
-        for container in sorted(found, key=lambda one: one.version, reverse=True):
+        for container in sorted(found, key=lambda container: container.version, reverse=True):
             try:
                 sent_as = self._sent_as(container)
                 if sent_as and self._is_current(container, sent_as):

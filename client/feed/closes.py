@@ -133,10 +133,10 @@ class CloseReports:
             for inode in due:
                 del self._ready[inode]
             # A file may have been written again since it became ready.
-            inodes = [one for one in due if not self._files.is_written(one)]
+            inodes = [inode for inode in due if not self._files.is_written(inode)]
             for inode in filter(self._is_behind, inodes):
                 self._remember(self._waiting, inode)
-            if not (inodes := [one for one in inodes if one not in self._waiting]):
+            if not (inodes := [inode for inode in inodes if inode not in self._waiting]):
                 continue
             sent = self._link.meta.post(ReportCloses([*map(self._link.to_remote, inodes)]))
             if sent is None:

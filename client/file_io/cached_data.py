@@ -153,8 +153,8 @@ class CachedData:
         """Make the data below ``end`` unverified, and drop the rest. All of it must be clean."""
         self.keep_pieces()
         self.stop_fetching()
-        for one in self.valid:
-            self.unverified.add(*one)
+        for byte_range in self.valid:
+            self.unverified.add(*byte_range)
         self.valid.clear()
         self.forget_unverified(end - end % BLOCK_BYTES)
 

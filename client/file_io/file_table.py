@@ -108,7 +108,7 @@ class FileTable:
     def in_use(self) -> list[int]:
         """The inodes of files that are open, or have changes."""
         files = self._files.values()
-        return [one.inode for one in files if one.openings or one.modified or one.is_busy]
+        return [file.inode for file in files if file.openings or file.modified or file.is_busy]
 
     def modified(self) -> list[File]:
         """The files with uncommitted changes."""

@@ -82,7 +82,7 @@ class _Share:
 
     def retain(self, start: int, end: int) -> None:
         """Remove the pieces outside a range, unless a read waits for them."""
-        for piece in [one for one in self.pieces if one.end <= start or one.start >= end]:
+        for piece in [piece for piece in self.pieces if piece.end <= start or piece.start >= end]:
             if not piece.waiting:
                 self.stream.file.data.pieces.remove(piece)
 
@@ -211,9 +211,11 @@ class ReadAhead:
 
 def _unrequested(file: File, start: int, end: int) -> list[tuple[int, int]]:
     """The committed parts of a range that no piece, fetch or unverified data covers."""
-    requested = IntervalSet((one.start, one.end) for one in file.data.pieces.within(start, end))
+    requested = IntervalSet(
+        (piece.start, piece.end) for piece in file.data.pieces.within(start, end)
+    )
     for fetch in file.data.fetches:
         requested.add(fetch.start, fetch.end)
-    for one in file.data.unverified.within(start, end):
-        requested.add(*one)
+    for byte_range in file.data.unverified.within(start, end):
+        requested.add(*byte_range)
     return requested.gaps(start, min(end, file.size, file.server_size))

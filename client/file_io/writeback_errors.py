@@ -122,8 +122,13 @@ class WritebackErrors:
         for inode, loss in self._last.items():
             inodes.setdefault(loss, []).append(inode)
         return [
-            (some, WriteError(loss.inodes, loss.error), not self._is_unreported(loss), loss.waiting)
-            for loss, some in inodes.items()
+            (
+                affected,
+                WriteError(loss.inodes, loss.error),
+                not self._is_unreported(loss),
+                loss.waiting,
+            )
+            for loss, affected in inodes.items()
         ]
 
     def inherit(

@@ -466,6 +466,6 @@ class Callers:
             return False
         if _LISTS in stack or makes_no_lookup(thread):
             return True
-        if _WAITS_FOR_REPLY not in stack or any(one in stack for one in _OTHER_LOOKUPS):
+        if _WAITS_FOR_REPLY not in stack or any(function in stack for function in _OTHER_LOOKUPS):
             return None
         return True if may_hold_directory(thread) and _stacks_show_walks() else None

@@ -213,7 +213,7 @@ class DirectoryModes:
         roots, own = self.referrals.roots[cluster], self.by_number[0]
         member = MemberMode(served, cluster, roots, self.referrals.clusters, own, serve)
         served.member = self.members[served.number] = member
-        first = next(number for number, one in self.members.items() if one.cluster == cluster)
+        first = next(number for number, other in self.members.items() if other.cluster == cluster)
         self._dispatcher.clusters[served.number] = first
         served.numbering = self.numberings[served.number] = member.st_ino_of
 

@@ -222,11 +222,15 @@ class Dispatcher:
 
     def waiting_threads(self) -> set[int]:
         """The threads with unanswered requests."""
-        return {one.header[PID] for one in self.waiting.values()}
+        return {request.header[PID] for request in self.waiting.values()}
 
     def unanswered(self) -> list[tuple[Header, Arguments]]:
         """The unanswered requests, except those that wait for a lock."""
-        return [(one.header, one.arguments) for one in self.waiting.values() if not one.for_lock]
+        return [
+            (request.header, request.arguments)
+            for request in self.waiting.values()
+            if not request.for_lock
+        ]
 
     def recent_threads(self) -> set[int]:
         """The threads with unanswered requests, and the one that has sent the last rename."""

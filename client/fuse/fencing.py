@@ -62,10 +62,12 @@ class Fencing:
         self._dispatcher = dispatcher
         self._processes = processes
         self._table = dispatcher.tables[served.number]
-        self._plain = {opcode: one for opcode, one in self._table.items() if opcode in CHANGING}
+        self._plain = {
+            opcode: operation for opcode, operation in self._table.items() if opcode in CHANGING
+        }
         self._checked = {
-            opcode: one._replace(call=partial(self._check, one.call))
-            for opcode, one in self._plain.items()
+            opcode: operation._replace(call=partial(self._check, operation.call))
+            for opcode, operation in self._plain.items()
         }
         self._inherited = lru_cache(maxsize=1_024)(self._inherited_by)
         processes.listen(self._locks_changed)
@@ -154,7 +156,7 @@ class Fencing:
                     locks.update(self._processes.flocks.get(handle, ()))
             resolved.update(files.values())
         found: dict[int, set[Acquired]] = {}
-        for lock in self._open_in(thread, {one for one in locks if one.pid != own}):
+        for lock in self._open_in(thread, {lock for lock in locks if lock.pid != own}):
             found.setdefault(lock.pid, set()).add(lock)
         return found
 
@@ -164,4 +166,4 @@ class Fencing:
         reused."""
         if not locks or (numbers := open_files(thread)) is None:
             return locks
-        return {one for one in locks if self._served.numbering(one.holder.inode) in numbers}
+        return {lock for lock in locks if self._served.numbering(lock.holder.inode) in numbers}

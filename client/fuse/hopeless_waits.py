@@ -47,10 +47,10 @@ class HopelessWaits:
     def _waiting(self) -> dict[int, int]:
         """The inode of each request that may be cancelled, by unique id."""
         return {
-            unique: one.header[NODEID]
-            for unique, one in self._dispatcher.waiting.items()
-            if mode_of(node_of(one.header)) == self._member.served.number
-            and not one.operation.outlives
+            unique: request.header[NODEID]
+            for unique, request in self._dispatcher.waiting.items()
+            if mode_of(node_of(request.header)) == self._member.served.number
+            and not request.operation.outlives
         }
 
     async def _end_unlinked(self) -> None:

@@ -236,7 +236,9 @@ class KernelCoherence:
     def tracked(self, inodes: Iterable[int]) -> list[int]:
         """Those inodes that the kernel may have, or that are being invalidated."""
         records, barriers, dropping = self._inodes, self._barriers, self._dropping
-        return [one for one in inodes if one in records or one in barriers or one in dropping]
+        return [
+            inode for inode in inodes if inode in records or inode in barriers or inode in dropping
+        ]
 
     def may_cache_attributes(self, inode: int, version: int) -> bool:
         """Whether the kernel may cache attributes, at this data version."""
@@ -402,7 +404,7 @@ class KernelCoherence:
         self.epoch += 1
         for inode in opened:
             self._drop_all_sent(inode)
-        self.invalidate_pages(*(inode for inode, one in self._inodes.items() if one.listing))
+        self.invalidate_pages(*(inode for inode, record in self._inodes.items() if record.listing))
         late = []
         for inode, record in self._inodes.items():
             if record.names:
@@ -496,12 +498,14 @@ class KernelCoherence:
     @property
     def is_invalidating(self) -> bool:
         """Whether pages are being invalidated, or names expired."""
-        return bool(self._dropping) or any(one.expired for one in self._barriers.values())
+        return bool(self._dropping) or any(barrier.expired for barrier in self._barriers.values())
 
     def export(self) -> CoherenceRecord:
         """What the kernel may have cached. The successor closes the barriers again, with
         ``forget_all``."""
-        return self.cached.export({inode: one.names for inode, one in self._barriers.items()})
+        return self.cached.export(
+            {inode: barrier.names for inode, barrier in self._barriers.items()}
+        )
 
     # --- directory barriers
 

@@ -239,17 +239,17 @@ class KernelCache:
         nodes = [
             NodeRecord(
                 inode,
-                one.lookups,
-                [*(one.names or ()), *stale_names.get(inode, ())],
-                one.pages,
-                one.listing is not None,
+                cached.lookups,
+                [*(cached.names or ()), *stale_names.get(inode, ())],
+                cached.pages,
+                cached.listing is not None,
             )
-            for inode, one in self.inodes.items()
+            for inode, cached in self.inodes.items()
         ]
         losses = [
             LossRecord(inode, loss.error.code, loss.error.detail, loss.uptime_s, [*loss.reported])
-            for inode, one in self.inodes.items()
-            if (loss := one.loss) is not None
+            for inode, cached in self.inodes.items()
+            if (loss := cached.loss) is not None
         ]
         return CoherenceRecord(nodes, losses)
 

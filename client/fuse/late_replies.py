@@ -48,7 +48,7 @@ class Replies:
         now_s, unprocessed = trio.current_time(), self.unprocessed
         unprocessed[thread or _NO_ID] = now_s + KERNEL_LEASE_MARGIN_MS / 1000
         if len(unprocessed) > UNPROCESSED_MAX:
-            for other in [one for one, due_s in unprocessed.items() if due_s < now_s]:
+            for other in [other for other, due_s in unprocessed.items() if due_s < now_s]:
                 del unprocessed[other]
 
     def is_processed(self, thread: int) -> bool:
@@ -135,7 +135,7 @@ class RepeatedLookups:
             return False
         threads = self._threads.setdefault(directory, set())
         if len(threads) >= LOOKUPS_MAX and thread not in threads:
-            threads -= {one for one in threads if self._replies.is_processed(one)}
+            threads -= {other for other in threads if self._replies.is_processed(other)}
             if len(threads) >= LOOKUPS_MAX:
                 return False
         threads.add(thread)
@@ -147,7 +147,7 @@ class RepeatedLookups:
         up."""
         if len(set(directories)) == 1:
             return
-        threads = set().union(*(self._threads.get(one, ()) for one in directories))
+        threads = set().union(*(self._threads.get(directory, ()) for directory in directories))
         if threads:
             self._threads.update({directory: set(threads) for directory in directories})
 

@@ -168,7 +168,7 @@ class MemberMode:
 
     def describe(self, inode: int) -> InMember:
         """The value of MEMBER_XATTR."""
-        referrals = [one.referral for one in self._roots.values()]
+        referrals = [root.referral for root in self._roots.values()]
         return InMember(self._clusters.contact(self.cluster), inode, self.st_ino_of(0), referrals)
 
     # --- the client
@@ -284,12 +284,12 @@ class MemberMode:
 
     def guard(self, table: Table) -> None:
         """Put the checks of a member cluster in front of the handlers."""
-        for opcode, one in table.items():
+        for opcode, operation in table.items():
             if opcode not in _UNGUARDED:
-                call = one.call if self.is_open else self._dispatch
+                call = operation.call if self.is_open else self._dispatch
                 if opcode in CHANGING:
                     call = partial(self._change, call)
-                table[opcode] = one._replace(call=partial(self._guarded, call))
+                table[opcode] = operation._replace(call=partial(self._guarded, call))
 
     def _dispatch(self, header: Header, arguments: Arguments) -> Any:
         """Pass a request that has waited for the client to that client's handler."""

@@ -69,7 +69,9 @@ def locations(device: str) -> set[MountLocation]:
 def points_in(device: str) -> set[str]:
     """The mount points inside a file system, as paths from its root, in all mount namespaces.
     Raises OSError if this process lacks the resources to read a mount table."""
-    return {one for _, text in _tables_with(device) for one in _points_in(text, device.encode())}
+    return {
+        point for _, text in _tables_with(device) for point in _points_in(text, device.encode())
+    }
 
 
 def _tables_with(device: str) -> Iterator[tuple[str, bytes]]:
@@ -177,7 +179,9 @@ def _read_source(text: str) -> str:
         return SOURCE_PREFIX + text
     if not re.match(rf"{SOURCE_PREFIX}\D", text):  # a host may have the name of the prefix
         words = map(str.strip, text.split(","))
-        addresses = (one if one.startswith(("tcp:", "unix:")) else f"tcp:{one}" for one in words)
+        addresses = (
+            word if word.startswith(("tcp:", "unix:")) else f"tcp:{word}" for word in words
+        )
         return SOURCE_PREFIX + ",".join(addresses)
     try:
         return text.encode("ascii").decode("unicode_escape")

@@ -76,9 +76,9 @@ class PageLocks:
             while withheld_ms < KERNEL_WITHHELD_TIMEOUT_MS:
                 await trio.sleep(KERNEL_PAGE_POLL_MS / 1000)
                 unanswered = self._dispatcher.unanswered()
-                requests = [one for one in unanswered if self._is_own(one[0])]
+                requests = [request for request in unanswered if self._is_own(request[0])]
                 locked = _locked(inode, requests)
-                if not all(skipped.covers(*one) for one in locked):
+                if not all(skipped.covers(*byte_range) for byte_range in locked):
                     skipped, withheld_ms = locked, 0
                     gaps = [
                         notify.invalidate_pages(inode, start, end - start)

@@ -223,15 +223,15 @@ class Passthrough:
         """Adopt the backed files of a predecessor. ``files`` is keyed by path, and ``opened`` by
         handle."""
         self.enabled, self._reopening = self.enabled and record.enabled, set(record.reopening)
-        for one in record.uses:
-            backing = None if one.path is None else files.get(one.path) or _Deleted()
+        for inherited in record.uses:
+            backing = None if inherited.path is None else files.get(inherited.path) or _Deleted()
             if backing is not None:
                 backing.on_deleted = self._close_backing
-            readers = (opened[at] for at in sorted(one.handles) if at in opened)
-            reader = next(readers, None) if one.has_one_version else None
-            use = self._uses[one.node] = _NodeUse(backing, one.number, reader)
-            use.handles = set(one.handles)
-            self._handles.update(dict.fromkeys(one.handles, one.node))
+            readers = (opened[at] for at in sorted(inherited.handles) if at in opened)
+            reader = next(readers, None) if inherited.has_one_version else None
+            use = self._uses[inherited.node] = _NodeUse(backing, inherited.number, reader)
+            use.handles = set(inherited.handles)
+            self._handles.update(dict.fromkeys(inherited.handles, inherited.node))
 
     def _add_handle(self, node: int, use: _NodeUse, opened: Opened) -> Opened:
         use.handles.add(opened.handle)

@@ -97,7 +97,7 @@ class Referrals:
 
     async def is_unlinked(self, home: ServedMode, root: Root) -> bool:
         """Whether the mounted cluster confirms that no followed referral leads to a root."""
-        for referral in [inode for inode, one in self._followed.items() if one is root]:
+        for referral in [inode for inode, followed in self._followed.items() if followed is root]:
             try:
                 location = await self.clusters.locate(home.vfs, referral)
             except TideError as error:
@@ -111,15 +111,17 @@ class Referrals:
     def export(self) -> list[RootRecord]:
         """The roots, for a successor."""
         return [
-            RootRecord(one.location, one.attributes, one.parent, one.name, one.referral, one.epoch)
+            RootRecord(
+                root.location, root.attributes, root.parent, root.name, root.referral, root.epoch
+            )
             for roots in self.roots.values()
-            for one in roots.values()
+            for root in roots.values()
         ]
 
     def inherit(self, records: list[RootRecord]) -> None:
         """Adopt the roots of a predecessor."""
-        for one in sorted(records, key=lambda one: one.epoch):
-            self._followed[one.referral] = self._add(Root(*astuple(one)))
+        for record in sorted(records, key=lambda record: record.epoch):
+            self._followed[record.referral] = self._add(Root(*astuple(record)))
 
 
 def _entry(ttl_ms: int, found: tuple[MemberMode, Root]) -> Known:

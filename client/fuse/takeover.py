@@ -57,10 +57,12 @@ class Pause:
 
     def _unanswered(self) -> str:
         waiting = self._driver.dispatcher.waiting.values()
-        if len(waiting) == self._lock_waits() and all(one.is_plain_lock_wait for one in waiting):
+        if len(waiting) == self._lock_waits() and all(
+            request.is_plain_lock_wait for request in waiting
+        ):
             return ""
-        busy = [one for one in waiting if not one.for_lock] or waiting
-        names = ", ".join(sorted({NAMES[one.header[OPCODE]] for one in busy}))
+        busy = [request for request in waiting if not request.for_lock] or waiting
+        names = ", ".join(sorted({NAMES[request.header[OPCODE]] for request in busy}))
         return f"calls of applications are in progress ({names or 'locks'})"
 
     def obstacle(self) -> str:
@@ -68,7 +70,7 @@ class Pause:
         if unanswered := self._unanswered():
             return unanswered
         modes = self._driver.served_modes
-        is_invalidating = any(one.coherence and one.coherence.is_invalidating for one in modes)
+        is_invalidating = any(mode.coherence and mode.coherence.is_invalidating for mode in modes)
         if is_invalidating or self._is_sending or self._processed != self._admitted:
             return "the kernel has not finished invalidating its caches"
         return ""
@@ -78,7 +80,9 @@ def longest_wait_s(driver: KernelDriver) -> float:
     """The age of the oldest unanswered request that does not wait for a lock."""
     now_s = trio.current_time()
     waiting = driver.dispatcher.waiting.values()
-    return max((now_s - one.began_s for one in waiting if not one.for_lock), default=0.0)
+    return max(
+        (now_s - request.began_s for request in waiting if not request.for_lock), default=0.0
+    )
 
 
 def export(driver: KernelDriver) -> DriverRecord:
@@ -147,7 +151,9 @@ def _inherit_mode(driver: KernelDriver, served: ServedMode, mode: ModeRecord) ->
         if (outer := driver.modes.by_number[number].coherence) is not None:
             served.named_by[inode] = outer
     if served.directories is not None:
-        served.directories.attributes = {one.inode: one for one in mode.seen_directories}
+        served.directories.attributes = {
+            attributes.inode: attributes for attributes in mode.seen_directories
+        }
 
 
 def resume_requests(driver: KernelDriver, record: DriverRecord) -> None:

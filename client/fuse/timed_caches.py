@@ -73,7 +73,7 @@ class KernelTimedCaches:
             inodes = [self._sent.get(end, (0,))[0] for end in ends]
             self.add([(*ends[0], inodes[1]), (*ends[1], inodes[0])])
         elif opcode == Opcode.READDIRPLUS:  # it may cache all names or none
-            self.add([(node, *one) for one in zip(reply.names, reply.inodes, strict=False)])
+            self.add([(node, *entry) for entry in zip(reply.names, reply.inodes, strict=False)])
             self.add([(inode, b"", 0) for inode in reply.inodes])
         else:
             inode = (reply[0] if opcode in _OPENING else reply).attributes.inode
@@ -95,7 +95,9 @@ class KernelTimedCaches:
     async def wait_answered(self) -> None:
         waiting = self._dispatcher.waiting
         is_own = partial(self._dispatcher.is_in_cluster_of, self._served.number)
-        for unique in [key for key, one in waiting.items() if one.header[OPCODE] in _AWAITED]:
+        for unique in [
+            key for key, request in waiting.items() if request.header[OPCODE] in _AWAITED
+        ]:
             if unique in waiting and is_own(waiting[unique].header):
                 answered = trio.Event()
                 self._dispatcher.when_answered(unique, answered.set)
@@ -112,15 +114,16 @@ class KernelTimedCaches:
             # A thread that has yet to process its reply would set the time to live again.
             await self._replies.wait_all()
             notifications = []
-            for (node, name), one in sent.items():
+            for (node, name), cached in sent.items():
                 if not name:
                     notifications.append(notify.invalidate_attributes(node))
                 elif self._caches.can_expire:
                     notifications.append(notify.expire_name(node, name))
-                elif one[1] < trio.current_time() - _RETAINED_S:
+                elif cached[1] < trio.current_time() - _RETAINED_S:
                     continue
-                elif await inode_of(node, name) == one[0]:  # invalidation would detach its mounts
-                    self._sent.setdefault((node, name), one)
+                elif await inode_of(node, name) == cached[0]:
+                    # Invalidation would detach its mounts.
+                    self._sent.setdefault((node, name), cached)
                 else:
                     notifications.append(notify.invalidate_name(node, name))
             if notifications:

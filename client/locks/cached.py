@@ -94,14 +94,16 @@ class CachedLocks:
         return True
 
     def _locked(self, holder: Holder, start: int, end: int) -> list[Piece]:
-        return [one for one in self.known.pieces(holder, start, end) if one.exclusive is not None]
+        return [
+            piece for piece in self.known.pieces(holder, start, end) if piece.exclusive is not None
+        ]
 
     def _is_cached(self, holder: Holder, pieces: Iterable[Piece]) -> bool:
         if holder not in self._under:
             return False
         write_lease, ranges = self._under[holder]
         has_lasted = 0 < write_lease == self._write_lease(holder.inode, 0)
-        return has_lasted and all(ranges.covers(one.start, one.end) for one in pieces)
+        return has_lasted and all(ranges.covers(piece.start, piece.end) for piece in pieces)
 
     # --- unreported releases
 

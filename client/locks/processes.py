@@ -161,7 +161,7 @@ class LockingProcesses:
 
     def sent(self, position: int) -> None:
         """Record that the write-back log has no change before this position."""
-        for process in [one for one, until in self.lingering.items() if until <= position]:
+        for process in [process for process, until in self.lingering.items() if until <= position]:
             del self.lingering[process]
             if not (process.held or process.lost):
                 del self.by_pid[process.pid]
@@ -220,8 +220,10 @@ class LockingProcesses:
 
     def export(self) -> list[ProcessRecord]:
         return [
-            ProcessRecord(pid, [(*lock.holder, lock.handle) for lock in one.lost], [*one.files])
-            for pid, one in self.by_pid.items()
+            ProcessRecord(
+                pid, [(*lock.holder, lock.handle) for lock in process.lost], [*process.files]
+            )
+            for pid, process in self.by_pid.items()
         ]
 
     def inherit(self, locks: LocksRecord, records: list[ProcessRecord]) -> None:

@@ -86,9 +86,9 @@ class ChunksAhead:
         except TideError:
             return None
         layouts = [from_wire(Layout, outcome.fields) for outcome in reply.outcomes]
-        for one, layout in zip(requests[1:], layouts[1:], strict=False):
-            self._reserved[one.inode] = _Reserved(one, session, layout)
-            self._meta.reserved(one.inode, 0, layout.chunks[0].handle)
+        for ahead, layout in zip(requests[1:], layouts[1:], strict=False):
+            self._reserved[ahead.inode] = _Reserved(ahead, session, layout)
+            self._meta.reserved(ahead.inode, 0, layout.chunks[0].handle)
         if self._reserved and not self._is_timed:
             self._is_timed = True
             self._nursery.start_soon(self._release_unused)
@@ -111,11 +111,13 @@ class ChunksAhead:
 
     async def _release(self, unused: list[_Reserved]) -> None:
         """If this fails, the leader drops the reservations when the session resumes or ends."""
-        handles = [one.layout.chunks[0].handle for one in unused]
+        handles = [reserved.layout.chunks[0].handle for reserved in unused]
         if handles:
             with suppress(TideError):
-                await self._meta.call(_compound([ReportFailure(one, 0, []) for one in handles]))
+                await self._meta.call(
+                    _compound([ReportFailure(handle, 0, []) for handle in handles])
+                )
 
 
 def _compound(requests: Sequence[Request[Any]]) -> Compound:
-    return Compound([Step(one.METHOD, list(to_wire(one))) for one in requests])
+    return Compound([Step(request.METHOD, list(to_wire(request))) for request in requests])

@@ -32,16 +32,18 @@ class Enclosures:
         self._parents: dict[int, int] = {}
         for record in reversed(list(records)):  # each change is undone in turn
             inode = record.after[0].inode
-            self._attributes.update((one.inode, one) for one in record.directories)
+            self._attributes.update(
+                (directory.inode, directory) for directory in record.directories
+            )
             if record.source is not None:
                 self._parents[inode] = record.source[0]
             elif record.linked_from:
                 self._parents[inode] = record.linked_from
             if record.target is not None:
-                self._parents.update((one.inode, record.target[0]) for one in record.after[3:])
+                self._parents.update((moved.inode, record.target[0]) for moved in record.after[3:])
             own = self.before[record] = self._enclosure(self._parent_of(inode))
             self.after[record] = own if record.target is None else self._enclosure(record.target[0])
-            self._attributes.update((one.inode, one) for one in record.subjects)
+            self._attributes.update((subject.inode, subject) for subject in record.subjects)
 
     def _parent_of(self, inode: int) -> int:
         seen = self._last_seen(inode)

@@ -78,8 +78,10 @@ class Claims:
                     continue
                 claimed.remove(after.inode)
                 cached = cached_names(after.inode)
-                inodes = [one for one in cached.names.values() if isinstance(one, int)]
-                seen = filter(None, (last_seen(one) for one in inodes if not log.touches(one)))
+                inodes = [inode for inode in cached.names.values() if isinstance(inode, int)]
+                seen = filter(
+                    None, (last_seen(inode) for inode in inodes if not log.touches(inode))
+                )
                 files = {file.inode: file for file, _ in seen if file.kind is Kind.FILE}
                 new = set(filter(log.is_new, inodes))
                 removals = _removals(after) - _removals_by(record, None, after.inode)
@@ -89,7 +91,7 @@ class Claims:
         """Record a batch."""
         send = decision if isinstance(decision, Send) else None
         for record in records:
-            for inode in self._directories.keys() & {one.inode for one in record.after[1:3]}:
+            for inode in self._directories.keys() & {parent.inode for parent in record.after[1:3]}:
                 self._applied_in(inode, record, send)
 
     def _applied_in(self, inode: int, record: Record, send: Send | None) -> None:
@@ -99,9 +101,13 @@ class Claims:
             if parent == inode:
                 directory.held.discard(name)
                 directory.yielded.discard(name)
-        is_listed = send is not None and any(one.outcome is Outcome.COPIED for one in send.notices)
+        is_listed = send is not None and any(
+            notice.outcome is Outcome.COPIED for notice in send.notices
+        )
         if is_listed:
-            directory.late = {name: one for name, one in directory.late.items() if one != subject}
+            directory.late = {
+                name: claimed for name, claimed in directory.late.items() if claimed != subject
+            }
         if record.target is None or record.target[0] != inode or not record.excludes:
             return
         name = record.target[1]
@@ -115,7 +121,11 @@ class Claims:
 
     def unreviewed(self) -> list[int]:
         """The directories that need a call of ``review`` once the log is empty."""
-        return [inode for inode, one in self._directories.items() if one.late or one.yielded]
+        return [
+            inode
+            for inode, directory in self._directories.items()
+            if directory.late or directory.yielded
+        ]
 
     def needs_entries(self, now: Attributes) -> bool:
         """Whether ``review`` needs the entries of a directory."""

@@ -638,9 +638,11 @@ class WriteBackLog:
         bound = {record for record in self._records if not record.owners.isdisjoint(owners)}
         written = {record.file.inode for record in bound if record.request is None}
 
-        def is_void(one: Record) -> bool:  # all records of a file share its data
-            inode = one.after[0].inode
-            return one in bound or (one.request is None and (inode in written or inode in files))
+        def is_void(candidate: Record) -> bool:  # all records of a file share its data
+            inode = candidate.after[0].inode
+            return candidate in bound or (
+                candidate.request is None and (inode in written or inode in files)
+            )
 
         return self._lose(is_void, TideError(Code.FENCED, "it was made under a lock that is lost"))
 

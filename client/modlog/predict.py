@@ -232,7 +232,11 @@ def inherited_acls(created: Attributes, default: bytes) -> dict[bytes, bytes | N
     _, *acls = acl.initial_permissions(
         created.mode, 0, acl.decode(default), is_directory=created.kind is Kind.DIRECTORY
     )
-    return {name: acl.encode(one) for name, one in zip(acl.NAMES, acls, strict=True) if one}
+    return {
+        name: acl.encode(access_list)
+        for name, access_list in zip(acl.NAMES, acls, strict=True)
+        if access_list
+    }
 
 
 def _create(view: ExclusiveView, request: Create, now_ns: int, number: int) -> Prediction | None:

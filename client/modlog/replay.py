@@ -106,7 +106,7 @@ class Replay:
     async def select(self, records: Sequence[Record], session: int) -> list[Record]:
         """The first of these records that can be sent together; none if the first needs a
         decision. Call ``return_lease`` after the attempt."""
-        together = takewhile(lambda one: not self._is_alone(one), records[: self._batch_max])
+        together = takewhile(lambda record: not self._is_alone(record), records[: self._batch_max])
         batch = self._guardable(together) or [records[0]]
         if self._log.is_late:
             await self._observe(batch, session)

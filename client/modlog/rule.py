@@ -160,9 +160,14 @@ class Rule:
             return False
         if not self.disputed.isdisjoint((record.source, record.target)):
             return False
-        if any(self._is_removed(one) or self._is_opened(one) for one in record.directories):
+        if any(
+            self._is_removed(directory) or self._is_opened(directory)
+            for directory in record.directories
+        ):
             return False
-        if any(one.inode in self.copies or self._is_removed(one) for one in record.subjects):
+        if any(
+            subject.inode in self.copies or self._is_removed(subject) for subject in record.subjects
+        ):
             return False
         if self._may_have_escaped(record) or self._may_inherit(record):
             return False
@@ -175,7 +180,7 @@ class Rule:
             return inode in versions.rewritten or self._is_opened(before)
         if isinstance(record.request, SetAttributes):
             changed = versions.revised, versions.rewritten, self._limited
-            return any(inode in one for one in changed) or self._opens_their_work(record)
+            return any(inode in inodes for inodes in changed) or self._opens_their_work(record)
         if isinstance(record.request, SetXattr | RemoveXattr):
             return self._is_changed(before) or (record.changes_acl and self._is_withheld(before))
         is_unseen = bool(record.deletes_in) and self._is_changed(record.subjects[-1])
@@ -234,7 +239,7 @@ class Rule:
         if not enclosure or (record.source is not None and record.target is None):
             return False
         movable = [*enclosure[:-1], *(record.subjects if record.target is None else ())]
-        is_moved = any(self._number(one) in self.versions.revised for one in movable)
+        is_moved = any(self._number(attributes) in self.versions.revised for attributes in movable)
         return is_moved or self._is_opened(enclosure[-1])
 
     def _has_escaped(self, record: Record, file: Attributes, facts: Facts) -> bool:
@@ -595,9 +600,9 @@ class Rule:
     def _note_damage(self, record: Record, error: TideError) -> None:
         inode = record.after[0].inode
         if record.changes_contents or record.source is not None:  # its data stays in the enclosure
-            self._limited.update(one.inode for one in self._enclosures.before[record])
+            self._limited.update(directory.inode for directory in self._enclosures.before[record])
         if record.deletes_in:
-            self._limited.update(one.inode for one in self._enclosures.after[record])
+            self._limited.update(directory.inode for directory in self._enclosures.after[record])
         if record.before is None:
             self._uncreated.add(inode)
         if isinstance(record.request, Link):

@@ -91,9 +91,9 @@ class Staging:
                 first.loss = first.loss or staged
                 return
             for at in positions:
-                one = staged if at == positions[0] else staged.repeated()
-                request = replace(one.request, mtime_ns=batch[at].after[0].mtime_ns)
-                found[at] = replace(one, request=request)
+                commit = staged if at == positions[0] else staged.repeated()
+                request = replace(commit.request, mtime_ns=batch[at].after[0].mtime_ns)
+                found[at] = replace(commit, request=request)
 
         of_each = _bytes_of_files(batch)
         self.inodes.update(of_each)
@@ -107,8 +107,8 @@ class Staging:
             if failures:
                 raise failures[0]
         except BaseException:
-            for one in found.values():
-                one.done(None)
+            for commit in found.values():
+                commit.done(None)
             raise
         finally:
             self.inodes.clear()

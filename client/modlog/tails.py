@@ -140,7 +140,7 @@ class Tails:
 
     def after_batch(self) -> None:
         """Forget the late tails that no change needs."""
-        self.late = {inode: one for inode, one in self.late.items() if self._log.touches(inode)}
+        self.late = {inode: tail for inode, tail in self.late.items() if self._log.touches(inode)}
 
     def expired(self) -> None:
         """Record the end of the session. The leader recovers its tails."""

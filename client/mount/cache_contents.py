@@ -73,8 +73,8 @@ class CacheContents:
         self.missing: list[int] = []
         changes = self.journal.changes
         requests = map(request_of, changes)
-        written = {one.inode for one in requests if isinstance(one, Publish)}
-        created = {one.made for one in changes if one.made}
+        written = {request.inode for request in requests if isinstance(request, Publish)}
+        created = {change.made for change in changes if change.made}
         for inode in sorted({*containers, *written, *created}):
             self._add(inode, containers[inode], inode in written, inode in created)
         self.batches: list[SavedBatch] = []
@@ -88,7 +88,7 @@ class CacheContents:
     @property
     def record(self) -> list[RecordedChange]:
         """The saved changes, oldest first."""
-        return [change for one in self.batches for change in changes_of(one.path, one.batch)]
+        return [change for saved in self.batches for change in changes_of(saved.path, saved.batch)]
 
     @property
     def backlog(self) -> Backlog:
@@ -120,8 +120,12 @@ class CacheContents:
         if known is not None and (not known.links or known.kind is not Kind.FILE):
             return
         found = sorted(found, reverse=True)
-        files = [UnsentFile(inode, one.path, Origin.OPEN) for one in found if one.is_open]
-        closed = next((one for one in found if not one.is_open), None)
+        files = [
+            UnsentFile(inode, container.path, Origin.OPEN)
+            for container in found
+            if container.is_open
+        ]
+        closed = next((container for container in found if not container.is_open), None)
         if closed is not None and (is_written or self._is_unsent(inode, closed.version)):
             files.append(UnsentFile(inode, closed.path, Origin.CLOSED))
         if not files and known is not None and (is_written or is_new):

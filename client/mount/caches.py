@@ -176,8 +176,8 @@ def survey(
     faster than reading its journal."""
     locked = _locked_inodes()
     caches = [
-        _identify(one, locked)
-        for one in (all_directories() if directories is None else directories)
+        _identify(directory, locked)
+        for directory in (all_directories() if directories is None else directories)
     ]
 
     def is_skipped(cache: Cache) -> bool:
@@ -186,7 +186,7 @@ def survey(
             return has_journal or not _has_retained(cache.directory)
         return _ended_clean(cache.directory)
 
-    return [one if is_skipped(one) else _read(one) for one in caches]
+    return [cache if is_skipped(cache) else _read(cache) for cache in caches]
 
 
 def _identify(directory: Path, locked: set[int]) -> Cache:
@@ -224,12 +224,14 @@ def _has_retained(directory: Path) -> bool:
 
 def _read(cache: Cache) -> Cache:
     contents = cache_contents.CacheContents(cache.directory)
-    aside = (one for one in contents.files if one.origin is cache_contents.Origin.ASIDE)
-    kept = tuple(os.path.basename(one.source) for one in aside)
-    files = {one.inode for one in contents.files if one.origin is not cache_contents.Origin.ASIDE}
+    aside = (file for file in contents.files if file.origin is cache_contents.Origin.ASIDE)
+    kept = tuple(os.path.basename(file.source) for file in aside)
+    files = {
+        file.inode for file in contents.files if file.origin is not cache_contents.Origin.ASIDE
+    }
     paths = tuple(sorted(map(contents.path, files)))
     problems = tuple(contents.problems)
-    if batches := [one.batch for one in contents.batches]:
+    if batches := [saved.batch for saved in contents.batches]:
         point = os.fsdecode(batches[-1].point)
         mount = None if files else mount_at(point)  # only a file cache is locked by its mount
         cache = cache._replace(

@@ -143,20 +143,20 @@ class Clients:
             if client in self.home or client.vfs.has_unsent
         ]
         return WriteBackState(
-            sum(one.unwritten_bytes for one in states),
-            "; ".join(dict.fromkeys(one.waits_for for one in states if one.waits_for)),
+            sum(state.unwritten_bytes for state in states),
+            "; ".join(dict.fromkeys(state.waits_for for state in states if state.waits_for)),
         )
 
     def is_blocked(self, member: str) -> bool:
         """Whether the servers of a cluster do not answer, or have no space."""
-        return any(one.trouble or one.lacks_space for one in self.of(member))
+        return any(client.trouble or client.lacks_space for client in self.of(member))
 
     @property
     def is_stalled(self) -> bool:
         """Whether changes that would end with this process cannot be sent."""
         return any(
-            self.is_blocked(one) and any(map(_has_unsent, self.of(one)))
-            for one in ("", *self.members)
+            self.is_blocked(member) and any(map(_has_unsent, self.of(member)))
+            for member in ("", *self.members)
         )
 
     @property
@@ -168,16 +168,18 @@ class Clients:
     def has_recorded_all(self) -> bool:
         """After ``close``: whether the salvage stores have all unsent changes. They do not get the
         open files of a file cache."""
-        lacks_files = any(_has_unsent(one) and one.vfs.core.mode.sessions for one in self.all)
+        lacks_files = any(
+            _has_unsent(client) and client.vfs.core.mode.sessions for client in self.all
+        )
         return not (lacks_files or any(store.failure for store in self.salvage.values()))
 
     def unsent(self) -> list[Unsent]:
         """Describe the changes that would end with this process."""
         return [
-            one.vfs.unsent(self._request.root)
-            if one in self.home
-            else one.vfs.unsent(MOUNT_POINT, self.members[one.cluster].places())
-            for one in filter(_has_unsent, self.all)
+            client.vfs.unsent(self._request.root)
+            if client in self.home
+            else client.vfs.unsent(MOUNT_POINT, self.members[client.cluster].places())
+            for client in filter(_has_unsent, self.all)
         ]
 
     async def write_back(self, member: str) -> None:
@@ -350,7 +352,7 @@ class _MemberClients:
         self._members = clients.members
 
     async def locate(self, home: FileSystem, referral: int) -> Location:
-        meta = next(one.meta for one in self._clients.home if one.vfs is home)
+        meta = next(client.meta for client in self._clients.home if client.vfs is home)
         return (await meta.call(GetReferral(referral))).location
 
     def attach(self, location: Location, parent: int, name: bytes) -> None:

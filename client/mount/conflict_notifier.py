@@ -149,12 +149,12 @@ class ConflictNotifier:
     async def _notify(
         self, conflicts: Sequence[Conflict], paused: Sequence[str], recorded: Sequence[str]
     ) -> None:
-        of_coda = map(self._path, [*paused, *(one.path for one in conflicts)])
+        of_coda = map(self._path, [*paused, *(conflict.path for conflict in conflicts)])
         paths = dict.fromkeys([*of_coda, *recorded])
         environment = {
             **os.environ,
             "TIDEFS_MOUNT": self._point,
-            "TIDEFS_REFUSED": str(sum(is_refusal(one.kind) for one in conflicts)),
+            "TIDEFS_REFUSED": str(sum(is_refusal(conflict.kind) for conflict in conflicts)),
             "TIDEFS_PAUSED": str(len(paused)),
         }
         try:
@@ -169,7 +169,7 @@ async def log_other_caches(own: str) -> None:
     """Log the pending work in this user's unmounted caches, except for the directory ``own``."""
 
     def others() -> Sequence[Cache]:
-        return survey(one for one in all_directories() if str(one) != own)
+        return survey(directory for directory in all_directories() if str(directory) != own)
 
     with trio.move_on_after(SURVEY_TIMEOUT_S):
         for cache in await trio.to_thread.run_sync(others, abandon_on_cancel=True):

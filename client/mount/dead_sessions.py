@@ -26,9 +26,10 @@ UNUSED_SEQUENCE = 2**62
 async def keep_listed(clients: Sequence[Client], status_file: StatusFile) -> None:
     """Keep the sessions in the status file current, until cancelled."""
     while True:
-        metas = [one.meta for one in clients if one.disconnection is None]  # coda is never silent
+        # Mode coda is never silent.
+        metas = [client.meta for client in clients if client.disconnection is None]
         listed = status_file.sessions
-        if listed is None or listed.ids != [one.session for one in metas]:
+        if listed is None or listed.ids != [meta.session for meta in metas]:
             with suppress(TideError):
                 status_file.set_sessions(await sessions_of(metas) or listed)
         await trio.sleep(POLL_S)
@@ -38,7 +39,7 @@ async def sessions_of(metas: Sequence[MetaClient]) -> Sessions | None:
     """The sessions of these clients; None if no history is known to contain them."""
     if not metas or not all(m.is_linked and m.cluster_version >= RECLAIM_VERSION for m in metas):
         return None
-    ids, meta = [one.session for one in metas], metas[0]
+    ids, meta = [meta.session for meta in metas], metas[0]
     now = (await meta.relay(CheckHistory(Position()))).now
     return Sessions(meta.cluster, meta.history, now, ids) if now.term else None
 

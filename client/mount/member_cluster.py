@@ -104,8 +104,8 @@ class MemberCluster:
         """While a client is not connected, look for new addresses and a new identity."""
         while True:
             await trio.sleep(REFERRAL_RESOLVE_MS / 1000)
-            unlinked = [one for one in self.clients if not one.meta.is_linked]
-            self._refusal = next(filter(None, (one.meta.refusal for one in unlinked)), None)
+            unlinked = [client for client in self.clients if not client.meta.is_linked]
+            self._refusal = next(filter(None, (client.meta.refusal for client in unlinked)), None)
             if unlinked:
                 try:
                     await self.resolve()
@@ -118,15 +118,15 @@ class MemberCluster:
     def is_silent(self) -> bool:
         """Whether the cluster does not answer this mount."""
         if self.clients:
-            return not all(one.meta.is_linked for one in self.clients)
-        return any(one.code in _NO_ANSWER for one in self.failures.values())
+            return not all(client.meta.is_linked for client in self.clients)
+        return any(failure.code in _NO_ANSWER for failure in self.failures.values())
 
     @property
     def trouble(self) -> str:
         """Why the cluster or one of its volumes cannot be used, with the remedy; or empty."""
         name = self.contact.name
         error = self._refusal or next(iter(self.failures.values()), None)
-        if error is None and all(one.meta.is_linked for one in self.clients):
+        if error is None and all(client.meta.is_linked for client in self.clients):
             return ""
         if error is None or error.code in _NO_ANSWER:
             return f"the member cluster {name} does not answer: see `tidefs status {name}`"

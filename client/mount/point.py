@@ -27,7 +27,8 @@ def is_automounted(point: str) -> bool:
     """Whether autofs manages a path. Until its mount helper has exited, the kernel then blocks all
     access from outside the automounter's process group (autofs_d_manage in fs/autofs/root.c)."""
     return any(
-        one.type == AUTOFS and Path(point).is_relative_to(one.point) for one in mountinfo.mounts()
+        mount.type == AUTOFS and Path(point).is_relative_to(mount.point)
+        for mount in mountinfo.mounts()
     )
 
 

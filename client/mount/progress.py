@@ -40,12 +40,12 @@ PATHS_MAX = 1_000
 
 def describe(unsent: list[Unsent], now_ns: int) -> str:
     """The text of a note."""
-    paths = sorted(os.fsdecode(path) for one in unsent for path in one.paths)
+    paths = sorted(os.fsdecode(path) for work in unsent for path in work.paths)
     listed = ", ".join(map(repr, paths[:PATHS_MAX])) + (", ..." if len(paths) > PATHS_MAX else "")
     return (
         f"at {datetime.fromtimestamp(now_ns // 10**9).astimezone()} it had not sent"
-        f" {format_size(sum(one.size_bytes for one in unsent))} of data and"
-        f" {sum(one.changes for one in unsent)} logged changes; check {listed}"
+        f" {format_size(sum(work.size_bytes for work in unsent))} of data and"
+        f" {sum(work.changes for work in unsent)} logged changes; check {listed}"
     )
 
 
@@ -157,12 +157,12 @@ class WriteBackProgress:
                 self.status_file.update(*write_back_state, is_stalled=is_stalled)
                 stores, members = self._clients.salvage.values(), self._clients.members.values()
                 self.status_file.set_unsaved("; ".join(filter(None, (s.failure for s in stores))))
-                self.status_file.set_member_troubles([one.trouble for one in members])
+                self.status_file.set_member_troubles([member.trouble for member in members])
                 if (disk_cache := self._clients.disk_cache) is not None:
                     self.status_file.set_disk_cache_trouble(disk_cache.trouble)
                 self.status_file.set_trouble(
                     internal_errors(),
-                    space=any(one.lacks_space for one in self._clients.all),
+                    space=any(client.lacks_space for client in self._clients.all),
                     events=bool(self._clients.counters.inotify.trouble),
                 )
             if not (is_stalled or (self.is_ending and self._clients.has_unsent)):

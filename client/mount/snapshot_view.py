@@ -127,7 +127,7 @@ async def _depth(meta: MetaServers, top: int, names: Sequence[str]) -> int:
     if top == ROOT:
         return 0
     volumes = (await meta.call(ListVolumes())).volumes
-    volume = next((one for one in volumes if one.root == top and one.parent), None)
+    volume = next((volume for volume in volumes if volume.root == top and volume.parent), None)
     if volume is None:
         return 0
     entry, is_in_root = os.fsdecode(volume.entry), volume.parent == ROOT

@@ -117,8 +117,8 @@ class Backlog:
         if found != self._found or len(gone_s) < len(self._gone_s):
             self._gone_s = gone_s | dict.fromkeys(self._found - found, began_s)
             self._found, before, self.nodes = found, self.nodes, {}
-            for one in found | self._gone_s.keys():
-                node = self._root if one == ROOT_NODE else one
+            for watched in found | self._gone_s.keys():
+                node = self._root if watched == ROOT_NODE else watched
                 self.nodes.setdefault(mount_wide(self._clusters, node), set()).add(node)
             added = self.nodes.keys() - before.keys()
         self._new_s = _since(self._new_s, began_s - INOTIFY_NEW_DIRECTORY_MS / 1000)

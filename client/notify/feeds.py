@@ -183,12 +183,14 @@ class Feeds:
         """The event with mount-wide numbers, and those that the mount gave while it was offline."""
         fields = "inode", "directory", "old_directory", "replaced"
         if cluster:
-            numbers = {one: getattr(event, one) for one in fields}
-            return replace(event, **{one: node_in(cluster, n) for one, n in numbers.items() if n})
+            numbers = {field: getattr(event, field) for field in fields}
+            return replace(
+                event, **{field: node_in(cluster, n) for field, n in numbers.items() if n}
+            )
         if not self._numbers:
             return event
         return replace(
-            event, **{one: self._numbers.to_local(getattr(event, one)) for one in fields}
+            event, **{field: self._numbers.to_local(getattr(event, field)) for field in fields}
         )
 
 

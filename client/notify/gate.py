@@ -204,7 +204,14 @@ class Gate:
         if node in STAND_INS:
             return Shown(node, Kind.FILE if node % 2 else Kind.DIRECTORY)
         shown = self.script.names.values()
-        return next((one for one in shown if one and one.is_removed and one.node == node), None)
+        return next(
+            (
+                candidate
+                for candidate in shown
+                if candidate and candidate.is_removed and candidate.node == node
+            ),
+            None,
+        )
 
     def _getattr(self, normal: Call, header: Header, arguments: Arguments) -> Any:
         shown = self._without_inode(header)

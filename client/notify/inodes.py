@@ -125,7 +125,7 @@ class Inodes:
 
     def nodes_of_removed(self, inode: int) -> list[int]:
         """The nodes that the kernel has of a removed inode."""
-        nodes = [node_in(one.number, inode & INODE_MASK) for one in self._modes_of(inode)]
+        nodes = [node_in(mode.number, inode & INODE_MASK) for mode in self._modes_of(inode)]
         nodes += self._kernel.nodes.others_of(inode)
         return [node for node in nodes if self.overtake(node)]
 

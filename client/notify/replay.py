@@ -371,9 +371,9 @@ class Replay:
                 raise MissedError(_MOUNT_POINT)
             # The kernel's names may be older than those of the vfs.
             names = [*zip(directory.parents, directory.path, strict=True), name]
-            for one in names if attempt else ():
-                if one[1]:
-                    await self._inodes.expire_name(*one)
+            for entry in names if attempt else ():
+                if entry[1]:
+                    await self._inodes.expire_name(*entry)
             return _Entry(directory.path, name, directory)
         if not await self._inodes.is_removed(inode):
             if attempt < INOTIFY_ATTEMPTS_MAX - 1:  # it has moved during the search

@@ -52,7 +52,9 @@ def _checked(result: int) -> int:
 
 
 def _syscall(*arguments: object) -> int:
-    words = (ctypes.c_long(one) if isinstance(one, int) else one for one in arguments)
+    words = (
+        ctypes.c_long(argument) if isinstance(argument, int) else argument for argument in arguments
+    )
     return _checked(_libc.syscall(*words))
 
 

@@ -201,7 +201,7 @@ class _Service:
         self._current: Change | None = None
         """The change that is being replayed, or that waits for the servers."""
         self._raised_before_current = 0
-        self._inherited = [Change(*one, trio.current_time()) for one in position.queue]
+        self._inherited = [Change(*queued, trio.current_time()) for queued in position.queue]
         """The queue of an earlier service, until the first scan has found the watches."""
         report.counters.trouble = report.counters.trouble or position.trouble
         self._uncovered: dict[int, float] = {}
@@ -231,7 +231,7 @@ class _Service:
                 waiting.insert(0, change)
             else:  # another replay would raise some events twice
                 self._report.missed("a takeover could not wait for the replay", _describe(change))
-        queue = [(one.event, one.path, one.old_path) for one in waiting]
+        queue = [(queued.event, queued.path, queued.old_path) for queued in waiting]
         return InotifyRecord(cursors, self._gate.stand_ins, queue, self._report.counters.trouble)
 
     async def _watch(self, scans: _Scans) -> None:
@@ -283,9 +283,9 @@ class _Service:
             self._subtree_roots = await self._roots_of_subtrees()
             self._uncovered.update(dict.fromkeys(self._subtree_roots, trio.current_time()))
         watched = self._backlog.nodes.keys() | self._subtree_roots
-        self._uncovered = {one: at_s for one, at_s in self._uncovered.items() if one in watched}
+        self._uncovered = {node: at_s for node, at_s in self._uncovered.items() if node in watched}
         for cluster in sorted({*map(mode_of, self._uncovered)}):
-            uncovered = {one: s for one, s in self._uncovered.items() if mode_of(one) == cluster}
+            uncovered = {node: s for node, s in self._uncovered.items() if mode_of(node) == cluster}
             cover = partial(self._feeds.cover, nursery, [*uncovered], min(uncovered.values()))
             try:
                 await self._in_cluster_of(min(uncovered), cover)

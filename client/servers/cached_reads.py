@@ -125,7 +125,9 @@ class CachedReads:
             if is_miss:
                 runs.append(partial(self._miss, location, run[0], len(run) * BLOCK_BYTES))
             else:
-                runs.append(partial(self._hit, [one for at in run for one in blocks[at] or ()]))
+                runs.append(
+                    partial(self._hit, [buffer for at in run for buffer in blocks[at] or ()])
+                )
         return await _concatenated(runs)
 
     def _place(self, location: ChunkLocation, start: int) -> tuple[Part, int]:

@@ -180,7 +180,7 @@ class DirectoryPages:
                 self._metadata.absorb(attributes, leased=reply.leased)
 
         is_leased = self._metadata.attributes.is_leased
-        missing = [one for one in page.inodes if not is_leased(one)]
+        missing = [inode for inode in page.inodes if not is_leased(inode)]
         if len(missing) >= CONFIRMED_MIN:
             await then(self._meta.start(Confirm(missing[:LEASE_BATCH_MAX])), learn)
 

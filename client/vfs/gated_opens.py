@@ -23,15 +23,17 @@ class GatedOpens:
     def written(self) -> tuple[list[int], list[int]]:
         """Implements ``UsedFiles``."""
         return (
-            [one.inode for one in self._files.all_open() if one.writers],
-            [one.inode for one in self._files.modified()],
+            [file.inode for file in self._files.all_open() if file.writers],
+            [file.inode for file in self._files.modified()],
         )
 
     def reading(self) -> list[int]:
         """Implements ``UsedFiles``. A mapping holds its file open: the kernel sends RELEASE only
         when the last reference ends (libfuse, ``fuse_lowlevel_ops.release``)."""
-        files = [one.inode for one in self._files.all_open() if not one.writers]
-        return files + [one.inode for one in self._directories.all() if one.is_held]
+        files = [file.inode for file in self._files.all_open() if not file.writers]
+        return files + [
+            directory.inode for directory in self._directories.all() if directory.is_held
+        ]
 
     def open(
         self, inode: int, flags: int, *, kill_privileges: bool = False

@@ -56,7 +56,7 @@ class LostChanges:
                 "lost: %s, which was already applied locally, is refused: %s", record, cause.detail
             )
             if not record.is_reported:
-                self._metadata.report_loss([one.inode for one in record.after], error)
+                self._metadata.report_loss([attributes.inode for attributes in record.after], error)
             if cause.code is not Code.FENCED:
                 self._locks.forfeit(record.owners)
 

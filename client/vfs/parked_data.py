@@ -73,7 +73,7 @@ class ParkedData:
         replay = backend.write_back.transmission.begin_replay()
         self._mtime_ns = records[-1].after[0].mtime_ns if file.inode in replay.set_aside else None
         """None: the log carries the mtime."""
-        self.owners = frozenset(owner for one in records for owner in one.owners)
+        self.owners = frozenset(owner for record in records for owner in record.owners)
         self._return_at = trio.current_time() + PARKED_LEASE_MS / 1000
         file.parked = self
         waiting = LostChange(file.inode, "write", error, file.changed_data(), file.size)
@@ -202,7 +202,7 @@ async def store_named(meta: MetaServers, files: FileTable, request: Rename | Lin
         lookups = [Lookup(request.parent, request.name)]
         if request.flags & RenameFlags.EXCHANGE:
             lookups.append(Lookup(request.new_parent, request.new_name))
-        inodes = [(await meta.call(one)).attributes.inode for one in lookups]
+        inodes = [(await meta.call(lookup)).attributes.inode for lookup in lookups]
     for file in map(files.peek, inodes):
         if file is not None and file.parked is not None:
             await file.parked.store()

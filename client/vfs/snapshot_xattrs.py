@@ -52,7 +52,7 @@ PAGE_BYTES = 48_000
 async def omission(meta: MetaServers, directory: int) -> bytes:
     """A warning that names these volumes; empty if this machine sees none."""
     below = await _volumes_below(meta, directory)
-    linked = [one for one in below if one.state is VolumeState.REFERRAL]
+    linked = [volume for volume in below if volume.state is VolumeState.REFERRAL]
     uncovered = (
         f"the referrals below this directory are not covered: {_names(linked)}. Each member cluster"
         " needs its own snapshots and backups; `tidefs status` lists them"
@@ -62,7 +62,9 @@ async def omission(meta: MetaServers, directory: int) -> bytes:
 
 async def _uncovered_page(meta: MetaServers, directory: int, after: int) -> bytes:
     below = await _volumes_below(meta, directory)
-    later = sorted((one for one in below if one.root > after), key=lambda one: one.root)
+    later = sorted(
+        (volume for volume in below if volume.root > after), key=lambda volume: volume.root
+    )
     page = found = await referrals_in(meta, later, directory, is_public=True)
     while len(page) > 1 and len(pack(page)) > PAGE_BYTES:
         page = page[: len(page) // 2]
@@ -71,7 +73,7 @@ async def _uncovered_page(meta: MetaServers, directory: int, after: int) -> byte
 
 async def _volumes_below(meta: MetaServers, directory: int) -> list[Volume]:
     volumes = (await meta.call(ListVolumes())).volumes
-    parents = {one.root: one.parent for one in volumes}
+    parents = {volume.root: volume.parent for volume in volumes}
     below = []
     for volume in volumes:
         at, seen = volume.parent, {0, directory}  # concurrent renames can show a cycle
@@ -86,7 +88,7 @@ async def _volumes_below(meta: MetaServers, directory: int) -> list[Volume]:
 
 
 def _warning(below: list[Volume]) -> str:
-    own = [one for one in below if one.state is not VolumeState.REFERRAL]
+    own = [volume for volume in below if volume.state is not VolumeState.REFERRAL]
     if not own:
         return ""
     return (
@@ -97,7 +99,7 @@ def _warning(below: list[Volume]) -> str:
 
 def _names(volumes: list[Volume]) -> str:
     more = f" and {len(volumes) - NAMES_SHOWN} more" if len(volumes) > NAMES_SHOWN else ""
-    return ", ".join(one.name for one in volumes[:NAMES_SHOWN]) + more
+    return ", ".join(volume.name for volume in volumes[:NAMES_SHOWN]) + more
 
 
 TIMEOUT_S = 30
@@ -136,7 +138,7 @@ class SnapshotXattrs:
     def submit(self, inode: int, name: bytes, value: bytes, uid: int) -> None:
         """Store a change by the user ``uid``. ``value`` has its method and fields."""
         request = replace(_parsed(value), inode=inode, uid=uid)
-        own = [key for key, one in self._submitted.items() if one.request.uid == uid]
+        own = [key for key, submitted in self._submitted.items() if submitted.request.uid == uid]
         if len(own) >= SUBMITTED_PER_USER_MAX:
             del self._submitted[own[0]]
         elif len(self._submitted) >= SUBMITTED_MAX:
@@ -172,7 +174,7 @@ class SnapshotXattrs:
         except TideError as error:
             return pack(Relayed(b"", error.code, error.detail))
         if isinstance(reply, Volumes):
-            reply = VolumeRoots([one.root for one in reply.volumes])
+            reply = VolumeRoots([volume.root for volume in reply.volumes])
         return pack(Relayed(pack(reply)))
 
     async def _call(self, request: Request[Any]) -> Message:

@@ -58,8 +58,8 @@ def export(core: Core, *, files: bool, directories: bool) -> VfsRecord:
             loss.error.code,
             loss.error.detail,
             is_reported,
-            [handle for handle, one in open_files.items() if one in waiting],
-            [handle for handle, one in open_directories.items() if one in waiting],
+            [handle for handle, opened in open_files.items() if opened in waiting],
+            [handle for handle, opened in open_directories.items() if opened in waiting],
             list(loss.inodes),
         )
         for inodes, loss, is_reported, waiting in core.files.errors.export()
@@ -67,25 +67,25 @@ def export(core: Core, *, files: bool, directories: bool) -> VfsRecord:
     return VfsRecord(
         [
             _export_file(core, file)
-            for file in dict.fromkeys(one.file for one in open_files.values())
+            for file in dict.fromkeys(opened.file for opened in open_files.values())
         ],
         [
             OpenFileRecord(
                 handle,
-                one.file.inode,
-                one.append,
-                one.lost,
-                one.mappable,
-                one.no_atime,
-                one.paged,
-                one.writable,
+                opened.file.inode,
+                opened.append,
+                opened.lost,
+                opened.mappable,
+                opened.no_atime,
+                opened.paged,
+                opened.writable,
             )
-            for handle, one in open_files.items()
+            for handle, opened in open_files.items()
         ],
         tables.handles.next_handle,
         [
-            OpenDirectoryRecord(handle, one.inode, one.attributes, one.cached)
-            for handle, one in open_directories.items()
+            OpenDirectoryRecord(handle, opened.inode, opened.attributes, opened.cached)
+            for handle, opened in open_directories.items()
         ],
         tables.directories.next_handle,
         errors,
@@ -130,15 +130,18 @@ def reopen_paged(file: File, record: OpenFileRecord) -> OpenFile:
 def inherit(core: Core, record: VfsRecord, reopen: Reopen = reopen_paged) -> None:
     """Restore the state of a predecessor in a new vfs."""
     tables = core.open_files
-    files = {one.inode: _inherit_file(core, one) for one in record.files}
+    files = {file.inode: _inherit_file(core, file) for file in record.files}
     open_files = {}
-    for one in record.open_files:
-        opened = open_files[one.handle] = reopen(files[one.inode], one)
-        opened.lost = one.lost
+    for file_record in record.open_files:
+        opened = open_files[file_record.handle] = reopen(files[file_record.inode], file_record)
+        opened.lost = file_record.lost
         core.files.opened(opened.file)
-        core.meta.opened(one.inode)
+        core.meta.opened(file_record.inode)
     tables.handles.inherit(open_files, record.next_file_handle)
-    directories = {one.handle: _inherit_directory(core, one) for one in record.open_directories}
+    directories = {
+        directory.handle: _inherit_directory(core, directory)
+        for directory in record.open_directories
+    }
     tables.directories.inherit(directories, record.next_directory_handle)
     for error in record.errors:
         waiting: list[object] = [open_files[handle] for handle in error.files]
@@ -174,7 +177,7 @@ def _inherit_file(core: Core, record: FileRecord) -> File:
     file.is_removed_locally, file.is_linkable = record.is_removed_locally, record.is_linkable
     file.locks = LockState(record.lock_session, record.fence)
     if record.unsynced_chunks:
-        chunks = [UnsyncedChunk(*one) for one in record.unsynced_chunks]
+        chunks = [UnsyncedChunk(*chunk) for chunk in record.unsynced_chunks]
         file.writes.unsynced.inherit(chunks, record.unsynced_ranges)
     if record.cached is not None:  # it shows whether the file has a name
         core.metadata.attributes.see(record.cached)

@@ -75,60 +75,60 @@ class Ancestors:
             and self._bytes + size <= self._capacity_bytes
         )
 
-    def has(self, one: Ancestor) -> bool:
+    def has(self, ancestor: Ancestor) -> bool:
         """Whether an ancestor with this version, size and checksum is stored."""
-        return self._of.get((one.inode, one.version)) == one
+        return self._of.get((ancestor.inode, ancestor.version)) == ancestor
 
-    def take(self, path: str, one: Ancestor) -> bool:
+    def take(self, path: str, ancestor: Ancestor) -> bool:
         """Move an otherwise unneeded file into the store. Return whether it was moved."""
-        if not self.lacks(one.inode, one.version, one.size):
+        if not self.lacks(ancestor.inode, ancestor.version, ancestor.size):
             return False
         try:
-            self._disk.rename(path, one.path)
+            self._disk.rename(path, ancestor.path)
         except TideError as error:
-            self.failed(one.inode, one.version, error)
+            self.failed(ancestor.inode, ancestor.version, error)
             return False
-        self._add(one)
+        self._add(ancestor)
         return True
 
     def copy(self, inode: int, version: int, content: Buffer) -> None:
         """Store ``content`` as an ancestor, if there is space."""
         if not self.lacks(inode, version, len(content)):
             return
-        one = Ancestor(inode, version, len(content), checksum_of_all(content))
+        ancestor = Ancestor(inode, version, len(content), checksum_of_all(content))
         try:
             with closing(self._disk.open(_NEW, create=True)) as file:
                 file.truncate(0)
                 if content:
                     file.write(0, [content])
-            self._disk.rename(_NEW, one.path)
+            self._disk.rename(_NEW, ancestor.path)
         except TideError as error:
             self.failed(inode, version, error)
             self._remove(_NEW)
         else:
-            self._add(one)
+            self._add(ancestor)
 
     def failed(self, inode: int, version: int, error: TideError) -> None:
         """Record that an ancestor cannot be stored, to prevent retries."""
         log.info("cannot store the merge base of inode %d: %s", inode, error)
         self._failed.add((inode, version))
 
-    async def copy_file(self, path: str, one: Ancestor) -> None:
+    async def copy_file(self, path: str, ancestor: Ancestor) -> None:
         """Store a copy of a file that cannot be moved."""
-        if not self.lacks(one.inode, one.version, one.size):
+        if not self.lacks(ancestor.inode, ancestor.version, ancestor.size):
             return
         try:
-            content = await self._read(path, one)
+            content = await self._read(path, ancestor)
         except TideError as error:
-            self.failed(one.inode, one.version, error)
+            self.failed(ancestor.inode, ancestor.version, error)
         else:
-            self.copy(one.inode, one.version, content)
+            self.copy(ancestor.inode, ancestor.version, content)
 
-    async def _read(self, path: str, one: Ancestor) -> Buffer:
+    async def _read(self, path: str, ancestor: Ancestor) -> Buffer:
         """Read and sync a file; CORRUPT if its size or checksum differs from the ancestor's."""
         with closing(self._disk.open(path)) as file:
-            content = await file.read(0, one.size + 1)
-            if len(content) != one.size or checksum_of_all(content) != one.checksum:
+            content = await file.read(0, ancestor.size + 1)
+            if len(content) != ancestor.size or checksum_of_all(content) != ancestor.checksum:
                 raise TideError(Code.CORRUPT, path)
             await file.sync()
             return content
@@ -136,52 +136,54 @@ class Ancestors:
     async def find(self, inode: int, version: int) -> str:
         """Sync an ancestor and return its path; empty if it is missing or was damaged by a
         crash."""
-        one = self._of.get((inode, version))
-        if one is None:
+        ancestor = self._of.get((inode, version))
+        if ancestor is None:
             return ""
         try:
-            await self._read(one.path, one)
+            await self._read(ancestor.path, ancestor)
             await self._disk.sync_directory(DIRECTORY)
         except TideError as error:
-            log.info("%s cannot be used: %s", one.path, error)
-            self.release(one.path)
+            log.info("%s cannot be used: %s", ancestor.path, error)
+            self.release(ancestor.path)
             return ""
-        return one.path
+        return ancestor.path
 
     async def read(self, inode: int, version: int) -> bytes:
         """The contents of a file at this version; empty if they are not stored."""
         if not await self.find(inode, version):
             return b""
-        one = self._of.get((inode, version))
-        return b"" if one is None else bytes(await self._read(one.path, one))
+        ancestor = self._of.get((inode, version))
+        return b"" if ancestor is None else bytes(await self._read(ancestor.path, ancestor))
 
     def tidy(self, named: Collection[str]) -> None:
         """Delete the ancestors that no change is based on and no conflict refers to (``named``)."""
         self._failed.clear()
-        for one in list(self._of.values()):
-            if one.path not in named and not self.is_based_on(one.inode, one.version):
-                self._delete(one)
+        for ancestor in list(self._of.values()):
+            if ancestor.path not in named and not self.is_based_on(
+                ancestor.inode, ancestor.version
+            ):
+                self._delete(ancestor)
 
     def release(self, path: str) -> None:
         """Delete the ancestor of a resolved conflict."""
-        for one in [one for one in self._of.values() if one.path == path]:
-            self._delete(one)
+        for ancestor in [stored for stored in self._of.values() if stored.path == path]:
+            self._delete(ancestor)
 
     def clear(self) -> bool:
         """Delete all ancestors. Return whether there were any."""
         existed = bool(self._of)
-        for one in list(self._of.values()):
-            self._delete(one)
+        for ancestor in list(self._of.values()):
+            self._delete(ancestor)
         return existed
 
-    def _add(self, one: Ancestor) -> None:
-        self._of[one.inode, one.version] = one
-        self._bytes += one.size
+    def _add(self, ancestor: Ancestor) -> None:
+        self._of[ancestor.inode, ancestor.version] = ancestor
+        self._bytes += ancestor.size
 
-    def _delete(self, one: Ancestor) -> None:
-        del self._of[one.inode, one.version]
-        self._bytes -= one.size
-        self._remove(one.path)
+    def _delete(self, ancestor: Ancestor) -> None:
+        del self._of[ancestor.inode, ancestor.version]
+        self._bytes -= ancestor.size
+        self._remove(ancestor.path)
 
     def _remove(self, path: str) -> None:
         try:

@@ -152,14 +152,14 @@ def all_directories(directory: str | None = None) -> list[Path]:
     default = Path(default_directory())
     parents = [default, *_entries(default / ELSEWHERE), *([Path(directory)] if directory else [])]
     real = dict.fromkeys(Path(os.path.realpath(parent)) for parent in parents)
-    found = [one for parent in real for one in directories_in(parent)]
+    found = [cache for parent in real for cache in directories_in(parent)]
     found += filter(has_lost_changes, _entries(Path(os.path.realpath(default), CONNECTIONS)))
-    return [one for one in found if _is_own(one)]
+    return [cache for cache in found if _is_own(cache)]
 
 
 def directories_in(parent: Path) -> list[Path]:
     """The cache directories in one directory."""
-    return [one for one in _entries(parent) if is_cache(one)]
+    return [entry for entry in _entries(parent) if is_cache(entry)]
 
 
 def is_cache(directory: Path) -> bool:

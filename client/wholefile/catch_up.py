@@ -85,10 +85,12 @@ class CatchUp:
             is_large = size > SPARSE_MIN_BYTES
             stored = missing = await self._transfers.stored(file, size) if is_large else [(0, size)]
         else:
-            segments = [one for one in segments if one.fingerprint != ZEROS]
-            stored = [(one.start, one.end) for one in segments]
+            segments = [segment for segment in segments if segment.fingerprint != ZEROS]
+            stored = [(segment.start, segment.end) for segment in segments]
             missing = [
-                (one.start, one.end) for one in segments if not await _has(container, one, seed)
+                (segment.start, segment.end)
+                for segment in segments
+                if not await _has(container, segment, seed)
             ]
         for hole in IntervalSet(stored).gaps(0, size):
             await _erase(container, *hole)

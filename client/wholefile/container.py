@@ -142,7 +142,7 @@ class Container:
 
     def unwatch(self, watcher: Callable[[int, int], None]) -> None:
         """Remove a watcher."""
-        self._watchers = tuple(one for one in self._watchers if one != watcher)
+        self._watchers = tuple(other for other in self._watchers if other != watcher)
 
     def _before_change(self, start: int, end: int) -> None:
         for watcher in self._watchers:

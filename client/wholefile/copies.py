@@ -91,12 +91,16 @@ class Copies:
     def movable(self, container: Container) -> list[Session]:
         """The handles of a container that the kernel does not read directly."""
         sessions = filter(has_copy, self._open_files.handles.all())
-        return [one for one in sessions if one.copy is container and not one.is_passthrough]
+        return [
+            session
+            for session in sessions
+            if session.copy is container and not session.is_passthrough
+        ]
 
     async def switch_to_newest(self, file: File, old: Container) -> None:
         """Move appending handles to the newest version, after other clients have changed the file
         too. Nothing writes to the old version meanwhile."""
-        if not any(one.is_appender and one.needs_copy for one in self.movable(old)):
+        if not any(session.is_appender and session.needs_copy for session in self.movable(old)):
             return
         newest = await self.container_for(file)
         for opened in self.movable(old):

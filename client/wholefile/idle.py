@@ -73,5 +73,7 @@ class Idle:
     def hoard_changed(self, hoard: Hoarded) -> None:
         """Switch to a new hoard. Containers that have left it count as most recently used."""
         self.hoard = hoard
-        for container in [one for one in self._hoarded if not hoard.has(one.inode)]:
+        for container in [
+            container for container in self._hoarded if not hoard.has(container.inode)
+        ]:
             self.add(container)

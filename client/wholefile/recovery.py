@@ -96,7 +96,7 @@ class Recovery:
 
     async def _publish_all(self, inode: int) -> None:
         try:
-            for container in [one for one in self._containers.index.left if one.inode == inode]:
+            for container in [left for left in self._containers.index.left if left.inode == inode]:
                 if not await self._publish(container):
                     log.warning("inode %d will be published when there is space", inode)
                     self._containers.resume(container)

@@ -19,9 +19,9 @@ def sessions_of(core: Core) -> dict[int, Session]:
     """The handles that cannot do without their containers."""
     handles = core.open_files.handles.by_handle()
     return {
-        handle: one
-        for handle, one in handles.items()
-        if has_copy(one) and (one.needs_copy or one.container.changed)
+        handle: session
+        for handle, session in handles.items()
+        if has_copy(session) and (session.needs_copy or session.container.changed)
     }
 
 
@@ -30,9 +30,13 @@ def obstacle(core: Core, contents: WholeFiles) -> str:
     if contents.recovery.is_busy:
         return "closed files wait to be published, for space or for the servers"
     used = [
-        one.container for one in sessions_of(core).values()
+        session.container for session in sessions_of(core).values()
     ] + contents.containers.index.all_changed()
-    return "a file is being published" if any(one.write_lock.locked() for one in used) else ""
+    return (
+        "a file is being published"
+        if any(container.write_lock.locked() for container in used)
+        else ""
+    )
 
 
 def export(core: Core, contents: WholeFiles) -> tuple[StoreRecord, WholeFilesRecord]:
@@ -40,9 +44,13 @@ def export(core: Core, contents: WholeFiles) -> tuple[StoreRecord, WholeFilesRec
     sessions, publisher = sessions_of(core), contents.publisher
     uses = {
         handle: ContainerUseRecord(
-            one.container.path, one.emptied, list(one.writers), one.is_passthrough, one.attributes
+            session.container.path,
+            session.emptied,
+            list(session.writers),
+            session.is_passthrough,
+            session.attributes,
         )
-        for handle, one in sessions.items()
+        for handle, session in sessions.items()
     }
     return (
         adoption.export(contents.containers, (session.container for session in sessions.values())),

@@ -28,7 +28,9 @@ class BaseVersions:
     def interrupted(self) -> None:
         """Record the open containers when the mount goes offline, reconnects or loses its
         session."""
-        self._known = {one: known for one, known in self._known.items() if one.openings}
+        self._known = {
+            container: known for container, known in self._known.items() if container.openings
+        }
         for opened in self._handles.all():
             if not has_copy(opened):
                 continue
@@ -47,7 +49,9 @@ class BaseVersions:
     def export(self) -> dict[str, Attributes | None]:
         """The base versions by path, for a successor."""
         return {
-            one.path: known for one, known in self._known.items() if one.openings or one.changed
+            container.path: known
+            for container, known in self._known.items()
+            if container.openings or container.changed
         }
 
     def inherit(self, container: Container, known: Attributes | None) -> None:

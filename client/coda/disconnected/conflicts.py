@@ -134,7 +134,7 @@ class Conflict(msgspec.Struct, array_like=True, frozen=True):
     def paths_affected(self) -> list[str]:
         """The directories above ``path``, and ``path`` itself if its change was refused."""
         path = f"{self.path}/" if self.kind == Kind.REFUSED else self.path
-        return [path[:at] or "/" for at, one in enumerate(path) if one == "/"]
+        return [path[:at] or "/" for at, character in enumerate(path) if character == "/"]
 
     @property
     def kept(self) -> str:

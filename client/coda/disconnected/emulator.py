@@ -368,7 +368,7 @@ class Emulator:
         is_same = change.method == request.METHOD or (change.made and isinstance(request, Link))
         if change.displaced or not is_same:  # the request has only cancelled a rename
             return False
-        if any(one >= end for entry in entries for one in trails.at(entry)):
+        if any(logged >= end for entry in entries for logged in trails.at(entry)):
             return False
         if change.made and trails.of(subject).last >= end:
             return False
@@ -546,9 +546,9 @@ class Emulator:
         of_batch = numbers[: sent.changes]
         if any(of_batch):
             made = [
-                (one.created_inode, one.created_inode)
-                for one in changes[: sent.changes]
-                if one.created_inode
+                (change.created_inode, change.created_inode)
+                for change in changes[: sent.changes]
+                if change.created_inode
             ]
             self.log.send(records.Sending(sent.log, sent.batch, of_batch, made))
         return lost
@@ -592,7 +592,9 @@ class Emulator:
         for directory, wanted in names.items():
             inode = self.tree.inode(directory)
             known = {name: self.tree.find(directory, name) for name in wanted}
-            expected = {name: one.inode if one else 0 for name, one in wanted.items()}
+            expected = {
+                name: attributes.inode if attributes else 0 for name, attributes in wanted.items()
+            }
             if inode is not None and known != expected:
                 self.tree.update_entries((inode.attributes(), wanted))
 

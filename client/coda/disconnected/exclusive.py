@@ -95,7 +95,7 @@ class ExclusiveCreations:
     @property
     def awaited_until(self) -> int:
         """A call waits for a change below this number, or other machines for a lock's removal."""
-        removals = (one for entry in self._names for one in self._log.trails.at(entry)[-1:])
+        removals = (number for entry in self._names for number in self._log.trails.at(entry)[-1:])
         return max([*self.awaited, *removals], default=-1) + 1
 
     def concern(self, request: Request[Any]) -> bool:

@@ -76,7 +76,9 @@ class FileSets:
 
     def add(self, found: FileSet) -> None:
         """Remember the suffixes of a set."""
-        self._kv.put(_key(found.main), pack([one for one in found.suffixes if one not in SUFFIXES]))
+        self._kv.put(
+            _key(found.main), pack([suffix for suffix in found.suffixes if suffix not in SUFFIXES])
+        )
 
     def clear(self) -> None:
         """Drop the learned sets, once the offline log is empty and the mount is connected."""

@@ -103,7 +103,7 @@ def _renumbered(value: Any, numbers: Mapping[int, int]) -> Any:
         number = numbers.get(value.inode)
         return value if number is None else replace(value, inode=number)
     if isinstance(value, list):
-        return [_renumbered(one, numbers) for one in value]
+        return [_renumbered(element, numbers) for element in value]
     if not isinstance(value, Message):
         return value
     if isinstance(value, Reintegrated):
@@ -111,7 +111,7 @@ def _renumbered(value: Any, numbers: Mapping[int, int]) -> Any:
         return replace(value, versions=versions)
     if isinstance(value, BatchedChange):
         fields = list(to_wire(_renumbered(value.request, numbers)))
-        ancestors = tuple(_renumbered(one, numbers) for one in value.ancestors)
+        ancestors = tuple(_renumbered(ancestor, numbers) for ancestor in value.ancestors)
         inode = numbers.get(value.inode, value.inode)
         return replace(value, fields=fields, inode=inode, ancestors=ancestors)
     changed = {}
@@ -121,7 +121,7 @@ def _renumbered(value: Any, numbers: Mapping[int, int]) -> Any:
         if field in _ONE and isinstance(old, int):  # in some replies it holds attributes
             new = numbers.get(old, old)
         elif field in _MANY and isinstance(old, list):  # in ``Space`` it is a count
-            new = [numbers.get(one, one) for one in old]
+            new = [numbers.get(old_number, old_number) for old_number in old]
         elif isinstance(old, Message | list):
             new = _renumbered(old, numbers)
         else:

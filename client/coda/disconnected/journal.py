@@ -323,7 +323,7 @@ class Journal:
             content = await file.read(0, file.size())
         self._check_format(content)
         frames = list(chain(content))
-        mark = next((one.mark() for one in reversed(frames) if one.is_mark), Mark("", START))
+        mark = next((frame.mark() for frame in reversed(frames) if frame.is_mark), Mark("", START))
         self.is_same_boot = bool(self._boot) and mark.boot == self._boot
         self.is_same_boot &= mark.mount in ("", self._mount)
         pairs: dict[bytes, bytes] = {}

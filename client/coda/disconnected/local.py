@@ -49,7 +49,7 @@ def hoard_entries(journal: Journal) -> list[HoardEntry]:
 def put_hoard_entries(journal: Journal, entries: Iterable[HoardEntry]) -> None:
     """Replace the list. The caller commits."""
     ordered = sorted(entries, key=lambda entry: (-entry.priority, entry.path))
-    rows = [(os.fsencode(one.path), one.priority, one.recursive) for one in ordered]
+    rows = [(os.fsencode(entry.path), entry.priority, entry.recursive) for entry in ordered]
     journal.put(records.HOARDED, pack(rows))
 
 
@@ -70,7 +70,7 @@ class Local(NamedTuple):
     def order(self) -> Order:
         """The stored connectivity override."""
         stored = self.journal.get(ORDER)
-        return next((one for one in Order if one.value.encode() == stored), Order.NONE)
+        return next((order for order in Order if order.value.encode() == stored), Order.NONE)
 
     def store_order(self, order: Order) -> None:
         """Store a connectivity override for later mounts, with the next journal commit."""
@@ -178,7 +178,10 @@ async def quarantine_log(disk: Disk) -> tuple[str, int]:
         await journal.load()
         log = OfflineLog(journal)
         lines += [described(change, log.tree) for _, change in log.all()]
-        lines += [f"conflict: {one.path}: {one.detail}" for _, one in Conflicts(journal).all()]
+        lines += [
+            f"conflict: {conflict.path}: {conflict.detail}"
+            for _, conflict in Conflicts(journal).all()
+        ]
     except TideError as error:
         lines.append(str(error))
     if not lines:

@@ -118,7 +118,7 @@ class LockTransfer:
         self._agreed, self._emulates = None, True
         self._local.begin(session, held)
         self._remote_locks = {
-            one: _Remote(one) for one in to_servers(held + self._locks().wanted())
+            request: _Remote(request) for request in to_servers(held + self._locks().wanted())
         }
         self._locks().moved(session, [])
 
@@ -136,13 +136,17 @@ class LockTransfer:
 
     def inherit(self, session: int, remote_locks: list[SetLock], *, emulates: bool) -> None:
         """Continue after a predecessor, whose locks the vfs has inherited."""
-        self._emulates, self._remote_locks = emulates, {one: _Remote(one) for one in remote_locks}
+        self._emulates, self._remote_locks = (
+            emulates,
+            {lock: _Remote(lock) for lock in remote_locks},
+        )
         self._keep_local(session)
 
     def _keep_local(self, session: int) -> None:
         held = self._locks().held()
         self._local.begin(
-            session, (one for one in held if self._emulates or self._orphans.concern(one))
+            session,
+            (request for request in held if self._emulates or self._orphans.concern(request)),
         )
 
     def is_agreed(self) -> bool:
@@ -175,9 +179,9 @@ class LockTransfer:
             requests = self._numbers.to_servers(held)
             in_use = _table(requests)
             unused = [
-                one
-                for one in self._remote_locks.values()
-                if one.may_wait or not _covers(in_use, one.request)
+                lock
+                for lock in self._remote_locks.values()
+                if lock.may_wait or not _covers(in_use, lock.request)
             ]
             try:
                 await self._release(session, unused, in_use)
@@ -218,7 +222,7 @@ class LockTransfer:
     def awaited_until(self) -> int:
         """The changes below this number delay the release of a lock."""
         return max(
-            (one.released.end for one in self._remote_locks.values() if one.released), default=0
+            (lock.released.end for lock in self._remote_locks.values() if lock.released), default=0
         )
 
     async def update(self, connectivity: Connectivity) -> None:
@@ -242,7 +246,7 @@ class LockTransfer:
             await self._release(self._remote.session, self._free(), self._in_use())
 
     def _in_use(self) -> LockTable:
-        waiting = [one for one in self._locks().wanted() if one not in self._arriving]
+        waiting = [request for request in self._locks().wanted() if request not in self._arriving]
         return _table(self._numbers.to_servers(self._locks().held() + waiting))
 
     def _unused(self) -> list[_Remote]:
@@ -250,7 +254,7 @@ class LockTransfer:
         for lock in self._remote_locks.values():
             is_used = _covers(in_use, lock.request)
             lock.released = None if is_used else lock.released or self._log.barrier()
-        return [one for one in self._remote_locks.values() if one.released]
+        return [lock for lock in self._remote_locks.values() if lock.released]
 
     def _free(self) -> list[_Remote]:
         """The unused locks that protect neither a change, nor their next holder on this machine."""
@@ -261,7 +265,9 @@ class LockTransfer:
             lock
             for lock in self._unused()
             if (lock.session and not lock.is_granted)
-            or not (self._has_unsent(lock) or any(_conflict(lock.request, one) for one in held))
+            or not (
+                self._has_unsent(lock) or any(_conflict(lock.request, request) for request in held)
+            )
         ]
 
     def _has_unsent(self, lock: _Remote) -> bool:
@@ -273,7 +279,9 @@ class LockTransfer:
             return True
         changes, tree = self._log, self._log.tree
         volume = volume_root(tree, self._numbers.to_local(lock.request.inode))
-        under = (one for one in changes.written_since(lock.since) if one < lock.released.end)
+        under = (
+            number for number in changes.written_since(lock.since) if number < lock.released.end
+        )
         return any(
             volume_root(tree, inode) == volume
             for change in map(changes.change, under)
@@ -303,7 +311,7 @@ class LockTransfer:
 
     async def _withdraw(self, session: int, lock: _Remote) -> None:
         """Leave the servers' queue. The tickets from before the emulation are not known."""
-        others = {one.ticket for one in self._remote_locks.values() if one is not lock}
+        others = {other.ticket for other in self._remote_locks.values() if other is not lock}
         found = await self._remote.call(GetSessionLocks(session), session=session)
         try:
             for ticket in sorted({*found.waiting} - others):
@@ -317,7 +325,9 @@ class LockTransfer:
     async def share_held(self) -> None:
         """Request the locks that programs hold only locally. Only ``agree`` can lose one."""
         session = self._remote.session
-        asked = _table(one.request for one in self._remote_locks.values() if one.session == session)
+        asked = _table(
+            lock.request for lock in self._remote_locks.values() if lock.session == session
+        )
         for request in self._locks().held():
             remote = self._numbers.to_servers(request)
             if not _covers(asked, remote) and self._is_shared(request):
@@ -333,7 +343,7 @@ class LockTransfer:
 
     def _retained(self, inode: int) -> list[Barrier]:
         remote = self._numbers.to_remote(inode)
-        found = (one.released for one in self._unused() if one.request.inode == remote)
+        found = (lock.released for lock in self._unused() if lock.request.inode == remote)
         return list(filter(None, found))
 
     async def answer(self, request: Request[Any], *, is_local: bool) -> Any:
@@ -376,11 +386,11 @@ class LockTransfer:
         async with self._changing:
             session = self._remote.session
             granted = (
-                one
-                for one in self._remote_locks.values()
-                if one.is_granted and one.session == session
+                lock
+                for lock in self._remote_locks.values()
+                if lock.is_granted and lock.session == session
             )
-            has_it = _covers(_table(one.request for one in granted), remote)
+            has_it = _covers(_table(lock.request for lock in granted), remote)
             if is_shared and self._emulates and not has_it:
                 answer = await self._acquire(session, request, remote)
                 if answer is not None and not answer.token:
@@ -410,7 +420,8 @@ class LockTransfer:
     async def _end_wait(self, request: Withdraw) -> Any:
         async with self._changing:
             lock = next(
-                (one for one in self._remote_locks.values() if one.ticket == request.ticket), None
+                (lock for lock in self._remote_locks.values() if lock.ticket == request.ticket),
+                None,
             )
             if lock is None:
                 raise _repeat()
@@ -428,9 +439,9 @@ class LockTransfer:
         session, to_local = self._remote.session, self._numbers.to_local
         found = await self._remote.call(GetSessionLocks(session), session=session)
         tickets = [
-            one.ticket
-            for one in self._remote_locks.values()
-            if one.ticket in found.waiting and not self._retained(to_local(one.request.inode))
+            lock.ticket
+            for lock in self._remote_locks.values()
+            if lock.ticket in found.waiting and not self._retained(to_local(lock.request.inode))
         ]
         return SessionLocks([*tickets, *self._locally(request).waiting], [])
 
@@ -464,8 +475,8 @@ def _holder(request: SetLock) -> Holder:
 def _table(requests: Iterable[SetLock]) -> LockTable:
     """Each range in the strongest mode that is requested for it."""
     table = LockTable()
-    for one in sorted(requests, key=lambda one: one.exclusive):
-        table.granted(_holder(one), Piece(one.start, one.end, one.exclusive), 0, 0)
+    for request in sorted(requests, key=lambda request: request.exclusive):
+        table.granted(_holder(request), Piece(request.start, request.end, request.exclusive), 0, 0)
     return table
 
 
@@ -473,7 +484,7 @@ def _covers(table: LockTable, request: SetLock) -> bool:
     return table.covers(_holder(request), Piece(request.start, request.end, request.exclusive))
 
 
-def _conflict(one: SetLock, other: SetLock) -> bool:
-    is_rival = (one.inode, one.kind) == (other.inode, other.kind) and one.owner != other.owner
-    overlaps = one.start < other.end and other.start < one.end
-    return is_rival and overlaps and (one.exclusive or other.exclusive)
+def _conflict(lock: SetLock, other: SetLock) -> bool:
+    is_rival = (lock.inode, lock.kind) == (other.inode, other.kind) and lock.owner != other.owner
+    overlaps = lock.start < other.end and other.start < lock.end
+    return is_rival and overlaps and (lock.exclusive or other.exclusive)

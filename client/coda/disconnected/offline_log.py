@@ -178,7 +178,7 @@ class OfflineLog:
     def first(self, skipping: Container[int] = ()) -> int:
         """The number of the first change; ``end`` if there is none."""
         numbers = (keys.last_number(key) for key, _ in self._kv.scan(records.LOGGED))
-        return next((one for one in numbers if one not in skipping), self.end)
+        return next((number for number in numbers if number not in skipping), self.end)
 
     def barrier(self) -> Barrier:
         """A barrier behind all present changes."""
@@ -187,7 +187,9 @@ class OfflineLog:
 
     def written_since(self, revision: int) -> Iterator[int]:
         """The changes that were added or merged after a revision."""
-        return takewhile(lambda one: self._written_in[one] > revision, reversed(self._written_in))
+        return takewhile(
+            lambda number: self._written_in[number] > revision, reversed(self._written_in)
+        )
 
     def touches(self, inode: int) -> bool:
         """Whether the log has a change of the inode."""
@@ -203,7 +205,7 @@ class OfflineLog:
 
     def inode_before(self, dentry: tuple[int, bytes], done: Container[int] = ()) -> int:
         """The inode that had a name before all changes except those ``done``; 0: none."""
-        first = next((one for one in self.trails.at(dentry) if one not in done), 0)
+        first = next((number for number in self.trails.at(dentry) if number not in done), 0)
         if not first:
             return self.tree.find(*dentry) or 0
         change = self.change(first)

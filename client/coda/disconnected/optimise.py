@@ -387,11 +387,19 @@ def skip_superseded(log: Log, number: int) -> None:
     becomes a removal of the old name, and the deletion applies to the replaced file instead.
     """
     own = {at: request_of(log.change(at)) for at in log.trails.of(number).own}
-    renames = [(at, one) for at, one in own.items() if isinstance(one, Rename)]
-    if _exists(log, number) or not renames or any(isinstance(one, Link) for one in own.values()):
+    renames = [(at, request) for at, request in own.items() if isinstance(request, Rename)]
+    if (
+        _exists(log, number)
+        or not renames
+        or any(isinstance(request, Link) for request in own.values())
+    ):
         return
-    at, rename = max(renames, key=lambda one: one[0])
-    later = [one for one in log.trails.at((rename.new_parent, rename.new_name)) if one > at]
+    at, rename = max(renames, key=lambda pair: pair[0])
+    later = [
+        position
+        for position in log.trails.at((rename.new_parent, rename.new_name))
+        if position > at
+    ]
     if not later or not (log.is_open(at) and log.is_open(min(later))) or _is_exchange(rename):
         return
     change, deletion = log.change(at), log.change(min(later))
@@ -416,8 +424,8 @@ def withdraw(log: Log, at: int, inverse: Change[Any], time_ns: int) -> None:
     change, request = log.change(at), request_of(log.change(at))
     subject = subject_of(change, request)
     if change.made:
-        for one in list(log.trails.of(subject).own):
-            log.remove(one)
+        for number in list(log.trails.of(subject).own):
+            log.remove(number)
     elif isinstance(inverse, Rename) and entries_of(inverse)[1] != entries_of(request)[0]:
         assert isinstance(request, Rename), "it was merged with an earlier rename, which remains"
         earlier = replace(request, new_parent=inverse.new_parent, new_name=inverse.new_name)

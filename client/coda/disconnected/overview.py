@@ -40,7 +40,7 @@ class Overview:
     @property
     def backlog(self) -> Backlog:
         """The unsent changes and unresolved conflicts."""
-        return backlog_of(len(self._log), (one for _, one in self._conflicts.all()))
+        return backlog_of(len(self._log), (conflict for _, conflict in self._conflicts.all()))
 
     def status(self) -> ConnectionStatus:
         """The status of the connection and the offline log."""

@@ -73,7 +73,7 @@ class RemoteReads:
         inodes = {getattr(request, "parent", 0), getattr(request, "inode", 0)} - {0}
         with suppress(TideError):
             inodes.update(_inodes_in(self._emulator.answer(request)))
-        return {one for one in inodes if not self._revalidation.is_current(one)}
+        return {inode for inode in inodes if not self._revalidation.is_current(inode)}
 
     async def validate(self, request: Request[Any]) -> None:
         """Compare the ``doubtful`` inodes. Without an answer, the cache is better than an error."""
@@ -176,7 +176,11 @@ class RemoteReads:
         the sets."""
         if not self._connectivity.phase.locks_are_local:
             return []
-        sets = (files for one in entries if (files := self._log.sets.of(one)) and files.main != one)
+        sets = (
+            files
+            for entry in entries
+            if (files := self._log.sets.of(entry)) and files.main != entry
+        )
         return [inode for files in sets if (inode := self._tree.find(*files.main))]
 
     async def _read_companion(
@@ -208,5 +212,5 @@ def _inodes_in(value: object) -> Iterator[int]:
     if isinstance(value, Attributes):
         yield value.inode
     elif isinstance(value, Message | list):
-        for one in value if isinstance(value, list) else astuple(value):
-            yield from _inodes_in(one)
+        for part in value if isinstance(value, list) else astuple(value):
+            yield from _inodes_in(part)

@@ -210,8 +210,8 @@ class Replies:
     # --- listings
 
     def _listings(self, request: ReadTree, reply: Listings) -> None:
-        for one in reply.listings:
-            self.learn(ReadDirectory(one.directory.inode, 0, len(one.entries)), one)
+        for listing in reply.listings:
+            self.learn(ReadDirectory(listing.directory.inode, 0, len(listing.entries)), listing)
 
     def _listing(self, request: ReadDirectory, reply: Listing) -> None:
         """Add a page of a listing. If the directory changes between pages, the listing is recorded

@@ -116,10 +116,12 @@ class _Pins:
         changes, files = self._log, self._log.sets.of(entry)
         if changes.trails.at(entry) or (changes and changes.remote_name(*entry) != entry[1]):
             return True
-        members = ((one, self._tree.find(*one) or 0) for one in (files.entries if files else ()))
+        members = (
+            (member, self._tree.find(*member) or 0) for member in (files.entries if files else ())
+        )
         return any(
-            changes.trails.at(one) or changes.touches(inode) or inode in self._unprotected
-            for one, inode in members
+            changes.trails.at(member) or changes.touches(inode) or inode in self._unprotected
+            for member, inode in members
         )
 
 
@@ -171,7 +173,7 @@ class Revalidation:
         """Record the end of leases. Those of logged inodes are mostly recalled by the sender."""
         for leased in (self._current, *self._compared.values()):
             leased.difference_update(inodes)
-        self._recalled.update(one for one in inodes if not self._log.touches(one))
+        self._recalled.update(inode for inode in inodes if not self._log.touches(inode))
 
     def reset(self) -> None:
         """Record the end of all leases."""
@@ -227,7 +229,7 @@ class Revalidation:
     async def refresh(self, inodes: Iterable[int]) -> None:
         """Compare inodes with the servers, unless they are current."""
         await trio.lowlevel.checkpoint()
-        wanted = sorted(one for one in inodes if not self.is_current(one))
+        wanted = sorted(inode for inode in inodes if not self.is_current(inode))
         for start in range(0, len(wanted), BATCH):
             await self._compare(wanted[start : start + BATCH])
 
@@ -262,7 +264,7 @@ class Revalidation:
     async def _attributes(self, inodes: list[int]) -> list[Attributes]:
         """Those of the inodes that have a name. The listing of its directory removes any other."""
         reply = await self._ask(Confirm(inodes))
-        found = {one.inode: one for one in reply.attributes} if reply else {}
+        found = {attributes.inode: attributes for attributes in reply.attributes} if reply else {}
         if reply and not reply.leased:
             self.recalled(found)
 
@@ -272,8 +274,8 @@ class Revalidation:
                 if not node.leased:
                     self.recalled([inode])
 
-        await each(query, [one for one in inodes if one not in found], AT_ONCE)
-        return [one for one in found.values() if one.links]
+        await each(query, [inode for inode in inodes if inode not in found], AT_ONCE)
+        return [attributes for attributes in found.values() if attributes.links]
 
     def _pins(self) -> _Pins:
         forks = self._connectivity.phase.locks_are_local
@@ -342,9 +344,9 @@ class Revalidation:
     ) -> dict[bytes, Dentry] | None:
         listing, cookie = {}, 0
         while page := await self._ask(ReadDirectory(directory, cookie, READDIR_ENTRIES_MAX)):
-            for one in page.entries:
-                remote[one.name], cookie = one.attributes, one.cookie
-                listing[one.name] = Dentry(one.attributes.inode, one.attributes.kind, cookie)
+            for entry in page.entries:
+                remote[entry.name], cookie = entry.attributes, entry.cookie
+                listing[entry.name] = Dentry(entry.attributes.inode, entry.attributes.kind, cookie)
             if page.end:
                 return listing
         return None
@@ -379,7 +381,10 @@ class Revalidation:
         elif is_exact and listing is not None:
             tree.all_names(now, listing)
         else:
-            named = {name: Named(one.inode, one.kind) if one else None for name, one in new.items()}
+            named = {
+                name: Named(attributes.inode, attributes.kind) if attributes else None
+                for name, attributes in new.items()
+            }
             tree.update_entries((now, named))
         if is_exact:
             self._merged[directory] = now.data_version

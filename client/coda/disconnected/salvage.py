@@ -31,7 +31,7 @@ _NAME = re.compile(r"journal-damaged-at-(\d+)\.[0-9a-f]+")
 
 def backlog_of(changes: int, conflicts: Iterable[Conflict]) -> Backlog:
     """Count the conflicts."""
-    kinds = [one.kind for one in conflicts]
+    kinds = [conflict.kind for conflict in conflicts]
     return Backlog(changes, len(kinds), sum(map(is_refusal, kinds)))
 
 

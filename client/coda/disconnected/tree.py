@@ -129,7 +129,7 @@ class Tree:
 
     def names(self, directory: int) -> list[tuple[bytes, int]]:
         """The cached names of a directory with their inodes, in listing order."""
-        return [(one.name, one.inode) for one in self.tables.names.listing(directory, 0)]
+        return [(entry.name, entry.inode) for entry in self.tables.names.listing(directory, 0)]
 
     def has_target(self, link: int) -> bool:
         """Whether the target of a symbolic link is cached."""
@@ -189,7 +189,9 @@ class Tree:
 
     def names_of(self, inode: int) -> list[tuple[int, bytes]]:
         """The cached directory entries of an inode."""
-        return [one for one in self._entries(inode) if self.tables.names.resolve(*one) == inode]
+        return [
+            entry for entry in self._entries(inode) if self.tables.names.resolve(*entry) == inode
+        ]
 
     def _entries(self, inode: int) -> Iterator[tuple[int, bytes]]:
         for key, _ in self.kv.scan(keys.numbered(records.ENTRY, inode)):
@@ -438,7 +440,9 @@ class Tree:
     def update_entries(self, *directories: tuple[Attributes, Mapping[bytes, Named | None]]) -> None:
         """Cache entries that were valid at the given directory attributes; None: a negative
         entry."""
-        found = [(one, self._differences(one, names)) for one, names in directories]
+        found = [
+            (directory, self._differences(directory, names)) for directory, names in directories
+        ]
         for directory, differences in found:
             for name, (before, _) in differences.items():
                 if before is not None:

@@ -104,8 +104,8 @@ class Undo:
 
     def groups(self) -> set[Group]:
         """The groups that differ from their complete state."""
-        named = {one.group for one in self.entries.values()}
-        return named | {one.group for one in self.inodes.values()}
+        named = {record.group for record in self.entries.values()}
+        return named | {record.group for record in self.inodes.values()}
 
     def group_of(self, inode: int) -> Group | None:
         """The group in whose complete state an inode is, if any."""
@@ -113,8 +113,12 @@ class Undo:
             return None
         if inode in self.inodes:
             return self.inodes[inode].group
-        found = (self.group_at(one) for one in self._names_of(inode) if one not in self.entries)
-        return next((one for one in found if one is not None), self.covered.get((inode, ALL_NAMES)))
+        found = (
+            self.group_at(entry) for entry in self._names_of(inode) if entry not in self.entries
+        )
+        return next(
+            (group for group in found if group is not None), self.covered.get((inode, ALL_NAMES))
+        )
 
     def group_at(self, entry: EntryKey) -> Group | None:
         """The group that covers an entry, if any."""
@@ -291,9 +295,9 @@ class Undo:
 
     def drop(self, groups: set[Group]) -> None:
         """Delete the records of groups, whose complete state thus is what the tree has."""
-        for entry in [entry for entry, one in self.entries.items() if one.group in groups]:
+        for entry in [entry for entry, record in self.entries.items() if record.group in groups]:
             self._drop_entry(entry)
-        for number in [number for number, one in self.inodes.items() if one.group in groups]:
+        for number in [number for number, record in self.inodes.items() if record.group in groups]:
             self._drop_inode(number)
 
     def _put_inode(self, earlier: EarlierInode) -> None:

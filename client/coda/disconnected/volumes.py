@@ -30,7 +30,7 @@ def put_volume_roots(tree: Tree, roots: Iterable[int]) -> None:
 def volume_root(tree: Tree, inode: int) -> int:
     """The nearest volume root at or above an inode; 0: there is none but the root directory."""
     roots = tree.volume_roots()
-    return next((one for one in tree.upwards(inode) if one in roots), 0)
+    return next((ancestor for ancestor in tree.upwards(inode) if ancestor in roots), 0)
 
 
 class VolumeBoundaries:
@@ -94,4 +94,4 @@ class VolumeBoundaries:
         0: the path of the directory is unknown."""
         path = self._tree.upwards(directory)
         top = path[-1] if path[-1] == self._tree.mounted else 0
-        return next((one for one in path if one == ROOT or one in roots), top)
+        return next((ancestor for ancestor in path if ancestor == ROOT or ancestor in roots), top)

@@ -49,8 +49,8 @@ def described(
         case MakeDirectory():
             what = f"create the directory {path}"
         case Link():
-            others = (path_of(tree, one) for one in tree.names_of(request.inode))
-            first = next((one for one in others if one != path), "a file")
+            others = (path_of(tree, entry) for entry in tree.names_of(request.inode))
+            first = next((other for other in others if other != path), "a file")
             what = f"create {path} as another name of {first}"
         case Unlink() | RemoveDirectory():
             what = f"remove {path}"

@@ -240,7 +240,7 @@ class Hoard:
         if not walk.has_compared or state_changed.is_set() or entries != self.all():
             return walk.walked._replace(check=self._last_check()), behind
         earlier = self._tree.undo.inodes
-        replaced = {number for number, one in earlier.items() if one.inode.kind is Kind.FILE}
+        replaced = {number for number, record in earlier.items() if record.inode.kind is Kind.FILE}
         check = HoardCheck(began_ns, len(walk.outdated | replaced))
         self._journal.put(records.HOARD_CHECK, pack(check))
         self._commit()
@@ -348,9 +348,12 @@ class Hoard:
         core, containers = self._core, self._containers
         self._take_reads()
         opened = core.files.all_open()
-        in_use = [one.inode for one in opened if one.writers]
-        in_use += [one.inode for one in core.locks.held()]
-        in_use += [one.inode for one in (*containers.index.all_changed(), *containers.index.left)]
+        in_use = [file.inode for file in opened if file.writers]
+        in_use += [lock.inode for lock in core.locks.held()]
+        in_use += [
+            container.inode
+            for container in (*containers.index.all_changed(), *containers.index.left)
+        ]
         rollback = Rollback(self._tree, containers)
         changed = rollback.run(in_use)
         self._hidden |= rollback.hidden
@@ -375,7 +378,10 @@ class Hoard:
     def changed_elsewhere(self, inodes: list[int]) -> None:
         """Schedule a walk if other clients are about to change hoarded inodes."""
         awaited = () if self._members is None else self._members.awaited
-        if any(self.has(one) or one in awaited or self._tree.undo.group_of(one) for one in inodes):
+        if any(
+            self.has(inode) or inode in awaited or self._tree.undo.group_of(inode)
+            for inode in inodes
+        ):
             self._changed.set()
 
     async def run(self) -> None:
@@ -444,11 +450,13 @@ class Hoard:
 def _with_behind(walked: Walked, behind: list[Group]) -> Walked:
     """Report the paths whose latest state is not complete, unless missing files explain that."""
     reason = "another client is changing it, so an earlier state would be shown offline"
-    paths = ((one.rstrip(b"/") or b"/").decode(errors="backslashreplace") for one in behind)
+    paths = ((group.rstrip(b"/") or b"/").decode(errors="backslashreplace") for group in behind)
     lines = [
         f"{path}: {reason}"
         for path in paths
-        if not any(one.startswith((f"{path}: ", f"{path.rstrip('/')}/")) for one in walked.missing)
+        if not any(
+            line.startswith((f"{path}: ", f"{path.rstrip('/')}/")) for line in walked.missing
+        )
     ]
     return walked._replace(missing=(walked.missing + lines)[:MISSING_MAX])
 

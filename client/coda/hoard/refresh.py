@@ -97,7 +97,7 @@ class Refresher:
             if parent.kind is Kind.DIRECTORY and not self.is_leased(parent, ()):
                 await self.names(parent.number)
         unknown = await self._compare(inodes)
-        return {one for one in unknown if self._tree.names_of(one) or one == self._tree.top}
+        return {inode for inode in unknown if self._tree.names_of(inode) or inode == self._tree.top}
 
     async def _compare(self, inodes: Sequence[int], *, even_if_leased: bool = False) -> set[int]:
         if self._servers.emulates:
@@ -106,8 +106,10 @@ class Refresher:
                 revalidation.recalled(inodes)
             for start in range(0, len(inodes), BATCH):
                 await revalidation.refresh(inodes[start : start + BATCH])
-            return {one for one in inodes if not revalidation.is_current(one)}
-        wanted = [one for one in inodes if even_if_leased or not self._attributes.is_leased(one)]
+            return {inode for inode in inodes if not revalidation.is_current(inode)}
+        wanted = [
+            inode for inode in inodes if even_if_leased or not self._attributes.is_leased(inode)
+        ]
         unknown = set(wanted)
 
         def learn(reply: Nodes) -> None:
@@ -237,11 +239,11 @@ class UsedInodes:
     async def fetch_wanted(self) -> None:
         """Fetch the missing or stale metadata."""
         now = trio.current_time()
-        self._not_before = {one: time for one, time in self._not_before.items() if time > now}
+        self._not_before = {inode: time for inode, time in self._not_before.items() if time > now}
         todo = [
-            one
-            for one in self._tree.wanted(WANTED_AT_ONCE)
-            if one.inode.number not in self._not_before
+            wanted
+            for wanted in self._tree.wanted(WANTED_AT_ONCE)
+            if wanted.inode.number not in self._not_before
         ]
 
         async def work() -> None:
@@ -252,16 +254,16 @@ class UsedInodes:
             for _ in range(min(len(todo), FETCHED_AT_ONCE)):
                 nursery.start_soon(work)
 
-    async def _fetch(self, one: Wanted) -> None:
-        number, began = one.inode.number, trio.current_time()
-        is_too_long = one.names and one.inode.size > PREFETCHED_ENTRIES_MAX
+    async def _fetch(self, wanted: Wanted) -> None:
+        number, began = wanted.inode.number, trio.current_time()
+        is_too_long = wanted.names and wanted.inode.size > PREFETCHED_ENTRIES_MAX
         try:
             if is_too_long:
                 self._tree.cancel_refresh(number)
-            elif one.names:
+            elif wanted.names:
                 await self._refresher.names(number)
-            if self._tree.lacks(one.inode):
-                await self._refresher.details(one.inode)
+            if self._tree.lacks(wanted.inode):
+                await self._refresher.details(wanted.inode)
         except TideError as error:
             if error.code is Code.NOT_CACHED:
                 return  # the mount went offline
@@ -306,9 +308,9 @@ class UsedInodes:
         """Whether any of these directories has cached entries."""
         known = (self._tree.inode(inode) for inode in inodes)
         return any(
-            one is not None
-            and one.kind is Kind.DIRECTORY
-            and one.size > 0
-            and self._tree.is_complete(one.number)
-            for one in known
+            inode is not None
+            and inode.kind is Kind.DIRECTORY
+            and inode.size > 0
+            and self._tree.is_complete(inode.number)
+            for inode in known
         )

@@ -52,10 +52,14 @@ class Rollback:
 
     def _restore_entries(self) -> None:
         tree, undo = self._tree, self._undo
-        wanted = {entry: one.inode for entry, one in undo.entries.items() if one.inode != UNKNOWN}
+        wanted = {
+            entry: record.inode for entry, record in undo.entries.items() if record.inode != UNKNOWN
+        }
         removed = {entry: tree.find(*entry) or 0 for entry in wanted}
-        self.hidden = {self._path(one) for one in removed.values() if self._is_directory(one)}
-        restored = {entry: one for entry, one in wanted.items() if self._may_restore(entry, one)}
+        self.hidden = {self._path(inode) for inode in removed.values() if self._is_directory(inode)}
+        restored = {
+            entry: inode for entry, inode in wanted.items() if self._may_restore(entry, inode)
+        }
         for entry in wanted:
             self._set(entry, 0)
         for number in dict.fromkeys(restored.values()):
@@ -77,7 +81,7 @@ class Rollback:
 
     def _path(self, directory: int) -> bytes:
         tree = self._tree
-        below = takewhile(lambda one: one != tree.mounted, tree.upwards(directory))
+        below = takewhile(lambda ancestor: ancestor != tree.mounted, tree.upwards(directory))
         return b"/".join(reversed([name for _, name in filter(None, map(tree.entry, below))]))
 
     def _may_restore(self, entry: EntryKey, number: int) -> bool:
@@ -91,7 +95,7 @@ class Rollback:
         names, earlier = self._tree.names_of(number), self._undo.inodes[number]
         if earlier.inode.kind is Kind.DIRECTORY:
             return names
-        outside = [one for one in names if self._undo.group_at(one) is None]
+        outside = [entry for entry in names if self._undo.group_at(entry) is None]
         return outside[: max(0, len({*names, *earlier.names}) - earlier.inode.links)]
 
     def _link(self, entry: EntryKey, number: int) -> None:

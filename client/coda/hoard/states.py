@@ -39,12 +39,14 @@ def contains(group: Group, other: Group) -> bool:
 
 def _outermost(entries: Iterable[HoardEntry]) -> list[Group]:
     groups = set(map(group_of, entries)) - {ABOVE}
-    trees = [one for one in groups if one.endswith(b"/")]
-    above = {one[:at] for one in groups for at in range(len(one)) if one[at : at + 1] == b"/"}
+    trees = [group for group in groups if group.endswith(b"/")]
+    above = {
+        group[:at] for group in groups for at in range(len(group)) if group[at : at + 1] == b"/"
+    }
     return sorted(
-        one
-        for one in groups - above
-        if not any(one != tree and one.startswith(tree) for tree in trees)
+        group
+        for group in groups - above
+        if not any(group != tree and group.startswith(tree) for tree in trees)
     )
 
 
@@ -98,13 +100,13 @@ class CompleteStates:
         return [
             group
             for group in _outermost(entries)
-            if ABOVE in changed or any(contains(group, one) for one in changed)
+            if ABOVE in changed or any(contains(group, other) for other in changed)
         ]
 
     def earlier_inodes(self) -> set[int]:
         """The inodes of the complete states that have lost their paths."""
         found: set[int] = set()
-        todo = [number for number, one in self._undo.inodes.items() if one.names]
+        todo = [number for number, record in self._undo.inodes.items() if record.names]
         for number in todo:
             if number not in found:
                 found.add(number)
@@ -115,7 +117,7 @@ class CompleteStates:
         """Forget the states of paths that have left the list."""
         undo, groups = self._undo, set(_outermost(entries))
         others = (undo.groups() | set(undo.covered.values())) - groups
-        gone = {one for one in others if not any(contains(group, one) for group in groups)}
+        gone = {other for other in others if not any(contains(group, other) for group in groups)}
         if groups:
             gone.discard(ABOVE)
         undo.drop(gone)
@@ -137,18 +139,20 @@ class CompleteStates:
                 undo.take_version(cached)
             if undo.entries:
                 records = map(undo.entries.get, self._entries_to(number))
-                groups |= {one.group for one in records if one and one.inode != UNKNOWN}
+                groups |= {record.group for record in records if record and record.inode != UNKNOWN}
         if groups:
             self._read.update(
                 group
                 for group in _outermost(entries)
-                if ABOVE in groups or any(contains(group, one) for one in groups)
+                if ABOVE in groups or any(contains(group, other) for other in groups)
             )
         return bool(groups)
 
     def _entries_to(self, number: int) -> list[EntryKey]:
         """The names of an inode and of its ancestors."""
-        return [one for inode in self._tree.upwards(number) for one in self._tree.names_of(inode)]
+        return [
+            entry for inode in self._tree.upwards(number) for entry in self._tree.names_of(inode)
+        ]
 
     @property
     def is_read_ahead(self) -> bool:
@@ -163,11 +167,15 @@ class CompleteStates:
             covered = dict(self._undo.covered)
             # Groups can depend on each other: see ``_is_independent``.
             found = [await self._inspect(group, self._excluded) for group in self.behind(entries)]
-        current = [one for one in found if all(map(self._has_leased_names, one.directories))]
-        lenient = {one.group for one in current}
+        current = [
+            candidate
+            for candidate in found
+            if all(map(self._has_leased_names, candidate.directories))
+        ]
+        lenient = {candidate.group for candidate in current}
         complete = self._complete(current, seen, lenient, {*self._undo.entries})
         wanted = [pair for pair in complete if pair[0].group in self._read]
-        if not all(self._is_independent(one) for one, _ in wanted):
+        if not all(self._is_independent(candidate) for candidate, _ in wanted):
             wanted = complete
         self._adopt_all(wanted, entries, covered)
 
@@ -186,8 +194,10 @@ class CompleteStates:
         if walk.fetches:
             due |= set(_outermost(entries)) - self.existing()
         now_s = trio.current_time()
-        since_s = self._behind_since_s = {one: self._behind_since_s.get(one, now_s) for one in due}
-        overdue = {one for one in due if now_s - since_s[one] >= HOARD_BUSY_NAMES_MS / 1000}
+        since_s = self._behind_since_s = {
+            group: self._behind_since_s.get(group, now_s) for group in due
+        }
+        overdue = {group for group in due if now_s - since_s[group] >= HOARD_BUSY_NAMES_MS / 1000}
         if urgent := set(due) if hurries else overdue | self._read:
             due -= await self._attempt(urgent, entries, walk, walked, urgent, 0)
         if due - urgent:
@@ -210,20 +220,24 @@ class CompleteStates:
             await refresher.send_own_changes()
             covered = dict(undo.covered)
             found = [await self._inspect(group, walk.excluded) for group in sorted(groups)]
-            parents = {one.path[-1][0] if one.path else one.root for one in found}
-            inodes = {inode for one in found for inode in one.inodes}
+            parents = {
+                candidate.path[-1][0] if candidate.path else candidate.root for candidate in found
+            }
+            inodes = {inode for candidate in found for inode in candidate.inodes}
             seen.update(await refresher.confirm(sorted(inodes), sorted(parents)))
         # If the names have not changed since the walk began, it has cached each file at a version
         # that existed together with these names.
-        lenient = urgent | {one.group for one in found if one.has_same_names(walked)}
-        unfit: Seen = {*walk.failed, *(one for one in walked if isinstance(one, tuple))}
+        lenient = urgent | {
+            candidate.group for candidate in found if candidate.has_same_names(walked)
+        }
+        unfit: Seen = {*walk.failed, *(key for key in walked if isinstance(key, tuple))}
         complete = self._complete(found, seen, lenient if walk.fetches else set(), unfit)
         advanced = self._adopt_all(complete, entries, covered)
         existing = self.existing()
-        for one in found:  # an incomplete first state is better than none
-            if walk.fetches and not any(contains(one.group, other) for other in existing):
-                self._adopt(one, covered, ())
-                if (root := self._tree.inode(one.root)) is not None:
+        for candidate in found:  # an incomplete first state is better than none
+            if walk.fetches and not any(contains(candidate.group, other) for other in existing):
+                self._adopt(candidate, covered, ())
+                if (root := self._tree.inode(candidate.root)) is not None:
                     undo.save(root)
         return advanced
 
@@ -235,14 +249,14 @@ class CompleteStates:
         cannot be fetched, and the entries that may be newer than a cached version. That version may
         be the unfinished temporary file of a save."""
         complete = []
-        for one in found:
-            changing = one.lacking | one.inodes.intersection(seen)
-            may_change = one.group in lenient and all(
+        for candidate in found:
+            changing = candidate.lacking | candidate.inodes.intersection(seen)
+            may_change = candidate.group in lenient and all(
                 unfit.isdisjoint([number, *self._entries_to(number)]) for number in changing
             )
             is_still = not changing or (may_change and all(map(self._as_cached, changing)))
-            if is_still and seen.isdisjoint(one.path):
-                complete.append((one, changing))
+            if is_still and seen.isdisjoint(candidate.path):
+                complete.append((candidate, changing))
         return complete
 
     def _adopt_all(
@@ -253,15 +267,15 @@ class CompleteStates:
     ) -> set[Group]:
         """Adopt the candidates that depend on no group that stays behind. Return their groups."""
         undo = self._undo
-        if {one.group for one, _ in complete}.issuperset(self.behind(entries)):
+        if {candidate.group for candidate, _ in complete}.issuperset(self.behind(entries)):
             undo.drop(undo.groups())
-            above = {entry for one in _outermost(entries) for entry in self._above(one)}
+            above = {entry for group in _outermost(entries) for entry in self._above(group)}
             undo.uncover(entry for entry in covered.keys() - above if covered[entry] == ABOVE)
         else:
             complete = [pair for pair in complete if self._is_independent(pair[0])]
-        for one, changing in complete:
-            self._adopt(one, covered, changing)
-        return {one.group for one, _ in complete}
+        for candidate, changing in complete:
+            self._adopt(candidate, covered, changing)
+        return {candidate.group for candidate, _ in complete}
 
     def _above(self, group: Group) -> list[EntryKey]:
         return _Candidate(group, self._tree).above
@@ -319,8 +333,8 @@ class CompleteStates:
     def _is_independent(self, found: _Candidate) -> bool:
         """Whether a group can advance although others cannot: no rollback of theirs affects it."""
         undo = self._undo
-        owners = {one.group for number, one in undo.inodes.items() if number in found.inodes}
-        is_own = all(contains(found.group, one) for one in owners)
+        owners = {record.group for number, record in undo.inodes.items() if number in found.inodes}
+        is_own = all(contains(found.group, owner) for owner in owners)
         return is_own and undo.entries.keys().isdisjoint(found.above)
 
     def _adopt(
@@ -329,8 +343,8 @@ class CompleteStates:
         """``before``: what was covered before the inspection."""
         undo, group = self._undo, found.group
         self._containers.mark_hoard()
-        undo.drop({one for one in undo.groups() if contains(group, one)})
-        undo.uncover(one for one in before.keys() - found.covered if self._has(group, one))
+        undo.drop({other for other in undo.groups() if contains(group, other)})
+        undo.uncover(entry for entry in before.keys() - found.covered if self._has(group, entry))
         undo.cover(found.above, ABOVE)
         undo.cover(found.covered, group)
         for inode in filter(None, map(self._as_cached, changing)):

@@ -21,7 +21,7 @@ def change_attributes(draft: Draft, item: Item) -> None:
     """SetAttributes, SetXattr and RemoveXattr."""
     inode, request, now = item.subject, item.request, draft.remote(item.subject)
     if now is None:
-        is_revived = not all(one.sets_attributes for one in draft.pending(inode))
+        is_revived = not all(pending.sets_attributes for pending in draft.pending(inode))
         is_wanted = draft.local.is_linked(inode) and not is_directory_time(draft, item)
         if draft.number(inode) and is_wanted and not is_revived:
             detail = (
@@ -59,7 +59,9 @@ def _adds_readers(draft: Draft, item: Item) -> bool:
 
 
 def _after(permissions: Permissions, item: Item) -> Permissions:
-    new = {one: value for one in _SET if (value := getattr(item.request, one, None)) is not None}
+    new = {
+        field: value for field in _SET if (value := getattr(item.request, field, None)) is not None
+    }
     return permissions._replace(**new)
 
 

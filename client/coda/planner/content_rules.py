@@ -62,7 +62,7 @@ class ContentRules:
     def _obstacle(self, inode: int, now: Attributes) -> tuple[ConflictKind, str] | None:
         """Why the local data must not go to its remote inode."""
         draft, entries = self._draft, self._draft.entries(inode)
-        is_moved = not any(draft.is_at(inode, one) for one in entries)
+        is_moved = not any(draft.is_at(inode, entry) for entry in entries)
         is_superseded = is_moved and any(map(draft.lookup, entries))  # it may be a backup now
         if is_superseded or (draft.is_changed(inode) and not self._may_append(inode, now)):
             return ConflictKind.UPDATE_UPDATE, CHANGED_TOO
@@ -78,7 +78,7 @@ class ContentRules:
         return (
             held is not None
             and (held.is_append or not held.changed)
-            and all(one.change.is_append for one in writes)
+            and all(write.change.is_append for write in writes)
         )
 
     def _may_append(self, inode: int, now: Attributes) -> bool:
@@ -104,7 +104,7 @@ class ContentRules:
     def _restrict(self, inode: int, now: Attributes) -> None:
         """Let later changes take readers away before the newest data arrives."""
         draft = self._draft
-        later = [one for one in draft.pending(inode) if one.sets_permissions]
+        later = [pending for pending in draft.pending(inode) if pending.sets_permissions]
         if later and draft.permissions(now).exceeds(draft.last_permissions(inode)):
             for item in later:
                 change_attributes(draft, item)
@@ -138,11 +138,12 @@ class ContentRules:
         ours = {entry: inode for entry in files.entries if (inode := draft.occupant(entry))}
         if not all(draft.local.is_kind(inode, Kind.FILE) for inode in ours.values()):
             return
-        if all(self._is_unchanged(ours.get(one, 0), one, files) for one in files.entries):
+        if all(self._is_unchanged(ours.get(entry, 0), entry, files) for entry in files.entries):
             for entry in files.entries if exists else ():
                 draft.guard_entry(entry)
         elif any(
-            one in ours or draft.tree.find(*one) or draft.lookup(one) for one in files.companions
+            companion in ours or draft.tree.find(*companion) or draft.lookup(companion)
+            for companion in files.companions
         ):
             self._fork(files, ours)
 
@@ -164,7 +165,7 @@ class ContentRules:
         """Copy the local set to free names. Its logged changes then apply to the copy."""
         draft, placement = self._draft, self._placement
         theirs, is_taken = draft.lookup(files.main), any(map(draft.lookup, files.entries))
-        remains = any(draft.tree.find(*one) for one in files.entries)
+        remains = any(draft.tree.find(*entry) for entry in files.entries)
         if is_taken:
             name = placement.conflict_name(files.main, files.suffixes)
             for entry in files.entries:
@@ -204,7 +205,9 @@ class ContentRules:
         draft, sets, self._sets = self._draft, self._sets, []
         for inode in (draft.occupant(entry) for files in sets for entry in files.entries):
             held = draft.contents(inode)
-            is_sent = any(step.source == inode for one in draft.outcomes for step in one.steps)
+            is_sent = any(
+                step.source == inode for outcome in draft.outcomes for step in outcome.steps
+            )
             if (
                 held
                 and held.changed

@@ -180,7 +180,7 @@ class PlannedEffects:
 
     def copy(self) -> "PlannedEffects":
         """An independent copy."""
-        return PlannedEffects(*(copy(getattr(self, one.name)) for one in fields(self)))
+        return PlannedEffects(*(copy(getattr(self, member.name)) for member in fields(self)))
 
 
 class Draft:
@@ -229,11 +229,11 @@ class Draft:
 
     def pending(self, inode: int) -> list[Item]:
         """The remaining changes of an inode."""
-        return [one for one in self.local.own(inode) if one.number not in self.progress.done]
+        return [item for item in self.local.own(inode) if item.number not in self.progress.done]
 
     def consume(self, items: Iterable[Item]) -> None:
         """Let changes leave the log with this outcome."""
-        numbers = [one.number for one in items if one.number not in self.progress.done]
+        numbers = [item.number for item in items if item.number not in self.progress.done]
         self.progress.done.update(numbers)
         self.effects.changes += numbers
 
@@ -433,11 +433,19 @@ class Draft:
         if known := self.tree.inode(inode):
             seen.append(deletions.described(known, directory))
         remote = (
-            replace(one, inode=self.number(one.inode), parent=self.number(one.parent) or one.parent)
-            for one in seen
+            replace(
+                ancestor,
+                inode=self.number(ancestor.inode),
+                parent=self.number(ancestor.parent) or ancestor.parent,
+            )
+            for ancestor in seen
         )
-        news = tuple(one for one in remote if one.inode and self._stated.get(one.inode) != one)
-        self._stated.update((one.inode, one) for one in news)
+        news = tuple(
+            ancestor
+            for ancestor in remote
+            if ancestor.inode and self._stated.get(ancestor.inode) != ancestor
+        )
+        self._stated.update((ancestor.inode, ancestor) for ancestor in news)
         self._steps[-1] = self._steps[-1]._replace(ancestors=news)
 
     def update(self, inode: int, **values: Any) -> None:
@@ -484,7 +492,9 @@ class Draft:
                 is_directory=is_directory,
             )
         acls = zip(acl.NAMES, initial[1:], strict=True)
-        self.progress.xattrs[number] = {name: acl.encode(one) for name, one in acls if one}
+        self.progress.xattrs[number] = {
+            name: acl.encode(access_list) for name, access_list in acls if access_list
+        }
         self.progress.created[number] = directory.inode
         self.progress.inodes[number] = made = replace(
             made,
@@ -505,9 +515,12 @@ class Draft:
         "now" (utimensat(2))."""
         inode, mode, xattrs = request.inode, request.mode, self.xattrs(self.existing(request.inode))
         values = {
-            one: getattr(request, one) for one in ("mode", "uid", "gid", "atime_ns", "mtime_ns")
+            attribute: getattr(request, attribute)
+            for attribute in ("mode", "uid", "gid", "atime_ns", "mtime_ns")
         }
-        self.update(inode, **{one: value for one, value in values.items() if value is not None})
+        self.update(
+            inode, **{attribute: value for attribute, value in values.items() if value is not None}
+        )
         if mode is not None and acl.ACCESS in xattrs:
             self._note_xattr(
                 inode, acl.ACCESS, acl.encode(acl.with_mode(acl.decode(xattrs[acl.ACCESS]), mode))
@@ -532,7 +545,9 @@ class Draft:
 
     def _note_xattr(self, inode: int, name: bytes, value: bytes | None) -> None:
         def updated(xattrs: Xattrs) -> Xattrs:
-            return {key: one for key, one in {**xattrs, name: value}.items() if one is not None}
+            return {
+                key: stored for key, stored in {**xattrs, name: value}.items() if stored is not None
+            }
 
         now, base = self.existing(inode), self.base(inode)
         self.progress.xattrs[now.inode] = updated(self.xattrs(now))

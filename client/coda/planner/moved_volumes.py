@@ -25,20 +25,22 @@ from .units import Item
 
 def is_stranded(draft: Draft, item: Item) -> bool:
     """Whether a change is in a volume that has moved."""
-    return any(_has_moved(draft, one) for one in directories_of(item.request) or [item.subject])
+    return any(
+        _has_moved(draft, directory) for directory in directories_of(item.request) or [item.subject]
+    )
 
 
 def _has_moved(draft: Draft, inode: int) -> bool:
     """The servers say so only until they have deleted their copy of the volume."""
     if draft.remote(inode) is not None:
         return False
-    for one in filter(draft.number, draft.upwards(inode)):
-        number = draft.number(one)
-        if draft.remote(one) is not None or (Ask.ATTRIBUTES, number) in draft.facts.open:
+    for ancestor in filter(draft.number, draft.upwards(inode)):
+        number = draft.number(ancestor)
+        if draft.remote(ancestor) is not None or (Ask.ATTRIBUTES, number) in draft.facts.open:
             return False
-        if number in draft.facts.moved or one == draft.tree.mounted != ROOT:
+        if number in draft.facts.moved or ancestor == draft.tree.mounted != ROOT:
             return True
-        if one in draft.tree.volume_roots():
+        if ancestor in draft.tree.volume_roots():
             return draft.facts.ask((Ask.HAS_MOVED, number), True)
     return False
 

@@ -136,7 +136,7 @@ class NameRules:
             return
         if draft.remote(inode) is None and draft.log.stores(inode):
             last = draft.tree.names_of(inode)
-            lasting = [one for one in draft.entries(inode) if one in last]
+            lasting = [own_entry for own_entry in draft.entries(inode) if own_entry in last]
             if lasting and entry not in last:  # the data must not stay under this name
                 self._placement.revive(inode, lasting[0])
         if draft.remote(inode) is None:
@@ -164,7 +164,7 @@ class NameRules:
     def _stays(self, inode: int, entry: EntryKey) -> bool:
         """Whether no later change moves, links or removes an inode that gets this name."""
         draft = self._draft
-        is_linked = any(isinstance(one.request, Link) for one in draft.pending(inode))
+        is_linked = any(isinstance(pending.request, Link) for pending in draft.pending(inode))
         return not is_linked and self._local.next_at(entry, draft.change) is None
 
     def _opens(self, item: Item, entry: EntryKey) -> bool:
@@ -218,8 +218,8 @@ class NameRules:
         """Part the former file of a save from its remote inode, unless it has a name other than
         that of its backup. A backup becomes a new file."""
         draft, placement = self._draft, self._placement
-        names = [one for one in draft.entries(inode) if one != entry]
-        names.sort(key=lambda one: draft.is_at(inode, one))
+        names = [other for other in draft.entries(inode) if other != entry]
+        names.sort(key=lambda name: draft.is_at(inode, name))
         if len(names) > (inode in self._backups):
             if inode in self._backups and draft.remote(inode) and not draft.is_at(inode, names[0]):
                 self._link(inode, names[0])
@@ -276,9 +276,9 @@ class NameRules:
         """Give a saved file the permissions that another client has set on the former file."""
         draft = self._draft
         theirs = {
-            one: getattr(now, one)
-            for one in Permissions._fields
-            if getattr(now, one) != getattr(before, one)
+            field: getattr(now, field)
+            for field in Permissions._fields
+            if getattr(now, field) != getattr(before, field)
         }
         if not theirs or not draft.log.stores(inode):
             return
@@ -291,9 +291,9 @@ class NameRules:
             report(draft, ConflictKind.UPDATE_UPDATE, entry, detail)
             return
         draft.consume(
-            one
-            for one in draft.pending(inode)
-            if one.sets_permissions or isinstance(one.request, SetAttributes)
+            pending
+            for pending in draft.pending(inode)
+            if pending.sets_permissions or isinstance(pending.request, SetAttributes)
         )
         if merged.access_acl is not None:
             draft.set_xattr(SetXattr(inode, acl.ACCESS, merged.access_acl, 0))
@@ -309,7 +309,8 @@ class NameRules:
         """Report a new name that would give data readers whom neither side has given it."""
         draft = self._draft
         is_moved = not (
-            draft.is_at(inode, old) or any(draft.is_at(inode, one) for one in draft.entries(inode))
+            draft.is_at(inode, old)
+            or any(draft.is_at(inode, entry) for entry in draft.entries(inode))
         )
         is_readable = draft.permissions(draft.existing(inode)).readers
         is_leaving = leaves_private(draft, inode, old[0], new[0])
@@ -378,7 +379,9 @@ class NameRules:
             and draft.remote(later.subject)
         ):
             return False
-        if any(draft.is_at(later.subject, one) for one in draft.entries(later.subject)):
+        if any(
+            draft.is_at(later.subject, later_entry) for later_entry in draft.entries(later.subject)
+        ):
             return False
         detail = "it was replaced locally by a file that another client has moved: it is kept"
         report(draft, ConflictKind.REMOVE_UPDATE, entry, detail, their_version=draft.remote(inode))
@@ -473,8 +476,10 @@ class NameRules:
         ):
             return False
         changes = self._local.own(draft.tree.find(*old) or 0)
-        is_log = all(one.change.is_append for one in changes if isinstance(one.request, Publish))
-        if not any(one.change.made for one in changes) or (
+        is_log = all(
+            logged.change.is_append for logged in changes if isinstance(logged.request, Publish)
+        )
+        if not any(logged.change.made for logged in changes) or (
             is_log and self._local.is_linked(source.inode)
         ):
             return False
@@ -535,12 +540,13 @@ class NameRules:
                 draft.set_entry(entry, arriving)
                 draft.add_links(arriving, 0)
             return
-        for one, source, target in (inode, old, new), (other, new, old):  # into private directories
-            later = target, draft.tree.entry(one) or target
-            if draft.is_at(one, source) and any(
-                leaves_private(draft, one, parent, source[0]) for parent, _ in later
+        # Moves into private directories.
+        for moved, source, target in (inode, old, new), (other, new, old):
+            later = target, draft.tree.entry(moved) or target
+            if draft.is_at(moved, source) and any(
+                leaves_private(draft, moved, parent, source[0]) for parent, _ in later
             ):
-                self._move(one, source, 0, target)
+                self._move(moved, source, 0, target)
 
     def _not_moved(self, inode: int, old: EntryKey, new: EntryKey, cause: str) -> None:
         draft = self._draft

@@ -158,8 +158,8 @@ class Placement:
         if (theirs.kind, theirs.device) != (ours.kind, ours.device) or referral_epoch(theirs):
             return False
         if ours.kind is Kind.DIRECTORY:
-            one, other = draft.permissions(theirs), draft.last_permissions(inode)
-            return not (one.exceeds(other) or other.exceeds(one))
+            remote, other = draft.permissions(theirs), draft.last_permissions(inode)
+            return not (remote.exceeds(other) or other.exceeds(remote))
         if ours.kind is Kind.SYMLINK:
             return draft.facts.ask((Ask.TARGET, theirs.inode), b"") == self._target(inode)
         held = draft.contents(inode)
@@ -202,7 +202,9 @@ class Placement:
             conflict_name(entry[1], self._host, date, attempt, reserved=reserved, is_ref=is_ref)
             for attempt in count(1)
         )
-        return next(one for one in names if not any(is_used(one + end) for end in (b"", *suffixes)))
+        return next(
+            name for name in names if not any(is_used(name + end) for end in (b"", *suffixes))
+        )
 
     def make_free(self, entry: EntryKey) -> bool:
         """Give an entry a conflict name if its remote name is taken. Return whether it was."""
@@ -240,8 +242,11 @@ class Placement:
         draft = self._draft
         base, now = draft.base(parent), draft.existing(parent)
         inherited = [
-            (one.gid if one.mode & acl.SET_GROUP_ID else None, xattrs.get(acl.DEFAULT))
-            for one, xattrs in ((base.attributes, base.xattrs), (now, draft.xattrs(now)))
+            (
+                attributes.gid if attributes.mode & acl.SET_GROUP_ID else None,
+                xattrs.get(acl.DEFAULT),
+            )
+            for attributes, xattrs in ((base.attributes, base.xattrs), (now, draft.xattrs(now)))
         ]
         is_other = inherited[0] != inherited[1] and not draft.last_permissions(inode).is_public
         return is_other or draft.change in self._owners or bool(self._opened(inode))
@@ -264,15 +269,15 @@ class Placement:
             )
             ours = replace(ours, mode=mode, uid=owner[0], gid=owner[1])
             xattrs = {
-                name: one
-                for name, one in xattrs.items()
+                name: value
+                for name, value in xattrs.items()
                 if name.startswith(b"user.") or name in acl.NAMES
             }
         if opened := self._opened(inode):
             ours = replace(ours, mode=ours.mode & OWNER_ONLY)
             report(draft, ConflictKind.UPDATE_UPDATE, entry_of(draft, opened), OPENED)
         draft.create(inode, entry, creation_of(draft.tree, ours))
-        draft.consume(one for one in draft.pending(inode) if one.sets_attributes)
+        draft.consume(pending for pending in draft.pending(inode) if pending.sets_attributes)
         if ours.kind is not Kind.DIRECTORY:
             draft.rebase(inode, links=max(1, len(names)))
         if ours.kind is Kind.FILE and draft.contents(inode) is not None:

@@ -187,8 +187,9 @@ class _Planner:
             )
 
         outcomes = [
-            one._replace(steps=list(filter(is_needed, one.steps))) for one in draft.outcomes
+            outcome._replace(steps=list(filter(is_needed, outcome.steps)))
+            for outcome in draft.outcomes
         ]
-        sent = {step.change for one in outcomes for step in one.steps}
-        watched = {change: one for change, one in draft.watched.items() if change in sent}
+        sent = {step.change for outcome in outcomes for step in outcome.steps}
+        watched = {change: guards for change, guards in draft.watched.items() if change in sent}
         return Plan(draft.guards, outcomes, draft.progress, watched, self._failed)

@@ -85,19 +85,23 @@ def leaves_private(draft: Draft, inode: int, parent: int, new_parent: int) -> bo
 
 def _leaves(draft: Draft, inode: int, above: list[int], new_above: list[int]) -> bool:
     left, own = (
-        [one for one in above if one not in new_above],
+        [directory for directory in above if directory not in new_above],
         draft.permissions(draft.existing(inode)),
     )
     new = [own, *map(draft.last_permissions, new_above)] if left else []
     before = [
-        draft.permissions(now) if (now := draft.remote(one)) else draft.last_permissions(one)
-        for one in left
+        draft.permissions(now)
+        if (now := draft.remote(directory))
+        else draft.last_permissions(directory)
+        for directory in left
     ]
     _guard(draft, left)
     # A directory that another client has moved may be below a private one now.
     return loses_protection(before, new) or any(
-        draft.remote(one) and (entry := draft.entry(one)) and not draft.is_at(one, entry)
-        for one in left
+        draft.remote(directory)
+        and (entry := draft.entry(directory))
+        and not draft.is_at(directory, entry)
+        for directory in left
     )
 
 
@@ -106,7 +110,7 @@ def risk_of_opening(draft: Draft, top: int) -> Risk | None:
     if _has_conflict(draft, top):
         return Risk.REMOTE_WORK
     inodes = _subtree(draft, top)
-    if any(draft.is_changed(one) or _has_new_readers(draft, one) for one in inodes):
+    if any(draft.is_changed(inode) or _has_new_readers(draft, inode) for inode in inodes):
         return Risk.REMOTE_WORK
     remote = filter(None, map(draft.remote, inodes))
     existing = [now for now in remote if now.inode not in draft.progress.created]
@@ -143,10 +147,12 @@ def _subtree(draft: Draft, top: int) -> list[int]:
     inodes, found = [top], {top}
     for inode in inodes:
         if draft.local.is_kind(inode, Kind.DIRECTORY):
-            changes = [draft.local.item(one).change for one in draft.log.trails.of(inode).entries]
-            below = {one for _, one in draft.tree.names(inode)}
-            below.update(one for change in changes for one in (change.target, change.displaced))
-            inodes += sorted(one for one in below - found if draft.tree.inode(one))
+            changes = [
+                draft.local.item(number).change for number in draft.log.trails.of(inode).entries
+            ]
+            below = {child for _, child in draft.tree.names(inode)}
+            below.update(child for change in changes for child in (change.target, change.displaced))
+            inodes += sorted(child for child in below - found if draft.tree.inode(child))
             found |= below
     return inodes
 
@@ -161,10 +167,15 @@ def _has_new_readers(draft: Draft, inode: int) -> bool:
 
 
 def _has_conflict(draft: Draft, inode: int) -> bool:
-    paths = {draft.tree.path(inode), *(path_of(draft.tree, one) for one in draft.entries(inode))}
-    planned = (one.conflict for outcome in draft.outcomes for one in outcome.effects.conflicts)
+    paths = {
+        draft.tree.path(inode),
+        *(path_of(draft.tree, entry) for entry in draft.entries(inode)),
+    }
+    planned = (
+        listed.conflict for outcome in draft.outcomes for listed in outcome.effects.conflicts
+    )
     return any(draft.local.is_conflicted(path, draft.change) for path in paths) or any(
-        not paths.isdisjoint(one.paths_affected) for one in planned
+        not paths.isdisjoint(conflict.paths_affected) for conflict in planned
     )
 
 
@@ -174,7 +185,7 @@ def _gets_local_permissions(draft: Draft, inode: int, now: Attributes) -> bool:
     is_same = draft.permissions(now) == draft.base_permissions(inode)
     return is_same and (
         not draft.local.is_linked(inode)
-        or any(one.sets_permissions for one in draft.pending(inode))
+        or any(pending.sets_permissions for pending in draft.pending(inode))
     )
 
 
@@ -194,8 +205,12 @@ def _enclosing(draft: Draft, private: int, inode: int, now: Attributes) -> Enclo
 
 
 def _private(draft: Draft, directories: list[int]) -> list[tuple[int, int]]:
-    cached = ((at, one) for at, one in enumerate(directories) if draft.tree.inode(one))
-    return [(at, one) for at, one in cached if is_private(draft.last_permissions(one))]
+    cached = (
+        (at, directory) for at, directory in enumerate(directories) if draft.tree.inode(directory)
+    )
+    return [
+        (at, directory) for at, directory in cached if is_private(draft.last_permissions(directory))
+    ]
 
 
 def _has_left(draft: Draft, inode: int, now: Attributes, private: int) -> bool:
@@ -217,11 +232,11 @@ def _is_below(draft: Draft, now: Attributes, top: int, parent: int) -> bool:
     after either reading breaks the guard.
     """
     path = [now]
-    for one in path:
-        draft.guard(one)
-        if one.inode in (top, parent):
+    for attributes in path:
+        draft.guard(attributes)
+        if attributes.inode in (top, parent):
             continue
-        question = Ask.PARENTS, one.inode, parent if one is now else 0
+        question = Ask.PARENTS, attributes.inode, parent if attributes is now else 0
         parents = draft.facts.ask(question, list[int]())
         found = [above for above in map(draft.attributes, parents) if above is not None]
         if not parents or len(found) < len(parents) or len(path) > DEPTH_MAX:

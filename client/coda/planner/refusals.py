@@ -62,19 +62,19 @@ class Refusals:
     def spread(self, unit: Unit) -> dict[int, TideError]:
         """The refused changes of a unit, and those that fall with them."""
         refused = {
-            one.number: self._errors[one.number] for one in unit if one.number in self._errors
+            item.number: self._errors[item.number] for item in unit if item.number in self._errors
         }
-        for item in (one for one in unit if one.number in refused and one.sets_permissions):
+        for item in (item for item in unit if item.number in refused and item.sets_permissions):
             if not self._draft.last_permissions(item.subject).is_public:
                 protected = (
-                    one.number for one in unit if item.number in self._local.protections(one)
+                    other.number for other in unit if item.number in self._local.protections(other)
                 )
                 refused = dict.fromkeys(protected, refused[item.number]) | refused
-        groups = [{one.number, *self._ties(one)} for one in unit] if refused else []
+        groups = [{item.number, *self._ties(item)} for item in unit] if refused else []
         todo = list(refused)
         for number in todo:
             for other in sorted(
-                {one for group in groups if number in group for one in group} - {*refused}
+                {tied for group in groups if number in group for tied in group} - {*refused}
             ):
                 refused[other] = refused[number]
                 todo.append(other)
@@ -82,7 +82,10 @@ class Refusals:
 
     def _ties(self, item: Item) -> list[int]:
         own = self._local.own(item.subject) if item.change.made else []
-        return [*self._local.needs(item), *(one.number for one in own if one.change.displaced)]
+        return [
+            *self._local.needs(item),
+            *(other.number for other in own if other.change.displaced),
+        ]
 
     def withholds(self, item: Item) -> bool:
         """List a removal that follows refused data, because the data may have been its copy."""
@@ -150,12 +153,14 @@ class Refusals:
     def _needs_no_entry(self, item: Item, refused: Mapping[int, TideError]) -> bool:
         """Whether a change of names is in effect, or is part of a save whose file is listed."""
         if isinstance(item.request, Link):
-            return any(self._local.item(one).change.displaced == item.subject for one in refused)
+            return any(
+                self._local.item(number).change.displaced == item.subject for number in refused
+            )
         if item.is_exchange:
             return False
         source, *targets = entries_of(item.request)
         later = self._local.next_at(source, item.number)
-        is_in_effect = any(self._draft.is_at(item.subject, one) for one in targets)
+        is_in_effect = any(self._draft.is_at(item.subject, target) for target in targets)
         is_save = later is not None and later.subject != item.subject and later.number in refused
         return is_in_effect or is_save
 
@@ -175,8 +180,8 @@ class Refusals:
         """List a new inode or written data once, under its last name."""
         draft, inode = self._draft, item.subject
         entry = entry_of(draft, inode)
-        pending = [one for one in draft.pending(inode) if not one.is_exchange]
-        if item.change.made or any(one.change.displaced for one in pending):
+        pending = [other for other in draft.pending(inode) if not other.is_exchange]
+        if item.change.made or any(other.change.displaced for other in pending):
             entry, *others = draft.tree.names_of(inode) or [entry]
             draft.consume(pending)
             draft.effects.refused_entries.append((inode, *entry))
@@ -206,7 +211,9 @@ class Refusals:
         """One file of a set must not be sent again without the others."""
         ours, files = self._draft.last(item.subject)[0], self._local.set_of(entry)
         companions = files.companions if files else ()
-        if ours.kind not in _ACTIONS or any(self._draft.tree.find(*one) for one in companions):
+        if ours.kind not in _ACTIONS or any(
+            self._draft.tree.find(*companion) for companion in companions
+        ):
             return None
         target = getattr(item.request, "target", b"")
         return Redo(

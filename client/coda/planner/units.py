@@ -126,7 +126,7 @@ class LocalState:
 
     def is_conflicted(self, path: str, change: int) -> bool:
         """Whether a conflict that affects a path was listed after a change was logged."""
-        return any(one.until > change for one in self._conflicts.affecting(path))
+        return any(conflict.until > change for conflict in self._conflicts.affecting(path))
 
     def upwards(self, directory: int) -> list[int]:
         """A directory and its ancestors, after all changes."""
@@ -173,9 +173,11 @@ class LocalState:
             yield from trails.of(item.subject).stores
         if isinstance(request, Publish):  # it sends the newest data, which belongs to later names
             stores = trails.of(item.subject).stores
-            until = max(max(one, self.item(one).change.until) for one in stores)
-            own = (one for one in self.own(item.subject) if not one.sets_attributes)
-            yield from (one.number for one in own if one.number < until or one.number in stores)
+            until = max(max(store, self.item(store).change.until) for store in stores)
+            own = (other for other in self.own(item.subject) if not other.sets_attributes)
+            yield from (
+                other.number for other in own if other.number < until or other.number in stores
+            )
         elif self.is_kind(item.subject, Kind.FILE):
             # A name in use must not be missing, or lead to a file whose data was superseded.
             given = None if self.is_linked(item.subject) else entry_given_by(request)
@@ -190,20 +192,20 @@ class LocalState:
     def protections(self, item: Item) -> Iterator[int]:
         """The changes that may restrict the access to the data of a Publish."""
         if isinstance(item.request, Publish):
-            yield from (one.number for one in self.own(item.subject) if one.sets_attributes)
+            yield from (other.number for other in self.own(item.subject) if other.sets_attributes)
             for directory in self.above(item.subject) if item.change.until else ():
                 own = self.log.trails.of(directory).own
-                yield from (one for one in own if one < item.change.until)
+                yield from (number for number in own if number < item.change.until)
 
     def position(self, item: Item) -> tuple[int, int]:
         """The order within a unit. The newest data follows the moves to other directories that came
         before it."""
         moves = [
-            one.number
-            for one in (self.own(item.subject) if item.change.until else ())
-            if one.number < item.change.until
-            and len(set(directories_of(one.request))) > 1
-            and (not one.change.displaced or self.is_linked(one.change.displaced))
+            other.number
+            for other in (self.own(item.subject) if item.change.until else ())
+            if other.number < item.change.until
+            and len(set(directories_of(other.request))) > 1
+            and (not other.change.displaced or self.is_linked(other.change.displaced))
         ]
         return max([item.number, *moves]), -item.number
 
@@ -211,7 +213,8 @@ class LocalState:
         """The last change that should accompany a change, if all between do."""
         if item.change.made:  # the temporary name of a save
             return max(
-                (one.number for one in self.own(item.subject) if one.change.displaced), default=0
+                (other.number for other in self.own(item.subject) if other.change.displaced),
+                default=0,
             )
         base = self.log.base(item.subject) if item.change.until else None
         overwrites = base is not None and base.attributes.size and not item.change.is_append
@@ -223,13 +226,13 @@ class LocalState:
         inodes = {item.subject, item.change.displaced}
         inodes.update(*map(self.upwards, directories_of(item.request)))
         related = [
-            *(trails.of(one).own for one in inodes),
+            *(trails.of(inode).own for inode in inodes),
             *(
-                one[: bisect_left(one, item.number)]
-                for one in map(trails.at, entries_of(item.request))
+                trail[: bisect_left(trail, item.number)]
+                for trail in map(trails.at, entries_of(item.request))
             ),
         ]
-        return (one for numbers in related for one in numbers if one < item.number)
+        return (number for numbers in related for number in numbers if number < item.number)
 
 
 def units_of(
@@ -243,7 +246,8 @@ def units_of(
         return number not in taken and number not in absent
 
     beyond = next(
-        (one for one, _ in state.log.all(max(window, default=0)) if is_left(one)), state.log.end
+        (number for number, _ in state.log.all(max(window, default=0)) if is_left(number)),
+        state.log.end,
     )
 
     @cache
@@ -258,7 +262,7 @@ def units_of(
         unit = [state.item(number) for number in run]
         unit = unit or _closure(state, left[0], limit, is_left) or [state.item(left[0])]
         taken.update(item.number for item in unit)
-        left = left[len(run) :] if run else [one for one in left if one not in taken]
+        left = left[len(run) :] if run else [number for number in left if number not in taken]
         if unit[-1].number > min(left[:1], default=0):  # it has overtaken changes that may need it
             reach.cache_clear()
         yield unit

@@ -71,7 +71,9 @@ class Background:
             if not job.ended.is_set():
                 job.resources.push_async_exit(resources.pop_all())
                 self._jobs.append(job)
-                self._uploader.rounds.running.update(one.inode for one in job.rounds)
+                self._uploader.rounds.running.update(
+                    upload_round.inode for upload_round in job.rounds
+                )
         if not job.ended.is_set():
             raise DeferredError
         if job.error is not None:
@@ -89,18 +91,18 @@ class Background:
     def join(self, plan: Plan) -> None:
         """Raise DeferredError if a plan needs a file of a job, as a copy of that file does."""
         for job in self._jobs:
-            inodes = {one.inode for one in job.rounds}
+            inodes = {upload_round.inode for upload_round in job.rounds}
             if changes := {step.change for step in plan.steps if step.source in inodes}:
                 job.changes |= changes
                 raise DeferredError
 
     def take_ended(self) -> Job | None:
         """Remove a job that has ended. Until then, it still ``delays`` its changes."""
-        job = next((one for one in self._jobs if one.ended.is_set()), None)
+        job = next((job for job in self._jobs if job.ended.is_set()), None)
         if job is not None:
             self._jobs.remove(job)
-            for one in job.rounds:
-                self._uploader.rounds.end(one, is_complete=job.error is None)
+            for upload_round in job.rounds:
+                self._uploader.rounds.end(upload_round, is_complete=job.error is None)
         return job
 
     def delays(self, item: Item) -> bool:
@@ -116,4 +118,6 @@ class Background:
         held, entry = uploader.containers.newest(inode), uploader.tree.entry(inode)
         if held is None or uploader.unsent_bytes(held, uploader.prefix_bytes(held)) <= LARGE_BYTES:
             return False
-        return self.is_full or any(one.entry == entry for job in self._jobs for one in job.rounds)
+        return self.is_full or any(
+            upload_round.entry == entry for job in self._jobs for upload_round in job.rounds
+        )

@@ -56,7 +56,9 @@ class Causes:
     @property
     def description(self) -> str:
         """Why changes wait; empty if none does."""
-        return "; ".join(self._paused[one].description for one in self._paused if self._lasts(one))
+        return "; ".join(
+            self._paused[volume].description for volume in self._paused if self._lasts(volume)
+        )
 
     def _lasts(self, volume: int) -> bool:
         """A pause ends when its change leaves the log, but not at once. A program that keeps saving

@@ -79,20 +79,22 @@ class Ledger:
 
     async def record(self, effects: Sequence[Effects], reply: Reintegrated) -> None:
         """Record the effects of an applied transaction."""
-        numbers = dict(pair for one in effects for pair in one.numbers)
-        bases = {pair[0].attributes.inode: pair for one in effects for pair in one.bases}
-        remote = {one: numbers.get(one, self._numbers.to_remote(one)) for one in bases}
+        numbers = dict(pair for effect in effects for pair in effect.numbers)
+        bases = {pair[0].attributes.inode: pair for effect in effects for pair in effect.bases}
+        remote = {inode: numbers.get(inode, self._numbers.to_remote(inode)) for inode in bases}
         alive = [
             number
             for inode, number in remote.items()
             if number and bases[inode][0].attributes.links
         ]
         found = await self._queries.attributes({number: number for number in alive})
-        conflicts = [[await self._completed(listed) for listed in one.conflicts] for one in effects]
+        conflicts = [
+            [await self._completed(listed) for listed in effect.conflicts] for effect in effects
+        ]
         # Nothing waits from here on.
         self.renumber(numbers)
-        for one, listed in zip(effects, conflicts, strict=True):
-            self._note(one, listed)
+        for effect, listed in zip(effects, conflicts, strict=True):
+            self._note(effect, listed)
         changes = {inode: change for inode, change, _ in reply.versions}
         settled: dict[int, Base | None] = {}
         for inode, (base, is_same) in bases.items():
@@ -103,12 +105,12 @@ class Ledger:
             settled |= self._rebase(
                 replace(base, attributes=_as_based(base.attributes, now, is_exact=is_exact)), now
             )
-        for number in (number for one in effects for number in one.changes):
+        for number in (number for effect in effects for number in effect.changes):
             settled |= self._log.done(number, self._log.change(number))
             self.done += 1
         self._log.sent()
-        for one in effects:
-            settled |= self._rename_set(one.forked, settled)
+        for effect in effects:
+            settled |= self._rename_set(effect.forked, settled)
         self.settle(settled, copied=numbers)
 
     async def _completed(self, listed: Listed) -> Conflict:
@@ -144,7 +146,7 @@ class Ledger:
     def renumber(self, new: Mapping[int, int]) -> None:
         """Let local inodes stand for other remote ones; 0: for none."""
         numbers = self._numbers
-        former = [numbers.to_remote(one) for one in new if not numbers.is_local_only(one)]
+        former = [numbers.to_remote(inode) for inode in new if not numbers.is_local_only(inode)]
         for inode, remote in sorted(new.items(), key=lambda pair: pair[1]):
             numbers.add(inode, remote or self._log.next_inode())  # a number that no server has
         for remote in former:
@@ -229,11 +231,11 @@ class Ledger:
         if reply is None or (sending.group is not None and reply.refused):
             self._log.sent()
             return
-        refused = {one.at for one in reply.refused}
+        refused = {refusal.at for refusal in reply.refused}
         done = {
-            one: self._log.change(one)
-            for at, one in enumerate(sending.changes)
-            if one and at not in refused
+            number: self._log.change(number)
+            for at, number in enumerate(sending.changes)
+            if number and at not in refused
         }
         made = {change.made for change in done.values()}
         numbers = {inode: remote for inode, remote in sending.made if inode in made}
@@ -242,11 +244,15 @@ class Ledger:
         }
         versions = {remote: version for remote, _, version in reply.versions}
         requests = [request_of(change) for change in done.values()]
-        written = {one.inode: one for one in requests if isinstance(one, Publish)}
-        own = Counter(directory for one in requests for directory, _ in entries_of(one))
+        written = {request.inode: request for request in requests if isinstance(request, Publish)}
+        own = Counter(directory for request in requests for directory, _ in entries_of(request))
         effects = Effects(list(done), list(numbers.items()))
         for inode in sorted(
-            {one for pair in zip(done.values(), requests, strict=True) for one in inodes_of(*pair)}
+            {
+                inode
+                for pair in zip(done.values(), requests, strict=True)
+                for inode in inodes_of(*pair)
+            }
         ):
             known = self._tree.tables.inodes.require(inode).attributes()
             base = self._log.base(inode) or Base(
@@ -337,7 +343,7 @@ class Channel:
     async def send(self, plan: Plan, prepared: Prepared) -> None:
         """Apply and record a plan, or raise RefusedError. After any other error, ``recover``."""
         self._batches.take_inodes(len(plan.progress.created))
-        effects = [one.effects for one in plan.outcomes]
+        effects = [outcome.effects for outcome in plan.outcomes]
         async with self._listing:
             await self._ledger.record(effects, await self._send(plan, effects, prepared))
 
@@ -360,7 +366,7 @@ class Channel:
         request = replace(
             self._batches.request(changes), guards=plan.guards, needs_leases=bool(plan.watched)
         )
-        done = [number for one in effects for number in one.changes]
+        done = [number for effect in effects for number in effect.changes]
         self._log.note_channel(batch=request.batch, changes=done, effects=pack(effects))
         await self._journal.sync()
         reply = await self._queries.meta.call(request, [data for _, data in complete if data])

@@ -65,21 +65,28 @@ class Holds:
     def holds_all(self) -> bool:
         """Whether the log has changes, and all are classified as held."""
         log = self._local.log
-        return bool(log) and all(one in self.held for one, _ in log.all(self._skipped))
+        return bool(log) and all(number in self.held for number, _ in log.all(self._skipped))
 
     def holds_before(self, end: int) -> bool:
         """Whether all changes below ``end`` must wait, and none for an upload of its own. That
         includes those that are not classified yet, as after each change of the causes."""
         state, uploads = LocalState(self._local), self.obstacles.uploads
         log = state.log
-        earlier = takewhile(end.__gt__, (one for one, _ in log.all(self._skipped)))
-        others = list(islice((one for one in earlier if one not in self.held), UNCLASSIFIED_MAX))
+        earlier = takewhile(end.__gt__, (number for number, _ in log.all(self._skipped)))
+        others = list(
+            islice((number for number in earlier if number not in self.held), UNCLASSIFIED_MAX)
+        )
         if len(others) == UNCLASSIFIED_MAX:
             return False
-        if not all(self._must_wait(state, state.item(one)) for one in others):
+        if not all(self._must_wait(state, state.item(number)) for number in others):
             return False
-        stores = (one for inode in log.stored() for one in log.trails.of(inode).stores if one < end)
-        return uploads is None or not any(uploads.delays(state.item(one)) for one in stores)
+        stores = (
+            number
+            for inode in log.stored()
+            for number in log.trails.of(inode).stores
+            if number < end
+        )
+        return uploads is None or not any(uploads.delays(state.item(number)) for number in stores)
 
     @property
     def is_outdated(self) -> bool:
@@ -93,7 +100,7 @@ class Holds:
         if not self.obstacles.exist:
             return False
         state = LocalState(self._local)
-        numbers = [one for one, _ in islice(state.log.all(self._examined), count)]
+        numbers = [number for number, _ in islice(state.log.all(self._examined), count)]
         for item in map(state.item, numbers):
             self._transients.examined(item)
             if item.number not in self.held and self._must_wait(state, item):
@@ -103,9 +110,9 @@ class Holds:
 
     def sendable(self, count: int) -> list[int]:
         """The first ``count`` changes that are not held."""
-        numbers = (one for one, _ in self._local.log.all(self._skipped))
-        found = list(islice((one for one in numbers if one not in self.held), count))
-        self._skipped = min([self._examined, *(one - 1 for one in found[:1])])
+        numbers = (number for number, _ in self._local.log.all(self._skipped))
+        found = list(islice((number for number in numbers if number not in self.held), count))
+        self._skipped = min([self._examined, *(number - 1 for number in found[:1])])
         return found
 
     def takes_back(self, state: LocalState, unit: Unit) -> bool:
@@ -139,14 +146,14 @@ class Holds:
         if closed and volume_of(state, item) in closed:
             return True
         found, todo = {item.number}, [item]
-        for one in todo:
-            if uploads is not None and uploads.delays(one):
+        for needed in todo:
+            if uploads is not None and uploads.delays(needed):
                 return True
-            if one.number in self.held or (
-                0 < self._first < one.number and self._follows(state, one)
+            if needed.number in self.held or (
+                0 < self._first < needed.number and self._follows(state, needed)
             ):
                 return True
-            more = {*state.needs(one), *state.protections(one)} - found
+            more = {*state.needs(needed), *state.protections(needed)} - found
             found |= more
             todo += (other for other in map(state.item, more) if not _sets_times(state, other))
         return False
@@ -157,15 +164,19 @@ class Holds:
         if _may_end_a_move(state, item) and not self._is_spare(state, item):
             return True
         if any(
-            self._above.get(one, number) < number for one in (item.subject, item.change.displaced)
+            self._above.get(inode, number) < number
+            for inode in (item.subject, item.change.displaced)
         ):
             return True
         if self._repositories and any(
-            self._repositories.get(one, number) < number for one in _ancestors(state, item)
+            self._repositories.get(ancestor, number) < number
+            for ancestor in _ancestors(state, item)
         ):
             return True
         earlier = map(state.item, self.held.intersection(state.prerequisites(item)))
-        return any(one.subject == item.subject or not _sets_times(state, one) for one in earlier)
+        return any(
+            other.subject == item.subject or not _sets_times(state, other) for other in earlier
+        )
 
     def _is_spare(self, state: LocalState, item: Item) -> bool:
         """Whether a change removes a transient inode or, beside an upload, a further name of a file
@@ -175,10 +186,10 @@ class Holds:
         if self.obstacles.closed_volumes or not isinstance(item.request, Unlink):
             return False
         return state.is_linked(item.subject) or any(
-            isinstance(one.request, Rename)
-            and state.tree.find(one.request.parent, one.request.name)
-            and self.held.isdisjoint(range(one.number, item.number))
-            for one in state.own(item.subject)
+            isinstance(other.request, Rename)
+            and state.tree.find(other.request.parent, other.request.name)
+            and self.held.isdisjoint(range(other.number, item.number))
+            for other in state.own(item.subject)
         )
 
 
@@ -191,11 +202,16 @@ def _sets_times(state: LocalState, item: Item) -> bool:
 
 def _directories(state: LocalState, item: Item) -> set[int]:
     """The directories whose entries a change uses, or that contain its subject."""
-    return {*directories_of(item.request), *(one for one, _ in state.tree.names_of(item.subject))}
+    return {
+        *directories_of(item.request),
+        *(directory for directory, _ in state.tree.names_of(item.subject)),
+    }
 
 
 def _ancestors(state: LocalState, item: Item) -> set[int]:
-    return {one for directory in _directories(state, item) for one in state.upwards(directory)}
+    return {
+        ancestor for directory in _directories(state, item) for ancestor in state.upwards(directory)
+    }
 
 
 def _may_end_a_move(state: LocalState, item: Item) -> bool:

@@ -81,7 +81,9 @@ async def settle(meta: MetaServers, local: Local, numbers: InodeNumbers) -> dict
         if is_done:
             settled |= log.done(number, change)
         else:
-            known = [one.reply is not None and one.reply.is_known for one in doubt.attempts]
+            known = [
+                attempt.reply is not None and attempt.reply.is_known for attempt in doubt.attempts
+            ]
             is_append = change.is_append and bool(known) and all(known)
             log.put(number, replace(change, is_in_doubt=False, is_append=is_append, sent_as=None))
     return settled
@@ -112,9 +114,9 @@ async def _was_linked(meta: MetaServers, change: LoggedChange) -> bool:
 
 def _applied(doubt: Doubt) -> Applied:
     return [
-        (one, from_wire(reply_type(METHODS[one.method]), one.reply.fields))
-        for one in doubt.attempts
-        if one.reply is not None and one.reply.fields is not None
+        (attempt, from_wire(reply_type(METHODS[attempt.method]), attempt.reply.fields))
+        for attempt in doubt.attempts
+        if attempt.reply is not None and attempt.reply.fields is not None
     ]
 
 
@@ -131,7 +133,9 @@ def _was_removed(log: OfflineLog, request: Publish, applied: Applied) -> bool:
 
 def _was_sent(log: OfflineLog, request: Publish, doubt: Doubt, applied: Applied) -> bool:
     """Rebase a file on the data that has arrived. Return whether that is all of the change."""
-    writes = [(one.end, reply.attributes) for one, reply in applied if isinstance(reply, Node)]
+    writes = [
+        (attempt.end, reply.attributes) for attempt, reply in applied if isinstance(reply, Node)
+    ]
     base, origin, at = log.base(request.inode), doubt.origin, doubt.append_at
     if not writes or base is None or origin is None:
         return False
@@ -158,7 +162,9 @@ def _was_made(log: OfflineLog, numbers: InodeNumbers, change: LoggedChange, repl
             moved[change.displaced] = entries[0]
     own = Counter(directory for directory, _ in entries)
     found = (getattr(reply, field) for field in reply.__struct_fields__)
-    after = {one.inode: one for one in found if isinstance(one, Attributes)}
+    after = {
+        attributes.inode: attributes for attributes in found if isinstance(attributes, Attributes)
+    }
     for inode in sorted(after.keys() & inodes_of(change, request)):
         base = log.base(inode)
         if base is None:

@@ -39,7 +39,9 @@ class OpenFileReview:
             self._state, self._reviewed = self._servers.changed, set()
         pending: dict[int, FileSet | None] = {}
         # The loss of a lock would drop what was written since the last review.
-        self._reviewed -= {one for one in self._refused_locks() if self._containers.changed(one)}
+        self._reviewed -= {
+            inode for inode in self._refused_locks() if self._containers.changed(inode)
+        }
         for inode in set(self._servers.opens.inodes()) - self._reviewed:
             known, dentry = self._tree.inode(inode), self._tree.entry(inode)
             if known is None or not known.links or dentry is None:
@@ -57,10 +59,10 @@ class OpenFileReview:
     async def run(self, queries: Queries, sender: Sender) -> None:
         """Review the pending files. This may add changes to the log."""
         pending, reviewed = self.pending(), self._reviewed
-        for files in sorted({one for one in pending.values() if one is not None}):
+        for files in sorted({files for files in pending.values() if files is not None}):
             await sender.compare_open(files)
         numbers, log_writes = self._servers.numbers, self._servers.mount().log_writes
-        written = [one for one in pending if self._containers.changed(one)]
+        written = [inode for inode in pending if self._containers.changed(inode)]
         now = await queries.attributes({numbers.to_remote(inode): inode for inode in written})
         for inode in written:
             remote = now.get(inode)

@@ -64,16 +64,16 @@ class Prediction:
                 self._setting,
                 state,
                 facts,
-                list(takewhile(lambda one: one[0].number <= last, units)),
+                list(takewhile(lambda unit: unit[0].number <= last, units)),
                 self._progress,
             )
 
         inodes = {
-            one for change in window.values() for one in inodes_of(change, request_of(change))
+            inode for change in window.values() for inode in inodes_of(change, request_of(change))
         }
         planned = await survey.plan(inodes, planner)
         for outcome in planned.outcomes:
-            if details := [one.conflict.detail for one in outcome.effects.conflicts]:
+            if details := [listed.conflict.detail for listed in outcome.effects.conflicts]:
                 self._conflicts[min(outcome.effects.changes)] = "; ".join(details)
         self._progress, self._planned = planned.progress, last
         return True

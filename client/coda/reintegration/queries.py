@@ -58,7 +58,7 @@ class Queries:
         wanted = sorted(local_numbers)
         for start in range(0, len(wanted), LEASE_BATCH_MAX):
             reply = await self.meta.call(Confirm(wanted[start : start + LEASE_BATCH_MAX]))
-            found.update((one.inode, one) for one in reply.attributes)
+            found.update((attributes.inode, attributes) for attributes in reply.attributes)
 
         async def query(inode: int) -> None:
             """Query an inode that is deleted, or on which another client holds a write lease."""
@@ -83,7 +83,7 @@ class Queries:
                 raise
             return True
         return len(moves) >= MOVES_MAX or any(
-            one.root == root and one.progress.phase is not Phase.ABORTED for one in moves
+            move.root == root and move.progress.phase is not Phase.ABORTED for move in moves
         )
 
     async def lookup(self, directory: int, name: bytes) -> Attributes | None:
@@ -98,7 +98,7 @@ class Queries:
     async def listing(self, directory: int) -> dict[bytes, Attributes] | None:
         """All entries of a directory; None if it cannot be read."""
         try:
-            return {one.name: one.attributes for one in await entries(self.meta, directory)}
+            return {entry.name: entry.attributes for entry in await entries(self.meta, directory)}
         except TideError as error:
             if error.code not in (*GONE, Code.ACCESS_DENIED) or error.is_volume_gone:
                 raise
@@ -125,10 +125,10 @@ class Queries:
         directory, or 0. A machine with limited access can only find the names there."""
         beside = (await self.listing(likely) if likely else None) or {}
         count = 1 if now.kind is Kind.DIRECTORY else now.links
-        if sum(one.inode == now.inode for one in beside.values()) == count:
+        if sum(attributes.inode == now.inode for attributes in beside.values()) == count:
             return [likely]
         reply = await self.meta.call(GetNames([now.inode]))
-        return sorted({one.directory for one in reply.found}) if reply.done else []
+        return sorted({name.directory for name in reply.found}) if reply.done else []
 
 
 async def entries(meta: MetaServers, directory: int) -> list[DirectoryEntry]:

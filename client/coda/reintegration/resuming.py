@@ -326,7 +326,7 @@ class Uploader:
         """Whether all unsent writes to a file are appends."""
         logged = map(self.local.log.change, self.local.log.trails.of(container.inode).stores)
         is_open_append = container.is_append or not container.changed
-        return is_open_append and all(one.is_append for one in logged)
+        return is_open_append and all(change.is_append for change in logged)
 
     def prefix_bytes(self, container: Container) -> int:
         """The size of the base, if the unsent writes have only extended it; otherwise 0."""
@@ -360,10 +360,12 @@ class Uploader:
         """Frozen views of one instant; LAYOUT_CHANGED if a task holds one of the containers. After
         a spoiled view the next is a full local copy, so that even a constantly rewritten file is
         sent."""
-        if any(one.write_lock.locked() for one in originals):
+        if any(original.write_lock.locked() for original in originals):
             raise TideError(Code.LAYOUT_CHANGED, "a file is busy")
         with ExitStack() as stack:
-            views = [stack.enter_context(frozen(self.containers, one)) for one in originals]
+            views = [
+                stack.enter_context(frozen(self.containers, original)) for original in originals
+            ]
             await _save_all([view for view in views if view.inode in self._spoiled])
             try:
                 yield views
@@ -463,7 +465,9 @@ class ResumingTransfers(Transfers):
                     del self._staging[container.inode]
 
     async def drop(self, source: File) -> None:
-        self._staging = {inode: one for inode, one in self._staging.items() if one is not source}
+        self._staging = {
+            inode: staging for inode, staging in self._staging.items() if staging is not source
+        }
         await super().drop(source)
 
     async def _stage(self, view: Frozen, beside: int, prefix: Attributes | None) -> File:
@@ -530,7 +534,7 @@ class ResumingTransfers(Transfers):
         remaining.reverse()
         while True:
             # A new upload queues behind the steps in flight, so these share one step size.
-            writers = sum(one is None for one in self._staging.values())
+            writers = sum(staging is None for staging in self._staging.values())
             if step := _take(remaining, max(STEP_MIN_BYTES, self._step_size.bytes // writers)):
                 with self._step_size.step(writers * sum(end - start for start, end in step)):
                     await self._write_step(view, source, progress, step)

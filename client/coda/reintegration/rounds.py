@@ -36,7 +36,14 @@ class Rounds:
         if inode in self._complete or not self._complete:
             return self._complete.get(inode)
         entry = self._tree.entry(inode)
-        return next((one for one in self._complete.values() if one.entry == entry), None)
+        return next(
+            (
+                upload_round
+                for upload_round in self._complete.values()
+                if upload_round.entry == entry
+            ),
+            None,
+        )
 
     def next(self, inode: int, size_bytes: int) -> Round | None:
         """The round for an upload; None if the sender must wait for it."""
@@ -56,20 +63,26 @@ class Rounds:
     def forget(self, inode: int, entry: EntryKey | None) -> None:
         """Forget the rounds of a file and of its name."""
         self._complete = {
-            key: one for key, one in self._complete.items() if key != inode and one.entry != entry
+            key: other
+            for key, other in self._complete.items()
+            if key != inode and other.entry != entry
         }
 
     def needed(self) -> set[int]:
         """The files whose staging files must stay. Other rounds are forgotten."""
-        self._complete = {key: one for key, one in self._complete.items() if self._is_awaited(one)}
+        self._complete = {
+            key: upload_round
+            for key, upload_round in self._complete.items()
+            if self._is_awaited(upload_round)
+        }
         return {*self.running, *self._complete}
 
-    def _is_awaited(self, one: Round) -> bool:
+    def _is_awaited(self, upload_round: Round) -> bool:
         """Whether the file or its name has logged changes, or a companion of it has."""
-        if self._log.touches(one.inode) or one.entry is None:
-            return self._log.touches(one.inode)
-        files = self._log.sets.of(one.entry)
+        if self._log.touches(upload_round.inode) or upload_round.entry is None:
+            return self._log.touches(upload_round.inode)
+        files = self._log.sets.of(upload_round.entry)
         return any(
             self._log.trails.at(entry) or self._log.stores(self._tree.find(*entry) or 0)
-            for entry in (files.entries if files else [one.entry])
+            for entry in (files.entries if files else [upload_round.entry])
         )

@@ -76,9 +76,9 @@ class Survey:
             plan = planner(facts)
             if not facts.open:
                 return plan
-            if missing := [one[1] for one in facts.open if one[0] is Ask.ATTRIBUTES]:
+            if missing := [question[1] for question in facts.open if question[0] is Ask.ATTRIBUTES]:
                 await self._fetch(missing)
-            elif all(one[0] is Ask.LOCAL_SHAPE for one in facts.open):
+            elif all(question[0] is Ask.LOCAL_SHAPE for question in facts.open):
                 local_reads += 1
                 await self._read_local(gives_up=local_reads > LOCAL_READS_MAX)
             else:
@@ -116,7 +116,7 @@ class Survey:
         self._versions.clear()
 
     async def _fetch(self, inodes: Iterable[int]) -> None:
-        numbers = {one: one for one in inodes}
+        numbers = {inode: inode for inode in inodes}
         found = await self._queries.attributes(numbers, self.facts.moved)
         for number in numbers:
             self._learn(number, found.get(number))
@@ -137,7 +137,7 @@ class Survey:
     async def _without_listed(self, questions: list[Question]) -> list[Question]:
         """List the directories for which that takes fewer round trips than the lookups. Return the
         remaining questions. The lookups of later plans count until a listing has become stale."""
-        asked = Counter(one[1] for one in questions if one[0] is Ask.ENTRY)
+        asked = Counter(question[1] for question in questions if question[0] is Ask.ENTRY)
 
         async def read(directory: int) -> None:
             size = self.facts.answers[Ask.ATTRIBUTES, directory].size
@@ -147,13 +147,17 @@ class Survey:
                 size <= LISTED_PER_QUESTION * expected
                 and (found := await self._queries.listing(directory)) is not None
             ):
-                self.facts.entries[directory] = {name: one.inode for name, one in found.items()}
+                self.facts.entries[directory] = {
+                    name: attributes.inode for name, attributes in found.items()
+                }
                 self.facts.listed.add(directory)
                 self._ever_listed.add(directory)
 
         await each(read, list(asked), AT_ONCE)
         return [
-            one for one in questions if one[0] is not Ask.ENTRY or one[1] not in self.facts.listed
+            question
+            for question in questions
+            if question[0] is not Ask.ENTRY or question[1] not in self.facts.listed
         ]
 
     async def _answer(self, question: Question) -> None:

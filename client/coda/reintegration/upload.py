@@ -128,7 +128,9 @@ class Uploads:
         not have yielded since it planned. ``remote``: the existing inodes that the plan changes.
         DeferredError: the large uploads continue in the background."""
         steps = [step for step in plan.steps if step.source]
-        originals = [one for step in steps if (one := self.containers.newest(step.source))]
+        originals = [
+            container for step in steps if (container := self.containers.newest(step.source))
+        ]
         prefixes = {step.source: self._prefix(step, remote) for step in steps}
         entries = {step.source: self._uploader.tree.entry(step.source) for step in steps}
         rounds = self._rounds(plan, prefixes)
@@ -137,7 +139,7 @@ class Uploads:
             data = _PlanData(self._transfers, self.containers, plan, remote, prefixes)
             resources.push_async_callback(data.close)
             pairs = sorted(
-                zip(steps, views, strict=True), key=lambda one: one[1].size > INLINE_MAX_BYTES
+                zip(steps, views, strict=True), key=lambda pair: pair[1].size > INLINE_MAX_BYTES
             )
             large = [pair for pair in pairs if pair[0].source in rounds]
             others = [pair for pair in pairs if pair[0].source not in rounds]
@@ -171,8 +173,8 @@ class Uploads:
             if step.appended_from is None and (held := self.containers.newest(step.source)):
                 prefix = prefixes[step.source]
                 size_bytes = uploader.unsent_bytes(held, prefix.size if prefix else 0)
-                if one := uploader.rounds.next(step.source, size_bytes):
-                    found[step.source] = one
+                if next_round := uploader.rounds.next(step.source, size_bytes):
+                    found[step.source] = next_round
         return found
 
     def _prefix(self, step: Step, remote: dict[int, Attributes]) -> Attributes | None:

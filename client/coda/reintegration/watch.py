@@ -21,7 +21,7 @@ from .upload import RefusedError
 async def watching(meta: MetaServers, plan: Plan) -> AsyncIterator[None]:
     """Enclose the sending of a plan. RefusedError, for a step that relies on ``Plan.watched``:
     another client may have changed one of these inodes."""
-    step = next((one for one in plan.steps if one.change in plan.watched), None)
+    step = next((step for step in plan.steps if step.change in plan.watched), None)
     try:
         if step is not None:
             await _lease(meta, [guard for guards in plan.watched.values() for guard in guards])
@@ -35,7 +35,7 @@ async def watching(meta: MetaServers, plan: Plan) -> AsyncIterator[None]:
 async def _lease(meta: MetaServers, guards: list[Guard]) -> None:
     for start in range(0, len(guards), LEASE_BATCH_MAX):
         batch = guards[start : start + LEASE_BATCH_MAX]
-        reply = await meta.call(Confirm([one.inode for one in batch], watches=not start))
+        reply = await meta.call(Confirm([guard.inode for guard in batch], watches=not start))
         leased = {now.inode: now for now in reply.attributes if reply.leased}
         for guard in batch:
             if guard.inode not in leased or not guard.admits(leased[guard.inode]):

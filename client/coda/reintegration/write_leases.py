@@ -72,7 +72,7 @@ class WriteLeases:
 
         def learn(reply: Nodes) -> None:
             if reply.leased:
-                self._held.update(one.inode for one in reply.attributes)
+                self._held.update(attributes.inode for attributes in reply.attributes)
 
         await then(self._meta.start(ClaimFree(inodes)), learn)
 

@@ -127,7 +127,7 @@ async def complete_records(meta: MetaServers, local: Local, numbers: InodeNumber
             digests = Digests(meta, lambda inode: inode)
             with ignoring_refusal():  # without the versions, ``resolve`` needs --force
                 renewed = await _with_ours(meta, digests, conflict)
-                if all(_is_own(local, numbers, one) for one in digests.covered):
+                if all(_is_own(local, numbers, attributes) for attributes in digests.covered):
                     conflict = renewed
                 elif not conflict.companions:
                     conflict = replace(conflict, has_shared_work=True)

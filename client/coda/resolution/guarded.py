@@ -67,9 +67,9 @@ class Guarded:
         self, changes: Sequence[NameChange], unchanged: Sequence[Located]
     ) -> None:
         """See ``ChangeNames``."""
-        names = [one for change in changes for one in (change.source, change.target) if one]
+        names = [name for change in changes for name in (change.source, change.target) if name]
         # A name that occurs again has been vacated by an earlier change.
-        first = {(one.directory, one.name): one for one in reversed([*names, *unchanged])}
+        first = {(name.directory, name.name): name for name in reversed([*names, *unchanged])}
         change = self._change_locally if self._servers.emulates else self._change_remotely
         await change(changes, list(first.values()))
 
@@ -78,7 +78,7 @@ class Guarded:
         The mount's leases are thus recalled as for a change by any other client."""
         to_remote = self._servers.numbers.to_remote
         inodes = {
-            to_remote(inode) for one in names for inode in (one.directory, one.inode) if inode
+            to_remote(inode) for name in names for inode in (name.directory, name.inode) if inode
         }
         with self._servers.work.needs_servers("the rest of the changes"):
             async with self._open_session() as core:
@@ -106,7 +106,7 @@ class Guarded:
                 if lost := reply.displaced if change.target else reply.attributes:
                     self._core.metadata.lost_name(lost)
         finally:
-            inodes = {inode for one in names for inode in (one.directory, one.inode) if inode}
+            inodes = {inode for name in names for inode in (name.directory, name.inode) if inode}
             await settled(self._recall(sorted(inodes)))
         await self._servers.log_writer.sync()
 

@@ -114,9 +114,9 @@ class Locator:
             return None
         parent = await lookup(self._servers, inode, b"..")
         known = self._tree.entry(inode)
-        for one in (parent and parent.inode, known and known[0], directory):
-            if one and (name := await self._name_in(one, inode)):
-                found = await self.below(one, name)
+        for candidate in (parent and parent.inode, known and known[0], directory):
+            if candidate and (name := await self._name_in(candidate, inode)):
+                found = await self.below(candidate, name)
                 if found.attributes is not None and found.attributes.inode == inode:
                     return found
         return None
@@ -145,7 +145,7 @@ class Locator:
                 return known[1]
         if directory not in self._names:
             listing = await entries(self._servers, directory)
-            self._names[directory] = {one.attributes.inode: one.name for one in listing}
+            self._names[directory] = {entry.attributes.inode: entry.name for entry in listing}
         return self._names[directory].get(inode)
 
 
@@ -271,7 +271,7 @@ class Inspector:
         """A database that was closed at the time of the conflict may be in use now."""
         with suppress(TideError):  # offline, only cached entries are available
             found = await self._companions(versions, SUFFIXES)
-            if any(one.theirs.inode or one.ours.inode for one in found):
+            if any(companion.theirs.inode or companion.ours.inode for companion in found):
                 return found
         return []
 

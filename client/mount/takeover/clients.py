@@ -94,13 +94,13 @@ def export_members(clients: Clients) -> list[MemberRecord]:
     """The member clusters of a mount."""
     return [
         MemberRecord(
-            one.contact,
-            one.route.access if one.clients else None,
+            member.contact,
+            member.route.access if member.clients else None,
             list(clients.counters.sessions_in(cluster)),
-            one.entries,
-            one.paths,
+            member.entries,
+            member.paths,
         )
-        for cluster, one in clients.members.items()
+        for cluster, member in clients.members.items()
     ]
 
 

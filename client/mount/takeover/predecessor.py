@@ -177,7 +177,7 @@ class Predecessor:
             request.words,
             parent_directory(request.options.cache_directory),
             {mode: (found.st_dev, found.st_ino) for mode, found in locks.items()},
-            [one.meta.session for one in clients.home if one.meta.is_linked],
+            [client.meta.session for client in clients.home if client.meta.is_linked],
             own.disconnection is not None and not own.vfs.core.meta.is_linked,
             not served.driver.own_mode.opens_directories,
             served.pid_namespace,
@@ -274,10 +274,10 @@ class Predecessor:
         )
 
     def _lock_waits(self) -> int:
-        return sum(one.vfs.core.locks.manager.queued_count for one in self._clients.all)
+        return sum(client.vfs.core.locks.manager.queued_count for client in self._clients.all)
 
     def _obstacle(self, pause: driver_takeover.Pause) -> str:
-        if any(one.is_saving for one in self._clients.salvage.values()):
+        if any(store.is_saving for store in self._clients.salvage.values()):
             return "lost changes are being saved on the local disk"
         of_clients = chain(
             map(clients_takeover.lasting_obstacle, self._clients.home),
@@ -318,13 +318,15 @@ class Predecessor:
     def _commit_timeout_s(self) -> float:
         """The sessions must outlast the time in which no process renews them."""
         now_ns = self._served.clock.monotonic_ns()
-        linked = (one.meta for one in self._clients.all if one.meta.is_linked)
+        linked = (client.meta for client in self._clients.all if client.meta.is_linked)
         halves_s = ((meta.lease_until_ns - now_ns) / 2e9 for meta in linked)
         return min([TAKEOVER_COMMIT_MS / 1000, *halves_s])
 
     def _export(self, paused_ns: int) -> MountRecord:
         served, clients = self._served, self._clients
-        modes = ((one, served.driver.modes.by_name[clients.name_of(one)]) for one in clients.all)
+        modes = (
+            (client, served.driver.modes.by_name[clients.name_of(client)]) for client in clients.all
+        )
         return MountRecord(
             [clients_takeover.export(client, mode) for client, mode in modes],
             driver_takeover.export(served.driver),

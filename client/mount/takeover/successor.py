@@ -324,11 +324,11 @@ async def adopt(
     await clients_takeover.inherit_members(clients, record.members)
     clients.counters.sessions.extend(record.sessions)
     inherited = {}
-    for one in record.clients:
-        member = one.cluster if one.cluster in clients.members else ""
-        name = client_name(one.mode, member)
+    for client_record in record.clients:
+        member = client_record.cluster if client_record.cluster in clients.members else ""
+        name = client_name(client_record.mode, member)
         directory = successor.cache_directory(name)
-        inherited[name] = await clients_takeover.inherit(clients, one, member, directory)
+        inherited[name] = await clients_takeover.inherit(clients, client_record, member, directory)
     own, *others = clients.all
     if own.disconnection is not None:
         own.disconnection.local.tree.mount(request.root)

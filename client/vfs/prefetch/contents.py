@@ -174,8 +174,12 @@ class ContentPrefetch:
                 batch += self._order.take(space, count)
             if not batch:
                 return
-            self._start([one for one in batch if one.size <= INLINE_MAX_BYTES], self._fetch_inline)
-            self._start([one for one in batch if one.size > INLINE_MAX_BYTES], self._fetch_chunks)
+            self._start(
+                [file for file in batch if file.size <= INLINE_MAX_BYTES], self._fetch_inline
+            )
+            self._start(
+                [file for file in batch if file.size > INLINE_MAX_BYTES], self._fetch_chunks
+            )
             if len(batch) < GET_CONTENTS_FILES_MAX:
                 return
             batch = []
@@ -183,7 +187,7 @@ class ContentPrefetch:
     def _start(self, batch: list[Attributes], fetch: Fetch) -> None:
         if batch:
             arrived = trio.Event()
-            self._coming.update(dict.fromkeys([one.inode for one in batch], arrived))
+            self._coming.update(dict.fromkeys([file.inode for file in batch], arrived))
             self._in_flight_bytes += _bytes_of(batch)
             self._backend.nursery.start_soon(self._run, batch, fetch, arrived)
 
@@ -194,31 +198,31 @@ class ContentPrefetch:
             self._order.stop()
             self._directories.stop()
         self._in_flight_bytes -= _bytes_of(batch)
-        for one in batch:
-            del self._coming[one.inode]
+        for file in batch:
+            del self._coming[file.inode]
         arrived.set()
         self._refill([])
 
     async def _fetch_inline(self, batch: list[Attributes]) -> None:
         def fetch(*_: int) -> Awaitable[None]:
-            request = GetContents([one.inode for one in batch])
+            request = GetContents([file.inode for file in batch])
             return then(self._meta.start_exchange(request), self._metadata.learn_contents)
 
         await self._transfer(batch, fetch)
 
     async def _transfer(self, batch: list[Attributes], move: Move) -> None:
         await self._pace.transfer(_bytes_of(batch), move, splits=False)
-        self._link.measured(sum(one.size for one in batch), self._pace.latency_ms)
+        self._link.measured(sum(file.size for file in batch), self._pace.latency_ms)
 
     async def _fetch_chunks(self, batch: list[Attributes]) -> None:
         connection = self._attributes.leases.connection
-        layouts = await self._layouts.fetch([one.inode for one in batch])
+        layouts = await self._layouts.fetch([file.inode for file in batch])
         if not layouts:
             return  # an empty transfer would pass for a fast link
         read_all = partial(self._read_all, layouts, connection)
         timeout_s = self._meta.round_trip().timeout_s(CHUNKS_TIMEOUT_MS, FIRST_CALL_ROUND_TRIPS)
         with trio.move_on_after(timeout_s):
-            await self._transfer([one.attributes for one in layouts], read_all)
+            await self._transfer([layout.attributes for layout in layouts], read_all)
 
     async def _read_all(self, layouts: list[Layout], connection: int, *_: int) -> None:
         async with trio.open_nursery() as nursery:
@@ -245,4 +249,4 @@ class ContentPrefetch:
 
 
 def _bytes_of(batch: list[Attributes]) -> int:
-    return sum(one.size for one in batch) + len(batch) * FILE_BYTES
+    return sum(file.size for file in batch) + len(batch) * FILE_BYTES

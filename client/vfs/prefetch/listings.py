@@ -123,7 +123,7 @@ class TreeWalks:
         if state not in (inode, EXPANDED) and inode not in self._next:
             self._entered[parent] = EXPANDED
             entries = entries_of(self._metadata, parent)
-            siblings = [one.inode for one in entries if one.kind is Kind.DIRECTORY]
+            siblings = [entry.inode for entry in entries if entry.kind is Kind.DIRECTORY]
             at = siblings.index(inode) if inode in siblings else 0
             self._put_first(siblings[at:] + siblings[:at])
         return state != inode or inode in self._next

@@ -80,7 +80,7 @@ class RemovalLeases:
         return cache.is_leased(inode) and not cache.owned(inode) and inode not in self._coming
 
     def _request(self, needed: list[int], space: int) -> None:
-        following = [one.inode for one in self._order.take(space, BATCH_MAX)]
+        following = [attributes.inode for attributes in self._order.take(space, BATCH_MAX)]
         if inodes := [*dict.fromkeys(needed + following)]:
             arrived = trio.Event()
             self._coming.update(dict.fromkeys(inodes, arrived))

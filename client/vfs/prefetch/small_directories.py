@@ -77,8 +77,8 @@ class SmallDirectories:
         else:
             return False
         timeout_ms = self._meta.round_trip().timeout_ms(WAIT_MS, WAIT_ROUND_TRIPS)
-        files.sort(key=lambda one: one.size)  # each saves one round trip, whatever its size
-        self._waiting[:0] = [(one, now_ns + timeout_ms * NS_PER_MS) for one in files]
+        files.sort(key=lambda file: file.size)  # each saves one round trip, whatever its size
+        self._waiting[:0] = [(file, now_ns + timeout_ms * NS_PER_MS) for file in files]
         return bool(files)
 
     def _on_credit(self, directory: int, now_ns: int) -> list[Attributes]:
@@ -97,8 +97,10 @@ class SmallDirectories:
 
     def _files_of(self, directory: int, size_max: int) -> list[Attributes]:
         """The files of a directory, if they have at most this total size."""
-        files = [one for one in entries_of(self._metadata, directory) if one.kind is Kind.FILE]
-        return files if sum(one.size for one in files) <= size_max else []
+        files = [
+            entry for entry in entries_of(self._metadata, directory) if entry.kind is Kind.FILE
+        ]
+        return files if sum(file.size for file in files) <= size_max else []
 
     def take(self, space: int, count_max: int) -> list[Attributes]:
         """The next files to prefetch, of at most this total size. They enter the window."""

@@ -186,7 +186,9 @@ class TreeOrder:
         self._place = place
         if self._misses_there & (self._misses_there - 1) == 0:
             path = self._path(directory)
-            self._top = next((one for one in self._path(self._top) if one in path), directory)
+            self._top = next(
+                (ancestor for ancestor in self._path(self._top) if ancestor in path), directory
+            )
             self._following = self._after(inode, path[: path.index(self._top) + 1])
             self._held = None
         return True
@@ -226,10 +228,10 @@ class TreeOrder:
             if (cached := self._attributes.peek(directory)) is not None:
                 yield cached.attributes
             entries = entries_of(self._metadata, directory)
-            at = next((at for at, one in enumerate(entries) if one.inode == inode), -1)
+            at = next((at for at, entry in enumerate(entries) if entry.inode == inode), -1)
             later, earlier = entries[at + 1 :], entries[: max(at, 0)]
-            yield from (one for one in later + earlier if one.kind is not Kind.DIRECTORY)
-            stack = [one for one in reversed(later) if one.kind is Kind.DIRECTORY]
+            yield from (entry for entry in later + earlier if entry.kind is not Kind.DIRECTORY)
+            stack = [entry for entry in reversed(later) if entry.kind is Kind.DIRECTORY]
             seen = set()  # outdated names may form a cycle
             while stack:
                 yield (below := stack.pop())
@@ -238,6 +240,6 @@ class TreeOrder:
                     while names.has_no_entries(below.inode):
                         yield None
                     entries = entries_of(self._metadata, below.inode)
-                    yield from [one for one in entries if one.kind is not Kind.DIRECTORY]
-                    stack += [one for one in reversed(entries) if one.kind is Kind.DIRECTORY]
+                    yield from [entry for entry in entries if entry.kind is not Kind.DIRECTORY]
+                    stack += [entry for entry in reversed(entries) if entry.kind is Kind.DIRECTORY]
             inode = directory

@@ -43,9 +43,11 @@ class Bases(Protocol):
 def lookalike(container: Container, candidates: list[Container]) -> Container | None:
     """The first cached file that is also on the servers and resembles the container."""
     others = [
-        one
-        for one in candidates
-        if one.inode != container.inode and not one.changed and not is_local_only(one)
+        candidate
+        for candidate in candidates
+        if candidate.inode != container.inode
+        and not candidate.changed
+        and not is_local_only(candidate)
     ]
     if not others:
         return None
@@ -69,7 +71,7 @@ class MountBases:
     def cached(self, inode: int, size: int) -> list[Container]:
         previous = self._containers.newest(inode)
         found = [previous] if previous is not None and is_large(previous.data.bytes) else []
-        found += [one for one in self._near(inode, size) if one is not previous]
+        found += [candidate for candidate in self._near(inode, size) if candidate is not previous]
         return found[:CACHED_MAX]
 
     async def on_servers(self, container: Container) -> list[int]:
@@ -99,7 +101,7 @@ class MountBases:
         """Containers of similar size, with those known to be in another directory last."""
         likely = (0, self._parent(inode))
         near = self._containers.index.by_size.near(size)
-        return sorted(near, key=lambda one: self._parent(one.inode) not in likely)
+        return sorted(near, key=lambda candidate: self._parent(candidate.inode) not in likely)
 
     def _siblings(self, container: Container) -> list[int]:
         """Files of similar size in the same directory that are not cached."""

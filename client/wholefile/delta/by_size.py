@@ -54,7 +54,7 @@ class BySize:
         if container not in self._keys or container.data.bytes > cache_bytes // RETIRED_PART:
             return [container]
         self._retired[container] = None
-        excess = sum(one.data.bytes for one in self._retired) - cache_bytes // RETIRED_PART
+        excess = sum(retired.data.bytes for retired in self._retired) - cache_bytes // RETIRED_PART
         needless = []
         for oldest in self._retired:
             if excess <= 0:

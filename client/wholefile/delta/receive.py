@@ -65,7 +65,11 @@ class DeltaReceiver:
             return ranges
         try:
             remote = await _find(self._backend, file)
-            stored = [part for one in remote.chunk_ranges for part in remaining.within(*one)]
+            stored = [
+                part
+                for chunk_range in remote.chunk_ranges
+                for part in remaining.within(*chunk_range)
+            ]
             basis = await _choose(file, await remote.sample(stored), candidates)
             if basis is not None and basis.data:  # else it was evicted meanwhile
                 with LocalFile(basis) as local:

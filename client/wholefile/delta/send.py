@@ -156,7 +156,7 @@ class DeltaSender:
             batch = indexes[first : first + CLONE_CHUNKS_MAX]
             size = min(container.size, (batch[-1] + 1) * CHUNK_BYTES)
             await self._cloner.fill(staging, size, dict.fromkeys(batch, fill))
-            for start, end, _ in (one for index in batch for one in plan.chunks[index]):
+            for start, end, _ in (match for index in batch for match in plan.chunks[index]):
                 remaining.remove(start, end)
                 self._backend.meta.counters.delta_saved_bytes["upload"] += end - start
 
