@@ -14,4 +14,6 @@ change were still to be made, and changes nothing. docs/design/inotify.md has th
     gate.py               answers the replayer's requests
     replayer_process.py   the replayer's program
     report.py             the status, and the log of missed events
+
+Begin with `service.py`, then read `replay.py` and `gate.py`.
 """

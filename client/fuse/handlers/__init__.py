@@ -1,4 +1,4 @@
-"""The handlers of the kernel's requests, one for each opcode. `operations.py` has their table.
+"""The handlers of the kernel's requests, one for each opcode. `../operations.py` has their table.
 
     names.py         lookup, forget, and the requests that create, remove or rename a name
     attributes.py    getattr, setattr, extended attributes
