@@ -26,7 +26,7 @@ async def background() -> AsyncIterator[trio.Nursery]:
         return
     except BaseExceptionGroup as group:
         # A cancellation that is dropped here is raised again at the next checkpoint.
-        errors = [one for one in group.exceptions if not isinstance(one, trio.Cancelled)]
+        errors = [error for error in group.exceptions if not isinstance(error, trio.Cancelled)]
         if len(errors) > 1:
             raise
         error = (errors or group.exceptions)[0]
@@ -36,7 +36,7 @@ async def background() -> AsyncIterator[trio.Nursery]:
 @asynccontextmanager
 async def interruptible() -> AsyncIterator[trio.Nursery]:
     """Like ``background``, for a command: a signal cancels the block, and raises a Failure."""
-    heeded = [one for one in SIGNALS if signal.getsignal(one) is not signal.SIG_IGN]
+    heeded = [number for number in SIGNALS if signal.getsignal(number) is not signal.SIG_IGN]
     with trio.open_signal_receiver(signal.SIGTERM, *heeded) as signals:
 
         async def interrupt() -> None:

@@ -44,8 +44,8 @@ async def reports(session: RequestSender) -> list[results.Volume]:
     found = (await session.call(ListVolumes())).volumes
     directories, sees_root = Directories(session, ROOT), _sees_root(found)
     return [
-        await _described(session, one, await _path(directories, one, sees_root=sees_root))
-        for one in found
+        await _described(session, volume, await _path(directories, volume, sees_root=sees_root))
+        for volume in found
     ]
 
 
@@ -161,7 +161,9 @@ async def reopen(
         await session.call(SetRole(volume.root, Role.ACTIVE))
     # An arriving volume has got its final name.
     found = (await session.call(ListVolumes())).volumes
-    return await _report(session, next((one for one in found if one.root == volume.root), volume))
+    return await _report(
+        session, next((candidate for candidate in found if candidate.root == volume.root), volume)
+    )
 
 
 async def _end_move(session: RequestSender, volume: Volume, *, force: bool) -> None:

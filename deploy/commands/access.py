@@ -62,16 +62,16 @@ def replace_authority(source: str, force: bool, yes: bool) -> None:
     target = Target(source)
     check_secured(target)
     done = _replace(target, yes=yes, force=force)
-    behind = [one for one in done.holders if not one.is_current]
+    behind = [holder for holder in done.holders if not holder.is_current]
     renewed = count(len(done.holders) - len(behind), "identity is", "identities are")
     click.echo(f"the authority is replaced, and its old key is refused; {renewed} renewed")
-    for one in behind:
+    for holder in behind:
         remedy = (
             "renews itself when it connects"
-            if one.key
+            if holder.key
             else "is refused, and then shows a `tidefs access readmit` command"
         )
-        click.echo(f"{describe(one)} missed the replacement: it {remedy}")
+        click.echo(f"{describe(holder)} missed the replacement: it {remedy}")
     click.echo("create a new backup: older ones contain the old authority")
 
 
@@ -90,10 +90,10 @@ def _replace(target: Target, *, yes: bool, force: bool) -> Replacement:
 
 def _show(found: Replacement) -> None:
     rows = [["MACHINE", "IDENTITY", "KEY", "KEY KNOWN BY"]]
-    for one in found.holders:
-        identity = f"{one.role} {one.number:016x}"
-        origin = on_one_line(one.origin) or "unknown: not renewed"
-        rows.append([on_one_line(one.machine), identity, one.key.hex() or "-", origin])
+    for holder in found.holders:
+        identity = f"{holder.role} {holder.number:016x}"
+        origin = on_one_line(holder.origin) or "unknown: not renewed"
+        rows.append([on_one_line(holder.machine), identity, holder.key.hex() or "-", origin])
     print_lines(table(rows))
     click.echo("only these identities keep their access: check that you trust each of them")
     if found.tokens:
@@ -205,10 +205,10 @@ def enable(directory: Path, address: str) -> None:
 
 def _with_ports(file: ClusterFile) -> ClusterFile:
     """The servers of a cluster that `tidefs mount` has created have only Unix sockets."""
-    if any(one.port for one in file.members):
+    if any(member.port for member in file.members):
         return file
     members = zip(file.members, free_ports(len(file.members)), strict=True)
-    return replace(file, members=[replace(one, port=port) for one, port in members])
+    return replace(file, members=[replace(member, port=port) for member, port in members])
 
 
 def _start_again(before: Cluster, after: Cluster) -> None:
@@ -396,11 +396,11 @@ def list_all(source: str) -> None:
 
 
 async def _rows(session: Session) -> list[list[str]]:
-    names = {one.root: one.name for one in (await session.call(ListVolumes())).volumes}
+    names = {volume.root: volume.name for volume in (await session.call(ListVolumes())).volumes}
     rows = []
-    for one in (await session.call(ListAccess())).accesses:
-        path = await directory_path(session, one.directory) if one.directory else ""
-        rows.append([one.name, _described(one), _limits(one, names, path)])
+    for record in (await session.call(ListAccess())).accesses:
+        path = await directory_path(session, record.directory) if record.directory else ""
+        rows.append([record.name, _described(record), _limits(record, names, path)])
     return rows
 
 
@@ -445,7 +445,7 @@ def remove(source: str, names: tuple[str, ...]) -> None:
     """
     target = Target(source)
     check_secured(target)
-    owners = [one.name for one in _all(target) if one.is_owner and not one.token]
+    owners = [record.name for record in _all(target) if record.is_owner and not record.token]
     missing = with_leader(target, lambda session: _remove(session, names))
     removed = len(names) - len(missing)
     if removed:

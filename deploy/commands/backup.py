@@ -220,7 +220,9 @@ def accept(source: str, yes: bool) -> None:
         "- These chunks are deleted permanently. They contain the data of files that are newer"
         " than the metadata, which only a newer backup could bring back.",
     ]
-    if down := sum(one.role == CHUNKSERVER and one.state != "up" for one in status.servers):
+    if down := sum(
+        server.role == CHUNKSERVER and server.state != "up" for server in status.servers
+    ):
         lines.append(
             f"- {count(down, 'chunkserver is', 'chunkservers are')} down, and not counted."
         )

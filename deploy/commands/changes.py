@@ -74,38 +74,42 @@ def changes(source: str, since: str, until: str | None, as_json: bool, files0: b
             mounted.remove(subject, [name])
     top = source if subject.mount else "MOUNTPOINT"
     uncovered = not_covered(referrals, "changes {path} --since SNAPSHOT", top)
-    for one in uncovered:
-        echo(one.sentence())
+    for omission in uncovered:
+        echo(omission.sentence())
     if files0:
         sys.stdout.buffer.write(b"".join(path[1:] + b"\0" for path in paths))
     elif as_json:
-        print_json({"changes": [_row(one) for one in found]} | json_keys(uncovered))
+        print_json({"changes": [_row(change) for change in found]} | json_keys(uncovered))
     elif found:
-        print_lines(f"{one.what.value:8} {_describe(one)}" for one in found)
+        print_lines(f"{change.what.value:8} {_describe(change)}" for change in found)
     else:
         echo(f"nothing{' else' if uncovered else ''} below {source} has changed since {since}")
 
 
 def _number(subject: mounted.SnapshotDirectory, name: str) -> int:
     found: list[Snapshot] = mounted.listed(subject).snapshots
-    for one in found:
-        if one.name == os.fsencode(name):
-            return one.number
-    available = ", ".join(shown(one.name) for one in found)
+    for snapshot in found:
+        if snapshot.name == os.fsencode(name):
+            return snapshot.number
+    available = ", ".join(shown(snapshot.name) for snapshot in found)
     raise Failure(
         Exit.FAILURE, f"{subject.path} has no snapshot {name}; there are: {available or 'none'}"
     )
 
 
-def _row(one: PathChange) -> dict[str, object]:
-    row = {"what": one.what.value, "path": shown(one.path[1:]), "directory": one.is_directory}
-    return row | ({"before": shown(one.before[1:])} if one.what is ChangeKind.RENAMED else {})
+def _row(change: PathChange) -> dict[str, object]:
+    row = {
+        "what": change.what.value,
+        "path": shown(change.path[1:]),
+        "directory": change.is_directory,
+    }
+    return row | ({"before": shown(change.before[1:])} if change.what is ChangeKind.RENAMED else {})
 
 
-def _describe(one: PathChange) -> str:
+def _describe(change: PathChange) -> str:
     """Format the path of a change; a directory ends with a slash."""
-    end = "/" if one.is_directory else ""
-    path = on_one_line(shown(one.path[1:])) + end
-    if one.what is not ChangeKind.RENAMED:
+    end = "/" if change.is_directory else ""
+    path = on_one_line(shown(change.path[1:])) + end
+    if change.what is not ChangeKind.RENAMED:
         return path
-    return f"{on_one_line(shown(one.before[1:]))}{end} -> {path}"
+    return f"{on_one_line(shown(change.before[1:]))}{end} -> {path}"

@@ -42,7 +42,7 @@ def list_(source: str, as_json: bool) -> None:
     if as_json:
         print_json({"chunkservers": msgspec.to_builtins(found)})
     else:
-        print_lines(table([HEADING, *(_row(one) for one in found)]))
+        print_lines(table([HEADING, *(_row(report) for report in found)]))
 
 
 @chunkserver.command("add", short_help="Create and start chunkservers: add DIR --label rack=b")
@@ -122,16 +122,16 @@ def remove(source: str, servers: tuple[str, ...], accept_loss: bool) -> None:
     print_lines(commands.remove(Target(source), servers, accept_loss=accept_loss))
 
 
-def _row(one: ChunkserverReport) -> list[str]:
-    used = one.total_bytes - one.free_bytes
+def _row(report: ChunkserverReport) -> list[str]:
+    used = report.total_bytes - report.free_bytes
     return [
-        one.name or "-",
-        one.id,
-        one.state,
-        f"{100 * used // one.total_bytes} %" if one.total_bytes else "-",
-        format_size(one.total_bytes) if one.total_bytes else "-",
-        f"{one.chunks:,}",
-        " ".join(one.labels) or "-",
-        one.host or "-",
-        one.release or "-",
+        report.name or "-",
+        report.id,
+        report.state,
+        f"{100 * used // report.total_bytes} %" if report.total_bytes else "-",
+        format_size(report.total_bytes) if report.total_bytes else "-",
+        f"{report.chunks:,}",
+        " ".join(report.labels) or "-",
+        report.host or "-",
+        report.release or "-",
     ]

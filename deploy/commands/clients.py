@@ -34,7 +34,7 @@ def list_all(source: str, as_json: bool) -> None:
     """
     sessions = without_session(Target(source), lambda admin: admin.list_clients())
     if as_json:
-        rows = [as_json_fields(one) for one in sessions]
+        rows = [as_json_fields(session) for session in sessions]
         print_json({"clients": rows})
     else:
         click.echo(_table(sessions) if sessions else "no clients")
@@ -59,12 +59,13 @@ def evict(source: str, client: str, yes: bool) -> None:
     if not yes:
         question = f"Evict {count(len(chosen), 'session')}?"
         confirm([_table(chosen), LOSS], yes=False, question=question)
-    ids = [one.session for one in chosen]
+    ids = [session.session for session in chosen]
     without_session(target, lambda admin: admin.evict_clients(ids, force=True, on_wait=_waiting))
-    for one in chosen:
+    for session in chosen:
         click.echo(
-            f"evicted session {one.session} of {on_one_line(one.host)} (pid {one.pid}): released"
-            f" {count(one.locks, 'lock')} and {count(one.leases, 'lease')}"
+            f"evicted session {session.session} of {on_one_line(session.host)}"
+            f" (pid {session.pid}): released"
+            f" {count(session.locks, 'lock')} and {count(session.leases, 'lease')}"
         )
     click.echo(
         "a running mount opens a new session; to keep a machine out: "
@@ -78,29 +79,29 @@ def _waiting(left_s: int) -> None:
 
 def _table(sessions: Sequence[ClientSession]) -> str:
     notes = [
-        f"session {one.session}: its exclusive locks exclude readers for another"
-        f" {-(-one.protected_ms // 1000)} s, unless it returns or is evicted"
-        for one in sessions
-        if one.protected_ms and one.locks
+        f"session {session.session}: its exclusive locks exclude readers for another"
+        f" {-(-session.protected_ms // 1000)} s, unless it returns or is evicted"
+        for session in sessions
+        if session.protected_ms and session.locks
     ]
     return "\n".join([*table([HEADING.split(), *map(_row, sessions)]), *notes])
 
 
-def _row(one: ClientSession) -> list[str]:
+def _row(session: ClientSession) -> list[str]:
     return [
-        str(one.session),
-        on_one_line(one.host) or "-",
-        str(one.pid),
-        on_one_line(one.access) or "-",
-        on_one_line(one.address) or "-",
-        one.state,
-        _duration(one.age_ms),
-        _duration(one.idle_ms),
-        str(one.leases) if one.caches else "-",
-        str(one.locks),
-        str(one.open_files),
-        format_size(one.held_bytes) if one.silent else "-",
-        one.release or "-",
+        str(session.session),
+        on_one_line(session.host) or "-",
+        str(session.pid),
+        on_one_line(session.access) or "-",
+        on_one_line(session.address) or "-",
+        session.state,
+        _duration(session.age_ms),
+        _duration(session.idle_ms),
+        str(session.leases) if session.caches else "-",
+        str(session.locks),
+        str(session.open_files),
+        format_size(session.held_bytes) if session.silent else "-",
+        session.release or "-",
     ]
 
 

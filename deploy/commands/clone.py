@@ -80,10 +80,10 @@ def clone(source: str, target: str, volume: str | None) -> None:
     done = trio.run(_clone, order, subject, parent, volume, Reports(report, lines.show, echo))
     if parent is not None:
         sync_directory(parent.path)  # a mount without leases revalidates what it opens
-    for one in done.omitted:
+    for omitted_path in done.omitted:
         echo(
-            f"warning: {on_one_line(one)} is empty, because the source has another volume or a"
-            " referral there: clone that separately"
+            f"warning: {on_one_line(omitted_path)} is empty, because the source has another"
+            " volume or a referral there: clone that separately"
         )
     size = f"{count(done.files, 'file')}, {format_size(done.size_bytes)}"
     where = target if volume is None else f"{target} of volume {volume}"

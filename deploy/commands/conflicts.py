@@ -55,7 +55,7 @@ def list_all(mount_point: str, as_json: bool) -> None:
     """
     found = with_mount(mount_point, all_conflicts)
     if as_json:
-        print_json({"conflicts": [asdict(one) for one in found]})
+        print_json({"conflicts": [asdict(conflict) for conflict in found]})
         return
     if not found:
         click.echo("no conflicts")
@@ -79,7 +79,7 @@ def show(mount_point: str, number: int, as_json: bool) -> None:
     MOUNT is the mount point of a mount in mode coda, or any path below it. NUMBER is a conflict
     number from `tidefs conflicts list`.
     """
-    one = _find(mount_point, number)
+    conflict = _find(mount_point, number)
     files, state = ConflictFiles(mount_point), None
     try:
         state = files.inspect(number)
@@ -88,23 +88,23 @@ def show(mount_point: str, number: int, as_json: bool) -> None:
         reason = error.message if isinstance(error, Failure) else str(error)
         changes = [f"the versions cannot be verified: {reason}"]
     if as_json:
-        print_json({**asdict(one), "changes": changes})
+        print_json({**asdict(conflict), "changes": changes})
         return
-    lines = [("reason", one.detail), ("changed here", changed_at(one))]
+    lines = [("reason", conflict.detail), ("changed here", changed_at(conflict))]
     if state is not None:
         lines += _versions(files, state)
-    elif one.ours:
-        lines.append((LOCAL, mount_point + one.ours))
-    if one.file:
-        lines.append(("saved as", one.file))
+    elif conflict.ours:
+        lines.append((LOCAL, mount_point + conflict.ours))
+    if conflict.file:
+        lines.append(("saved as", conflict.file))
     lines += [("note", change) for change in changes]
     can_redo = state is not None and state.refused is not None
-    has_ours = one.ours or can_redo or (one.file and one.path != "/")
-    choices = CHOICES if has_ours or one.kind == Kind.REMOVE_UPDATE else REMOTE
-    if one.kind == Kind.MOVED:
+    has_ours = conflict.ours or can_redo or (conflict.file and conflict.path != "/")
+    choices = CHOICES if has_ours or conflict.kind == Kind.REMOVE_UPDATE else REMOTE
+    if conflict.kind == Kind.MOVED:
         lines.append(("note", "to move it elsewhere, use mv before or after resolving"))
     lines.append(("resolve", f"tidefs conflicts resolve {mount_point} {number} {choices}"))
-    click.echo(f"conflict {one.number}: {on_one_line(one.path)} ({one.kind})")
+    click.echo(f"conflict {conflict.number}: {on_one_line(conflict.path)} ({conflict.kind})")
     for label, text in lines:
         click.echo(on_one_line(shown(f"  {label:<14}{text}")))
 
@@ -120,10 +120,16 @@ def _versions(files: ConflictFiles, state: ConflictState) -> list[tuple[str, str
         return f"{files.path(name)}{'' if name.inode else ' (it does not exist)'}"
 
     lines = [(REMOTE, described(None if state.copy == state.name else state.name))]
-    lines += [("", described(one.theirs)) for one in state.companions if one.theirs.inode]
+    lines += [
+        ("", described(companion.theirs))
+        for companion in state.companions
+        if companion.theirs.inode
+    ]
     if not state.entry.file:
         lines.append((LOCAL, described(state.copy)))
-    return lines + [("", described(one.ours)) for one in state.companions if one.ours.inode]
+    return lines + [
+        ("", described(companion.ours)) for companion in state.companions if companion.ours.inode
+    ]
 
 
 @conflicts.command("diff", short_help="Compare the two versions of a file")
@@ -196,7 +202,9 @@ def resolve(mount_point: str, which: tuple[str, ...], program: str | None, force
             Exit.USAGE,
             f"give conflict numbers or all, and then {LOCAL}, {REMOTE}, {BOTH}, or --with COMMAND",
         )
-    if list(numbers) != [ALL] and (wrong := [one for one in numbers if not one.isdecimal()]):
+    if list(numbers) != [ALL] and (
+        wrong := [number for number in numbers if not number.isdecimal()]
+    ):
         raise Failure(
             Exit.USAGE,
             f"{on_one_line(wrong[0])} is not a number: give numbers or {ALL}, and then one of"
@@ -204,15 +212,19 @@ def resolve(mount_point: str, which: tuple[str, ...], program: str | None, force
         )
     chosen = _chosen(mount_point, numbers)  # not the conflicts that sending is about to cause
     failures = with_mount(mount_point, _send_paused) if (*numbers, choice) == (ALL, LOCAL) else []
-    for one in chosen:
+    for conflict in chosen:
         try:
-            done = Resolution(ConflictFiles(mount_point), one, force=force).resolve(choice, program)
+            done = Resolution(ConflictFiles(mount_point), conflict, force=force).resolve(
+                choice, program
+            )
         except Failure as failure:
             failures.append(failure)
             continue
-        click.echo(f"conflict {one.number} is resolved: {done}")
+        click.echo(f"conflict {conflict.number} is resolved: {done}")
     if failures:
-        raise Failure(Exit(failures[0].exit_code), "\n".join(one.message for one in failures))
+        raise Failure(
+            Exit(failures[0].exit_code), "\n".join(failure.message for failure in failures)
+        )
 
 
 async def _send_paused(mount: MountClient) -> list[Failure]:
@@ -227,7 +239,7 @@ def _find(mount_point: str, number: int) -> ConflictEntry:
 
 def _chosen(mount_point: str, selectors: Iterable[str]) -> list[ConflictEntry]:
     """Return the conflicts with the given numbers, or all conflicts for ``all``."""
-    known = {str(one.number): one for one in with_mount(mount_point, all_conflicts)}
+    known = {str(conflict.number): conflict for conflict in with_mount(mount_point, all_conflicts)}
     if list(selectors) == [ALL]:
         return list(known.values())
     for selector in selectors:

@@ -98,16 +98,20 @@ def reconnect(mount_point: str, only_plan: bool, as_json: bool) -> None:
                 echo(line)
         raise
     caches = unsent_work.caches()
-    others = [one for one in caches if not (one.is_mounted and one.point == outcome.point)]
-    clusters = {one.cluster for one in caches if one not in others} - {""}
+    others = [cache for cache in caches if not (cache.is_mounted and cache.point == outcome.point)]
+    clusters = {cache.cluster for cache in caches if cache not in others} - {""}
     stranded = [
-        one for one in others if one.cluster in clusters and one.has_unsent and not one.is_mounted
+        cache
+        for cache in others
+        if cache.cluster in clusters and cache.has_unsent and not cache.is_mounted
     ]
     if as_json:
         fields = {
             **asdict(outcome.status),
-            "new_conflicts": [asdict(one) for one in outcome.listed if one.number > outcome.known],
-            "unresolved": [asdict(one) for one in outcome.listed],
+            "new_conflicts": [
+                asdict(conflict) for conflict in outcome.listed if conflict.number > outcome.known
+            ],
+            "unresolved": [asdict(conflict) for conflict in outcome.listed],
             "open_files": outcome.open_files,
             "other_caches": unsent_work.as_json(others),
         }
@@ -134,11 +138,11 @@ class _Outcome(NamedTuple):
 
     @property
     def refused(self) -> list[ConflictEntry]:
-        return [one for one in self.listed if is_refusal(one.kind)]
+        return [conflict for conflict in self.listed if is_refusal(conflict.kind)]
 
 
 async def _reconnect(mount: MountClient) -> _Outcome:
-    known = max((one.number for one in await all_conflicts(mount)), default=0)
+    known = max((conflict.number for conflict in await all_conflicts(mount)), default=0)
     waited = (await mount.call(OrderConnection(Order.NONE.value))).changes
     status = await send_unpaused(mount)
     written = await mount.call(ListSyncedOpen(ROOT, unsynced_too=True))
@@ -147,7 +151,7 @@ async def _reconnect(mount: MountClient) -> _Outcome:
 
 def _lines(point: str, outcome: _Outcome, stranded: list[Cache]) -> list[str]:
     refused = outcome.refused
-    conflicts = [one for one in outcome.listed if not is_refusal(one.kind)]
+    conflicts = [conflict for conflict in outcome.listed if not is_refusal(conflict.kind)]
     sent = f" ({count(outcome.waited, 'change')})" if outcome.waited else ""
     result = f"and everything is sent{sent}"
     if refused or outcome.status.only_paused:
@@ -164,7 +168,7 @@ def _lines(point: str, outcome: _Outcome, stranded: list[Cache]) -> list[str]:
     elif outcome.status.changes:
         lines += [f"made since then, {describe_backlog(outcome.status)}"]
     if outcome.open_files:
-        names = first_names([os.path.join(point, one[1:]) for one in outcome.open_files])
+        names = first_names([os.path.join(point, path[1:]) for path in outcome.open_files])
         lines += [f"close these files to send their writes: {on_one_line(names)}"]
     if conflicts:
         lines += [f"{count(len(conflicts), 'unresolved conflict')}:", *_table(point, conflicts)]
@@ -201,13 +205,13 @@ async def _plan(mount: MountClient) -> list[PlannedChange]:
 
 def _print_plan(mount_point: str, planned: list[PlannedChange], *, as_json: bool) -> None:
     if as_json:
-        print_json({"changes": [asdict(one) for one in planned]})
+        print_json({"changes": [asdict(change) for change in planned]})
         return
-    for one in planned:
-        what = on_one_line(one.what)
-        click.echo(f"{what}  (conflict: {one.conflict})" if one.conflict else what)
-    conflicts = sum(1 for one in planned if one.conflict)
-    size = format_size(sum(one.bytes for one in planned))
+    for change in planned:
+        what = on_one_line(change.what)
+        click.echo(f"{what}  (conflict: {change.conflict})" if change.conflict else what)
+    conflicts = sum(1 for change in planned if change.conflict)
+    size = format_size(sum(change.bytes for change in planned))
     click.echo(
         f"{count(len(planned), 'change')} would be sent ({size}), with"
         f" {count(conflicts, 'conflict')} expected; send them with: tidefs reconnect"

@@ -39,7 +39,7 @@ def list_(source: str, as_json: bool) -> None:
     if as_json:
         print_json({"disks": msgspec.to_builtins(found)})
     else:
-        print_lines(table([HEADING, *(_row(one) for one in found)]))
+        print_lines(table([HEADING, *(_row(report) for report in found)]))
 
 
 @disk.command("add", short_help="Add an empty directory as a disk, or use a failed disk again")
@@ -122,16 +122,16 @@ def remove(source: str, chunkserver: str, path: str, yes: bool) -> None:
     click.echo(DiskCommands(Target(source), chunkserver, path).remove(confirm_loss))
 
 
-def _row(one: DiskReport) -> list[str]:
-    used = one.total_bytes - one.free_bytes
+def _row(report: DiskReport) -> list[str]:
+    used = report.total_bytes - report.free_bytes
     cells = [
-        one.chunkserver or one.chunkserver_id,
-        one.host or "-",
-        one.path or "-",
-        one.state,
-        f"{100 * used // one.total_bytes} %" if one.total_bytes else "-",
-        format_size(one.total_bytes) if one.total_bytes else "-",
-        f"{one.chunks:,}" if one.total_bytes else "-",
-        one.cause,
+        report.chunkserver or report.chunkserver_id,
+        report.host or "-",
+        report.path or "-",
+        report.state,
+        f"{100 * used // report.total_bytes} %" if report.total_bytes else "-",
+        format_size(report.total_bytes) if report.total_bytes else "-",
+        f"{report.chunks:,}" if report.total_bytes else "-",
+        report.cause,
     ]
     return [on_one_line(cell) for cell in cells]

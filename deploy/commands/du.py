@@ -59,19 +59,19 @@ def du(paths: tuple[str, ...], depth: int, in_bytes: bool, as_json: bool) -> Non
     with the lowest inode number, which is usually the oldest.
     """
     results = [result for path in paths for result in _measure(path, depth)]
-    found = [one for one in results if isinstance(one, Usage)]
-    uncovered = [*dict.fromkeys(one for one in results if isinstance(one, NotCovered))]
+    found = [result for result in results if isinstance(result, Usage)]
+    uncovered = [*dict.fromkeys(result for result in results if isinstance(result, NotCovered))]
     if as_json:
-        rows = [one._replace(path=shown(one.path))._asdict() for one in found]
+        rows = [usage._replace(path=shown(usage.path))._asdict() for usage in found]
         print_json({"paths": rows} | json_keys(uncovered))
     elif found:
         heading = ["SPACE", "SIZE", "FILES", "DIRECTORIES", "PATH"]
-        print_lines(table([heading, *(_row(one, in_bytes) for one in found)]))
-        for one in uncovered:
-            echo(one.sentence())
-        if not all(one.exact for one in found):
+        print_lines(table([heading, *(_row(usage, in_bytes) for usage in found)]))
+        for omission in uncovered:
+            echo(omission.sentence())
+        if not all(usage.exact for usage in found):
             echo("the latest changes may be missing from these totals: try again in a few seconds")
-    failures = [one for one in results if isinstance(one, Failure)]
+    failures = [result for result in results if isinstance(result, Failure)]
     for failure in failures[:-1]:
         failure.show()
     if failures:
@@ -95,7 +95,10 @@ def _measure(path: str, depth: int) -> Iterator[Usage | NotCovered | Failure]:
             if omits_referrals and path == top:
                 yield from referrals_below(path, "du {path}")
             if depth:
-                pending += [(one, depth - 1) for one in sorted(_subdirectories(path), reverse=True)]
+                pending += [
+                    (subdirectory, depth - 1)
+                    for subdirectory in sorted(_subdirectories(path), reverse=True)
+                ]
         except OSError as error:
             yield Failure(Exit.FAILURE, f"{path}: {error.strerror}")
         except Failure as failure:
@@ -120,7 +123,7 @@ def _row(usage: Usage, in_bytes: bool) -> list[str]:
     sizes = (usage.occupied_bytes, usage.apparent_bytes)
     counts = (usage.files, usage.directories)
     return [
-        *(str(one) if in_bytes else format_size(one) for one in sizes),
-        *(str(one) if in_bytes else f"{one:,}" for one in counts),
+        *(str(size) if in_bytes else format_size(size) for size in sizes),
+        *(str(number) if in_bytes else f"{number:,}" for number in counts),
         on_one_line(shown(usage.path)),
     ]

@@ -69,16 +69,19 @@ def fsck(context: click.Context, source: str, read: bool, repair: bool, as_json:
 
 def _name_servers(report: Report, target: Target) -> None:
     """Replace the server ids in the report by server names."""
-    for one in report.findings + report.skipped:
-        one.thing, one.reason = target.with_names(one.thing), target.with_names(one.reason)
+    for finding in report.findings + report.skipped:
+        finding.thing, finding.reason = (
+            target.with_names(finding.thing),
+            target.with_names(finding.reason),
+        )
 
 
 def _lines(report: Report) -> list[str]:
     """Format the report as text."""
     lines = [f"{report.source}: {_verdict(report)}"]
-    lines += [f"  {one.sentence()}" for one in report.not_covered]
-    lines += [f"  not checked: {one.sentence()}" for one in report.skipped[:SHOWN_MAX]]
-    lines += [f"  {one.sentence()}" for one in report.findings[:SHOWN_MAX]]
+    lines += [f"  {omission.sentence()}" for omission in report.not_covered]
+    lines += [f"  not checked: {finding.sentence()}" for finding in report.skipped[:SHOWN_MAX]]
+    lines += [f"  {finding.sentence()}" for finding in report.findings[:SHOWN_MAX]]
     more = len(report.findings) - SHOWN_MAX
     if more > 0:
         lines.append(f"  and {more:,} more, which --json prints")
@@ -89,7 +92,7 @@ def _lines(report: Report) -> list[str]:
 
 
 def _verdict(report: Report) -> str:
-    wrong = sum(not one.repaired for one in report.findings)
+    wrong = sum(not finding.repaired for finding in report.findings)
     repaired = len(report.findings) - wrong
     parts = []
     if report.unavailable_files:

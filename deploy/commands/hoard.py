@@ -100,13 +100,15 @@ def list_all(mount_point: str, as_json: bool) -> None:
     """
     lines = with_mount(mount_point, _hoard_list)
     if as_json:
-        print_json({"hoard": [asdict(one) for one in lines]})
+        print_json({"hoard": [asdict(line) for line in lines]})
     elif not lines:
         click.echo(
             f"the hoard is empty; add a path with: tidefs hoard add {shell_word(mount_point)}/PATH"
         )
     else:
-        rows = [[str(one.priority), "yes" if one.recursive else "no", one.path] for one in lines]
+        rows = [
+            [str(line.priority), "yes" if line.recursive else "no", line.path] for line in lines
+        ]
         print_lines(table([["PRIORITY", "RECURSIVE", "PATH"], *rows]))
 
 
@@ -145,7 +147,9 @@ def _finish(mount_point: str, *, fetch: bool, as_json: bool) -> None:
     if found.trouble:
         raise Failure(Exit.FAILURE, f"{mount_point}: {found.trouble}")
     lines = with_mount(mount_point, _hoard_list) if found.referrals else []
-    below = [one.path for one in lines if any(_is_within(one.path, top) for top in found.referrals)]
+    below = [
+        line.path for line in lines if any(_is_within(line.path, top) for top in found.referrals)
+    ]
     missing += [f"{on_one_line(path)}: it is below a referral" for path in below]
     if as_json:
         fields = {**asdict(found), "missing": missing}
@@ -156,7 +160,7 @@ def _finish(mount_point: str, *, fetch: bool, as_json: bool) -> None:
         if fetch:
             size = format_size(found.fetched_bytes)
             click.echo(f"{count(found.fetched, 'file')} fetched ({size})")
-        left_out = [not_hoarded(on_one_line(one)) for one in found.referrals]
+        left_out = [not_hoarded(on_one_line(referral)) for referral in found.referrals]
         print_lines([*_lines(found, missing), *left_out])
         click.echo(_freshness(found, mount_point))
         if len(missing) > len(below) and not fetch:

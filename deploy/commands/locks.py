@@ -30,7 +30,7 @@ def locks(source: str, path: str | None, as_json: bool) -> None:
     """Print the locks. The exit code is 0 whether or not there are any."""
     reports = without_session(_target(source), lambda admin: admin.list_locks(path))
     if as_json:
-        rows = [as_json_fields(one, position="place") for one in reports]
+        rows = [as_json_fields(lock, position="place") for lock in reports]
         print_json({"locks": rows})
     else:
         print_lines(_lines(reports))
@@ -66,8 +66,8 @@ def _lines(reports: list[Lock]) -> list[str]:
     if not reports:
         return ["no locks"]
     heading = ["FILE", "LOCK", "MODE", "BYTES", "STATE", "TOKEN", "HOST", "PID", "SESSION"]
-    lines = table([heading, *(_row(one) for one in reports)])
-    if any(one.protected for one in reports):
+    lines = table([heading, *(_row(lock) for lock in reports)])
+    if any(lock.protected for lock in reports):
         lines.append(
             "protected: readers wait for the unreachable holder; `tidefs clients list` shows how"
             " long, and `tidefs clients evict` ends the wait, but fails that client's calls in"
@@ -76,24 +76,24 @@ def _lines(reports: list[Lock]) -> list[str]:
     return lines
 
 
-def _row(one: Lock) -> list[str]:
-    state = "held, silent" if one.silent else one.state
-    state += ", protected" if one.protected else ""
+def _row(lock: Lock) -> list[str]:
+    state = "held, silent" if lock.silent else lock.state
+    state += ", protected" if lock.protected else ""
     return [
-        " = ".join(one.paths) or f"inode {one.inode}",
-        one.kind,
-        one.mode,
-        _bytes(one),
-        f"waiting, position {one.position}" if one.position else state,
-        str(one.token) if one.token else "-",
-        one.host,
-        str(one.pid),
-        str(one.session),
+        " = ".join(lock.paths) or f"inode {lock.inode}",
+        lock.kind,
+        lock.mode,
+        _bytes(lock),
+        f"waiting, position {lock.position}" if lock.position else state,
+        str(lock.token) if lock.token else "-",
+        lock.host,
+        str(lock.pid),
+        str(lock.session),
     ]
 
 
-def _bytes(one: Lock) -> str:
+def _bytes(lock: Lock) -> str:
     """Format the byte range of a lock, with an inclusive end."""
-    if one.end is None:
-        return "all" if one.start == 0 else f"{one.start}-"
-    return f"{one.start}-{one.end - 1}"
+    if lock.end is None:
+        return "all" if lock.start == 0 else f"{lock.start}-"
+    return f"{lock.start}-{lock.end - 1}"

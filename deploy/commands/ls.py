@@ -78,7 +78,9 @@ def ls(
                 else:
                     lines = ["", f"{place}:"] if is_directory and len(urls) > 1 else []
                     lines = lines if command.successes else lines[1:]
-                    lines += _long(entries) if is_long else [name_of(one.name) for one in entries]
+                    lines += (
+                        _long(entries) if is_long else [name_of(entry.name) for entry in entries]
+                    )
                     write_output(os.fsencode("".join(f"{line}\n" for line in lines)))
                 command.successes += 1
         if as_json:
@@ -96,11 +98,12 @@ def _entries(place: StorePath, *, detailed: bool) -> tuple[list[ListingLine], bo
     if is_directory:
         listed = repeated_after_moves(lambda: list(fs.scandir(path)))
         found = [
-            ListingLine(one.name, one.path, one.stat() if detailed else None) for one in listed
+            ListingLine(entry.name, entry.path, entry.stat() if detailed else None)
+            for entry in listed
         ]
     else:
         found = [ListingLine(os.path.basename(path), path, own if detailed else None)]
-    return sorted(_with_targets(fs, found), key=lambda one: os.fsencode(one.name)), is_directory
+    return sorted(_with_targets(fs, found), key=lambda entry: os.fsencode(entry.name)), is_directory
 
 
 def _with_targets(fs: FileSystem, entries: list[ListingLine]) -> Iterator[ListingLine]:
@@ -133,21 +136,22 @@ def _as_json(entry: ListingLine) -> dict[str, Any]:
 
 def _long(entries: list[ListingLine]) -> list[str]:
     """The names are appended to the table, which would strip their final spaces."""
-    found = [one.status for one in entries if one.status is not None]
-    width = max((len(str(one.st_size)) for one in found), default=0)
+    found = [entry.status for entry in entries if entry.status is not None]
+    width = max((len(str(status.st_size)) for status in found), default=0)
     rows = [
         [
-            stat.filemode(one.st_mode),
-            str(one.st_nlink),
-            *owner_names(one.st_uid, one.st_gid),
-            str(one.st_size).rjust(width),
-            time.strftime("%Y-%m-%d %H:%M", time.localtime(one.st_mtime_ns // NS_PER_S)),
+            stat.filemode(status.st_mode),
+            str(status.st_nlink),
+            *owner_names(status.st_uid, status.st_gid),
+            str(status.st_size).rjust(width),
+            time.strftime("%Y-%m-%d %H:%M", time.localtime(status.st_mtime_ns // NS_PER_S)),
         ]
-        for one in found
+        for status in found
     ]
     return [
-        f"{line}  {_escaped(one.name)}" + (f" -> {_escaped(one.target)}" if one.target else "")
-        for line, one in zip(table(rows), entries, strict=True)
+        f"{line}  {_escaped(entry.name)}"
+        + (f" -> {_escaped(entry.target)}" if entry.target else "")
+        for line, entry in zip(table(rows), entries, strict=True)
     ]
 
 

@@ -80,9 +80,9 @@ def stop(source: str, servers: tuple[str, ...]) -> None:
     """
     target = Target(source)
     ended = admin.stop(target, servers)
-    for one in ended:
-        state = "" if one.is_up else "; the server is still down"
-        click.echo(f"the maintenance of {admin.title(target, one)} has ended{state}")
+    for window in ended:
+        state = "" if window.is_up else "; the server is still down"
+        click.echo(f"the maintenance of {admin.title(target, window)} has ended{state}")
     if not ended:
         click.echo(f"{'none of these servers' if servers else 'no server'} is in maintenance")
 
@@ -98,32 +98,32 @@ def list_(source: str, as_json: bool) -> None:
     target = Target(source)
     found = admin.in_maintenance(target)
     if as_json:
-        print_json({"maintenance": [_fields(target, one) for one in found]})
+        print_json({"maintenance": [_fields(target, window) for window in found]})
     else:
         _show(target, found)
 
 
-def _fields(target: Target, one: ServerWindow) -> dict[str, str | int]:
+def _fields(target: Target, window: ServerWindow) -> dict[str, str | int]:
     return {
-        "role": one.role,
-        "name": admin.name_of(target, one),
-        "id": server_name(ServerId(one.server)),
-        "host": one.host,
-        "state": "up" if one.is_up else "down",
-        "remaining_s": _remaining_s(one),
+        "role": window.role,
+        "name": admin.name_of(target, window),
+        "id": server_name(ServerId(window.server)),
+        "host": window.host,
+        "state": "up" if window.is_up else "down",
+        "remaining_s": _remaining_s(window),
     }
 
 
-def _remaining_s(one: ServerWindow) -> int:
-    return -(-one.remaining_ms // 1000)
+def _remaining_s(window: ServerWindow) -> int:
+    return -(-window.remaining_ms // 1000)
 
 
 def _show(target: Target, found: list[ServerWindow]) -> None:
-    rows = [_row(target, one) for one in found]
+    rows = [_row(target, window) for window in found]
     click.echo("\n".join(table([HEADING, *rows])) if rows else "no server is in maintenance")
 
 
-def _row(target: Target, one: ServerWindow) -> list[str]:
-    *texts, _ = _fields(target, one).values()
-    remaining = format_clock(_remaining_s(one), with_hours=True)
+def _row(target: Target, window: ServerWindow) -> list[str]:
+    *texts, _ = _fields(target, window).values()
+    remaining = format_clock(_remaining_s(window), with_hours=True)
     return [*(on_one_line(str(text)) or "-" for text in texts), remaining]

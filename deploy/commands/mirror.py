@@ -121,7 +121,7 @@ def service_arguments(words: Sequence[str]) -> tuple[Path | None, list[str]]:
     given = _parsed_for_service(words)
     if given["overwrite"] or not given["every_ms"]:
         raise click.UsageError("the service needs --every, and cannot have --overwrite")
-    if any(split_token(given[one])[0] for one in ("source", "target")):
+    if any(split_token(given[side])[0] for side in ("source", "target")):
         raise click.UsageError("a unit file is public: use the token for one round, then omit it")
     source, target = Target(given["source"]), Target(given["target"])
     return None if target.cluster is None else target.cluster.directory, [
@@ -158,14 +158,14 @@ def status(target: str, as_json: bool) -> None:
         print_json({"volumes": [*map(as_json_fields, found)], "findings": findings})
         return
     rows = [["VOLUME", "STATE", "LAG", "SNAPSHOT"]]
-    for one in found:
-        lag = "-" if one.lag_s is None else format_clock(one.lag_s, with_hours=True)
-        rows.append([one.volume, one.state, lag, one.snapshot or "-"])
+    for volume in found:
+        lag = "-" if volume.lag_s is None else format_clock(volume.lag_s, with_hours=True)
+        rows.append([volume.volume, volume.state, lag, volume.snapshot or "-"])
     print_lines([*table(rows), *findings])
-    for one in found:
-        for name in one.retained:
+    for volume in found:
+        for name in volume.retained:
             click.echo(
-                f"volume {one.volume}: the snapshot {name} may have data that the source lacks"
+                f"volume {volume.volume}: the snapshot {name} may have data that the source lacks"
             )
 
 

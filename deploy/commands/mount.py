@@ -449,7 +449,7 @@ def _naming_unsent_work(options: MountOptions, point: str) -> Iterator[None]:
     try:
         yield
     except (Failure, TideError) as error:
-        lines = notices(one for one in caches(options.cache_directory) if one.point == point)
+        lines = notices(cache for cache in caches(options.cache_directory) if cache.point == point)
         if not lines:
             raise
         failure = failure_of(error)

@@ -100,32 +100,32 @@ def list_(source: str, volume: str, as_json: bool) -> None:
     """
     found = with_session(Target(source), lambda admin: admin.list_quotas(volume))
     if as_json:
-        listed = {"volume": volume, "quotas": [as_json_fields(one) for one in found]}
+        listed = {"volume": volume, "quotas": [as_json_fields(report) for report in found]}
         print_json(listed)
     else:
         print_lines(table([HEADING, *map(_row, found)]))
 
 
-def _sentence(one: Quota, volume: str) -> str:
-    who = f"{one.kind} {one.name or one.id} in volume {volume}"
-    limits = [f"{format_size(one.stored_bytes)} of {format_size(one.bytes_max)}"]
-    limits = limits if one.bytes_max else []
-    if one.inodes_max:
-        limits.append(f"{one.inodes:,} of {one.inodes_max:,} files")
+def _sentence(report: Quota, volume: str) -> str:
+    who = f"{report.kind} {report.name or report.id} in volume {volume}"
+    limits = [f"{format_size(report.stored_bytes)} of {format_size(report.bytes_max)}"]
+    limits = limits if report.bytes_max else []
+    if report.inodes_max:
+        limits.append(f"{report.inodes:,} of {report.inodes_max:,} files")
     if not limits:
         return f"{who} has no quota"
-    is_over = 0 < one.bytes_max < one.stored_bytes or 0 < one.inodes_max < one.inodes
+    is_over = 0 < report.bytes_max < report.stored_bytes or 0 < report.inodes_max < report.inodes
     warning = ": the usage exceeds the quota, and cannot grow" if is_over else ""
     return f"{who} uses {' and '.join(limits)}{warning}"
 
 
-def _row(one: Quota) -> list[str]:
+def _row(report: Quota) -> list[str]:
     return [
-        one.kind,
-        one.name or "-",
-        str(one.id),
-        format_size(one.stored_bytes),
-        format_size(one.bytes_max) if one.bytes_max else "-",
-        f"{one.inodes:,}",
-        f"{one.inodes_max:,}" if one.inodes_max else "-",
+        report.kind,
+        report.name or "-",
+        str(report.id),
+        format_size(report.stored_bytes),
+        format_size(report.bytes_max) if report.bytes_max else "-",
+        f"{report.inodes:,}",
+        f"{report.inodes_max:,}" if report.inodes_max else "-",
     ]

@@ -105,10 +105,12 @@ def reinvite(source: str, name: str, ids: tuple[str, ...], has_metaserver: bool)
     """
     if name == "NAME":
         raise click.UsageError("replace NAME by a name for that machine, such as its host name")
-    for one in ids:
-        if not re.fullmatch("[0-7][0-9a-f]{15}", one):
-            raise click.UsageError(f"{one!r} is not the id of a server: 16 hexadecimal digits")
-    servers = [(CHUNKSERVER, int(one, 16)) for one in ids]
+    for server_id in ids:
+        if not re.fullmatch("[0-7][0-9a-f]{15}", server_id):
+            raise click.UsageError(
+                f"{server_id!r} is not the id of a server: 16 hexadecimal digits"
+            )
+    servers = [(CHUNKSERVER, int(server_id, 16)) for server_id in ids]
     if has_metaserver:
         servers.append((METASERVER, new_server_id()))
     if not servers:

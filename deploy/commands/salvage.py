@@ -62,7 +62,7 @@ def salvage(
     if discard and (cache is None or destination is not None):
         raise Failure(Exit.USAGE, "--discard needs CACHE and no DESTINATION: export first")
     found = survey(None if cache is None else _directories(cache), reads_mounted=True)
-    found = [one for one in found if one.needs_attention]
+    found = [surveyed for surveyed in found if surveyed.needs_attention]
     if discard:
         _discard(found, yes=yes, as_json=as_json)
         return
@@ -72,7 +72,7 @@ def salvage(
     if not found:
         raise Failure(Exit.FAILURE, f"{_nothing_in(cache)}: nothing was exported")
     if len(found) > 1:
-        names = ", ".join(on_one_line(str(one.directory)) for one in found)
+        names = ", ".join(on_one_line(str(surveyed.directory)) for surveyed in found)
         raise Failure(Exit.USAGE, f"{cache} has several caches: name one of {names}")
     _export(found[0], destination, as_json=as_json)
 
@@ -82,7 +82,9 @@ def _directories(text: str) -> list[Path]:
     may hang."""
     check_answers(text)
     point, mount = mountinfo.find(text)
-    if directories := [one.directory for one in survey(all_directories()) if one.point == point]:
+    if directories := [
+        surveyed.directory for surveyed in survey(all_directories()) if surveyed.point == point
+    ]:
         return directories
     if mount is not None and mount.is_tidefs:
         if mount.owner == os.geteuid():
@@ -120,44 +122,48 @@ def _print_list(found: list[Cache], cache: str | None, *, as_json: bool) -> None
         return
     rows = [
         [
-            one.point or "(Python API)",
-            "yes" if one.is_mounted else "no",
-            on_one_line(", ".join(one.phrases)),
-            str(one.directory),
+            surveyed.point or "(Python API)",
+            "yes" if surveyed.is_mounted else "no",
+            on_one_line(", ".join(surveyed.phrases)),
+            str(surveyed.directory),
         ]
-        for one in found
+        for surveyed in found
     ]
     heading = ["MOUNT POINT", "MOUNTED", "CONTENT", "CACHE"]
     print_lines(table([heading, *([*map(on_one_line, row)] for row in rows)]))
-    record = [change for one in found for change in one.record]
+    record = [change for surveyed in found for change in surveyed.record]
     if record and cache is None:
         click.echo("list the changes and their remedies with: tidefs salvage CACHE")
     elif record:
         print_lines([*unsent_work.record_lines(record), ""])
-    if any(one.has_work for one in found):
+    if any(surveyed.has_work for surveyed in found):
         click.echo("export one with: tidefs salvage CACHE DESTINATION")
-    if any(one.has_discardable for one in found):
+    if any(surveyed.has_discardable for surveyed in found):
         click.echo("clear its record with: tidefs salvage --discard CACHE")
 
 
 def _discard(found: list[Cache], *, yes: bool, as_json: bool) -> None:
     """Empty the quarantines. What a mount saves during the confirmation is retained, and so is the
     only durable copy of data that waits to be stored."""
-    chosen = [one for one in found if one.has_discardable]
+    chosen = [cache for cache in found if cache.has_discardable]
     if found and not chosen:
         notices = on_one_line("; ".join(found[0].notices))
         raise Failure(Exit.FAILURE, f"nothing was discarded: {notices}")
-    files = [(one, name) for one in chosen for name in _discardable_names(one)]
-    lines = [on_one_line(f"{_discardable(one)} in {one.directory}") for one in chosen]
+    files = [(cache, name) for cache in chosen for name in _discardable_names(cache)]
+    lines = [on_one_line(f"{_discardable(cache)} in {cache.directory}") for cache in chosen]
     if chosen:
         warnings = [
             f"This deletes the record of {line}."
-            + (" No server has the saved data." if one.losses or one.kept else " No file changes.")
-            for one, line in zip(chosen, lines, strict=True)
+            + (
+                " No server has the saved data."
+                if cache.losses or cache.kept
+                else " No file changes."
+            )
+            for cache, line in zip(chosen, lines, strict=True)
         ]
         confirm(warnings, yes=yes)
-    for one, name in files:
-        RealDisk(str(one.directory / QUARANTINE)).remove(name)
+    for cache, name in files:
+        RealDisk(str(cache.directory / QUARANTINE)).remove(name)
     if as_json:
         print_json({"discarded": unsent_work.as_json(chosen)})
     else:
@@ -207,7 +213,7 @@ def _export(cache: Cache, destination: Path, *, as_json: bool) -> None:
                 f" {LIST.decode()} lists the bytes that are present"
             )
     if export.problems:
-        problems = "".join(f"\n  {on_one_line(one)}" for one in export.problems)
+        problems = "".join(f"\n  {on_one_line(problem)}" for problem in export.problems)
         raise Failure(Exit.PARTIAL, f"the export may be incomplete:{problems}")
 
 

@@ -334,7 +334,7 @@ def _modes(given: Sequence[str], tests: Sequence[Litmus], is_temporary: bool) ->
         return selected("--modes", "mode", names, MODES)
     needed = {*SEMANTICS}
     for test in tests:
-        expected = {mode for mode, one in test.guarantees.items() if one.allowed}
+        expected = {mode for mode, guarantee in test.guarantees.items() if guarantee.allowed}
         if len(test.guarantees) == 1:
             needed.update(test.guarantees)
         elif expected != MODES.keys():
@@ -401,6 +401,6 @@ def _json(results: Sequence[Result], wanted: Selection) -> str:
     document: dict[str, object] = {"results": as_json(results), "notes": wanted.notes}
     if wanted.paths:
         fit = fit_of(results)
-        ruled_out = {name: one._asdict() for name, one in fit.ruled_out.items()}
+        ruled_out = {name: objection._asdict() for name, objection in fit.ruled_out.items()}
         document |= {"fits": fit.fits, "ruled_out": ruled_out, "missing": fit.missing}
     return json.dumps(document, indent=2)

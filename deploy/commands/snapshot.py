@@ -69,8 +69,10 @@ def list_(source: str, as_json: bool) -> None:
         _list_cluster(*_of_cluster(subject.source), as_json)
         return
     found, path = mounted.with_space(subject), str(subject.path)
-    listed = [snapshot_of(one, path) for one in found.snapshots]
-    _list_directory(path, listed, [schedule_of(one, path) for one in found.schedules], as_json)
+    listed = [snapshot_of(entry, path) for entry in found.snapshots]
+    _list_directory(
+        path, listed, [schedule_of(schedule, path) for schedule in found.schedules], as_json
+    )
 
 
 def _of_cluster(source: str) -> tuple[list[Snapshot], list[Schedule]]:
@@ -89,7 +91,7 @@ def _list_directory(
 ) -> None:
     schedule = next(iter(schedules), Schedule(path, 0, 0, 0, ""))
     if as_json:
-        rows = [_snapshot_json(one) for one in listed]
+        rows = [_snapshot_json(entry) for entry in listed]
         print_json({"snapshots": rows, **_schedule_json(schedule)})
         return
     if listed:
@@ -108,39 +110,46 @@ def _list_cluster(listed: list[Snapshot], schedules: list[Schedule], as_json: bo
     listed, schedules = sorted(listed, key=_where), sorted(schedules, key=_where)
     if as_json:
         fields = {
-            "snapshots": [{"path": _where(one), **_snapshot_json(one)} for one in listed],
-            "schedules": [{"path": _where(one), **_schedule_json(one)} for one in schedules],
+            "snapshots": [{"path": _where(entry), **_snapshot_json(entry)} for entry in listed],
+            "schedules": [
+                {"path": _where(schedule), **_schedule_json(schedule)} for schedule in schedules
+            ],
         }
         print_json(fields)
         return
     if listed:
-        rows = [[on_one_line(_where(one)), *_cells(one)] for one in listed]
+        rows = [[on_one_line(_where(entry)), *_cells(entry)] for entry in listed]
         print_lines(table([["PATH", *_HEADING], *rows]))
     else:
         click.echo("the cluster has no snapshots; create one:  tidefs snapshot create PATH")
     if schedules:
         rows = [
-            [on_one_line(_where(one)), str(one.hourly), str(one.daily), one.problem]
-            for one in schedules
+            [
+                on_one_line(_where(schedule)),
+                str(schedule.hourly),
+                str(schedule.daily),
+                schedule.problem,
+            ]
+            for schedule in schedules
         ]
         print_lines(["", *table([["SCHEDULE OF", "HOURLY", "DAILY", "PROBLEM"], *rows])])
 
 
-def _where(one: Snapshot | Schedule) -> str:
-    return one.path or f"(inode {one.inode})"
+def _where(entry: Snapshot | Schedule) -> str:
+    return entry.path or f"(inode {entry.inode})"
 
 
-def _cells(one: Snapshot) -> list[str]:
-    space = "-" if one.held_bytes is None else format_size(one.held_bytes)
-    return [on_one_line(one.name), _date(one.created_ns), space]
+def _cells(entry: Snapshot) -> list[str]:
+    space = "-" if entry.held_bytes is None else format_size(entry.held_bytes)
+    return [on_one_line(entry.name), _date(entry.created_ns), space]
 
 
-def _snapshot_json(one: Snapshot) -> dict[str, object]:
-    return {"name": one.name, "made": one.created_ns / 10**9, "held_bytes": one.held_bytes}
+def _snapshot_json(entry: Snapshot) -> dict[str, object]:
+    return {"name": entry.name, "made": entry.created_ns / 10**9, "held_bytes": entry.held_bytes}
 
 
-def _schedule_json(one: Schedule) -> dict[str, object]:
-    return {"hourly": one.hourly, "daily": one.daily, "problem": one.problem}
+def _schedule_json(schedule: Schedule) -> dict[str, object]:
+    return {"hourly": schedule.hourly, "daily": schedule.daily, "problem": schedule.problem}
 
 
 @snapshot.command()

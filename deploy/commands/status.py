@@ -48,7 +48,7 @@ def status(context: click.Context, source: str, as_json: bool, as_metrics: bool)
         print_json(fields)
     else:
         access = _access(target, answers=exit_code in (Exit.OK, Exit.FAILURE))
-        shown = [one.mount_point for one in report.mounts if one.connection]
+        shown = [mount.mount_point for mount in report.mounts if mount.connection]
         notices = unsent_work.notices(caches, except_mounted=shown)
         print_lines([*_offline_lines(report, target.mount_point), *_lines(report, access, notices)])
     context.exit(exit_code)
@@ -58,9 +58,9 @@ def _print_metrics(target: Target) -> Exit:
     """Print the metrics, which also report the members that do not answer."""
     members = target.run(lambda observer: metrics.collect(target, observer))
     click.echo(metrics.prometheus_text(members), nl=False)
-    for warning in filter(None, (one.warning for one in members)):
+    for warning in filter(None, (member.warning for member in members)):
         click.echo(warning, err=True)
-    answered = any(one.values is not None for one in members)
+    answered = any(member.values is not None for member in members)
     return Exit.OK if answered else Exit.UNREACHABLE
 
 
@@ -141,9 +141,15 @@ def _lines(report: Status, access: str, notices: list[str]) -> list[str]:
         lines += ["", *table([heading, *(_row(server) for server in report.servers)])]
     if report.member_clusters:
         rows = [
-            [cluster.source, cluster.state, one.path or "-", one.member_volume, one.state]
+            [
+                cluster.source,
+                cluster.state,
+                referral.path or "-",
+                referral.member_volume,
+                referral.state,
+            ]
             for cluster in report.member_clusters
-            for one in cluster.referrals
+            for referral in cluster.referrals
         ]
         heading = ["MEMBER CLUSTER", "HEALTH", "REFERRAL", "VOLUME", "STATE"]
         lines += ["", *table([heading, *([*map(on_one_line, row)] for row in rows)])]

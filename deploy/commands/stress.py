@@ -68,7 +68,9 @@ def _listing(title: str, summaries: dict[str, str]) -> str:
     the faults that --fault names. SOURCE is {HELP}.
 
     The exit code is 1 if a guarantee was violated, and 8 if a check could not finish.""",
-    epilog=_listing("Workloads:", {name: one.summary for name, one in catalogue.WORKLOADS.items()})
+    epilog=_listing(
+        "Workloads:", {name: workload.summary for name, workload in catalogue.WORKLOADS.items()}
+    )
     + "\n\n"
     + _listing("Faults:", faults.FAULTS),
 )

@@ -129,8 +129,8 @@ def lines(source: str, interval: Interval, height: int | None = None) -> list[st
         text.append("the leader has changed: a part of the interval was not measured")
     if not interval.rows:
         return [*text, "no client is active"]
-    clients = [[*_client(one), *_rates(one)] for one in report["clients"]]
-    volumes = [[on_one_line(one["volume"] or "-"), *_rates(one)] for one in report["volumes"]]
+    clients = [[*_client(rates), *_rates(rates)] for rates in report["clients"]]
+    volumes = [[on_one_line(rates["volume"] or "-"), *_rates(rates)] for rates in report["volumes"]]
     if height is not None:
         free = max(4, height - len(text) - 4)  # each table has an empty line and a heading
         volumes = _first(volumes, max(free // 2, free - len(clients)))
@@ -150,20 +150,20 @@ def _first(rows: list[list[str]], most: int) -> list[list[str]]:
     return [*rows[: most - 1], [f"({len(rows) - most + 1:,} more)", *[""] * (len(rows[0]) - 1)]]
 
 
-def _client(one: Rates) -> list[str]:
-    if one["session"] is None:
+def _client(rates: Rates) -> list[str]:
+    if rates["session"] is None:
         return ["(others)", "-"]
-    return [on_one_line(one["host"]) or "-", str(one["session"])]
+    return [on_one_line(rates["host"]) or "-", str(rates["session"])]
 
 
-def _rates(one: Rates) -> list[str]:
+def _rates(rates: Rates) -> list[str]:
     return [
-        _operations(one["metadata_ops_per_s"]),
-        _latency(one["metadata_latency_ms"]),
-        _operations(one["data_ops_per_s"]),
-        _latency(one["data_latency_ms"]),
-        format_size(one["read_bytes_per_s"]),
-        format_size(one["written_bytes_per_s"]),
+        _operations(rates["metadata_ops_per_s"]),
+        _latency(rates["metadata_latency_ms"]),
+        _operations(rates["data_ops_per_s"]),
+        _latency(rates["data_latency_ms"]),
+        format_size(rates["read_bytes_per_s"]),
+        format_size(rates["written_bytes_per_s"]),
     ]
 
 

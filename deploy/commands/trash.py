@@ -42,7 +42,7 @@ def list_(path: Path, as_json: bool) -> None:
     with _os_errors("the trash cannot be read"):
         entries = listing(MOUNT, _search(resolved(path))).entries
     if as_json:
-        print_json({"deleted": [_row(one) for one in entries]})
+        print_json({"deleted": [_row(entry) for entry in entries]})
     elif entries:
         heading = ["DELETED", "SIZE", "PATH", "IN THE TRASH"]
         print_lines(table([heading, *map(_cells, entries)]))
@@ -134,23 +134,23 @@ def _search(path: Path) -> Found:
     return found
 
 
-def _row(one: TrashEntry) -> dict[str, object]:
+def _row(entry: TrashEntry) -> dict[str, object]:
     return {
-        "path": shown(one.path),
-        "in_trash": shown(one.in_trash),
-        "deleted_ns": one.deleted_ns,
-        "directory": one.directory,
-        "replaced": one.replaced,
-        "bytes": one.size_bytes,
+        "path": shown(entry.path),
+        "in_trash": shown(entry.in_trash),
+        "deleted_ns": entry.deleted_ns,
+        "directory": entry.directory,
+        "replaced": entry.replaced,
+        "bytes": entry.size_bytes,
     }
 
 
-def _cells(one: TrashEntry) -> list[str]:
+def _cells(entry: TrashEntry) -> list[str]:
     return [
-        time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(one.deleted_ns // 10**9)),
-        "-" if one.directory else format_size(one.size_bytes),
-        on_one_line(shown(one.path)) + "/" * one.directory,
-        on_one_line(shown(one.in_trash)),
+        time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(entry.deleted_ns // 10**9)),
+        "-" if entry.directory else format_size(entry.size_bytes),
+        on_one_line(shown(entry.path)) + "/" * entry.directory,
+        on_one_line(shown(entry.in_trash)),
     ]
 
 

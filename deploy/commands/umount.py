@@ -66,12 +66,16 @@ def umount(mount_point: str, lazy: bool) -> None:
     except TideError as error:
         if error.code is Code.INVALID:
             raise Failure(Exit.FAILURE, error.detail) from None
-        for line in notices(one for one in caches() if one.point == point and one.has_discardable):
+        for line in notices(
+            cache for cache in caches() if cache.point == point and cache.has_discardable
+        ):
             echo(line)
         raise
     if was_dead:
         echo(f"warning: the process of {point} had ended: changes that were not synced may be lost")
-    unreported = [one for one in caches() if one.point != point or one.backlog not in reported]
+    unreported = [
+        cache for cache in caches() if cache.point != point or cache.backlog not in reported
+    ]
     for line in notices(unreported):
         echo(line)
     if others:

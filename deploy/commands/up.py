@@ -143,7 +143,7 @@ def up(
 def _remove_disk(cluster: Cluster, name: str, path: str) -> bool:
     """Remove a replaced disk, unless the cluster may need it. Return whether it was removed."""
     target = Target(str(cluster.directory))
-    (server,) = (one.server for one in cluster.file.members if one.name == name)
+    (server,) = (member.server for member in cluster.file.members if member.name == name)
     try:
         wait_detected(target, [server], up=True)
         call_leader(target, ChangeDisk(server, REMOVE, path))

@@ -206,16 +206,16 @@ def list_(source: str, as_json: bool) -> None:
     """
     found = with_session(Target(source), lambda admin: admin.list_volumes())
     if as_json:
-        rows = [as_json_fields(one, replicas="copies") for one in found]
+        rows = [as_json_fields(report, replicas="copies") for report in found]
         for row in rows:
             del row["inode"]  # only the library reports it
-            if all(one.state == "active" for one in found):
+            if all(report.state == "active" for report in found):
                 del row["state"], row["member_cluster"], row["member_volume"]
-            if all(one.role == "active" for one in found):
+            if all(report.role == "active" for report in found):
                 del row["role"]
         print_json({"volumes": rows})
     else:
-        print_lines(table([HEADING, *(_row(one) for one in found)]))
+        print_lines(table([HEADING, *(_row(report) for report in found)]))
 
 
 @volume.command(
@@ -482,25 +482,25 @@ def _change(source: str, name: str, settings: dict[str, Any]) -> None:
     click.echo(_sentence(changed))
 
 
-def _sentence(one: Volume) -> str:
-    where = f"at {one.path}" if one.path else "in no directory"
-    quota = f", {format_size(one.bytes_max)} at most" if one.bytes_max else ""
-    return f"volume {one.name} {where}{quota}"
+def _sentence(report: Volume) -> str:
+    where = f"at {report.path}" if report.path else "in no directory"
+    quota = f", {format_size(report.bytes_max)} at most" if report.bytes_max else ""
+    return f"volume {report.name} {where}{quota}"
 
 
-def _row(one: Volume) -> list[str]:
-    where = (one.path or "nowhere") if one.path_known else "-"
-    if one.state == "referral":
-        leads = f"{where} (referral to volume {one.member_volume} of {one.member_cluster})"
-        return [one.name, *["-"] * (len(HEADING) - 2), leads]
-    where += _NOTES.get(one.state) or _NOTES.get(one.role, "")
+def _row(report: Volume) -> list[str]:
+    where = (report.path or "nowhere") if report.path_known else "-"
+    if report.state == "referral":
+        leads = f"{where} (referral to volume {report.member_volume} of {report.member_cluster})"
+        return [report.name, *["-"] * (len(HEADING) - 2), leads]
+    where += _NOTES.get(report.state) or _NOTES.get(report.role, "")
     return [
-        one.name,
-        format_size(one.stored_bytes),
-        format_size(one.bytes_max) if one.bytes_max else "-",
-        f"{one.inodes:,}",
-        f"{one.inodes_max:,}" if one.inodes_max else "-",
-        str(one.replicas or "-"),
-        one.mode or "-",
-        "being deleted" if one.removed else where,
+        report.name,
+        format_size(report.stored_bytes),
+        format_size(report.bytes_max) if report.bytes_max else "-",
+        f"{report.inodes:,}",
+        f"{report.inodes_max:,}" if report.inodes_max else "-",
+        str(report.replicas or "-"),
+        report.mode or "-",
+        "being deleted" if report.removed else where,
     ]

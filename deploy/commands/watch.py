@@ -132,8 +132,8 @@ async def _print_events(established: Watch, *, as_json: bool) -> None:
             await trio.sleep(RETRY_S)
             continue
         is_waiting = False
-        wanted = [one for one in events if not name or name in (one.path, one.old_path)]
-        text = "".join(f"{_json(one) if as_json else _line(one)}\n" for one in wanted)
+        wanted = [event for event in events if not name or name in (event.path, event.old_path)]
+        text = "".join(f"{_json(event) if as_json else _line(event)}\n" for event in wanted)
         # A thread, so that a slow consumer blocks neither the session nor the signals.
         if text and not await trio.to_thread.run_sync(_write, text, abandon_on_cancel=True):
             return

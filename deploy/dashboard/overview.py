@@ -138,7 +138,7 @@ class Overview:
             self._samples.append((now_s, rates))
             while self._samples[0][0] < now_s - HISTORY_S:
                 self._samples.popleft()
-            series = {name: [one.get(name) for _, one in self._samples] for name in rates}
+            series = {name: [sample.get(name) for _, sample in self._samples] for name in rates}
             times = [time_s for time_s, _ in self._samples]
             feed.publish({"times": times, "series": series})
 
@@ -150,12 +150,15 @@ class Overview:
 def _by_domain(status: Status, listed: Chunkservers | None) -> dict[str, Any]:
     """The chunkservers, each with its failure domain if the leader has listed the labels."""
     label = listed.domain_label if listed else ""
-    details = {server_name(ServerId(one.server)): one for one in (listed.servers if listed else ())}
+    details = {
+        server_name(ServerId(chunkserver.server)): chunkserver
+        for chunkserver in (listed.servers if listed else ())
+    }
     chunkservers = []
     for server in status.servers:
         if server.role == CHUNKSERVER:
-            one = details.get(server.id)
-            domain = value_of(one.labels, label) if one else ""
-            state = state_of(one) if one and server.state == "up" else server.state
+            chunkserver = details.get(server.id)
+            domain = value_of(chunkserver.labels, label) if chunkserver else ""
+            state = state_of(chunkserver) if chunkserver and server.state == "up" else server.state
             chunkservers.append(vars(server) | {"domain": domain, "state": state})
     return {"domain_label": label, "chunkservers": chunkservers}

@@ -71,8 +71,8 @@ def _topic(topic: Topic) -> dict[str, Any]:
     results = {mode: Result(TESTS[topic.test], mode, mode, []) for mode in SEMANTICS}
     sequential = results[STRICT].guarantee.allowed
     allowed = {
-        mode: {"text": expected(one), "differs": not one.guarantee.allowed <= sequential}
-        for mode, one in results.items()
+        mode: {"text": expected(result), "differs": not result.guarantee.allowed <= sequential}
+        for mode, result in results.items()
     }
     return topic._asdict() | {"is_cost": topic is COST, "allowed": allowed}
 
@@ -133,8 +133,8 @@ class Runs:
             with scope, library_errors():
                 options = ["--only", test, "--modes", ",".join(modes)] if test else []
                 figures: dict[str, dict[str, Any]] = {}
-                for one in await run_litmus(options, lambda line: self._update(message=line)):
-                    figures.setdefault(one["test"], {})[one["mode"]] = _figure(one)
+                for result in await run_litmus(options, lambda line: self._update(message=line)):
+                    figures.setdefault(result["test"], {})[result["mode"]] = _figure(result)
                 found = {"results": figures[test]} if test else {"lesson": figures}
                 outcome = {"state": "done", **found}
         except (OSError, ValueError) as error:

@@ -77,6 +77,6 @@ def _shut_down_sockets(address: tuple[str, int]) -> None:
         with contextlib.suppress(OSError):
             if not os.readlink(f"/proc/self/fd/{name}").startswith("socket:"):
                 continue
-            with socket.socket(fileno=os.dup(int(name))) as one:
-                if one.getsockname() == address and one.getpeername():
-                    one.shutdown(socket.SHUT_RDWR)
+            with socket.socket(fileno=os.dup(int(name))) as connection:
+                if connection.getsockname() == address and connection.getpeername():
+                    connection.shutdown(socket.SHUT_RDWR)

@@ -82,17 +82,17 @@ def routes(context: Context) -> list[Route]:
 
         return post(f"/api/volumes/{name}", handle)
 
-    async def create(one: _Creation) -> Any:
-        path, options = one.path, one.options()
-        return await admin.create_volume(one.name, path=path, detached=one.detached, **options)
+    async def create(form: _Creation) -> Any:
+        path, options = form.path, form.options()
+        return await admin.create_volume(form.name, path=path, detached=form.detached, **options)
 
-    async def set_retention(one: _Retention) -> None:
-        duration_ms = 0 if one.duration == "0" else _parsed(parse_duration, one.duration)
-        await admin.set_trash_retention(one.name, -(-duration_ms // 1000))
+    async def set_retention(form: _Retention) -> None:
+        duration_ms = 0 if form.duration == "0" else _parsed(parse_duration, form.duration)
+        await admin.set_trash_retention(form.name, -(-duration_ms // 1000))
 
-    async def set_quota(one: _Quota) -> Any:
-        limits = {"bytes_max": _bytes_max(one.size), "inodes_max": one.inodes_max}
-        return await admin.set_quota(one.name, **{one.kind: one.owner}, **limits)
+    async def set_quota(form: _Quota) -> Any:
+        limits = {"bytes_max": _bytes_max(form.size), "inodes_max": form.inodes_max}
+        return await admin.set_quota(form.name, **{form.kind: form.owner}, **limits)
 
     async def modes(request: Request) -> list[str]:
         return list(MODES)
@@ -100,9 +100,9 @@ def routes(context: Context) -> list[Route]:
     return [
         get("/api/volumes/modes", modes),
         change("create", _Creation, create),
-        change("set", _Settings, lambda one: admin.set_volume(one.name, **one.options())),
-        change("move", _Move, lambda one: admin.move_volume(one.name, one.path)),
-        change("remove", _Removal, lambda one: admin.remove_volume(one.name, force=one.force)),
+        change("set", _Settings, lambda form: admin.set_volume(form.name, **form.options())),
+        change("move", _Move, lambda form: admin.move_volume(form.name, form.path)),
+        change("remove", _Removal, lambda form: admin.remove_volume(form.name, force=form.force)),
         change("retention", _Retention, set_retention),
         change("quota", _Quota, set_quota),
     ]

@@ -92,8 +92,8 @@ def _plain(value: Any) -> Any:
     elif dataclasses.is_dataclass(value):
         value = vars(value)
     if isinstance(value, dict):
-        return {key: _plain(one) for key, one in value.items()}
-    return [_plain(one) for one in value]
+        return {key: _plain(element) for key, element in value.items()}
+    return [_plain(element) for element in value]
 
 
 def parameters(request: Request) -> dict[str, str]:

@@ -61,7 +61,7 @@ def survey(target: Target, *, force: bool) -> Replacement:
         )
         while True:
             found = await session.call(GetReplacement(owner))
-            unknown = [one for one in found.holders if not one.key]
+            unknown = [holder for holder in found.holders if not holder.key]
             if found.phase or not unknown or (force and waiting.elapsed_s() >= QUIET_S):
                 return found
             await waiting.pause(unknown)
@@ -88,9 +88,9 @@ def finish(target: Target, before: Replacement, approved: bytes, *, force: bool)
             if phase is not (now := Phase.STEADY if is_over else found.phase):
                 phase, waiting = now, _Waiting(_remedy(force=force or is_over))
                 echo(_STEPS[phase])
-            behind = [one for one in found.holders if not one.is_current]
-            running |= {one.key for one in found.holders if one.is_current}
-            is_due = any(one.key in running or not force for one in behind)
+            behind = [holder for holder in found.holders if not holder.is_current]
+            running |= {holder.key for holder in found.holders if holder.is_current}
+            is_due = any(holder.key in running or not force for holder in behind)
             timeout_s = LAST_REPORTS_S if is_due else QUIET_S
             if is_over and (not behind or waiting.elapsed_s() >= timeout_s):
                 return found
@@ -152,7 +152,7 @@ def _owner_key(target: Target) -> bytes:
     directory = target.connection_settings.identity
     if directory is None:
         found = filter(None, map(Keyring(keyring_directory()).find, target.addresses))
-        directory = next((Path(one.certificate).parent for one in found), None)
+        directory = next((Path(identity.certificate).parent for identity in found), None)
     if directory is None or not local_paths.exists(directory):
         return b""
     own = IdentityFiles(directory, directory).read().own()

@@ -38,7 +38,7 @@ async def widening_warning(session: Session, source: str, new: Access) -> str:
     """Name the limits that ``new`` removes from the machine of the same name, and the command that
     restores them. Empty if no limit is removed."""
     accesses = (await session.call(ListAccess())).accesses
-    old = next((one for one in accesses if one.name == new.name), None)
+    old = next((record for record in accesses if record.name == new.name), None)
     if old is None:
         return ""
     limits: list[tuple[list[str], bool]] = []  # the options, and whether ``new`` retains the limit
@@ -69,7 +69,7 @@ async def _root_option(session: Session, access: Access) -> list[str]:
     deleted."""
     if access.directory:
         return ["--path", await directory_path(session, access.directory) or "DIR"]
-    names = {one.root: one.name for one in (await session.call(ListVolumes())).volumes}
+    names = {volume.root: volume.name for volume in (await session.call(ListVolumes())).volumes}
     return ["--volume", names.get(access.volume, "NAME")]
 
 
@@ -122,7 +122,7 @@ def check_secured(target: Target) -> None:
 def public_source(target: Target) -> str:
     """Return the SOURCE at which other machines reach the cluster. Failure if there is none."""
     check_secured(target)
-    found = [one for one in target.metaserver_addresses() if one.startswith(_TCP)]
+    found = [address for address in target.metaserver_addresses() if address.startswith(_TCP)]
     if not found:
         raise Failure(
             Exit.FAILURE,
@@ -142,7 +142,11 @@ async def authorise(session: Session, target: Target, access: Access) -> str:
     cluster = target.cluster
     if cluster is not None:
         voters = (await session.call(GetMember())).configuration.voters
-        own = [cluster.address_of(one) for one in cluster.file.confirmed() if one.server in voters]
+        own = [
+            cluster.address_of(member)
+            for member in cluster.file.confirmed()
+            if member.server in voters
+        ]
         await session.call(ChangeMembers(own, []))
     secret = RealRandomness().bytes(SECRET_BYTES)
     token = sha256(secret).digest()
@@ -161,8 +165,10 @@ async def lost_members(session: Session, name: str) -> list[int]:
     """
     leader = await _settled_status(session)
     listed = (await session.call(ListAccess())).accesses
-    servers = [server for one in listed if one.name == name for server in one.servers]
-    invited = {server for one in listed for role, server in one.servers if role != CHUNKSERVER}
+    servers = [server for record in listed if record.name == name for server in record.servers]
+    invited = {
+        server for record in listed for role, server in record.servers if role != CHUNKSERVER
+    }
     lost = []
     for server_address in leader.configuration.places:
         is_listed = (METASERVER, server_address.server) in servers
@@ -207,7 +213,11 @@ def _source_of(leader: MemberStatus, target: Target) -> str:
         *target.addresses,
         *(address for server_address in server_addresses for address in server_address.addresses),
     ]
-    usable = [one for one in found if one.startswith(_TCP) and not one.startswith("tcp:0.0.0.0:")]
+    usable = [
+        address
+        for address in found
+        if address.startswith(_TCP) and not address.startswith("tcp:0.0.0.0:")
+    ]
     return ",".join(address.removeprefix(_TCP) for address in dict.fromkeys(usable))
 
 
@@ -218,12 +228,14 @@ def allow(target: Target, new: Sequence[Member]) -> None:
     number = access.machine_number(cluster.directory, cluster.file.cluster)
     if number is None:
         return
-    present = {one for member in cluster.file.members for one in (member.server, *member.replaces)}
+    present = {
+        server for member in cluster.file.members for server in (member.server, *member.replaces)
+    }
     has_new_metaserver = any(member.role == METASERVER for member in new)
 
     async def work(session: Session) -> None:
         listed = (await session.call(ListAccess())).accesses
-        own = next((one for one in listed if one.number == number), None)
+        own = next((record for record in listed if record.number == number), None)
         if own is None:
             raise Failure(Exit.FAILURE, "this machine has no access any more: invite it again")
         kept = [

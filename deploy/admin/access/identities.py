@@ -39,7 +39,7 @@ def issue_identities(directory: Path, paths: Sequence[str]) -> dict[str, Path]:
         raise Failure(
             Exit.USAGE, f"these files are of clusters {cluster} and {others[0]}: give those of one"
         )
-    addresses = sorted({one for config in configs.values() for one in _metaservers(config)})
+    addresses = sorted({server for config in configs.values() for server in _metaservers(config)})
     try:
         access.create_authority(directory, cluster)
         _check_not_replaced(directory, cluster)
@@ -85,7 +85,7 @@ def _load(path: str) -> ServerConfig:
 def _metaservers(config: ServerConfig) -> list[str]:
     if isinstance(config, ChunkserverConfig):
         return config.metaservers
-    return [*config.listen, *(one for member in config.members for one in member.addresses)]
+    return [*config.listen, *(address for member in config.members for address in member.addresses)]
 
 
 def _identify(directory: Path, config: ServerConfig) -> Path:

@@ -71,7 +71,7 @@ def join_servers(token: Token, addresses: Sequence[str], directory: Path, host: 
         list(addresses),
     )
     access.adopt_authority(directory, enrolled.cluster)
-    metaservers = [one.server for one in file.of(METASERVER)]
+    metaservers = [member.server for member in file.of(METASERVER)]
     data_directories.format_new(directory, enrolled.cluster, metaservers, [])
     data_directories.format_new_chunkservers(directory, enrolled.cluster, file.of(CHUNKSERVER))
     write(directory, file)

@@ -40,7 +40,9 @@ class Step(NamedTuple):
 
     def cost(self) -> tuple[int, int, int, int]:
         """Its part of each limit of a batch."""
-        text = sum(len(one) for one in to_wire(self.request) if isinstance(one, bytes))
+        text = sum(
+            len(wire_field) for wire_field in to_wire(self.request) if isinstance(wire_field, bytes)
+        )
         return 1, text, self.chunks, self.inline_bytes
 
 
@@ -73,7 +75,7 @@ class Batches:
 
     async def add(self, *steps: Step) -> None:
         """Add steps. They get into the same batch, unless they are too many for one."""
-        costs = [one.cost() for one in steps]
+        costs = [step.cost() for step in steps]
         if not _fits(_total(self._cost, *costs)):
             await self.flush()
         for step, cost in zip(steps, costs, strict=True):
@@ -100,8 +102,10 @@ class Batches:
         now_ns = time.time_ns()
         request = self._sender.request(
             [
-                BatchedChange(one.request.METHOD, list(to_wire(one.request)), now_ns, 0, one.inode)
-                for one in steps
+                BatchedChange(
+                    step.request.METHOD, list(to_wire(step.request)), now_ns, 0, step.inode
+                )
+                for step in steps
             ]
         )
         if is_atomic:

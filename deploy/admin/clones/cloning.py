@@ -175,19 +175,23 @@ class Cloning:
     async def _read(self, tree: Tree) -> None:
         """A refusal shows no names that the user may not list."""
 
-        def is_allowed(one: Attributes) -> bool:
-            return may_clone(self._user, stat_of(one).st_mode, one.uid, one.gid)
+        def is_allowed(attributes: Attributes) -> bool:
+            return may_clone(
+                self._user, stat_of(attributes).st_mode, attributes.uid, attributes.gid
+            )
 
         await tree.read(is_allowed, lambda names: self._say(f"listed {count(names, 'file')} ..."))
-        if refused := [at for at, one in enumerate(tree.entries) if not is_allowed(one.attributes)]:
+        if refused := [
+            at for at, entry in enumerate(tree.entries) if not is_allowed(entry.attributes)
+        ]:
             raise self._order.may_not_clone([*map(tree.path, refused)])
 
     async def _omitted(self, tree: Tree) -> list[str]:
-        roots = {one.root for one in (await self._meta.call(ListVolumes())).volumes}
+        roots = {volume.root for volume in (await self._meta.call(ListVolumes())).volumes}
         return [
             os.path.join(self._order.target, tree.path(at))
-            for at, (_, _, one) in enumerate(tree.entries)
-            if at and (at in tree.closed or split(one.inode)[1] in roots)
+            for at, (_, _, attributes) in enumerate(tree.entries)
+            if at and (at in tree.closed or split(attributes.inode)[1] in roots)
         ]
 
 
@@ -204,9 +208,9 @@ async def fill_directory(
     copier = TreeCopier(meta, tree, batches, on_progress)
     await tree.read()
     check_quota(tree, (await _way_to_volume(meta, top))[1], target)
-    own = [one for one in (await meta.call(ListXattrs(top))).names if one not in acl.NAMES]
+    own = [name for name in (await meta.call(ListXattrs(top))).names if name not in acl.NAMES]
     try:
-        await batches.add(*private_steps(top), *(Step(RemoveXattr(top, one)) for one in own))
+        await batches.add(*private_steps(top), *(Step(RemoveXattr(top, name)) for name in own))
         await copier.fill(top)
         await batches.add(*await copier.last_steps(directory.caching))
         await batches.flush()
@@ -220,7 +224,7 @@ async def fill_directory(
 
 async def _way_to_volume(meta: SessionCalls, directory: int) -> tuple[set[int], Volume]:
     """A directory with those above it in its volume, and that volume."""
-    volumes = {one.root: one for one in (await meta.call(ListVolumes())).volumes}
+    volumes = {volume.root: volume for volume in (await meta.call(ListVolumes())).volumes}
     way = {directory}
     while directory not in volumes:
         directory = await parent_of(meta, directory)

@@ -58,7 +58,9 @@ class TreeCopier:
         tree = self._tree
         self._copies[tree.top.inode] = top
         for part in parts(tree.entries[1:], READ_AT_ONCE):
-            files = [one.attributes for one in part if one.attributes.kind is not Kind.DIRECTORY]
+            files = [
+                entry.attributes for entry in part if entry.attributes.kind is not Kind.DIRECTORY
+            ]
             xattrs, targets = await tree.xattrs(files), await tree.link_targets(files)
             for entry in part:
                 old, sent = entry.attributes, self._batches.sent
@@ -69,8 +71,10 @@ class TreeCopier:
                     self._on_progress(self.names, self.size_bytes)
                 self.names += 1
                 self.size_bytes += old.size if is_new and old.kind is Kind.FILE else 0
-        below = [one.attributes for one in reversed(tree.entries[1:])]
-        for group in parts([one for one in below if one.kind is Kind.DIRECTORY], READ_AT_ONCE):
+        below = [entry.attributes for entry in reversed(tree.entries[1:])]
+        for group in parts(
+            [attributes for attributes in below if attributes.kind is Kind.DIRECTORY], READ_AT_ONCE
+        ):
             xattrs = await tree.xattrs(group)
             for old in group:
                 steps = self._attributes(self._copies[old.inode], old, xattrs.get(old.inode, {}))
@@ -136,7 +140,7 @@ def check_quota(tree: Tree, volume: Volume, target: object) -> None:
     """Failure if the quota of the volume cannot hold the entries of a tree. The free space of the
     disks does not matter. The quotas of users and groups are checked by the batches."""
     inodes = tree.inodes()[1:]
-    needed_bytes = sum(one.stored_bytes for one in inodes)
+    needed_bytes = sum(attributes.stored_bytes for attributes in inodes)
     if volume.bytes_max and needed_bytes > (left := max(0, volume.bytes_max - volume.stored_bytes)):
         needed, free = format_size(needed_bytes), format_size(left)
     elif volume.inodes_max and len(inodes) > (left := max(0, volume.inodes_max - volume.inodes)):

@@ -59,7 +59,7 @@ class Order(NamedTuple):
 
     def may_not_clone(self, paths: list[str]) -> Failure:
         """``paths`` begin at the source."""
-        names = some([os.path.join(self.source, one).removesuffix("/") or "/" for one in paths])
+        names = some([os.path.join(self.source, path).removesuffix("/") or "/" for path in paths])
         snapshot = os.path.join(self.source, os.fsdecode(NAME), self.snapshot or "SNAPSHOT")
         first = "" if self.snapshot else "create a snapshot with `tidefs snapshot create`, and "
         return Failure(

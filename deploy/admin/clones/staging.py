@@ -150,8 +150,10 @@ class Staging:
             for name in (self.snapshot, of_release_0_6):
                 await self._remove_snapshot(int(mark), name)
         await tree.read()
-        for parent, name, one in reversed(tree.entries[1:]):
-            kind = messages.RemoveDirectory if one.kind is Kind.DIRECTORY else messages.Unlink
+        for parent, name, attributes in reversed(tree.entries[1:]):
+            kind = (
+                messages.RemoveDirectory if attributes.kind is Kind.DIRECTORY else messages.Unlink
+            )
             await self.batches.add(Step(kind(tree.entries[parent].attributes.inode, name)))
         await self.batches.add(Step(messages.RemoveDirectory(*self._place), found.inode))
         await self.batches.flush()

@@ -65,11 +65,11 @@ class Tree:
                 if page is None or (page.directory.size and not (cookie or page.entries)):
                     self.closed.add(at)
                     continue
-                for one in page.entries:
-                    found = one.attributes
+                for entry in page.entries:
+                    found = entry.attributes
                     if found.kind is Kind.DIRECTORY and found.size and may_list(found):
                         pending.append((len(self.entries), 0, found.size))
-                    self.entries.append(TreeEntry(at, one.name, found))
+                    self.entries.append(TreeEntry(at, entry.name, found))
                 if not page.end:
                     pending.append((at, page.entries[-1].cookie, left - len(page.entries)))
             on_progress(len(self.entries))
@@ -84,11 +84,11 @@ class Tree:
 
     def inodes(self) -> list[Attributes]:
         """Each inode once."""
-        return [*{one.attributes.inode: one.attributes for one in self.entries}.values()]
+        return [*{entry.attributes.inode: entry.attributes for entry in self.entries}.values()]
 
     async def xattrs(self, inodes: Sequence[Attributes]) -> dict[int, dict[bytes, bytes]]:
         """The extended attributes of those inodes that have any."""
-        lists = [ListXattrs(one.inode) for one in inodes if one.has_xattrs]
+        lists = [ListXattrs(attributes.inode) for attributes in inodes if attributes.has_xattrs]
         names = await self._ask(lists, XATTR_READS_MAX)
         asked = [
             GetXattr(request.inode, name)
@@ -96,15 +96,17 @@ class Tree:
             for name in (reply.names if reply else ())
         ]
         found: dict[int, dict[bytes, bytes]] = {}
-        for one, value in zip(asked, await self._ask(asked, XATTR_READS_MAX), strict=True):
-            found.setdefault(one.inode, {})[one.name] = _present(value).value
+        for read, value in zip(asked, await self._ask(asked, XATTR_READS_MAX), strict=True):
+            found.setdefault(read.inode, {})[read.name] = _present(value).value
         return found
 
     async def link_targets(self, inodes: Sequence[Attributes]) -> dict[int, bytes]:
         """The targets of those inodes that are symbolic links."""
-        asked = [ReadLink(one.inode) for one in inodes if one.kind is Kind.SYMLINK]
+        asked = [
+            ReadLink(attributes.inode) for attributes in inodes if attributes.kind is Kind.SYMLINK
+        ]
         replies = zip(asked, await self._ask(asked), strict=True)
-        return {one.inode: _present(reply).target for one, reply in replies}
+        return {request.inode: _present(reply).target for request, reply in replies}
 
     async def _ask(
         self, requests: Sequence[Request[R]], at_once: int = COMPOUND_STEPS_MAX

@@ -24,7 +24,7 @@ async def call_each(leader_client: RequestSender, requests: Sequence[Request[R]]
     any other error."""
     replies: list[R | None] = []
     while part := requests[len(replies) : len(replies) + COMPOUND_STEPS_MAX]:
-        steps = [Step(one.METHOD, list(to_wire(one))) for one in part]
+        steps = [Step(request.METHOD, list(to_wire(request))) for request in part]
         done = await leader_client.call(Compound(steps))
         for request, outcome in zip(part, done.outcomes, strict=False):
             kind = reply_type(type(request))

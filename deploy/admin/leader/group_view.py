@@ -76,8 +76,12 @@ class GroupView(NamedTuple):
     def leader(self) -> MemberView | None:
         """The leader with the highest term: a partitioned former leader may still claim the
         role."""
-        leaders = [one for one in self.members if one.status and one.status.role == LEADER]
-        return max(leaders, key=lambda one: one.status.term if one.status else 0, default=None)
+        leaders = [
+            member for member in self.members if member.status and member.status.role == LEADER
+        ]
+        return max(
+            leaders, key=lambda member: member.status.term if member.status else 0, default=None
+        )
 
     @property
     def configuration(self) -> Configuration | None:
@@ -85,7 +89,7 @@ class GroupView(NamedTuple):
         leader = self.leader
         if leader is not None and leader.status is not None:
             return leader.status.configuration
-        known = [one.status for one in self.members if one.status]
+        known = [member.status for member in self.members if member.status]
         known = [status for status in known if status.role not in NOT_IN_GROUP]
         if not known:
             return None
@@ -93,7 +97,7 @@ class GroupView(NamedTuple):
 
     def up(self) -> set[int]:
         """The ids of the members that answer."""
-        return {one.server for one in self.members if one.status is not None}
+        return {member.server for member in self.members if member.status is not None}
 
     def may_elect(self) -> bool:
         """Whether a majority answers, so that there will be a leader soon."""
@@ -102,17 +106,17 @@ class GroupView(NamedTuple):
 
     def refuses(self) -> bool:
         """Whether all members fail with permanent errors, so that waiting is pointless."""
-        errors = [one.error for one in self.members]
+        errors = [member.error for member in self.members]
         return all(error is not None and error.code not in RETRYABLE for error in errors)
 
     def unreached(self) -> list[MemberView]:
         """The members that do not answer, although they may be running."""
-        silent = [one for one in self.members if one.error is not None]
-        return [one for one in silent if not isinstance(one.error, NotListeningError)]
+        silent = [member for member in self.members if member.error is not None]
+        return [member for member in silent if not isinstance(member.error, NotListeningError)]
 
     def remedy(self) -> str:
         """What to do about the members that do not answer."""
-        if any(isinstance(one.error, UnresolvedError) for one in self.members):
+        if any(isinstance(member.error, UnresolvedError) for member in self.members):
             return "check the host names, /etc/hosts and the name servers in /etc/resolv.conf"
         if self.unreached() and not self.up():
             return (
@@ -127,12 +131,16 @@ class GroupView(NamedTuple):
 
     def denial(self) -> TideError | None:
         """The error of a member that denies this machine access, if no member accepts it."""
-        errors = [] if self.up() else [one.error for one in self.members if one.error is not None]
+        errors = (
+            []
+            if self.up()
+            else [member.error for member in self.members if member.error is not None]
+        )
         return next((error for error in errors if error.code is Code.ACCESS_DENIED), None)
 
     def find(self, server: int) -> MemberView | None:
         """The member with this id."""
-        return next((one for one in self.members if one.server == server), None)
+        return next((member for member in self.members if member.server == server), None)
 
 
 OnView = Callable[[GroupView], Awaitable[None]]
@@ -176,13 +184,19 @@ class GroupObserver:
         todo += [MemberView(0, [address], None, None) for address in self._addresses]
         nameless = await self._explore(todo, found)
         if GroupView([*found.values()]).leader is None:
-            tried = {address for one in (*found.values(), *nameless) for address in one.addresses}
-            todo = [MemberView(0, [one], None, None) for one in self.remembered if one not in tried]
+            tried = {
+                address for member in (*found.values(), *nameless) for address in member.addresses
+            }
+            todo = [
+                MemberView(0, [address], None, None)
+                for address in self.remembered
+                if address not in tried
+            ]
             silent = await self._explore(todo, found)
             if GroupView([*found.values()]).configuration is None:
                 nameless += silent
-        claimed = {address for one in found.values() for address in one.addresses}
-        lost = [one for one in nameless if not claimed & set(one.addresses)]
+        claimed = {address for member in found.values() for address in member.addresses}
+        lost = [member for member in nameless if not claimed & set(member.addresses)]
         view = GroupView([*found.values(), *lost])
         if self._on_view is not None:
             await self._on_view(view)
@@ -197,13 +211,13 @@ class GroupObserver:
         while todo:
             answers: list[MemberView] = []
             async with trio.open_nursery() as nursery:
-                for one in todo:
-                    nursery.start_soon(self._query, one, answers, nursery.cancel_scope)
-            for one in answers:
-                if one.server == 0:
-                    nameless.append(one)
-                elif one.status is not None or one.server not in found:
-                    found[one.server] = one
+                for member in todo:
+                    nursery.start_soon(self._query, member, answers, nursery.cancel_scope)
+            for member in answers:
+                if member.server == 0:
+                    nameless.append(member)
+                elif member.status is not None or member.server not in found:
+                    found[member.server] = member
             if self._leader_only and GroupView(answers).leader is not None:
                 break
             todo = [
@@ -214,27 +228,29 @@ class GroupObserver:
         return nameless
 
     async def _query(
-        self, one: MemberView, answers: list[MemberView], asking: trio.CancelScope
+        self, member: MemberView, answers: list[MemberView], asking: trio.CancelScope
     ) -> None:
         try:
-            status = await self.client.call(one.addresses, GetMember(), timeout_ms=VIEW_TIMEOUT_MS)
+            status = await self.client.call(
+                member.addresses, GetMember(), timeout_ms=VIEW_TIMEOUT_MS
+            )
         except TideError as error:
-            answers.append(one._replace(error=error))
+            answers.append(member._replace(error=error))
             return
-        if one.server not in (0, status.server):
+        if member.server not in (0, status.server):
             if (
-                len(one.addresses) > 1
-                and one.addresses[0].startswith(UNIX)
-                and one.server not in self._known
+                len(member.addresses) > 1
+                and member.addresses[0].startswith(UNIX)
+                and member.server not in self._known
             ):
                 # Two machines with one host name have a socket at the same path.
-                await self._query(one._replace(addresses=one.addresses[1:]), answers, asking)
+                await self._query(member._replace(addresses=member.addresses[1:]), answers, asking)
                 return
             # The address now belongs to another server, so the member is unreachable.
             other = server_name(ServerId(status.server))
-            message = f"{one.addresses[0]} is now the address of server {other}"
-            answers.append(one._replace(error=TideError(Code.DISCONNECTED, message)))
-        answers.append(MemberView(status.server, one.addresses, status, None))
+            message = f"{member.addresses[0]} is now the address of server {other}"
+            answers.append(member._replace(error=TideError(Code.DISCONNECTED, message)))
+        answers.append(MemberView(status.server, member.addresses, status, None))
         if self._leader_only and status.role == LEADER:
             asking.cancel()
 
@@ -283,17 +299,19 @@ def no_leader_error(view: GroupView) -> TideError:
     up = view.up()
     configuration = view.configuration
     if configuration is None:
-        failed = [one for one in view.members if one.error is not None]
-        whys = "; ".join(dict.fromkeys(one.why for one in failed))
-        codes = [one.error.code for one in failed if one.error is not None]
+        failed = [member for member in view.members if member.error is not None]
+        whys = "; ".join(dict.fromkeys(member.why for member in failed))
+        codes = [member.error.code for member in failed if member.error is not None]
         return TideError(
             next(iter(codes), Code.DISCONNECTED), whys or "no member of a group answers"
         )
     voters = set(configuration.voters)
     majority = len(voters) // 2 + 1
     if len(voters & up) >= majority:
-        followed = {one.status.leader for one in view.members if one.status is not None}
-        silent = [one for one in view.members if one.server and {one.server} == followed - up]
+        followed = {member.status.leader for member in view.members if member.status is not None}
+        silent = [
+            member for member in view.members if member.server and {member.server} == followed - up
+        ]
         if silent and len(followed) == 1:
             return TideError(
                 Code.NOT_LEADER,
@@ -303,7 +321,7 @@ def no_leader_error(view: GroupView) -> TideError:
         return TideError(
             Code.NOT_LEADER, "no metaserver leads at the moment, although enough are up"
         )
-    causes = "".join(f"; {one.why}" for one in view.unreached())
+    causes = "".join(f"; {member.why}" for member in view.unreached())
     return TideError(
         Code.NOT_LEADER,
         f"no metaserver can lead: {len(voters & up)} of {len(voters)} answer, and a majority is"
@@ -323,9 +341,11 @@ def _addresses_in(found: Iterable[MemberView]) -> dict[int, list[str]]:
     """Return the member addresses from the reported configurations; the newest takes precedence."""
     return {
         server_address.server: _usable(server_address)
-        for one in sorted(found, key=lambda one: one.status.commit_index if one.status else 0)
-        if one.status is not None
-        for server_address in one.status.configuration.places
+        for member in sorted(
+            found, key=lambda member: member.status.commit_index if member.status else 0
+        )
+        if member.status is not None
+        for server_address in member.status.configuration.places
     }
 
 

@@ -48,14 +48,14 @@ def contact_of(target: Target, status: Status, *, is_secured: bool) -> Contact:
     others, and Unix sockets only if there is no TCP address.
     """
     known = [
-        _without_wildcard(address, one.host)
-        for one in status.servers
-        if one.role == METASERVER
-        for address in one.addresses
+        _without_wildcard(address, server.host)
+        for server in status.servers
+        if server.role == METASERVER
+        for address in server.addresses
     ]
-    given = [_without_wildcard(one, "localhost") for one in target.addresses]
+    given = [_without_wildcard(address, "localhost") for address in target.addresses]
     found = sorted({*known, *given} or target.metaserver_addresses())
-    over_tcp = [one for one in found if parse_address(one).host]
+    over_tcp = [address for address in found if parse_address(address).host]
     addresses = [*filter(_is_public, found)] or over_tcp or found
     directory = "" if target.cluster is None else str(target.cluster.directory)
     return Contact(status.cluster, addresses, is_secured and bool(over_tcp), directory)
@@ -99,7 +99,7 @@ def member_target(contact: Contact, applicant: Applicant = OWNER, volume: str = 
             is_usable = found is not None and os.access(found.socket_directory(), os.X_OK)
             if found is not None and is_usable and found.file.cluster == contact.cluster:
                 return Target(contact.directory)
-    remote = [one for one in contact.addresses if one.startswith("tcp:")]
+    remote = [address for address in contact.addresses if address.startswith("tcp:")]
     if not remote and (applicant.is_enrolled or contact.directory):
         raise TideError(
             Code.ACCESS_DENIED,

@@ -78,7 +78,8 @@ class Directories:
     async def paths(self, directories: Iterable[int]) -> dict[int, bytes]:
         """Return the paths of the given directories, omitting those that are not below ``top``."""
         return {
-            one: path for one, (_, path) in (await self.places(directories, {self._top})).items()
+            directory: path
+            for directory, (_, path) in (await self.places(directories, {self._top})).items()
         }
 
     async def places(
@@ -86,13 +87,15 @@ class Directories:
     ) -> dict[int, tuple[int, bytes]]:
         """For each directory at or below one of ``tops``: the nearest, and the path from there."""
         wanted = level = set(directories)
-        while level := {one for one in level if one not in self._names}:
+        while level := {directory for directory in level if directory not in self._names}:
             found = await self._back_references(sorted(level))
             if found is None:
                 found = await self._names_in_parents(sorted(level))
-            self._names |= dict.fromkeys(level) | {one.inode: one for one in found}
-            level = {one.directory for one in found}
-        return {one: place for one in wanted if (place := self._place(one, tops))}
+            self._names |= dict.fromkeys(level) | {
+                reference.inode: reference for reference in found
+            }
+            level = {reference.directory for reference in found}
+        return {directory: place for directory in wanted if (place := self._place(directory, tops))}
 
     async def names_of(self, inodes: Iterable[int]) -> dict[int, list[bytes]]:
         """All paths of these inodes."""
@@ -100,11 +103,13 @@ class Directories:
         names = await self._back_references(wanted)
         if names is None:
             names = [name for part in _parts(wanted) for name in await self._find(part)]
-        above = await self.paths(one.directory for one in names)
+        above = await self.paths(reference.directory for reference in names)
         found: dict[int, list[bytes]] = {}
-        for one in names:
-            if one.directory in above:
-                found.setdefault(one.inode, []).append(above[one.directory] + b"/" + one.name)
+        for reference in names:
+            if reference.directory in above:
+                found.setdefault(reference.inode, []).append(
+                    above[reference.directory] + b"/" + reference.name
+                )
         return found
 
     def _place(self, directory: int, tops: Container[int]) -> tuple[int, bytes] | None:
@@ -160,7 +165,7 @@ class Directories:
                 if piece is None:
                     raise TideError(Code.STALE_HANDLE, "this snapshot was removed")
                 found += piece.found
-                missing = sorted({*search.inodes} - {one.inode for one in piece.found})
+                missing = sorted({*search.inodes} - {reference.inode for reference in piece.found})
                 if missing and piece.directory == search.directory and not piece.end:
                     searches.append(replace(search, inodes=missing, name=piece.name))
         return found
@@ -169,7 +174,10 @@ class Directories:
         """Build the first search request for each parent, limited to the parent's number of
         entries."""
         snapshot = self._snapshot
-        asked = [Lookup(inode_in(snapshot, one) if snapshot else one, b"..") for one in directories]
+        asked = [
+            Lookup(inode_in(snapshot, directory) if snapshot else directory, b"..")
+            for directory in directories
+        ]
         entries = await call_each(self._leader_client, asked)
         children: dict[int, list[int]] = {}
         counts: dict[int, int] = {}
@@ -214,7 +222,7 @@ async def read_pages(
     cookie, end = 0, False
     while not end:
         page = await leader_client.call(ReadDirectory(directory, cookie, READDIR_ENTRIES_MAX))
-        take({one.name: one.attributes for one in page.entries})
+        take({entry.name: entry.attributes for entry in page.entries})
         cookie, end = page.entries[-1].cookie if page.entries else cookie, page.end
 
 

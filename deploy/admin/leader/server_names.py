@@ -26,7 +26,8 @@ def ip_host(address: str) -> str:
 def short_name(server_address: ServerAddress) -> str:
     """Return the name of a server in its own cluster directory; empty if unknown."""
     return next(
-        (found[1] for one in server_address.addresses if (found := _SOCKET.fullmatch(one))), ""
+        (found[1] for address in server_address.addresses if (found := _SOCKET.fullmatch(address))),
+        "",
     )
 
 
@@ -49,7 +50,9 @@ class ServerNames:
         """The unique name of a server; empty: it has none."""
         if server in self._local:
             return self._local[server]
-        others = {name for one in self.places if one != server for name in self._qualified(one)}
+        others = {
+            name for other in self.places if other != server for name in self._qualified(other)
+        }
         return next((name for name in self._qualified(server) if name not in others), "")
 
     def name_of(self, server: int) -> str:
@@ -75,10 +78,12 @@ class ServerNames:
         servers = list(dict.fromkeys([*known, *self._local]))
         is_long = len(selector) >= ID_PREFIX_MIN
         return (
-            [one for one in servers if self._local.get(one) == selector]
-            or [one for one in servers if selector in self._qualified(one)]
-            or [one for one in servers if selector in self._hosts(one)]
-            or [one for one in servers if is_long and _id(one).startswith(selector.lower())]
+            [server for server in servers if self._local.get(server) == selector]
+            or [server for server in servers if selector in self._qualified(server)]
+            or [server for server in servers if selector in self._hosts(server)]
+            or [
+                server for server in servers if is_long and _id(server).startswith(selector.lower())
+            ]
         )
 
     def find(self, selector: str, known: Sequence[int], unknown: str) -> int:
@@ -88,9 +93,11 @@ class ServerNames:
         if len(found) == 1:
             return found[0]
         if found and not _id(found[0]).startswith(selector.lower()):
-            choice = ", ".join(self.name_of(one) for one in found)
+            choice = ", ".join(self.name_of(server) for server in found)
             raise Failure(Exit.USAGE, f"{selector} names several {self._role}s; choose: {choice}")
-        available = ", ".join(self.name_of(one) for one in dict.fromkeys([*known, *self._local]))
+        available = ", ".join(
+            self.name_of(server) for server in dict.fromkeys([*known, *self._local])
+        )
         why = "is a prefix of several ids" if found else unknown
         raise Failure(Exit.USAGE, f"{selector} {why}; there are: {available}")
 

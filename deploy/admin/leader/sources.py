@@ -92,7 +92,9 @@ def _check_not_mistyped(text: str, reason: str = "") -> None:
     found = next((why for pattern, why in _MISTAKES if pattern.fullmatch(first)), None)
     if found is not None:
         found = reason or found
-    elif text != text.strip() or any(unicodedata.category(one) in ("Cc", "Cf") for one in first):
+    elif text != text.strip() or any(
+        unicodedata.category(character) in ("Cc", "Cf") for character in first
+    ):
         found = "has surrounding whitespace or an invisible character; remove that"
     else:
         return

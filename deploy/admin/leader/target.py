@@ -126,9 +126,11 @@ class Target:
 
     def learn_servers(self, status: Status) -> None:
         """Record the hosts and addresses of all servers, from which their names are derived."""
-        for one in status.servers:
-            if one.role in self._server_addresses:
-                self.learn(one.role, [ServerAddress(one.server, one.host, one.addresses)])
+        for server in status.servers:
+            if server.role in self._server_addresses:
+                self.learn(
+                    server.role, [ServerAddress(server.server, server.host, server.addresses)]
+                )
 
     def learn(self, role: str, server_addresses: Iterable[ServerAddress]) -> None:
         """Record the hosts and addresses of servers with one role."""
@@ -226,4 +228,4 @@ def authority_of(target: Target) -> str:
     if target.cluster is not None:
         return access.authority(target.cluster.directory) if target.cluster.file.secured else ""
     own = filter(None, map(Keyring(keyring_directory()).find, target.addresses))
-    return next((one.authority for one in own), "")
+    return next((identity.authority for identity in own), "")

@@ -58,11 +58,15 @@ def choose_volume(
 
     async def query(leader: LeaderClient) -> tuple[list[Volume], Location | None]:
         found = await _list_volumes(leader)
-        for one in found:
-            if one.name == options.volume and one.state is VolumeState.REFERRAL and not one.removed:
-                return found, (await leader.call(GetReferral(one.root))).location
-            if one.name == options.volume and not (one.removed or options.snapshot):
-                await _check_reachable(leader, one)
+        for volume in found:
+            if (
+                volume.name == options.volume
+                and volume.state is VolumeState.REFERRAL
+                and not volume.removed
+            ):
+                return found, (await leader.call(GetReferral(volume.root))).location
+            if volume.name == options.volume and not (volume.removed or options.snapshot):
+                await _check_reachable(leader, volume)
         return found, None
 
     settings = ConnectionSettings(identity=identity)
@@ -110,7 +114,7 @@ def volume_with_root(route: Route, root: int) -> Volume | None:
     settings = ConnectionSettings(identity=route.identity)
     with suppress(TideError):
         listed = _ask(route.addresses, settings, _list_volumes, is_brief=True)
-        return next((one for one in listed if one.root == root), None)
+        return next((volume for volume in listed if volume.root == root), None)
     return None
 
 
@@ -126,11 +130,11 @@ def root_in_member(
     settings = ConnectionSettings(location.contact.cluster, route.identity)
 
     async def query(leader: LeaderClient) -> Volume | None:
-        for one in await _list_volumes(leader):
-            if one.root == location.root and not one.removed:
+        for volume in await _list_volumes(leader):
+            if volume.root == location.root and not volume.removed:
                 if not options.snapshot:
-                    await _check_reachable(leader, one)
-                return one
+                    await _check_reachable(leader, volume)
+                return volume
         return None
 
     try:
@@ -174,7 +178,7 @@ def _ask(
 
 
 def _among(listed: list[Volume], options: MountOptions, own: int) -> VolumeRoot:
-    volumes = {one.name: one for one in listed if not one.removed}
+    volumes = {volume.name: volume for volume in listed if not volume.removed}
     if options.volume and options.volume not in volumes:
         available = ", ".join(volumes)
         raise Failure(Exit.FAILURE, f"there is no volume {options.volume}; there are: {available}")
@@ -188,7 +192,7 @@ def _among(listed: list[Volume], options: MountOptions, own: int) -> VolumeRoot:
             " them",
         )
     if own and not options.volume:
-        volume = next((one for one in listed if one.root == own), None)
+        volume = next((candidate for candidate in listed if candidate.root == own), None)
     if volume is None and own:
         raise Failure(Exit.FAILURE, "the volume or directory that this machine may use was removed")
     if volume is None:

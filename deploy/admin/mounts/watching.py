@@ -178,17 +178,21 @@ async def _resolve(
 
 
 async def _volumes_below(session: Session, directory: int, volumes: list[Volume]) -> list[str]:
-    mounted = [one for one in volumes if one.parent and one.root != directory and has_files(one)]
+    mounted = [
+        volume
+        for volume in volumes
+        if volume.parent and volume.root != directory and has_files(volume)
+    ]
     try:
-        paths = await Directories(session, directory).paths(one.parent for one in mounted)
+        paths = await Directories(session, directory).paths(volume.parent for volume in mounted)
     except TideError as error:
         if error.code is not Code.WRONG_ROLE:  # limited access
             raise
         return [_ANY_VOLUME]
     return [
-        f"volume {one.name} at {shown(paths[one.parent] + b'/' + one.entry)[1:]}"
-        for one in mounted
-        if one.parent in paths
+        f"volume {volume.name} at {shown(paths[volume.parent] + b'/' + volume.entry)[1:]}"
+        for volume in mounted
+        if volume.parent in paths
     ]
 
 

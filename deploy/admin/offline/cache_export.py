@@ -122,12 +122,12 @@ class Export:
         self._done: set[UnsentFile] = set()
         self._containers = {
             change.container: change
-            for one in self._contents.batches
-            for change in one.batch.changes
+            for saved in self._contents.batches
+            for change in saved.batch.changes
             if change.container
         }
         volumes = remembered_in(directory).volumes
-        roots = {one.root: (os.fsencode(name),) for name, one in volumes.items()}
+        roots = {volume.root: (os.fsencode(name),) for name, volume in volumes.items()}
         self._tops: dict[int, tuple[bytes, ...]] = {
             **(roots if len(roots) > 1 else dict.fromkeys(roots, ())),
             ROOT: (),
@@ -138,9 +138,10 @@ class Export:
     def run(self) -> None:
         """Export everything that is readable. OSError only if the list of changes cannot be
         written."""
-        changes = [self._described(one) for one in self._contents.journal.changes]
+        changes = [self._described(change) for change in self._contents.journal.changes]
         conflicts = [
-            f"{one.kind} {one.path}: {one.detail}" for one in self._contents.journal.conflicts
+            f"{conflict.kind} {conflict.path}: {conflict.detail}"
+            for conflict in self._contents.journal.conflicts
         ]
         self._make_directories()
         self._copy_all()
@@ -172,14 +173,14 @@ class Export:
 
     def _make_stranded(self) -> None:
         """Create the new directories and empty files of moved volumes."""
-        for one in self._contents.journal.conflicts:
-            if not one.stranded or one.redo is None or one.ours:
+        for conflict in self._contents.journal.conflicts:
+            if not conflict.stranded or conflict.redo is None or conflict.ours:
                 continue
-            names = self._stranded_names(one)
+            names = self._stranded_names(conflict)
             try:
-                if one.redo.action == Action.MKDIR:
+                if conflict.redo.action == Action.MKDIR:
                     self._directory.make_directory(names)
-                elif one.redo.action == Action.WRITE:
+                elif conflict.redo.action == Action.WRITE:
                     self._copy_one(UnsentFile(0, "", Origin.CLOSED), names)
             except OSError as error:
                 self.problems.append(f"{_shown(names)} cannot be created: {error.strerror}")
@@ -224,7 +225,9 @@ class Export:
             if not missing:
                 break
             self._contents = again = CacheContents(first.directory)
-            files = [one for one in again.files if one.inode in missing and one not in self._done]
+            files = [
+                file for file in again.files if file.inode in missing and file not in self._done
+            ]
             missing = {*missing.intersection(again.missing), *self._copy(files)}
         self.problems += self._contents.problems
         self.problems += [
@@ -308,7 +311,7 @@ class Export:
     def _conflict_of(self, file: UnsentFile) -> Conflict | None:
         """Return the conflict whose local version is stored in a quarantined file."""
         conflicts = self._contents.journal.conflicts if file.origin is Origin.ASIDE else []
-        return next((one for one in conflicts if one.ours == file.source), None)
+        return next((conflict for conflict in conflicts if conflict.ours == file.source), None)
 
     def _names(self, inode: int) -> list[bytes]:
         """Return the path components of an inode, as exact bytes."""

@@ -64,7 +64,7 @@ class ConflictFiles:
 
         async def work(mount: MountClient) -> list[Located]:
             found = [top]
-            for directory in (one for one in found if one.kind == Kind.DIRECTORY):
+            for directory in (entry for entry in found if entry.kind == Kind.DIRECTORY):
                 found.extend(await _children(mount, directory))
             return found
 
@@ -76,7 +76,7 @@ class ConflictFiles:
 
     def remove_tree(self, tree: list[Located], unchanged: Sequence[Located]) -> None:
         """Remove the result of ``list_tree``. Stop before anything that has changed or moved."""
-        directories = {one.inode: one for one in tree if one.kind == Kind.DIRECTORY}
+        directories = {entry.inode: entry for entry in tree if entry.kind == Kind.DIRECTORY}
         for end in range(len(tree), 0, -REMOVED_AT_ONCE):
             names = tree[max(0, end - REMOVED_AT_ONCE) : end][::-1]
             above: dict[int, Located] = {}
@@ -85,7 +85,7 @@ class ConflictFiles:
                 while parent is not None and parent.inode not in above:
                     above[parent.inode] = parent
                     parent = directories.get(parent.directory)
-            self.change_names([NameChange(one) for one in names], [*above.values(), *unchanged])
+            self.change_names([NameChange(entry) for entry in names], [*above.values(), *unchanged])
 
     def change_names(
         self, changes: Sequence[NameChange], unchanged: Sequence[Located] = ()
@@ -94,7 +94,9 @@ class ConflictFiles:
         inspected."""
         if not changes:
             return
-        for name in (one for change in changes for one in (change.source, change.target) if one):
+        for name in (
+            located for change in changes for located in (change.source, change.target) if located
+        ):
             self._check_may_change(name)
         self.call(ChangeNames(list(changes), tuple(unchanged)))
 

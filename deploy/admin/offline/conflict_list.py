@@ -24,8 +24,14 @@ def conflict_lines(conflicts: Sequence[ConflictEntry]) -> list[str]:
     """Format conflicts as a table."""
     heading = ["NUMBER", "KIND", "PATH", "VERSION OF THIS MACHINE", "REASON"]
     rows = [
-        [str(one.number), one.kind, one.path, one.ours or one.file or "-", one.detail]
-        for one in conflicts
+        [
+            str(conflict.number),
+            conflict.kind,
+            conflict.path,
+            conflict.ours or conflict.file or "-",
+            conflict.detail,
+        ]
+        for conflict in conflicts
     ]
     return table([heading, *([*map(on_one_line, row)] for row in rows)])
 

@@ -59,15 +59,17 @@ class Resolution:
     def _inspected(self) -> list[Located]:
         """All names on which the first change relies, including those of absent journals."""
         state = self._state
-        mains = [one for one in (state.name, state.copy) if one is not None]
-        companions = [name for one in state.companions for name in (one.theirs, one.ours)]
+        mains = [name for name in (state.name, state.copy) if name is not None]
+        companions = [
+            name for companion in state.companions for name in (companion.theirs, companion.ours)
+        ]
         if not companions and not state.is_unversioned:
             companions = [
                 Located(main.path + suffix, main.directory, main.name + suffix)
                 for main in mains
                 for suffix in SUFFIXES
             ]
-        return [one for one in (*mains, *companions) if one.directory]
+        return [name for name in (*mains, *companions) if name.directory]
 
     def resolve(self, choice: str, program: str | None) -> str:
         """Apply ``local``, ``remote``, ``both`` or a merge command, and mark the conflict as
@@ -148,7 +150,9 @@ class Resolution:
             )
         if not copy.inode and not state.is_copy_removed:
             raise self._lost_copy()
-        changes = [NameChange(one.ours) for one in state.companions if one.ours.inode]
+        changes = [
+            NameChange(companion.ours) for companion in state.companions if companion.ours.inode
+        ]
         if copy.inode or changes:
             self._check_unchanged()
         self._check_idle(copy)
@@ -234,18 +238,24 @@ class Resolution:
         and local ones are moved last, so that no file is ever paired with a companion of the other
         version."""
         state, files = self._state, self._files
-        name, moved = state.name, [one for one in state.companions if one.ours.inode]
+        name, moved = (
+            state.name,
+            [companion for companion in state.companions if companion.ours.inode],
+        )
         if state.has_our_version:  # moved manually, or by an interrupted resolution
             if moved:
                 self._check_unchanged()
                 self._check_idle(copy)
-            if not self._force and any(one.theirs.inode for one in moved):
+            if not self._force and any(companion.theirs.inode for companion in moved):
                 raise self._unresolved(
                     f"{self._name} is this machine's version already, and has other companions."
                     " Check them",
                     f"{LOCAL} --force, or {BOTH}",
                 )
-            files.change_names([NameChange(one.ours, one.theirs) for one in moved], self._inspected)
+            files.change_names(
+                [NameChange(companion.ours, companion.theirs) for companion in moved],
+                self._inspected,
+            )
             return
         if not copy.inode:
             raise self._lost_copy()
@@ -253,7 +263,7 @@ class Resolution:
         self._check_unchanged()
         self._check_idle(copy)
         before = self._their_companions()
-        after = [NameChange(one.ours, _vacated(one.theirs)) for one in moved]
+        after = [NameChange(companion.ours, _vacated(companion.theirs)) for companion in moved]
         if state.wrapper is not None and name.kind == Kind.DIRECTORY:
             self._replace_repository(copy, state.wrapper)
         elif name.inode == copy.inode:  # rename(2) would leave both names
@@ -306,7 +316,11 @@ class Resolution:
         return is_shared and theirs.st_uid != ours.st_uid
 
     def _their_companions(self) -> list[NameChange]:
-        return [NameChange(one.theirs) for one in self._state.companions if one.theirs.inode]
+        return [
+            NameChange(companion.theirs)
+            for companion in self._state.companions
+            if companion.theirs.inode
+        ]
 
     def _remove(self) -> str:
         name = self._state.name

@@ -32,7 +32,8 @@ class LostFile:
     def is_overwritten_by(self, change: SavedChange) -> bool:
         """Whether a change replaces or truncates present data."""
         return (change.size is not None and change.size < self.present.end) or any(
-            self.present.intersects(one.offset, one.offset + one.length) for one in change.pieces
+            self.present.intersects(piece.offset, piece.offset + piece.length)
+            for piece in change.pieces
         )
 
     def add(self, saved: SavedBatch, change: SavedChange) -> None:
@@ -71,9 +72,9 @@ def lost_files(batches: Iterable[SavedBatch]) -> list[LostFile]:
     latest: dict[tuple[str, int], LostFile] = {}
     for saved in batches:
         changes = [
-            ((saved.batch.writer, one.inode), one)
-            for one in saved.batch.changes
-            if one.outcome not in _WITHOUT_LOST_DATA
+            ((saved.batch.writer, change.inode), change)
+            for change in saved.batch.changes
+            if change.outcome not in _WITHOUT_LOST_DATA
         ]
         for key, change in changes:
             if key in latest and latest[key].is_overwritten_by(change):
@@ -83,7 +84,7 @@ def lost_files(batches: Iterable[SavedBatch]) -> list[LostFile]:
                 latest[key] = LostFile(change)
                 files.append(latest[key])
             latest[key].add(saved, change)
-    return [one for one in reversed(files) if one.present or one.is_damaged]
+    return [file for file in reversed(files) if file.present or file.is_damaged]
 
 
 def _read(saved: SavedBatch, piece: Piece) -> bytes | None:

@@ -15,7 +15,7 @@ from ..mounts.client import connection_of
 
 def caches(cache_directory: str | None = None) -> list[Cache]:
     """All caches of this user. ``cache_directory``: one more directory to search."""
-    return [_with_counts(one) for one in survey(all_directories(cache_directory))]
+    return [_with_counts(cache) for cache in survey(all_directories(cache_directory))]
 
 
 def _with_counts(cache: Cache) -> Cache:
@@ -34,9 +34,11 @@ def notices(found: Iterable[Cache], *, except_mounted: Iterable[str] = ()) -> li
     excluded = set(except_mounted)
     return [
         on_one_line(notice)
-        for one in found
-        if one.record or one.has_discardable or not (one.is_mounted and one.point in excluded)
-        for notice in one.notices
+        for cache in found
+        if cache.record
+        or cache.has_discardable
+        or not (cache.is_mounted and cache.point in excluded)
+        for notice in cache.notices
     ]
 
 
@@ -74,18 +76,18 @@ def as_json(found: Iterable[Cache]) -> list[dict[str, Any]]:
     """The caches that need attention."""
     return [
         {
-            "cache": str(one.directory),
-            "mount_point": one.point,
-            "cluster": one.cluster,
-            "mounted": one.is_mounted,
-            **one.backlog._asdict(),
-            "unsent_files": one.files,
-            "unsent_paths": list(one.paths),
-            "kept_files": one.kept,
-            "lost_changes": len(one.losses),
-            "record": [*map(_change_as_json, one.record)],
-            "problems": list(one.problems),
+            "cache": str(cache.directory),
+            "mount_point": cache.point,
+            "cluster": cache.cluster,
+            "mounted": cache.is_mounted,
+            **cache.backlog._asdict(),
+            "unsent_files": cache.files,
+            "unsent_paths": list(cache.paths),
+            "kept_files": cache.kept,
+            "lost_changes": len(cache.losses),
+            "record": [*map(_change_as_json, cache.record)],
+            "problems": list(cache.problems),
         }
-        for one in found
-        if one.needs_attention
+        for cache in found
+        if cache.needs_attention
     ]

@@ -40,7 +40,9 @@ class Interval(NamedTuple):
         for row in self.rows:
             groups.setdefault(tuple(identify(row).items()), []).append(row)
         found = [dict(key) | self._rates(rows) for key, rows in groups.items()]
-        return sorted(found, key=lambda one: -one["metadata_ops_per_s"] - one["data_ops_per_s"])
+        return sorted(
+            found, key=lambda rates: -rates["metadata_ops_per_s"] - rates["data_ops_per_s"]
+        )
 
     def _rates(self, rows: list[ActivityRow]) -> dict[str, Any]:
         metadata, data = _sum(row.metadata for row in rows), _sum(row.data for row in rows)

@@ -32,18 +32,22 @@ async def list_file_clients(leader: RequestSender, inode: int, name: bytes) -> l
     found: list[FileClient] = []
     while True:
         page = await leader.call(ListFileClients(inode, name, found[-1].session if found else 0))
-        for one in page.clients:
-            lease = "write" if one.has_write_lease else "read" if one.has_lease else ""
+        for client in page.clients:
+            lease = "write" if client.has_write_lease else "read" if client.has_lease else ""
             found.append(
-                FileClient(one.session, one.host, one.pid, lease, one.recalled, one.is_open)
+                FileClient(
+                    client.session, client.host, client.pid, lease, client.recalled, client.is_open
+                )
             )
         if page.end or not page.clients:
             return found
 
 
-def _session(one: clients.ClientSession) -> ClientSession:
-    state = "silent" if one.silent else "connected" if one.address else "disconnected"
-    return ClientSession(**msgspec.structs.asdict(one), state="ending" if one.ending else state)
+def _session(session: clients.ClientSession) -> ClientSession:
+    state = "silent" if session.silent else "connected" if session.address else "disconnected"
+    return ClientSession(
+        **msgspec.structs.asdict(session), state="ending" if session.ending else state
+    )
 
 
 def sessions_named(sessions: Sequence[ClientSession], selector: str) -> list[ClientSession]:
@@ -53,11 +57,13 @@ def sessions_named(sessions: Sequence[ClientSession], selector: str) -> list[Cli
     A client reports its own host name, so the other forms take precedence.
     """
     if selector.isascii() and selector.isdigit():
-        found = [one for one in sessions if str(one.session) == selector]
+        found = [session for session in sessions if str(session.session) == selector]
     else:
-        found = [one for one in sessions if one.access == selector]
-        found = found or [one for one in sessions if selector in _address_forms(one.address)]
-        found = found or [one for one in sessions if one.host == selector]
+        found = [session for session in sessions if session.access == selector]
+        found = found or [
+            session for session in sessions if selector in _address_forms(session.address)
+        ]
+        found = found or [session for session in sessions if session.host == selector]
     if not selector or not found:
         raise Failure(
             Exit.FAILURE,
@@ -84,15 +90,15 @@ async def evict_sessions(
     began, has_reported = trio.current_time(), False
     asked: set[int] = set()
     while True:
-        left = [one for one in await list_sessions(leader) if one.session in sessions]
+        left = [session for session in await list_sessions(leader) if session.session in sessions]
         if not left:
             return
-        for one in left:
+        for session in left:
             # A session that is ending for another reason would become silent.
-            if not one.ending or one.session not in asked:
-                asked.add(one.session)
-                await leader.call(EvictClient(one.session))
-        waits_ms = [one.lease_left_ms for one in left if not one.silent]
+            if not session.ending or session.session not in asked:
+                asked.add(session.session)
+                await leader.call(EvictClient(session.session))
+        waits_ms = [session.lease_left_ms for session in left if not session.silent]
         is_slow = trio.current_time() - began > PROGRESS_AFTER_MS / 1000
         if on_wait and waits_ms and is_slow and not has_reported:
             has_reported = True

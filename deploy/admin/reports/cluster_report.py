@@ -74,8 +74,8 @@ class Report:
         self.problems = [with_names(problem) for problem in self.problems]
         self.notes = [with_names(note) for note in self.notes]
         self.alerts = [
-            Alert(one.name, one.severity, with_names(one.cause), with_names(one.remedy))
-            for one in self.alerts
+            Alert(alert.name, alert.severity, with_names(alert.cause), with_names(alert.remedy))
+            for alert in self.alerts
         ]
 
     def status(self) -> results.Status:
@@ -93,7 +93,7 @@ class Report:
 
 def report_of(source: str, status: Status) -> Report:
     """Build the report from the leader's status."""
-    up = [one for one in status.servers if one.role != METASERVER and one.state == "up"]
+    up = [server for server in status.servers if server.role != METASERVER and server.state == "up"]
     totals = results.Status(
         source=source,
         cluster=status.cluster,
@@ -178,26 +178,26 @@ def _of_server(server: ServerStatus) -> Server:
 
 def _add_seen(report: Report, view: GroupView) -> None:
     """Add the metaservers that answer although there is no leader."""
-    for one in view.members:
-        if one.status is not None:
+    for member in view.members:
+        if member.status is not None:
             report.servers.append(
                 Server(
                     role=METASERVER,
-                    id=one.id,
+                    id=member.id,
                     name="",
-                    host=one.status.host,
-                    addresses=tuple(one.addresses),
-                    pid=one.status.pid,
-                    state=one.status.role,
+                    host=member.status.host,
+                    addresses=tuple(member.addresses),
+                    pid=member.status.pid,
+                    state=member.status.role,
                 )
             )
 
 
 def add_full_disks(report: Report, view: GroupView) -> None:
     """Add an alert for each follower whose disk is full. The leader reports its own disk."""
-    for one in view.members:
-        if one.status is not None and one.status.role != LEADER:
-            for sentence in full_disk(f"{METASERVER} {one.id}", one.status):
+    for member in view.members:
+        if member.status is not None and member.status.role != LEADER:
+            for sentence in full_disk(f"{METASERVER} {member.id}", member.status):
                 report.add(from_sentence("METADATA_DISK_FULL", WARNING, sentence))
 
 
@@ -270,7 +270,7 @@ def _connection(mount: mountinfo.Mount) -> MountConnection | None:
     found = connection_of(mount)
     if found is None:
         return None
-    return MountConnection(*(getattr(found, one.name) for one in fields(MountConnection)))
+    return MountConnection(*(getattr(found, spec.name) for spec in fields(MountConnection)))
 
 
 def _mounts_of(target: Target) -> Iterator[mountinfo.Mount]:
@@ -304,7 +304,7 @@ def add_dead_mounts(report: Report, target: Target) -> None:
 
 def add_silent_mounts(report: Report, target: Target) -> None:
     """Add an alert for each of the report's mounts whose process runs, but does not answer."""
-    for point in (one.mount_point for one in report.mounts):
+    for point in (mount.mount_point for mount in report.mounts):
         mount = mountinfo.mount_at(point)
         if mount is None or (status := status_file.status_of(mount)) is None:
             continue
@@ -330,7 +330,7 @@ def _is_silent(mount: mountinfo.Mount) -> bool:
 def add_mount_findings(report: Report) -> None:
     """Add what the status files of the report's mounts say: changes that inotify has missed, data
     that waits for space or servers, and internal errors of which the leader does not know."""
-    for point in (one.mount_point for one in report.mounts):
+    for point in (mount.mount_point for mount in report.mounts):
         mount = mountinfo.mount_at(point)
         status = None if mount is None else status_file.status_of(mount)
         if status is not None and status.has_missed_events:
@@ -443,7 +443,7 @@ def name_servers(report: Report, target: Target) -> None:
             host = server.host or names[server.role].host_of(number)
             report.servers[at] = replace(server, name=name, host=host)
     if len({server.host for server in report.servers if server.host}) > 1:
-        report.servers.sort(key=lambda one: (one.role != METASERVER, one.host))
+        report.servers.sort(key=lambda server: (server.role != METASERVER, server.host))
     report.rename(target.with_names)
 
 

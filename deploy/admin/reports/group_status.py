@@ -105,20 +105,22 @@ async def _status_of_leader(client: RpcClient, view: GroupView) -> Status | None
 
 def _cut_off(target: Target, view: GroupView, status: Status) -> list[str]:
     """Describe the members that answer this machine, but not the leader."""
-    down = {one.server for one in status.servers if one.state == DOWN} - {*status.in_maintenance}
+    down = {row.server for row in status.servers if row.state == DOWN} - {*status.in_maintenance}
     return [
-        f"{target.name_of(one.server)} runs, but does not answer the leader: see its log, and check"
-        " the network between them"
-        for one in view.members
-        if one.server in down and one.status is not None and not one.status.has_lost_records
+        f"{target.name_of(member.server)} runs, but does not answer the leader: see its log, and"
+        " check the network between them"
+        for member in view.members
+        if member.server in down
+        and member.status is not None
+        and not member.status.has_lost_records
     ]
 
 
 def group_report(target: Target, view: GroupView, planned: Collection[int]) -> GroupReport:
     """The report for one view of the group. ``planned``: the servers in maintenance."""
     leader = view.leader
-    members = [_member(target, view, one) for one in _in_order(target, view)]
-    answers = [one.status for one in view.members if one.status is not None]
+    members = [_member(target, view, member) for member in _in_order(target, view)]
+    answers = [member.status for member in view.members if member.status is not None]
     report = GroupReport(
         source=target.name,
         cluster=answers[0].cluster if answers else "",
@@ -131,11 +133,11 @@ def group_report(target: Target, view: GroupView, planned: Collection[int]) -> G
         verification=None,
     )
     report.problems = _problems(target, view, planned)
-    for one, member in zip(_in_order(target, view), members, strict=True):
-        if one.server in planned:
+    for member_view, member in zip(_in_order(target, view), members, strict=True):
+        if member_view.server in planned:
             member.in_maintenance = True
-            silent = " and does not answer" if one.status is None else ""
-            report.notes.append(f"{target.name_of(one.server)} is in maintenance{silent}")
+            silent = " and does not answer" if member_view.status is None else ""
+            report.notes.append(f"{target.name_of(member_view.server)} is in maintenance{silent}")
     return report
 
 
@@ -145,26 +147,26 @@ def _in_order(target: Target, view: GroupView) -> list[MemberView]:
     order = list(target.names())
     return sorted(
         view.members,
-        key=lambda one: (
-            order.index(one.server) if one.server in order else len(order),
-            target.name_of(one.server),
+        key=lambda member: (
+            order.index(member.server) if member.server in order else len(order),
+            target.name_of(member.server),
         ),
     )
 
 
-def _member(target: Target, view: GroupView, one: MemberView) -> MemberReport:
-    status = one.status
+def _member(target: Target, view: GroupView, member: MemberView) -> MemberReport:
+    status = member.status
     configuration = view.configuration
-    lag, silent_ms = _lag(view, one.server)
+    lag, silent_ms = _lag(view, member.server)
     names = target.servers(METASERVER)
     report = MemberReport(
-        id=one.id,
-        name=names.label(one.server),
-        host=status.host if status else names.host_of(one.server),
-        addresses=one.addresses,
+        id=member.id,
+        name=names.label(member.server),
+        host=status.host if status else names.host_of(member.server),
+        addresses=member.addresses,
         pid=status.pid if status else 0,
         role=status.role if status else DOWN,
-        vote=configuration is not None and one.server in configuration.voters,
+        vote=configuration is not None and member.server in configuration.voters,
         term=status.term if status else 0,
         commit=status.commit_index if status else 0,
         applied=status.applied_index if status else 0,
@@ -175,8 +177,8 @@ def _member(target: Target, view: GroupView, one: MemberView) -> MemberReport:
         snapshot_index=status.checkpoint_index if status else 0,
         snapshot_age_s=-1,
         elections=status.elections if status else 0,
-        trouble=one.why,
-        release=one.release,
+        trouble=member.why,
+        release=member.release,
     )
     if status is not None and status.snapshot_ns:
         report.snapshot_age_s = max(0, (RealClock().wall_ns() - status.snapshot_ns) // _SECOND_NS)
@@ -190,26 +192,28 @@ def _problems(target: Target, view: GroupView, planned: Collection[int]) -> list
         found.append(target.with_names(error.detail or str(error)))
     if view.denial() is not None:
         return found  # the state of the members is unknown to this machine
-    for one in _in_order(target, view):
-        if one.status is not None or one.server not in planned:
-            found += _local_problems(target, view, one) or _problem_of(target, view, one)
+    for member in _in_order(target, view):
+        if member.status is not None or member.server not in planned:
+            found += _local_problems(target, view, member) or _problem_of(target, view, member)
     if view.configuration is not None and view.configuration.voters_before:
         found.append("a change of the members is in progress: it will complete by itself")
     return found
 
 
-def _local_problems(target: Target, view: GroupView, one: MemberView) -> list[str]:
+def _local_problems(target: Target, view: GroupView, member_view: MemberView) -> list[str]:
     """Return the problems of a member that are evident from the local cluster directory."""
     local = target.cluster
     member: Member | None = None
     if local is not None:
-        found = [member for member in local.file.of(METASERVER) if member.server == one.server]
+        found = [
+            member for member in local.file.of(METASERVER) if member.server == member_view.server
+        ]
         member = found[0] if found else None
     if local is None or member is None:
         return []
     if (alert := membership_alert(local, member, view)) or member.joining:
         return [alert.sentence() if alert else local.joining_message(member)]
-    if one.status is not None:
+    if member_view.status is not None:
         return []
     if is_lost(directory := local.member_directory(member)) or is_fenced(directory):
         return [
@@ -218,43 +222,44 @@ def _local_problems(target: Target, view: GroupView, one: MemberView) -> list[st
     if pid := local.running().get(member.name):
         log = local.directory_of(member.name) / "log"
         return [
-            f"{member.name} runs (pid {pid}), but does not answer ({one.why}): see {log}; if it"
-            f" hangs, kill it, and start it again with `tidefs up {shell_word(local.directory)}`"
+            f"{member.name} runs (pid {pid}), but does not answer ({member_view.why}): see {log};"
+            " if it hangs, kill it, and start it again with"
+            f" `tidefs up {shell_word(local.directory)}`"
         ]
     return [
-        f"{member.name} does not answer ({one.why}): `tidefs up {shell_word(local.directory)}`"
-        " starts it"
+        f"{member.name} does not answer ({member_view.why}):"
+        f" `tidefs up {shell_word(local.directory)}` starts it"
     ]
 
 
-def _problem_of(target: Target, view: GroupView, one: MemberView) -> list[str]:
+def _problem_of(target: Target, view: GroupView, member: MemberView) -> list[str]:
     """Return the problems of a member that are evident from its reply, or from the lack of one."""
-    name = target.name_of(one.server) if one.server else one.addresses[0]
-    status, now = one.status, view.configuration
+    name = target.name_of(member.server) if member.server else member.addresses[0]
+    status, now = member.status, view.configuration
     if status is None:
-        return [_silence(name, view, one)]
-    if status.role == LEADER and view.leader is not None and view.leader.server != one.server:
+        return [_silence(name, view, member)]
+    if status.role == LEADER and view.leader is not None and view.leader.server != member.server:
         return [f"{name} still acts as the leader of term {status.term}: it was partitioned"]
-    if status.role == REMOVED or (now is not None and one.server in now.removed):
+    if status.role == REMOVED or (now is not None and member.server in now.removed):
         return [f"{name} was removed from the group: end its process"]
-    if status.role == JOINING or (now and one.server not in [*now.voters, *now.learners]):
+    if status.role == JOINING or (now and member.server not in [*now.voters, *now.learners]):
         return [f"{name} is not a member of the group"]
-    if now is not None and one.server in now.learners:
+    if now is not None and member.server in now.learners:
         return [f"{name} has the log but no vote: the command that added it was not completed"]
-    found = full_disk(name, status) + [alert.sentence() for alert in member_alerts(target, one)]
-    lag = _lag(view, one.server)[0]
+    found = full_disk(name, status) + [alert.sentence() for alert in member_alerts(target, member)]
+    lag = _lag(view, member.server)[0]
     if lag > FAR_BEHIND:
         found.append(f"{name} is {lag:,} log entries behind the leader")
     return found
 
 
-def _silence(name: str, view: GroupView, one: MemberView) -> str:
-    if one.error is not None and one.error.code is Code.ACCESS_DENIED:
-        return f"{name} refuses this machine ({one.why})"
-    if not 0 <= _lag(view, one.server)[1] < RECENT_CONTACT_MS:
-        return f"{name} does not answer ({one.why})"
+def _silence(name: str, view: GroupView, member: MemberView) -> str:
+    if member.error is not None and member.error.code is Code.ACCESS_DENIED:
+        return f"{name} refuses this machine ({member.why})"
+    if not 0 <= _lag(view, member.server)[1] < RECENT_CONTACT_MS:
+        return f"{name} does not answer ({member.why})"
     return (
-        f"{name} does not answer ({one.why}), although the leader is in contact with it: if its"
+        f"{name} does not answer ({member.why}), although the leader is in contact with it: if its"
         " address has changed, run `tidefs cluster readdress` on its machine"
     )
 
@@ -263,7 +268,7 @@ def _lag(view: GroupView, server: int) -> tuple[int, int]:
     """Return a member's lag in log entries, and the ms since its last message to the leader (-1:
     never)."""
     leader = view.leader.status if view.leader else None
-    for one, match_index, silent_ms in leader.lag if leader else []:
-        if leader is not None and one == server:
+    for follower, match_index, silent_ms in leader.lag if leader else []:
+        if leader is not None and follower == server:
             return max(0, leader.last_index - match_index), silent_ms
     return 0, -1

@@ -43,7 +43,7 @@ def lock_reports(found: list[Lock], paths: dict[int, list[str]]) -> list[results
         if not lock.token:
             position = waiting[lock.inode, lock.kind] = waiting.get((lock.inode, lock.kind), 0) + 1
         reports.append(_report(lock, paths.get(lock.inode, []), position))
-    return sorted(reports, key=lambda one: (not one.paths, one.paths, one.inode))
+    return sorted(reports, key=lambda lock: (not lock.paths, lock.paths, lock.inode))
 
 
 def _report(lock: Lock, paths: list[str], position: int) -> results.Lock:

@@ -41,7 +41,7 @@ async def survey(home: Target, observer: GroupObserver, view: GroupView) -> Surv
     except TideError as error:
         cause = f"the referrals cannot be read ({failure_of(error).message})"
         return [], [Alert("MEMBER_CLUSTER_UNREACHABLE", WARNING, cause, "repeat the command")]
-    return clusters, [alert for one in clusters for alert in alerts_of(home, one)]
+    return clusters, [alert for cluster in clusters for alert in alerts_of(home, cluster)]
 
 
 async def examine(
@@ -50,12 +50,12 @@ async def examine(
     """Ask all member clusters at once. One that is linked at different addresses appears for each,
     because some may be out of date. TideError if the home cluster fails."""
     groups: dict[bytes, list[FoundReferral]] = {}
-    for one in referrals:
-        groups.setdefault(pack(one.location.contact), []).append(one)
+    for referral in referrals:
+        groups.setdefault(pack(referral.location.contact), []).append(referral)
     answers: dict[bytes, tuple[MemberCluster, dict[int, str]]] = {}
 
     async def ask(key: bytes) -> None:
-        answers[key] = await _ask(home, [one.location for one in groups[key]])
+        answers[key] = await _ask(home, [referral.location for referral in groups[key]])
 
     async with trio.open_nursery() as nursery:
         for key in groups:
@@ -63,17 +63,22 @@ async def examine(
     clusters = []
     for key, group in groups.items():
         (cluster, states), described = answers[key], []
-        for one in group:
-            state = states.get(one.location.root, "unknown")
-            if state == "dangling" and await location_of(leader, one.root) != one.location:
+        for referral in group:
+            state = states.get(referral.location.root, "unknown")
+            if (
+                state == "dangling"
+                and await location_of(leader, referral.root) != referral.location
+            ):
                 state = "moving"
-            described.append(ReferralStatus(one.name, shown(one.path), one.location.volume, state))
+            described.append(
+                ReferralStatus(referral.name, shown(referral.path), referral.location.volume, state)
+            )
         clusters.append(replace(cluster, referrals=tuple(described)))
     return clusters
 
 
 async def _ask(home: Target, locations: list[Location]) -> tuple[MemberCluster, dict[int, str]]:
-    contact, roots = locations[0].contact, [one.root for one in locations]
+    contact, roots = locations[0].contact, [location.root for location in locations]
     identity = home.connection_settings.identity
 
     def result(state: str, *problems: str) -> MemberCluster:
@@ -95,7 +100,9 @@ async def _ask(home: Target, locations: list[Location]) -> tuple[MemberCluster, 
                 if isinstance(status, TideError):
                     raise status
                 states = await _states(LeaderClient(observer, known=view.leader), roots)
-            if denied := [one for one in locations if states[one.root] == "no-access"]:
+            if denied := [
+                location for location in locations if states[location.root] == "no-access"
+            ]:
                 return result("no-access", remedy(denied[0]), *status.problems), states
             return result("unhealthy" if status.problems else "healthy", *status.problems), states
         return result("unreachable", f"no answer within {TIMEOUT_S} s"), {}
@@ -111,7 +118,7 @@ async def _ask(home: Target, locations: list[Location]) -> tuple[MemberCluster, 
 
 
 async def _states(leader: RequestSender, roots: list[int]) -> dict[int, str]:
-    volumes = {one.root: one for one in (await leader.call(ListVolumes())).volumes}
+    volumes = {volume.root: volume for volume in (await leader.call(ListVolumes())).volumes}
     missing = "dangling"
     if len(volumes) <= 1 and not volumes.keys() >= {*roots}:
         try:  # a machine that is limited to one volume sees no other, and may not list locks
@@ -149,14 +156,13 @@ def alerts_of(home: Target, cluster: MemberCluster) -> Iterator[Alert]:
     elif cluster.state == "unhealthy":
         cause = f"the member cluster {name} is not healthy"
         yield Alert("MEMBER_CLUSTER_UNHEALTHY", NOTICE, cause, see)
-    for one in cluster.referrals:
-        if one.state == "dangling":
+    for referral in cluster.referrals:
+        if referral.state == "dangling":
             yield Alert(
                 "REFERRAL_DANGLING",
                 WARNING,
-                f"the referral {on_one_line(one.path) or one.volume} leads to volume"
-                f" {one.member_volume} of {name}, which was removed or has moved",
-                f"run `tidefs volume unlink {shell_word(home.source)} {one.volume}`, and link the"
-                " volume where"
-                " it is now",
+                f"the referral {on_one_line(referral.path) or referral.volume} leads to volume"
+                f" {referral.member_volume} of {name}, which was removed or has moved",
+                f"run `tidefs volume unlink {shell_word(home.source)} {referral.volume}`, and"
+                " link the volume where it is now",
             )

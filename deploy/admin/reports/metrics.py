@@ -36,7 +36,7 @@ async def collect(target: Target, observer: GroupObserver) -> list[MemberMetrics
     view = await observer.observe()
     if (denial := view.denial()) is not None:
         raise denial
-    members = [one for one in view.members if one.server]
+    members = [member for member in view.members if member.server]
     found: dict[int, MemberMetrics] = {}
     refusals: list[TideError] = []
 
@@ -49,11 +49,11 @@ async def collect(target: Target, observer: GroupObserver) -> list[MemberMetrics
                 refusals.append(error)
 
     async with trio.open_nursery() as nursery:
-        for one in members:
-            nursery.start_soon(query, one.server, one.addresses)
-    if refusals and all(one.values is None for one in found.values()):
+        for member in members:
+            nursery.start_soon(query, member.server, member.addresses)
+    if refusals and all(member.values is None for member in found.values()):
         raise refusals[0]
-    return [found[one.server] for one in members]
+    return [found[member.server] for member in members]
 
 
 async def _query(
@@ -76,11 +76,11 @@ def prometheus_text(members: list[MemberMetrics]) -> str:
     samples: list[Sample] = []
     of_cluster: list[Sample] = []
     # If the leader changes meanwhile, two members report the cluster: the later term counts.
-    for one in sorted(members, key=lambda one: dict(one.values or []).get("raft_term", 0)):
-        own = [sample for sample in one.samples if "server" in sample.labels]
-        samples += labelled(own, name=one.name) if one.name else own
+    for member in sorted(members, key=lambda member: dict(member.values or []).get("raft_term", 0)):
+        own = [sample for sample in member.samples if "server" in sample.labels]
+        samples += labelled(own, name=member.name) if member.name else own
         of_cluster = [
-            sample for sample in one.samples if "server" not in sample.labels
+            sample for sample in member.samples if "server" not in sample.labels
         ] or of_cluster
     return _text_of_values(members) + b"".join(exposition(of_cluster + samples)).decode()
 
@@ -89,12 +89,12 @@ def _text_of_values(members: list[MemberMetrics]) -> str:
     """Format the plain values in their released form, on which scripts may rely.
     ``prometheus_client`` would reorder the labels, and write integers as ``1.0`` or ``1e+06``."""
     samples: dict[str, list[str]] = {"up": []}
-    for one in members:
-        labels = f'server="{server_name(ServerId(one.server))}"'
-        if one.name:
-            labels += f",name={json.dumps(one.name, ensure_ascii=False)}"
-        samples["up"].append(f"{{{labels}}} {int(one.values is not None)}")
-        for name, value in one.values or []:
+    for member in members:
+        labels = f'server="{server_name(ServerId(member.server))}"'
+        if member.name:
+            labels += f",name={json.dumps(member.name, ensure_ascii=False)}"
+        samples["up"].append(f"{{{labels}}} {int(member.values is not None)}")
+        for name, value in member.values or []:
             samples.setdefault(name.removeprefix(PREFIX), []).append(
                 f"{{{labels}}} {_number(value)}"
             )

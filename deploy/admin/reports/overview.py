@@ -31,12 +31,12 @@ def _several_machines(cluster: Cluster, status: Status | TideError) -> str:
     if isinstance(status, TideError):
         return "part of a cluster on several machines" if cluster.has_remote() else ""
     local = {member.server for member in cluster.file.members}
-    if local.issuperset(one.server for one in status.servers):
+    if local.issuperset(server.server for server in status.servers):
         return ""
     # A server that has just started may not have registered yet.
-    roles = {one.server: one.role for one in cluster.file.of(CHUNKSERVER)}
-    roles |= {one.server: one.role for one in status.servers}
-    hosts = {one.host for one in status.servers if one.host}
+    roles = {member.server: member.role for member in cluster.file.of(CHUNKSERVER)}
+    roles |= {server.server: server.role for server in status.servers}
+    hosts = {server.host for server in status.servers if server.host}
     hosts |= {cluster.address_of(member).host for member in cluster.file.members}
     return f"{_counted(roles.values())} on {', '.join(sorted(hosts))}"
 

@@ -87,14 +87,14 @@ class MountFiles:
         if (quota := _stated(directory, QUOTA_XATTR)) is None:
             return FreeSpace(free_bytes, free_inodes_of(space), by_quota=False)
         # Without a quota, statfs(2) reports no free inodes if the chunkservers are full.
-        quota_bytes, inodes = (None if one < 0 else one for one in map(int, quota.split()))
+        quota_bytes, inodes = (None if limit < 0 else limit for limit in map(int, quota.split()))
         return FreeSpace(free_bytes, inodes, by_quota=False, quota_bytes=quota_bytes)
 
     def snapshots_of(self, directory: Path) -> list[str]:
         hidden = directory / os.fsdecode(NAME)
         if status_of(self, hidden) is not None:  # a real entry hides the snapshots
             found = mounted.listed(mounted.directory_at(directory)).snapshots
-            return [shown(one.name) for one in found]
+            return [shown(snapshot.name) for snapshot in found]
         try:
             return os.listdir(hidden)
         except FileNotFoundError:

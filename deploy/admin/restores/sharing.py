@@ -45,14 +45,14 @@ async def unshared_ranges(
     """The ranges (start, end) in which two files of one size may differ."""
     if first.size <= INLINE_MAX_BYTES:
         return [(0, first.size)]
-    ours, theirs = [(await find_remote(backend, one.inode)).chunks for one in (first, second)]
+    ours, theirs = [(await find_remote(backend, file.inode)).chunks for file in (first, second)]
 
     def is_shared(index: int) -> bool:
         """A layout lacks the replicas of a chunk whose pending truncation could not be applied."""
-        one, other = ours.get(index), theirs.get(index)
-        if one is None or other is None:
+        chunk, other = ours.get(index), theirs.get(index)
+        if chunk is None or other is None:
             return False
-        return one.handle == other.handle and bool(one.replicas and other.replicas)
+        return chunk.handle == other.handle and bool(chunk.replicas and other.replicas)
 
     inline = set() if ours and theirs else {0}
     indexes = sorted(index for index in {*ours, *theirs, *inline} if not is_shared(index))

@@ -75,50 +75,64 @@ class SnapshotRestore:
         """Return the entries that differ from the snapshot, parents first. ``only`` selects one
         file or subtree, with its missing ancestors."""
         *above, top = self._path_to(only)
-        found = [(one, False) for one in above if not one.has_live_directory]
+        found = [(difference, False) for difference in above if not difference.has_live_directory]
         found += self._compare(top)
         # A file with hard links is restored under all its names, which changes their directories.
-        inodes = {one.then.st_ino for one, is_same in found if not is_same}
-        parents = {one.path.parent for one, _ in found if one.then.st_ino in inodes}
-        return [one for one, _ in found if one.then.st_ino in inodes or one.path in parents]
+        inodes = {difference.then.st_ino for difference, is_same in found if not is_same}
+        parents = {
+            difference.path.parent for difference, _ in found if difference.then.st_ino in inodes
+        }
+        return [
+            difference
+            for difference, _ in found
+            if difference.then.st_ino in inodes or difference.path in parents
+        ]
 
     def check_volumes(self, differences: list[Difference], roots: set[int]) -> None:
         """``roots``: ``volumes``, read again after the comparison. A move gives a volume a new
         root, which the comparison takes for a directory to empty."""
-        if not roots.isdisjoint(emptied([one for one in differences if one.path != _WHOLE])):
+        if not roots.isdisjoint(
+            emptied([difference for difference in differences if difference.path != _WHOLE])
+        ):
             message = f"a volume below {self.target} has moved meanwhile. Nothing was changed"
             raise Failure(Exit.BUSY, f"{message}: repeat the restore", code=Code.IN_USE)
 
     def restore(self, differences: list[Difference]) -> None:
         """Restore the given entries, then remove the entries that are not in the snapshot."""
-        directories = [one for one in differences if one.is_directory]
+        directories = [difference for difference in differences if difference.is_directory]
         by_inode: dict[int, list[Difference]] = {}
-        for one in differences:
-            if one.is_directory:
-                self.restore_directory(one)
+        for difference in differences:
+            if difference.is_directory:
+                self.restore_directory(difference)
             else:
-                by_inode.setdefault(one.then.st_ino, []).append(one)
+                by_inode.setdefault(difference.then.st_ino, []).append(difference)
         restore = partial(self._restore_file, replace=replaces(differences))
         self.files.run_all([partial(restore, names) for names in by_inode.values()])
-        for one in directories:
-            for name in one.others:
-                self._remove(self.target / one.path / name)
-        for one in reversed(directories):  # restoring entries has changed the directory times
-            self.restore_attributes(one)
+        for difference in directories:
+            for name in difference.others:
+                self._remove(self.target / difference.path / name)
+        # Restoring entries has changed the directory times.
+        for difference in reversed(directories):
+            self.restore_attributes(difference)
 
-    def restore_attributes(self, one: Difference) -> None:
+    def restore_attributes(self, difference: Difference) -> None:
         """Restore the attributes of an entry that exists."""
-        if one.is_directory:
-            self._restore_mode(one.path)
-        copy_attributes(self.files, self.source / one.path, self.target / one.path, one.then)
+        if difference.is_directory:
+            self._restore_mode(difference.path)
+        copy_attributes(
+            self.files,
+            self.source / difference.path,
+            self.target / difference.path,
+            difference.then,
+        )
 
     def directory_of(self, differences: list[Difference]) -> Path:
         """The deepest live directory that contains all changes."""
         paths = {
-            self.target / one.path
-            if one.is_directory and one.has_live_directory
-            else (self.target / one.path).parent
-            for one in differences
+            self.target / difference.path
+            if difference.is_directory and difference.has_live_directory
+            else (self.target / difference.path).parent
+            for difference in differences
         }
         return Path(os.path.commonpath(paths))
 
@@ -142,33 +156,37 @@ class SnapshotRestore:
         """Yield each entry of the snapshot, and whether it is unchanged."""
         pending = [top]
         while pending:
-            one = pending.pop()
-            if one.now is not None and one.now.st_ino in self.volumes:
+            difference = pending.pop()
+            if difference.now is not None and difference.now.st_ino in self.volumes:
                 continue
-            if not one.is_directory:
-                yield one, self._is_same(one)
+            if not difference.is_directory:
+                yield difference, self._is_same(difference)
                 continue
-            wanted = self.files.entries(self.source / one.path)
-            live = self.files.entries(self.target / one.path) if one.has_live_directory else {}
-            is_same = wanted.keys() == live.keys() and self._is_same(one)
-            yield one._replace(others=sorted(live.keys() - wanted.keys())), is_same
+            wanted = self.files.entries(self.source / difference.path)
+            live = (
+                self.files.entries(self.target / difference.path)
+                if difference.has_live_directory
+                else {}
+            )
+            is_same = wanted.keys() == live.keys() and self._is_same(difference)
+            yield difference._replace(others=sorted(live.keys() - wanted.keys())), is_same
             for name in sorted(wanted, reverse=True):
-                pending.append(Difference(one.path / name, wanted[name], live.get(name)))
+                pending.append(Difference(difference.path / name, wanted[name], live.get(name)))
 
-    def _is_same(self, one: Difference) -> bool:
+    def _is_same(self, difference: Difference) -> bool:
         """Whether a live entry equals its snapshot version. An equal ctime proves that, because
         every change sets it. A restored entry has another ctime, and must be compared in full."""
-        now, then, files = one.now, one.then, self.files
+        now, then, files = difference.now, difference.then, self.files
         if now is None:
             return False
         inode = inode_of(then.st_ino)
         if inode and (now.st_ino, now.st_ctime_ns) == (split(inode)[1], then.st_ctime_ns):
             return True
-        live, in_snapshot = self.target / one.path, self.source / one.path
+        live, in_snapshot = self.target / difference.path, self.source / difference.path
         if _seen(now) != _seen(then) or self._xattrs(live) != self._xattrs(in_snapshot):
             return False
-        if one.is_directory:
-            return files.own_mode(live) == self._wanted_mode(one.path)
+        if difference.is_directory:
+            return files.own_mode(live) == self._wanted_mode(difference.path)
         if stat.S_ISLNK(then.st_mode):
             return files.readlink(live) == files.readlink(in_snapshot)
         return not stat.S_ISREG(then.st_mode) or files.has_same_data(live, in_snapshot)
@@ -189,25 +207,29 @@ class SnapshotRestore:
         else:
             self.files.removexattr(target, MODE_XATTR)
 
-    def restore_directory(self, one: Difference) -> None:
+    def restore_directory(self, difference: Difference) -> None:
         """Make an entry a writable directory, without its entries and attributes."""
-        target = self.target / one.path
-        if not one.has_live_directory:
-            if one.now is not None:
+        target = self.target / difference.path
+        if not difference.has_live_directory:
+            if difference.now is not None:
                 self.files.unlink(target)
-            self.files.mkdir(target, one.then)
+            self.files.mkdir(target, difference.then)
         self._make_writable(target)
         self._count(0)
 
     def _restore_file(self, names: list[Difference], *, replace: bool) -> None:
         """Restore one inode under all its names."""
         linked = None
-        for one in names:
-            source, target = self.source / one.path, self.target / one.path
-            if one.has_live_directory:
+        for difference in names:
+            source, target = self.source / difference.path, self.target / difference.path
+            if difference.has_live_directory:
                 self._remove(target)
-            copy_file(self.files, source, target, one.then, linked=linked, replace=replace)
-            self._count(one.then.st_size if stat.S_ISREG(one.then.st_mode) and not linked else 0)
+            copy_file(self.files, source, target, difference.then, linked=linked, replace=replace)
+            self._count(
+                difference.then.st_size
+                if stat.S_ISREG(difference.then.st_mode) and not linked
+                else 0
+            )
             linked = target
 
     def create_file(self, names: list[Difference]) -> None:
@@ -216,8 +238,8 @@ class SnapshotRestore:
         first, target = names[0], self.target / names[0].path
         self.files.create_copy(target, self.source / first.path, first.then, durable=True)
         self.restore_attributes(first)
-        for one in names[1:]:
-            self.files.link(self.target / one.path, target)
+        for difference in names[1:]:
+            self.files.link(self.target / difference.path, target)
 
     def _count(self, copied_bytes: int) -> None:
         with self._counting:
@@ -236,7 +258,10 @@ class SnapshotRestore:
             elif status.st_ino not in self.volumes and self._must_be_emptied(path):
                 self._make_writable(path)
                 directories.append(path)
-                pending += [(path / name, one) for name, one in files.entries(path).items()]
+                pending += [
+                    (path / name, child_status)
+                    for name, child_status in files.entries(path).items()
+                ]
         for path in reversed(directories):
             if not files.listdir(path):
                 files.rmdir(path)
@@ -262,12 +287,16 @@ class SnapshotRestore:
 
 def emptied(differences: list[Difference]) -> set[int]:
     """The live directories from which a restore removes entries."""
-    return {one.now.st_ino for one in differences if one.others and one.now is not None}
+    return {
+        difference.now.st_ino
+        for difference in differences
+        if difference.others and difference.now is not None
+    }
 
 
 def replaces(differences: list[Difference]) -> bool:
     """Whether a restore changes anything that exists."""
-    return any(one.now is not None for one in differences)
+    return any(difference.now is not None for difference in differences)
 
 
 def _seen(status: Status) -> tuple[int, ...]:

@@ -87,20 +87,20 @@ class RestoreChecks:
         counted: set[int] = set()
         above: dict[Path, Path] = {}
         """For each directory that the restore creates: the nearest live one, whose mode it has."""
-        for one in differences:
-            path, then, now, others = one
+        for difference in differences:
+            path, then, now, others = difference
             target, is_file = self._target / path, stat.S_ISREG(then.st_mode)
             is_readable = not is_file or self._files.allows(self._source / path, READ)
             if not (is_readable and self._may_create(then, now)):
                 self._forbidden.append(str(target))
-            if one.is_directory and one.has_live_directory:
+            if difference.is_directory and difference.has_live_directory:
                 for name in others:
                     self._examine_removal(target / name)
                 continue
-            if one.has_live_directory and not self._examine_removal(target):
+            if difference.has_live_directory and not self._examine_removal(target):
                 self._with_volumes.append(str(target))
             live = above.get(target.parent, target.parent)
-            if one.is_directory:
+            if difference.is_directory:
                 above[target] = live
             if then.st_ino not in counted:
                 counted.add(then.st_ino)
@@ -208,7 +208,9 @@ def checked_differences(
     try:
         found = work.differences(only)
         if not replace and replaces(found):
-            existing = work.target / next(one.path for one in found if one.now is not None)
+            existing = work.target / next(
+                difference.path for difference in found if difference.now is not None
+            )
             raise Failure(
                 Exit.FAILURE,
                 f"{on_one_line(str(existing))} exists, and differs from the snapshot. Nothing was"

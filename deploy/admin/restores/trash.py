@@ -70,14 +70,19 @@ def search(
     if top is None:
         return found
     parts = path.relative_to(top.parent).parts
-    hours = [Item(top / os.fsdecode(one.name), top.parent, one, None) for one in _index(files, top)]
+    hours = [
+        Item(top / os.fsdecode(entry.name), top.parent, entry, None) for entry in _index(files, top)
+    ]
     for name in sorted({*files.listdir(top)} - {hour.path.name for hour in hours}):
         if exists(files, older := top.joinpath(name, *parts)):
             found.unindexed.append(older)
     level = hours
     for name in parts:
         level = [
-            one for item in level if item.entry.is_directory for one in _named(files, item, name)
+            child
+            for item in level
+            if item.entry.is_directory
+            for child in _named(files, item, name)
         ]
     pending = level[::-1]
     while pending:
@@ -129,7 +134,7 @@ def listing(files: Files, found: Found, newest: int | None = None, skip: int = 0
     ``newest``."""
     entries = []
     deleted = [item for item in found.items if item.entry.is_deleted]
-    deleted.sort(key=lambda one: one.entry.deleted_ns)
+    deleted.sort(key=lambda item: item.entry.deleted_ns)
     end = max(0, len(deleted) - skip)
     older = 0 if newest is None else max(0, end - newest)
     for item in deleted[older:end]:
@@ -155,7 +160,7 @@ def listing(files: Files, found: Found, newest: int | None = None, skip: int = 0
 
 def _top_above(files: Files, path: Path) -> Path | None:
     """Return the trash root of the volume that contains a path; None if the trash is empty."""
-    existing = next(one for one in (path, *path.parents) if is_directory(files, one))
+    existing = next(ancestor for ancestor in (path, *path.parents) if is_directory(files, ancestor))
     root = files.prepare(existing)
     for directory in (existing, *existing.parents):
         for name in (TRASH_NAME, TRASH_ALIAS):
@@ -209,9 +214,9 @@ def _named(files: Files, directory: Item, name: str) -> list[Item]:
     original = os.fsencode(name)
     try:
         return [
-            _item(directory, one)
-            for one in _index(files, directory.path)
-            if one.original == original
+            _item(directory, entry)
+            for entry in _index(files, directory.path)
+            if entry.original == original
         ]
     except PermissionError:
         return [*_directories_named(files, directory, name)]
@@ -231,6 +236,6 @@ def _directories_named(files: Files, directory: Item, name: str) -> Iterator[Ite
         if not is_found(f"{name}.~{number}~"):
             break
         names.append(f"{name}.~{number}~")
-    for one in [*names, name] if is_found(name) else names:
-        entry = IndexEntry(os.fsencode(one), os.fsencode(name), 0, True, False, False, 0)
+    for stored_name in [*names, name] if is_found(name) else names:
+        entry = IndexEntry(os.fsencode(stored_name), os.fsencode(name), 0, True, False, False, 0)
         yield _item(directory, entry)

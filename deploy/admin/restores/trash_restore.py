@@ -65,9 +65,9 @@ def plan(
 def _last_entry(items: Sequence[Item], path: Path, in_trash: Path | None) -> IndexEntry | None:
     if in_trash is None:
         return None
-    for one in items:
-        if one.path == in_trash and one.original == path and one.entry.is_deleted:
-            return one.entry
+    for item in items:
+        if item.path == in_trash and item.original == path and item.entry.is_deleted:
+            return item.entry
     raise Failure(
         Exit.FAILURE,
         f"the trash has no version of {path} at {in_trash}, which may have been restored or purged:"
@@ -82,10 +82,13 @@ def _until(items: Sequence[Item], path: Path, last: IndexEntry | None) -> Sequen
     if last is None:
         return items
     return [
-        one
-        for one in items
-        if one.entry.deleted_ns < last.deleted_ns
-        or (one.entry.deleted_ns == last.deleted_ns and (one.entry == last or one.original != path))
+        item
+        for item in items
+        if item.entry.deleted_ns < last.deleted_ns
+        or (
+            item.entry.deleted_ns == last.deleted_ns
+            and (item.entry == last or item.original != path)
+        )
     ]
 
 
@@ -94,46 +97,46 @@ def _select(files: Files, items: Sequence[Item], path: Path, within_s: float | N
     entries. ``within_s``: select all deletions within this time before the last one, instead of the
     last series."""
     deleted = [
-        one
-        for one in items
-        if one.entry.is_deleted and (one.original == path or not one.entry.is_replaced)
+        item
+        for item in items
+        if item.entry.is_deleted and (item.original == path or not item.entry.is_replaced)
     ]
-    deleted.sort(key=lambda one: one.entry.deleted_ns)
+    deleted.sort(key=lambda item: item.entry.deleted_ns)
     while deleted and deleted[-1].entry.is_directory and _is_directory(files, deleted[-1].original):
         deleted.pop()  # it was restored, or created again
     if not deleted:
         return []
     series = _last_series(deleted) if within_s is None else _within(deleted, within_s)
-    latest = {one.original: one for one in series}
-    superseded = {one.path for one in series if latest[one.original] is not one}
+    latest = {item.original: item for item in series}
+    superseded = {item.path for item in series if latest[item.original] is not item}
     chosen = [
-        one
-        for one in latest.values()
+        item
+        for item in latest.values()
         if not any(
             above.path in superseded or not latest.get(above.original, above).entry.is_directory
-            for above in _above(one)
+            for above in _above(item)
         )
     ]
-    return sorted(chosen, key=lambda one: one.original)
+    return sorted(chosen, key=lambda item: item.original)
 
 
 def _within(deleted: list[Item], seconds: float) -> list[Item]:
     last_ns = deleted[-1].entry.deleted_ns
-    return [one for one in deleted if last_ns - one.entry.deleted_ns <= seconds * 10**9]
+    return [item for item in deleted if last_ns - item.entry.deleted_ns <= seconds * 10**9]
 
 
 def _last_series(deleted: list[Item]) -> list[Item]:
     """Return the last series of deletions. After ``rm DIR/*; rmdir DIR``, it includes the process
     that deleted the files. Without process ids, as for offline deletions, only the pause counts."""
     series, processes, has_files = [deleted[-1]], set(), False
-    for one in reversed(deleted):
-        if series[-1].entry.deleted_ns - one.entry.deleted_ns > PAUSE_MAX_S * 10**9:
+    for item in reversed(deleted):
+        if series[-1].entry.deleted_ns - item.entry.deleted_ns > PAUSE_MAX_S * 10**9:
             break
         if not has_files:
-            processes.add(one.entry.process)
-        if one.entry.process in processes or not one.entry.process:
-            series.append(one)
-            has_files |= not one.entry.is_directory
+            processes.add(item.entry.process)
+        if item.entry.process in processes or not item.entry.process:
+            series.append(item)
+            has_files |= not item.entry.is_directory
     return series[:0:-1]
 
 
@@ -156,7 +159,7 @@ def _create_real_trash(files: Files, chosen: Sequence[Item]) -> bool:
     """Create a real ``.trash`` directory if one is to be restored where the virtual trash has that
     name. Returns True if so: the trash then appears under its alias, and the paths of all items are
     stale."""
-    for item in (above for one in chosen for above in (one, *_above(one))):
+    for item in (above for selected in chosen for above in (selected, *_above(selected))):
         if item.entry.is_directory and _is_virtual(files, item.original):
             status, alias = files.lstat(item.path), os.fsdecode(TRASH_ALIAS)
             source = item.original.with_name(alias) / item.path.relative_to(item.original)
@@ -168,7 +171,7 @@ def _create_real_trash(files: Files, chosen: Sequence[Item]) -> bool:
 
 def some(paths: list[Path]) -> str:
     """Format the first PATHS_SHOWN paths for a message."""
-    shown = [on_one_line(str(one)) for one in paths[:PATHS_SHOWN]]
+    shown = [on_one_line(str(path)) for path in paths[:PATHS_SHOWN]]
     return ", ".join(shown) + ", ..." * (len(paths) > len(shown))
 
 
@@ -186,7 +189,7 @@ class TreeRestore:
     ) -> None:
         """``found``: all trash entries at and below ``path``, which is restored as ``target``."""
         items = found.items
-        self.earlier = sum(one.entry.is_deleted for one in items) - len(chosen)
+        self.earlier = sum(item.entry.is_deleted for item in items) - len(chosen)
         self.restored = 0
         self.conflicts: list[Path] = []
         self.refused: list[Path] = []
@@ -196,25 +199,25 @@ class TreeRestore:
         self._target = target
         self._files = files
         self._denied = found.denied
-        self._pending = {one.path for one in chosen}
+        self._pending = {item.path for item in chosen}
         self._entries: dict[Path, list[Item]] = {}
-        for one in items:
-            self._entries.setdefault(one.path.parent, []).append(one)
-        used = {above.path: above for one in chosen for above in _above(one)}
-        used |= {one.path: one for one in chosen if one.entry.is_directory}
-        order = {one.path: at for at, one in enumerate(items)}
-        self._sources = sorted(used.values(), key=lambda one: order.get(one.path, -1))
+        for item in items:
+            self._entries.setdefault(item.path.parent, []).append(item)
+        used = {above.path: above for item in chosen for above in _above(item)}
+        used |= {item.path: item for item in chosen if item.entry.is_directory}
+        order = {item.path: at for at, item in enumerate(items)}
+        self._sources = sorted(used.values(), key=lambda item: order.get(item.path, -1))
         self._created: set[Path] = set()
         self._moved: set[Path] = set()
         """Directories that were restored by a rename, and whose times are therefore correct."""
 
     def run(self, progress: Callable[[int], None]) -> None:
         """Restore the selected items. After an OSError, the remaining items stay in the trash."""
-        earliest = {one.original: one for one in reversed(self._sources)}
+        earliest = {item.original: item for item in reversed(self._sources)}
         times = {
-            self._target_of(one): self._files.lstat(one.path)
-            for one in earliest.values()
-            if self._is_in(one)
+            self._target_of(item): self._files.lstat(item.path)
+            for item in earliest.values()
+            if self._is_in(item)
         }
         for item in self._chosen:
             try:
@@ -227,7 +230,7 @@ class TreeRestore:
             if (status := times.get(directory)) is not None:
                 with suppress(PermissionError):  # only the owner may set times
                     self._files.change(directory, times=status)
-        for source in sorted(self._sources, key=lambda one: one.path, reverse=True):
+        for source in sorted(self._sources, key=lambda item: item.path, reverse=True):
             if self._is_in(source):
                 with suppress(OSError):  # it has other entries, or a rename has removed it
                     self._files.rmdir(source.path)
@@ -322,15 +325,17 @@ class TreeRestore:
     def _move_tree(self, item: Item, target: Path) -> bool:
         """Restore a directory with one rename, if that moves only selected items."""
         below = [item]
-        for one in below:  # the list grows during the iteration
+        for descendant in below:  # the list grows during the iteration
             below += [
                 entry
-                for entry in self._entries.get(one.path, ())
+                for entry in self._entries.get(descendant.path, ())
                 if entry.entry.is_deleted
                 and not entry.entry.is_replaced
                 and entry.entry.name == entry.entry.original
             ]
-        if exists(self._files, target) or not all(one.path in self._pending for one in below):
+        if exists(self._files, target) or not all(
+            descendant.path in self._pending for descendant in below
+        ):
             return False
         try:
             self._files.rename(item.path, target)
@@ -338,10 +343,12 @@ class TreeRestore:
             if error.errno not in (errno.EXDEV, errno.EACCES):
                 raise
             return False
-        directories = {self._target_of(one) for one in below if one.entry.is_directory}
+        directories = {
+            self._target_of(descendant) for descendant in below if descendant.entry.is_directory
+        }
         self._created |= directories
         self._moved |= directories
         self._moved.discard(target.parent)
-        self._pending -= {one.path for one in below}
+        self._pending -= {descendant.path for descendant in below}
         self.restored += len(below) - 1
         return True

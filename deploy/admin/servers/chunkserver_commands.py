@@ -58,35 +58,35 @@ def reports(target: Target) -> list[ChunkserverReport]:
     names = target.servers(CHUNKSERVER)
     found = [
         ChunkserverReport(
-            name=names.label(one.server),
-            id=server_name(ServerId(one.server)),
-            host=one.host,
-            labels=list(one.labels),
-            state=state_of(one),
-            total_bytes=one.total_bytes,
-            free_bytes=one.free_bytes,
-            chunks=one.chunks,
-            release=one.release,
+            name=names.label(chunkserver.server),
+            id=server_name(ServerId(chunkserver.server)),
+            host=chunkserver.host,
+            labels=list(chunkserver.labels),
+            state=state_of(chunkserver),
+            total_bytes=chunkserver.total_bytes,
+            free_bytes=chunkserver.free_bytes,
+            chunks=chunkserver.chunks,
+            release=chunkserver.release,
         )
-        for one in call_leader(target, ListChunkservers()).servers
+        for chunkserver in call_leader(target, ListChunkservers()).servers
     ]
     return sorted(
         found,
-        key=lambda one: (
-            not one.name,
-            one.name.rpartition(":")[0],
-            len(one.name),
-            one.name,
-            one.id,
+        key=lambda report: (
+            not report.name,
+            report.name.rpartition(":")[0],
+            len(report.name),
+            report.name,
+            report.id,
         ),
     )
 
 
-def state_of(one: Chunkserver) -> str:
+def state_of(chunkserver: Chunkserver) -> str:
     """The state as in ``ChunkserverReport``."""
-    if one.state != UP or not one.draining:
-        return one.state
-    return "draining" if one.chunks else "empty"
+    if chunkserver.state != UP or not chunkserver.draining:
+        return chunkserver.state
+    return "draining" if chunkserver.chunks else "empty"
 
 
 def name_of(target: Target, server: int) -> str:
@@ -97,7 +97,7 @@ def name_of(target: Target, server: int) -> str:
 def find(target: Target, selectors: Sequence[str]) -> list[int]:
     """Resolve names, hosts, ids or id prefixes to chunkserver ids. Failure(USAGE) if one is unknown
     or ambiguous."""
-    listed = [one.server for one in call_leader(target, ListChunkservers()).servers]
+    listed = [chunkserver.server for chunkserver in call_leader(target, ListChunkservers()).servers]
     target.learn_servers(call_leader(target, GetStatus()))
     names = target.servers(CHUNKSERVER)
     found: list[int] = []
@@ -136,7 +136,11 @@ def _check_separates(now: Chunkservers, labels: Sequence[str]) -> None:
     """Failure(USAGE) if all chunkservers would be in the same failure domain."""
     key = now.domain_label
     value = value_of(labels, key)
-    if value and {value_of(one.labels, key) for one in now.servers if one.state != DOWN} == {value}:
+    if value and {
+        value_of(chunkserver.labels, key)
+        for chunkserver in now.servers
+        if chunkserver.state != DOWN
+    } == {value}:
         raise Failure(
             Exit.USAGE,
             f"all chunkservers would have {key}={value}: a label that all share separates no"
@@ -147,18 +151,22 @@ def _check_separates(now: Chunkservers, labels: Sequence[str]) -> None:
 def drain(target: Target, selectors: Sequence[str]) -> list[str]:
     """Move all replicas off chunkservers, and wait until the chunkservers are empty."""
     servers = find(target, selectors)
-    names = ", ".join(name_of(target, one) for one in servers)
+    names = ", ".join(name_of(target, server) for server in servers)
     call_leader(target, DrainChunkservers(servers))
     lines = ProgressLines(PROGRESS_EVERY_S, at_once=True)
     down: list[str] = []  # their drain cannot be awaited
 
     def is_drained(now: Chunkservers) -> bool:
-        selected = [one for one in now.servers if one.server in servers]
-        down[:] = [name_of(target, one.server) for one in selected if one.state == DOWN]
+        selected = [chunkserver for chunkserver in now.servers if chunkserver.server in servers]
+        down[:] = [
+            name_of(target, chunkserver.server)
+            for chunkserver in selected
+            if chunkserver.state == DOWN
+        ]
         left = "; ".join(
-            f"{name_of(target, one.server)}: {count(one.chunks, 'chunk')} left"
-            for one in selected
-            if one.state != DOWN and (one.state != UP or one.chunks)
+            f"{name_of(target, chunkserver.server)}: {count(chunkserver.chunks, 'chunk')} left"
+            for chunkserver in selected
+            if chunkserver.state != DOWN and (chunkserver.state != UP or chunkserver.chunks)
         )
         if left:
             lines.show(f"{left}. The drain cannot finish: {now.obstacle}" if now.obstacle else left)
@@ -184,12 +192,12 @@ def drain(target: Target, selectors: Sequence[str]) -> list[str]:
                 f" ({target.with_names(error.detail)})",
             ) from None
         return [
-            f"{one} is down: its chunks are re-replicated from other chunkservers" for one in down
+            f"{name} is down: its chunks are re-replicated from other chunkservers" for name in down
         ]
     if remote := _remote(target, servers):
         return [
-            f"{name_of(target, one)}: empty; {_how_to_remove(target, one, one in remote)}"
-            for one in servers
+            f"{name_of(target, server)}: empty; {_how_to_remove(target, server, server in remote)}"
+            for server in servers
         ]
     return [
         f"{names}: empty; `tidefs chunkserver remove {shell_word(target.name)}"
@@ -200,8 +208,10 @@ def drain(target: Target, selectors: Sequence[str]) -> list[str]:
 
 def _remote(target: Target, servers: Sequence[int]) -> list[int]:
     """Return the servers that are outside the cluster directory, which this command cannot stop."""
-    local = [] if target.cluster is None else [one.server for one in target.cluster.file.members]
-    return [one for one in servers if one not in local]
+    local = (
+        [] if target.cluster is None else [member.server for member in target.cluster.file.members]
+    )
+    return [server for server in servers if server not in local]
 
 
 def _how_to_remove(target: Target, server: int, is_remote: bool) -> str:
@@ -219,16 +229,18 @@ def undo_drain(target: Target, selectors: Sequence[str]) -> list[str]:
     """Cancel the drain of chunkservers."""
     servers = find(target, selectors)
     call_leader(target, DrainChunkservers(servers, undo=True))
-    return [f"{name_of(target, one)} is used again" for one in servers]
+    return [f"{name_of(target, server)} is used again" for server in servers]
 
 
 def remove(target: Target, selectors: Sequence[str], *, accept_loss: bool = False) -> list[str]:
     """Stop chunkservers that are empty or permanently lost, and remove them from the cluster."""
     servers = find(target, selectors)
-    names = [name_of(target, one) for one in servers]
+    names = [name_of(target, server) for server in servers]
     call_leader(target, ForgetChunkservers(servers, check_only=True, accept_loss=accept_loss))
     running = {
-        one.server for one in call_leader(target, ListChunkservers()).servers if one.state != DOWN
+        chunkserver.server
+        for chunkserver in call_leader(target, ListChunkservers()).servers
+        if chunkserver.state != DOWN
     }
     for server in running.intersection(_remote(target, servers)):
         remedy = _how_to_remove(target, server, is_remote=True)
@@ -238,9 +250,9 @@ def remove(target: Target, selectors: Sequence[str], *, accept_loss: bool = Fals
         return [f"{name} is forgotten" for name in names]
     with locked(target.cluster.directory, echo):
         cluster = target.reopen()
-        selected = [one for one in cluster.file.of(CHUNKSERVER) if one.server in servers]
-        cluster.stop(echo, kill=True, only=[one.name for one in selected])
-        wait_detected(target, [one.server for one in selected], up=False)
+        selected = [member for member in cluster.file.of(CHUNKSERVER) if member.server in servers]
+        cluster.stop(echo, kill=True, only=[member.name for member in selected])
+        wait_detected(target, [member.server for member in selected], up=False)
         call_leader(target, ForgetChunkservers(servers, accept_loss=accept_loss))
         retired = member_slots.remove_chunkservers(cluster, servers)
     return [
@@ -253,7 +265,7 @@ def wait_detected(target: Target, servers: Sequence[int], *, up: bool) -> None:
     """Wait until the leader has detected that servers have started (``up``) or stopped."""
 
     def is_detected(now: Chunkservers) -> bool:
-        present = {one.server for one in now.servers if one.state != DOWN}
+        present = {chunkserver.server for chunkserver in now.servers if chunkserver.state != DOWN}
         return present.issuperset(servers) if up else present.isdisjoint(servers)
 
     poll_leader(target, ListChunkservers(), is_detected, DETECTION_TIMEOUT_MS)

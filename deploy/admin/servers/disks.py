@@ -67,7 +67,7 @@ def reports(target: Target) -> list[DiskReport]:
                 state = "drained"
             figures = disk.total_bytes, disk.free_bytes, disk.stored_bytes, disk.chunks
             found.append(DiskReport(*owner, disk.path, disk.id, state, cause, *figures))
-    return sorted(found, key=lambda one: (one.host, len(one.chunkserver), one.chunkserver))
+    return sorted(found, key=lambda disk: (disk.host, len(disk.chunkserver), disk.chunkserver))
 
 
 class DiskCommands:
@@ -115,10 +115,10 @@ class DiskCommands:
         """Move all replicas to the other disks, and wait until the disk is empty."""
         try:
             begun = self._change(DRAIN)
-            draining = [one for one in begun.disks if one.state == DRAINING]
+            draining = [disk for disk in begun.disks if disk.state == DRAINING]
             # The chunkserver may know the path under another name, through a symbolic link.
-            named = [one for one in draining if one.path == self._path.rstrip("/")] or draining
-            ids, lines = {one.id for one in named}, ProgressLines(PROGRESS_EVERY_S, at_once=True)
+            named = [disk for disk in draining if disk.path == self._path.rstrip("/")] or draining
+            ids, lines = {disk.id for disk in named}, ProgressLines(PROGRESS_EVERY_S, at_once=True)
             poll_leader(self._target, ListDisks(self._server), partial(self._is_empty, ids, lines))
         except KeyboardInterrupt:
             raise Failure(
@@ -134,7 +134,7 @@ class DiskCommands:
         (server,) = found.servers
         progress = "waiting for the chunkserver, which continues the drain when it starts"
         if server.up and not server.error:
-            progress = self._progress([one for one in server.disks if one.id in ids])
+            progress = self._progress([disk for disk in server.disks if disk.id in ids])
         if progress:
             lines.show(f"{self._name}: {progress}")
         return not progress
@@ -151,6 +151,6 @@ class DiskCommands:
                 )
             if disk.state != DRAINING:
                 raise Failure(Exit.FAILURE, f"the drain of {self._name} was ended with --undo")
-        chunks, size = sum(one.chunks for one in disks), sum(one.stored_bytes for one in disks)
-        causes = "".join(f"; stalled: {one.cause}" for one in disks if one.cause)
+        chunks, size = sum(disk.chunks for disk in disks), sum(disk.stored_bytes for disk in disks)
+        causes = "".join(f"; stalled: {disk.cause}" for disk in disks if disk.cause)
         return f"{count(chunks, 'replica')} ({format_size(size)}) left{causes}" if chunks else ""

@@ -26,7 +26,7 @@ def start(target: Target, selectors: Sequence[str], duration_ms: int, *, force: 
     chosen = _find(target, _servers(target), selectors)
     try:
         windows = call_leader(
-            target, StartMaintenance([one.server for one in chosen], duration_ms, force)
+            target, StartMaintenance([window.server for window in chosen], duration_ms, force)
         )
     except TideError as error:
         if error.code is not Code.IN_USE:
@@ -40,7 +40,7 @@ def start(target: Target, selectors: Sequence[str], duration_ms: int, *, force: 
         echo(f"warning: {target.with_names(risk)}")
     if windows.successor:
         transfer_leadership(target, windows.successor, TRANSFER_TIMEOUT_MS)
-        successor = next(one for one in windows.servers if one.server == windows.successor)
+        successor = next(window for window in windows.servers if window.server == windows.successor)
         echo(f"{title(target, successor)} leads now")
 
 
@@ -49,33 +49,33 @@ def stop(target: Target, selectors: Sequence[str]) -> list[ServerWindow]:
     affected."""
     servers = _servers(target)
     chosen = _find(target, servers, selectors) if selectors else servers
-    ending = [one for one in chosen if one.remaining_ms]
+    ending = [window for window in chosen if window.remaining_ms]
     if ending:
-        call_leader(target, StopMaintenance([one.server for one in ending]))
+        call_leader(target, StopMaintenance([window.server for window in ending]))
     return ending
 
 
 def in_maintenance(target: Target) -> list[ServerWindow]:
     """The servers in maintenance."""
-    return [one for one in _servers(target) if one.remaining_ms]
+    return [window for window in _servers(target) if window.remaining_ms]
 
 
-def name_of(target: Target, one: ServerWindow) -> str:
+def name_of(target: Target, window: ServerWindow) -> str:
     """The unique name of a server; empty: it has none."""
-    return target.servers(one.role).label(one.server)
+    return target.servers(window.role).label(window.server)
 
 
-def title(target: Target, one: ServerWindow) -> str:
+def title(target: Target, window: ServerWindow) -> str:
     """Format the name and host of a server for a message."""
-    name = name_of(target, one) or f"{one.role} {server_name(ServerId(one.server))}"
-    return on_one_line(f"{name} on {one.host}" if one.host and ":" not in name else name)
+    name = name_of(target, window) or f"{window.role} {server_name(ServerId(window.server))}"
+    return on_one_line(f"{name} on {window.host}" if window.host and ":" not in name else name)
 
 
 def _servers(target: Target) -> list[ServerWindow]:
     """List all servers, and register their names with the target."""
     servers = call_leader(target, ListMaintenance()).servers
-    for one in servers:
-        target.learn(one.role, [ServerAddress(one.server, one.host, one.addresses)])
+    for window in servers:
+        target.learn(window.role, [ServerAddress(window.server, window.host, window.addresses)])
     return servers
 
 
@@ -83,7 +83,9 @@ def _find(
     target: Target, servers: list[ServerWindow], selectors: Sequence[str]
 ) -> list[ServerWindow]:
     found = {
-        one.server: one for selector in selectors for one in _matches(target, servers, selector)
+        window.server: window
+        for selector in selectors
+        for window in _matches(target, servers, selector)
     }
     return list(found.values())
 
@@ -92,14 +94,18 @@ def _matches(target: Target, servers: list[ServerWindow], selector: str) -> list
     """All servers on a host, or the one server with a name or id."""
     matching: list[ServerWindow] = []
     for role in (METASERVER, CHUNKSERVER):
-        of_role = {one.server: one for one in servers if one.role == role}
+        of_role = {window.server: window for window in servers if window.role == role}
         names = target.servers(role)
-        matching += [of_role[one] for one in names.matching(selector, [*of_role]) if one in of_role]
+        matching += [
+            of_role[server] for server in names.matching(selector, [*of_role]) if server in of_role
+        ]
     by_id = [
-        one for one in matching if server_name(ServerId(one.server)).startswith(selector.lower())
+        window
+        for window in matching
+        if server_name(ServerId(window.server)).startswith(selector.lower())
     ]
     if matching and len(by_id) < 2:
         return matching
     why = "is a prefix of several ids" if by_id else "is not a host or server of this cluster"
-    known = ", ".join(title(target, one) for one in servers)
+    known = ", ".join(title(target, window) for window in servers)
     raise Failure(Exit.USAGE, f"{selector!r} {why}; the servers are: {known}")

@@ -136,7 +136,7 @@ def identify_servers(target: Target, view: GroupView, texts: Sequence[str]) -> l
 
 def current_members(now: Configuration, servers: Iterable[int]) -> list[int]:
     """Those of ``servers`` that are still members."""
-    return [one for one in servers if one in now.voters or one in now.learners]
+    return [server for server in servers if server in now.voters or server in now.learners]
 
 
 def check_growth(now: Configuration, more: int, what: str) -> None:
@@ -154,8 +154,8 @@ def check_removal(
     ``replaced``: the same number of new members replaces them.
     """
     now = configuration_of(view)
-    names = ", ".join(target.name_of(one) for one in leaving)
-    rest = [one for one in now.voters if one not in leaving]
+    names = ", ".join(target.name_of(server) for server in leaving)
+    rest = [server for server in now.voters if server not in leaving]
     if not rest:
         raise Failure(
             Exit.USAGE,
@@ -165,9 +165,9 @@ def check_removal(
     if not replaced and len(rest) < len(now.voters):
         check_odd(len(rest), f"removing {names} from a group of {len(now.voters)}")
     size = len(now.voters) if replaced else len(rest)
-    down = [one for one in rest if one not in view.up()]
+    down = [server for server in rest if server not in view.up()]
     if len(rest) - len(down) < size // 2 + 1:
-        silent = ", ".join(target.name_of(one) for one in down)
+        silent = ", ".join(target.name_of(server) for server in down)
         whose = (
             f"{silent} does not answer: start it, or remove that one instead"
             if down
@@ -190,16 +190,19 @@ def add_local_members(target: Target, cluster: Cluster, number: int, timeout_ms:
             cluster = target.reopen()
             new = [member for member in cluster.file.of(METASERVER) if member.joining]
             if new:
-                echo(f"completing an interrupted addition: {', '.join(one.name for one in new)}")
+                echo(
+                    "completing an interrupted addition:"
+                    f" {', '.join(member.name for member in new)}"
+                )
             else:
                 check_growth(now, number, f"--count {number}")
                 new = member_slots.add_members(cluster, number, partial(allow, target))
             _start(cluster, new)
-        leave = current_members(now, [old for one in new for old in one.replaces])
-        change_members(target, [cluster.address_of(one) for one in new], leave, timeout_ms)
+        leave = current_members(now, [old for member in new for old in member.replaces])
+        change_members(target, [cluster.address_of(member) for member in new], leave, timeout_ms)
         with locked(cluster.directory, echo):
-            member_slots.confirm_members(target.reopen(), [one.server for one in new])
-    return [_joined([one.name for one in new]), _size(target)]
+            member_slots.confirm_members(target.reopen(), [member.server for member in new])
+    return [_joined([member.name for member in new]), _size(target)]
 
 
 def add_running(target: Target, addresses: Sequence[str], timeout_ms: int) -> list[str]:
@@ -269,19 +272,19 @@ def remove(target: Target, selectors: Sequence[str], timeout_ms: int) -> list[st
     name.
     """
     if target.cluster is None:
-        done = [_has_left(target, one) for one in _leave(target, selectors, timeout_ms)]
+        done = [_has_left(target, server) for server in _leave(target, selectors, timeout_ms)]
         return [*done, _size(target)]
     directory = target.cluster.directory
     with locked(directory, echo, MEMBERS_LOCK_FILE):
         leaving = _leave(target, selectors, timeout_ms)
-        elsewhere = [one for one in leaving if one not in target.names()]
+        elsewhere = [server for server in leaving if server not in target.names()]
         with locked(directory, echo):
             retired = member_slots.remove_members(target.reopen(), leaving, echo)
     done = [
         f"{name} is no longer a member" + (f"; its directory is kept as {path}" if path else "")
         for name, path in retired.items()
     ]
-    done += [_has_left(target, one) for one in elsewhere]
+    done += [_has_left(target, server) for server in elsewhere]
     return [*done, _size(target)]
 
 
@@ -315,11 +318,11 @@ def replace_local_member(
         with locked(cluster.directory, echo):
             member_slots.confirm_members(target.reopen(), [new.server])
     names, own_host = target.servers(METASERVER), cluster.address_of(new).host
-    elsewhere = [one for one in new.replaces if names.host_of(one) not in ("", own_host)]
+    elsewhere = [server for server in new.replaces if names.host_of(server) not in ("", own_host)]
     done.append(
         f"{new.name} is a member {'now' if elsewhere else 'again'}, as server {_id(new.server)}"
     )
-    return [*done, *(_has_left(target, one) for one in elsewhere), _size(target)]
+    return [*done, *(_has_left(target, server) for server in elsewhere), _size(target)]
 
 
 def replace_running(target: Target, selector: str, address: str, timeout_ms: int) -> list[str]:
@@ -358,12 +361,12 @@ def _most_up_to_date(view: GroupView) -> int:
     leader = view.leader
     assert leader is not None
     assert leader.status is not None
-    others = [one for one in configuration_of(view).voters if one != leader.server]
-    up = [one for one in others if one in view.up()]
+    others = [server for server in configuration_of(view).voters if server != leader.server]
+    up = [server for server in others if server in view.up()]
     if not up:
         raise Failure(Exit.FAILURE, "no other metaserver is up")
     matches = {server: match_index for server, match_index, _ in leader.status.lag}
-    return max(up, key=lambda one: matches.get(one, 0))
+    return max(up, key=lambda server: matches.get(server, 0))
 
 
 def _leave(target: Target, selectors: Sequence[str], timeout_ms: int) -> list[int]:
@@ -371,11 +374,11 @@ def _leave(target: Target, selectors: Sequence[str], timeout_ms: int) -> list[in
     view = wait_leader(target)
     now = configuration_of(view)
     leaving = [_find(target, selector, now) for selector in selectors]
-    for one in leaving:
-        if leaving.count(one) > 1:
-            raise Failure(Exit.USAGE, f"{target.name_of(one)} is named twice")
+    for server in leaving:
+        if leaving.count(server) > 1:
+            raise Failure(Exit.USAGE, f"{target.name_of(server)} is named twice")
     members = target.cluster.file.of(METASERVER) if target.cluster is not None else []
-    replaced = [old for one in members if one.server in leaving for old in one.replaces]
+    replaced = [old for member in members if member.server in leaving for old in member.replaces]
     if present := current_members(now, [*leaving, *replaced]):
         check_removal(target, view, present, replaced=False)
         change_members(target, [], present, timeout_ms)

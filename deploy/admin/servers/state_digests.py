@@ -51,11 +51,11 @@ async def compare(target: Target, observer: GroupObserver, view: GroupView) -> V
     allow the comparison.
     """
     members = [
-        one
-        for one in view.members
-        if one.status is not None and one.status.role not in NOT_IN_GROUP
+        member
+        for member in view.members
+        if member.status is not None and member.status.role not in NOT_IN_GROUP
     ]
-    servers = {one.server for one in members}
+    servers = {member.server for member in members}
     compared = _Compared({})
     latest: dict[int, Digest] = {}
     errors: dict[int, TideError] = {}
@@ -85,17 +85,17 @@ async def _digests(
     answers: dict[int, Digest] = {}
     errors: dict[int, TideError] = {}
 
-    async def of_one(one: MemberView) -> None:
+    async def of_one(member: MemberView) -> None:
         try:
-            answers[one.server] = await observer.client.call(
-                one.addresses, request, timeout_ms=DIGEST_TIMEOUT_MS
+            answers[member.server] = await observer.client.call(
+                member.addresses, request, timeout_ms=DIGEST_TIMEOUT_MS
             )
         except TideError as error:
-            errors[one.server] = error
+            errors[member.server] = error
 
     async with trio.open_nursery() as nursery:
-        for one in members:
-            nursery.start_soon(of_one, one)
+        for member in members:
+            nursery.start_soon(of_one, member)
     return answers, errors
 
 

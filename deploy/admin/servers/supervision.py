@@ -26,9 +26,9 @@ STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 def waiting_for(view: GroupView) -> str:
     """Describe what a group without a leader is waiting for."""
     absent = [
-        next((address for address in one.addresses if address.startswith("tcp:")), one.id)
-        for one in view.members
-        if one.status is None
+        next((address for address in member.addresses if address.startswith("tcp:")), member.id)
+        for member in view.members
+        if member.status is None
     ]
     configuration = view.configuration
     if view.may_elect():

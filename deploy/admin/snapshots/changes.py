@@ -71,18 +71,20 @@ async def find_changes(
     """Return all changes below a directory, sorted by path. ``since`` and ``until`` are snapshot
     numbers."""
     names, inodes = await _collect(leader_client, since, until)
-    old, new = (Directories(leader_client, directory, one) for one in (since, until))
-    was_at = await old.paths(one.directory for one in names if one.before)
-    is_at = await new.paths(one.directory for one in names if one.after)
+    old, new = (Directories(leader_client, directory, snapshot) for snapshot in (since, until))
+    was_at = await old.paths(name.directory for name in names if name.before)
+    is_at = await new.paths(name.directory for name in names if name.after)
     before: Tree = {}
     after: Tree = {}
-    for one in names:
-        if one.before and one.directory in was_at:
-            before[was_at[one.directory] + b"/" + one.name] = Resolved(
-                one.before, one.was_directory
+    for name in names:
+        if name.before and name.directory in was_at:
+            before[was_at[name.directory] + b"/" + name.name] = Resolved(
+                name.before, name.was_directory
             )
-        if one.after and one.directory in is_at:
-            after[is_at[one.directory] + b"/" + one.name] = Resolved(one.after, one.is_directory)
+        if name.after and name.directory in is_at:
+            after[is_at[name.directory] + b"/" + name.name] = Resolved(
+                name.after, name.is_directory
+            )
     known = {resolved.inode for resolved in before.values()}
     listed: Tree = {}
     for path, resolved in sorted(after.items()):
@@ -92,12 +94,14 @@ async def find_changes(
     after |= listed
     found = compared(before, after)
     if inodes:
-        made = {one.path for one in found if one.what in (ChangeKind.MADE, ChangeKind.CHANGED)}
+        made = {
+            change.path for change in found if change.what in (ChangeKind.MADE, ChangeKind.CHANGED)
+        }
         for paths in (await new.names_of(inodes)).values():
             found += [PathChange(path, ChangeKind.CHANGED) for path in paths if path not in made]
     for snapshot in (since, until):  # fail if one was removed: its files would appear absent
         await leader_client.call(GetAttributes(inode_in(snapshot, directory)))
-    return sorted(found, key=lambda one: (one.path, one.what.value))
+    return sorted(found, key=lambda change: (change.path, change.what.value))
 
 
 def compared(before: Tree, after: Tree) -> list[PathChange]:
@@ -119,7 +123,7 @@ def compared(before: Tree, after: Tree) -> list[PathChange]:
             found.append(
                 PathChange(path, ChangeKind.MADE, resolved.is_directory, inode=resolved.inode)
             )
-    removed = before.keys() - after.keys() - {one.before for one in found}
+    removed = before.keys() - after.keys() - {change.before for change in found}
     for path in removed:
         if os.path.dirname(path) not in removed:
             found.append(PathChange(path, ChangeKind.REMOVED, before[path].is_directory))
@@ -131,12 +135,12 @@ async def to_copy(leader_client: RequestSender, until: int, found: list[PathChan
     that were renamed or that replaced others. ``found`` must list parents first."""
     paths = set()
     listed: set[bytes] = set()
-    for one in found:
-        if one.what is ChangeKind.REMOVED:
+    for change in found:
+        if change.what is ChangeKind.REMOVED:
             continue
-        if one.is_directory and one.path not in listed:
-            listed.update(await _below(leader_client, one.path, inode_in(until, one.inode)))
-        paths.add(one.path)
+        if change.is_directory and change.path not in listed:
+            listed.update(await _below(leader_client, change.path, inode_in(until, change.inode)))
+        paths.add(change.path)
     return sorted(paths | listed)
 
 
@@ -153,10 +157,10 @@ async def stream_changes(
     request, end = ListChanges(since, until, exact=True), False
     while not end:
         page, new = await leader_client.call(request), Directories(leader_client, directory, until)
-        above = await new.paths(one.directory for one in page.names)
-        for one in page.names:
-            if one.directory in above:
-                take(above[one.directory] + b"/" + one.name, True)
+        above = await new.paths(name.directory for name in page.names)
+        for name in page.names:
+            if name.directory in above:
+                take(above[name.directory] + b"/" + name.name, True)
         if directory in page.inodes:
             take(b"", False)
         for paths in (await new.names_of({*page.inodes} - {directory})).values():

@@ -22,10 +22,10 @@ async def all_snapshots(leader: RequestSender) -> list[results.Snapshot]:
     after, end = 0, False
     while not end:
         page = await leader.call(ListSnapshotUsage(after))
-        found += [ListedSnapshot(one.snapshot, one.held_bytes) for one in page.snapshots]
+        found += [ListedSnapshot(usage.snapshot, usage.held_bytes) for usage in page.snapshots]
         after, end = page.next, page.end
-    paths = await _paths(leader, {one.snapshot.directory for one in found})
-    return [snapshot_of(one, paths.get(one.snapshot.directory, "")) for one in found]
+    paths = await _paths(leader, {listed.snapshot.directory for listed in found})
+    return [snapshot_of(listed, paths.get(listed.snapshot.directory, "")) for listed in found]
 
 
 async def all_schedules(leader: RequestSender) -> list[results.Schedule]:
@@ -33,14 +33,16 @@ async def all_schedules(leader: RequestSender) -> list[results.Schedule]:
     found: list[ScheduleState] = []
     while page := (await leader.call(ListSchedules(found[-1].directory if found else 0))).schedules:
         found += page
-    paths = await _paths(leader, {one.directory for one in found})
-    return [schedule_of(one, paths.get(one.directory, "")) for one in found]
+    paths = await _paths(leader, {schedule.directory for schedule in found})
+    return [schedule_of(schedule, paths.get(schedule.directory, "")) for schedule in found]
 
 
 def snapshot_of(listed: ListedSnapshot, path: str) -> results.Snapshot:
     """Describe a snapshot of the directory at ``path``."""
-    one = listed.snapshot
-    return results.Snapshot(path, one.directory, shown(one.name), one.made_ns, listed.held_bytes)
+    snapshot = listed.snapshot
+    return results.Snapshot(
+        path, snapshot.directory, shown(snapshot.name), snapshot.made_ns, listed.held_bytes
+    )
 
 
 def schedule_of(state: ScheduleState, path: str) -> results.Schedule:

@@ -171,8 +171,11 @@ def create(subject: SnapshotDirectory, name: str) -> None:
 def listed(subject: SnapshotDirectory) -> Snapshots:
     """The snapshots of a directory, the oldest first, and its schedule."""
     found = with_space(subject)
-    schedules = [Schedule(one.directory, one.hourly, one.daily) for one in found.schedules]
-    return Snapshots([one.snapshot for one in found.snapshots], schedules)
+    schedules = [
+        Schedule(schedule.directory, schedule.hourly, schedule.daily)
+        for schedule in found.schedules
+    ]
+    return Snapshots([entry.snapshot for entry in found.snapshots], schedules)
 
 
 def with_space(subject: SnapshotDirectory) -> Listing:

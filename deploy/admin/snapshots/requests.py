@@ -67,7 +67,7 @@ async def listing(sender: RequestSender, inode: int) -> Listing:
         pages.append(await sender.call(ListOwnSnapshots(inode, pages[-1].after)))
     schedule = pages[-1].schedule
     schedules = [schedule] if schedule.hourly or schedule.daily else []
-    return Listing([one for page in pages for one in page.snapshots], schedules)
+    return Listing([listed for page in pages for listed in page.snapshots], schedules)
 
 
 async def set_schedule(
@@ -80,7 +80,7 @@ async def set_schedule(
 
 def stored_names(where: object, existing: Listing, names: Sequence[str]) -> list[bytes]:
     """The names of snapshots as bytes. Failure, with their names, if some do not exist."""
-    found = [one.snapshot.name for one in existing.snapshots]
+    found = [listed.snapshot.name for listed in existing.snapshots]
     by_name = {shown(name): name for name in found} | {os.fsdecode(name): name for name in found}
     if missing := [name for name in names if name not in by_name]:
         raise Failure(

@@ -21,8 +21,8 @@ def warn_of_omissions(directory: str, command: str) -> None:
         return
     if found.warning:
         echo(f"warning: {on_one_line(found.warning)}")
-    for one in not_covered(found.referrals, command, directory):
-        echo(one.sentence())
+    for omission in not_covered(found.referrals, command, directory):
+        echo(omission.sentence())
 
 
 def _read(directory: str) -> Uncovered:
@@ -31,4 +31,6 @@ def _read(directory: str) -> Uncovered:
         after = pages[-1].referrals[-1].root if pages else 0
         value = os.getxattr(directory, b"%s%d" % (UNCOVERED_XATTR, after))
         pages.append(reply_in(value, Uncovered))
-    return Uncovered([one for page in pages for one in page.referrals], True, pages[0].warning)
+    return Uncovered(
+        [referral for page in pages for referral in page.referrals], True, pages[0].warning
+    )

@@ -246,7 +246,7 @@ class AsyncAdmin:
         if path is None and volume is None:
             return await lists.all_snapshots(await self._route.reader())
         where, found = await snapshots_at(self._route, path, volume)
-        return [lists.snapshot_of(one, where) for one in found.snapshots]
+        return [lists.snapshot_of(listed, where) for listed in found.snapshots]
 
     @_operation
     async def remove_snapshot(
@@ -361,7 +361,7 @@ class AsyncAdmin:
         if path is None and volume is None:
             return await lists.all_schedules(await self._route.reader())
         where, found = await snapshots_at(self._route, path, volume)
-        return [lists.schedule_of(one, where) for one in found.schedules]
+        return [lists.schedule_of(schedule, where) for schedule in found.schedules]
 
     @_operation
     async def set_schedule(
@@ -426,7 +426,7 @@ class AsyncAdmin:
         """
         if isinstance(sessions, str | bytes) or not isinstance(sessions, Iterable):
             raise check.bad(f"sessions must be a list of session ids, not {sessions!r}")
-        ids = [check.number("a session id", one) for one in sessions]
+        ids = [check.number("a session id", session) for session in sessions]
         if not check.flag("force", force):
             raise check.bad(f"nothing was changed. {client_sessions.LOSS} Pass force=True to agree")
         await client_sessions.evict_sessions(await self._route.reader(), ids, on_wait)

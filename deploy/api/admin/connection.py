@@ -138,10 +138,12 @@ class Connection:
     def _learn(self, view: GroupView) -> None:
         """Remember the members, because the given address may fail, and the id of the cluster,
         because another cluster may take over an address."""
-        answers = [one.status for one in view.members if one.status is not None]
+        answers = [member.status for member in view.members if member.status is not None]
         if answers and self._client.cluster == ANY_CLUSTER:
             self._client.cluster = answers[0].cluster
         self._has_answered |= bool(answers)
         if view.leader is not None:
-            self._members = [at for one in view.members if one.server for at in one.addresses]
+            self._members = [
+                at for member in view.members if member.server for at in member.addresses
+            ]
             self._observer.remembered = self._members

@@ -134,7 +134,7 @@ class SnapshotRestores:
         return SnapshotRestore(self._files, source, target, volumes, self._report, top_mode)
 
     async def _volume_roots(self) -> set[int]:
-        return {one.root for one in (await self._leader.call(ListVolumes())).volumes}
+        return {volume.root for volume in (await self._leader.call(ListVolumes())).volumes}
 
     async def _save_state(self, preferred: Path, changed: Path) -> steps.SavedState:
         """Create a snapshot that contains the directory ``changed``. If possible, it is one of
@@ -142,7 +142,7 @@ class SnapshotRestores:
         user, holder = self._files.user(), changed
         if changed.is_relative_to(preferred) and user.owns(await self._paths.known(preferred)):
             between = (changed, *changed.parents)[: len(changed.parts) - len(preferred.parts)]
-            inodes = {(await self._paths.known(one)).inode for one in between}
+            inodes = {(await self._paths.known(directory)).inode for directory in between}
             if inodes.isdisjoint(await self._volume_roots()):
                 holder = preferred
         directory = await self._paths.known(holder)
@@ -154,7 +154,9 @@ class SnapshotRestores:
                 code=Code.NOT_PERMITTED,
             )
         existing = await requests.listing(self._leader, directory.inode)
-        name = steps.name_for_state({os.fsdecode(one.snapshot.name) for one in existing.snapshots})
+        name = steps.name_for_state(
+            {os.fsdecode(listed.snapshot.name) for listed in existing.snapshots}
+        )
         request = replaced(requests.creation(directory.inode, name), uid=user.uid)
         await requests.create(self._leader, holder, request)
         return steps.SavedState(holder, name)

@@ -236,7 +236,10 @@ class ServerFiles:
 
     @_blocking
     async def entries(self, directory: Path) -> dict[str, Status]:
-        return {name: stat_of(one) for name, one in (await self._paths.listing(directory)).items()}
+        return {
+            name: stat_of(attributes)
+            for name, attributes in (await self._paths.listing(directory)).items()
+        }
 
     @_blocking
     async def readlink(self, path: Path) -> bytes:
@@ -311,7 +314,7 @@ class ServerFiles:
     async def snapshots_of(self, directory: Path) -> list[str]:
         inode = (await self._paths.known(directory)).inode
         found = await requests.listing(self._paths.leader, inode)
-        return [shown(one.snapshot.name) for one in found.snapshots]
+        return [shown(listed.snapshot.name) for listed in found.snapshots]
 
     # --- attributes
 

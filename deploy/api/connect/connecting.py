@@ -256,9 +256,9 @@ async def _roots_of(tree: Tree, volume: str) -> set[int]:
         if not error.data.lacks_access:
             raise os_error(error) from None
         return set()
-    moves = [one for one in moves if one.progress.phase not in (Phase.OPEN, Phase.ABORTED)]
-    earlier = {one.root for one in moves if one.name == volume}
-    return earlier | {one.root for one in listed if one.name == volume and not one.removed}
+    moves = [move for move in moves if move.progress.phase not in (Phase.OPEN, Phase.ABORTED)]
+    earlier = {move.root for move in moves if move.name == volume}
+    return earlier | {entry.root for entry in listed if entry.name == volume and not entry.removed}
 
 
 def connect_async(
@@ -452,7 +452,7 @@ async def _choose_root(tree: Tree, settings: Settings) -> None:
         if settings.volume is None:
             return tree.top
         listed = (await tree.vfs.core.meta.call(ListVolumes())).volumes
-        roots = {one.name: one.root for one in listed if not one.removed}
+        roots = {entry.name: entry.root for entry in listed if not entry.removed}
         if settings.volume not in roots:
             reason = f"there is no such volume; there are: {', '.join(roots)}"
             raise FileNotFoundError(errno.ENOENT, reason, settings.volume)

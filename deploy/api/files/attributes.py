@@ -91,12 +91,12 @@ async def chown(
     tree: Tree, path: AnyPath, uid: int, gid: int, *, follow_symlinks: bool = True
 ) -> None:
     """Change the owner and the group, as ``os.chown`` does; -1 leaves one unchanged."""
-    if not all(UNCHANGED <= operator.index(one) < ID_END for one in (uid, gid)):
+    if not all(UNCHANGED <= operator.index(number) < ID_END for number in (uid, gid)):
         raise TideError(Code.INVALID, "an id is -1 or a 32-bit number")
     place = await _changeable(tree, path, follow_symlinks=follow_symlinks)
     found = place.existing()
     check_chown(found, uid, gid)
-    owner, group = (None if one == UNCHANGED else int(one) for one in (uid, gid))
+    owner, group = (None if number == UNCHANGED else int(number) for number in (uid, gid))
     await _change(place, NewAttributes(uid=owner, gid=group))
 
 

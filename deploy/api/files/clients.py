@@ -86,7 +86,7 @@ class Clients:
     @property
     def trouble(self) -> str:
         """Why the metaservers are unavailable; empty if they are not."""
-        return next(filter(None, (one.meta.trouble for one in self._by_mode.values())), "")
+        return next(filter(None, (client.meta.trouble for client in self._by_mode.values())), "")
 
     async def close(self) -> list[TideError]:
         """End all sessions, also if cancelled. Returns the errors of unreported writes."""

@@ -108,7 +108,10 @@ class Clusters:
 
     def all(self) -> list[Cluster]:
         """The clusters that have a session."""
-        return [self.home, *(one.opened.cluster for one in self._openings.values() if one.opened)]
+        return [
+            self.home,
+            *(opening.opened.cluster for opening in self._openings.values() if opening.opened),
+        ]
 
     def follows(self, cluster: Cluster, found: Attributes) -> bool:
         """Whether an inode of a cluster is a referral that paths cross."""
@@ -143,10 +146,12 @@ class Clusters:
 
     def _obstacle(self) -> str:
         """The outage of one cluster must not end the writes to another."""
-        needed = [one for one in self.all() if one.resources] or self.all()
-        if any(not one.clients.trouble and one.clients.unwritten_bytes for one in needed):
+        needed = [cluster for cluster in self.all() if cluster.resources] or self.all()
+        if any(
+            not cluster.clients.trouble and cluster.clients.unwritten_bytes for cluster in needed
+        ):
             return ""
-        return next(filter(None, (one.clients.trouble for one in needed)), "")
+        return next(filter(None, (cluster.clients.trouble for cluster in needed)), "")
 
     async def close(self) -> list[TideError]:
         """End all sessions, also if cancelled. Returns the errors of unreported writes."""

@@ -143,14 +143,16 @@ class Connection:
         failures: list[Exception] = []
         try:
             owners = {self, *self._guests}
-            own = [one for one in list(_files.values()) if one.connection() in owners]
+            own = [layers for layers in list(_files.values()) if layers.connection() in owners]
             own.sort(key=_Layers.is_unreachable)
-            files = [file for one in own for file in one.all()]
-            steps = [one.close for one in [*(_wrappers_of(files) if with_wrappers else ()), *files]]
+            files = [file for layers in own for file in layers.all()]
+            steps = [
+                file.close for file in [*(_wrappers_of(files) if with_wrappers else ()), *files]
+            ]
             if ends_session:
                 self.loop.start(_stop_when_unreachable, self.loop)
             else:
-                steps += [partial(self.loop.run, one.aclose) for one in self.resources]
+                steps += [partial(self.loop.run, resource.aclose) for resource in self.resources]
             for step in steps:
                 try:
                     with suppress(ValueError):  # the application has detached this layer
@@ -179,13 +181,15 @@ async def _stop_when_unreachable(loop: Loop[AsyncFileSystem]) -> None:
 
 def _wrappers_of(files: list[Any]) -> list[Any]:
     """The file objects and archives that refer to these files, the outermost first."""
-    known, found = {id(one) for one in files}, list[Any]()
+    known, found = {id(file) for file in files}, list[Any]()
     while files:
         holders: list[Any] = gc.get_referrers(*files)
-        if attributes := [one for one in holders if type(one) is dict]:
+        if attributes := [holder for holder in holders if type(holder) is dict]:
             holders += gc.get_referrers(*attributes)
-        files = [one for one in holders if issubclass(type(one), io.IOBase | zipfile.ZipFile)]
-        files = [one for one in files if id(one) not in known]
+        files = [
+            holder for holder in holders if issubclass(type(holder), io.IOBase | zipfile.ZipFile)
+        ]
+        files = [file for file in files if id(file) not in known]
         known.update(map(id, files))
         found = files + found
     return found

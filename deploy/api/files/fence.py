@@ -79,7 +79,7 @@ class Fence:
             return other is not vfs and locks.in_doubt() and not is_reclaimed
 
         has_expired = vfs.core.locks.manager.session != vfs.core.meta.session
-        while has_expired and any(is_in_doubt(one._vfs) for one in self.locks):  # noqa: ASYNC110
+        while has_expired and any(is_in_doubt(file._vfs) for file in self.locks):  # noqa: ASYNC110
             await trio.sleep(POLL_S)
 
     def bind(self, file: FencedFile, *, entirely: bool) -> None:
@@ -102,7 +102,9 @@ class Fence:
             self._calls.add(scope)
             try:
                 for vfs in self._clients:  # a request does not reveal the end of another session
-                    is_beside = len(self._clients) > 1 and any(one._vfs is vfs for one in locks)
+                    is_beside = len(self._clients) > 1 and any(
+                        locked._vfs is vfs for locked in locks
+                    )
                     if is_beside or vfs.core.locks.in_doubt():
                         await renew_session(vfs)
                 await trio.lowlevel.checkpoint_if_cancelled()
@@ -129,9 +131,9 @@ class Fence:
         """Forget a file, and its lock."""
         if file in self.locks:
             self.locks.remove(file)
-        for one in [file] if self.locks else list(self._files):
-            if self._files.pop(one, None) is not None:
-                one._vfs.core.locking_processes.unbind(one._inode, self)
+        for released in [file] if self.locks else list(self._files):
+            if self._files.pop(released, None) is not None:
+                released._vfs.core.locking_processes.unbind(released._inode, self)
 
     def forfeit(self) -> set[int]:
         """Implements ``LockOwner``. The locks last until they are closed."""

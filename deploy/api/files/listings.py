@@ -89,11 +89,11 @@ class Scan:
             return [
                 DirEntry(
                     self.path,
-                    one.name,
-                    one.cookie,
-                    stat_of(shown(one.attributes), base) if self.may_search else None,
+                    entry.name,
+                    entry.cookie,
+                    stat_of(shown(entry.attributes), base) if self.may_search else None,
                 )
-                for one in await self.next_raw_page()
+                for entry in await self.next_raw_page()
             ]
 
     def __aiter__(self) -> Scan:
@@ -132,7 +132,7 @@ async def listdir(tree: Tree, path: AnyPath = "/") -> list[str]:
     """The names in a directory, in the order of their creation."""
     scan, names = await scandir(tree, path), list[str]()
     while page := await scan.next_raw_page():
-        names += [os.fsdecode(one.name) for one in page]
+        names += [os.fsdecode(entry.name) for entry in page]
     return names
 
 

@@ -34,7 +34,9 @@ async def locations(
             if holes and offset < start:
                 found.append(Location(offset, start - offset, ()))
             offset = min(end, (chunk.index + 1) * CHUNK_BYTES)
-            replicas = tuple(Replica(one.host, tuple(one.addresses)) for one in chunk.replicas)
+            replicas = tuple(
+                Replica(replica.host, tuple(replica.addresses)) for replica in chunk.replicas
+            )
             found.append(Location(start, offset - start, replicas))
     if holes and offset < end:
         found.append(Location(offset, end - offset, ()))

@@ -89,7 +89,10 @@ class Callbacks:
         _diverted.queue = self._queue
         for name, logger in list(logging.root.manager.loggerDict.items()):
             if name.startswith("tidefs.") and isinstance(logger, logging.Logger):
-                logger.filters = [_divert, *(one for one in logger.filters if one is not _divert)]
+                logger.filters = [
+                    _divert,
+                    *(log_filter for log_filter in logger.filters if log_filter is not _divert),
+                ]
 
     def _run(self) -> None:
         while function := self._queue.get():

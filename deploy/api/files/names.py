@@ -168,8 +168,10 @@ async def _check_same_cluster(
 
 
 def _leads_through(place: ResolvedPath, directory: Attributes) -> bool:
-    own = (one.attributes for one in place.directories if one.cluster is place.cluster)
-    return any(one.inode == directory.inode for one in own)
+    own = (
+        ancestor.attributes for ancestor in place.directories if ancestor.cluster is place.cluster
+    )
+    return any(attributes.inode == directory.inode for attributes in own)
 
 
 async def _check_rename(old: ResolvedPath, new: ResolvedPath, moved: Attributes) -> None:

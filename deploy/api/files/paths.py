@@ -326,14 +326,15 @@ async def _look_up(
     A lookup does not wait for a size that is being recovered (`docs/design/synced-appends.md`). So
     with ``needs_size``, a last step queries the last inode, as the kernel does for stat(2)."""
     plain = list(islice(takewhile(_is_plain, names), COMPOUND_STEPS_MAX - 2))
-    steps = [_step(GetAttributes(directory)), *(_step(Lookup(CURRENT, one)) for one in plain)]
+    steps = [_step(GetAttributes(directory)), *(_step(Lookup(CURRENT, name)) for name in plain)]
     waiting = [_step(GetAttributes(CURRENT))] if needs_size and plain else []
     reply = await cluster.vfs.core.meta.call(Compound(steps + waiting))
     if not reply.outcomes:
         return (await settled(cluster.vfs.getattr(directory, None))).attributes, deque()
     first, *others = reply.outcomes[: len(steps)]
     found: _Run = deque(
-        cluster.with_local_writes(from_wire(EntryReply, one.fields).attributes) for one in others
+        cluster.with_local_writes(from_wire(EntryReply, outcome.fields).attributes)
+        for outcome in others
     )
     if reply.code == Code.NO_ENTRY:
         found.append(None)

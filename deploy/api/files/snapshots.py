@@ -41,7 +41,7 @@ async def snapshots(tree: Tree, path: AnyPath) -> list[Snapshot]:
     after = 0
     while True:
         page = await place.cluster.vfs.core.meta.call(ListOwnSnapshots(directory.inode, after))
-        found += [_snapshot_of(path, one.snapshot) for one in page.snapshots]
+        found += [_snapshot_of(path, listed.snapshot) for listed in page.snapshots]
         if not (after := page.after):
             return found
 
@@ -51,7 +51,7 @@ async def remove_snapshot(tree: Tree, path: AnyPath, name: str) -> None:
     place = await tree.walk(path)
     directory = place.existing_directory()
     place.cluster.permissions.check_writable()
-    if os.fsdecode(name) not in (one.name for one in await snapshots(tree, path)):
+    if os.fsdecode(name) not in (snapshot.name for snapshot in await snapshots(tree, path)):
         raise TideError(Code.NO_ENTRY)
     request = RemoveOwnSnapshot(directory.inode, os.geteuid(), os.fsencode(name))
     await place.cluster.vfs.core.meta.call(request)

@@ -127,8 +127,14 @@ class Tree:
 
         async def give_up(scope: trio.CancelScope) -> None:
             cause = await self.clusters.wait_unreachable()
-            if lost_bytes := sum(one.clients.unwritten_bytes for one in self.clusters.all()):
-                paths = (path for one in self.clusters.all() for path in one.clients.unsent_paths())
+            if lost_bytes := sum(
+                cluster.clients.unwritten_bytes for cluster in self.clusters.all()
+            ):
+                paths = (
+                    path
+                    for cluster in self.clusters.all()
+                    for path in cluster.clients.unsent_paths()
+                )
                 detail = (
                     f"{lost_bytes:,} bytes written to files that were still open are lost: {cause}."
                     f" Check {first_names(map(quoted, paths))}, and see `tidefs salvage`"
@@ -151,9 +157,14 @@ class Tree:
 
 
 def _mode_set_at(place: ResolvedPath) -> str:
-    path = reversed([*(one.attributes for one in place.directories), place.found])
+    path = reversed([*(directory.attributes for directory in place.directories), place.found])
     return next(
-        (one.caching for one in path if one and one.caching and not referral_epoch(one)), ""
+        (
+            attributes.caching
+            for attributes in path
+            if attributes and attributes.caching and not referral_epoch(attributes)
+        ),
+        "",
     )
 
 

@@ -60,7 +60,7 @@ class AsyncWatch:
             if not events and timeout != 0:
                 with trio.move_on_after(math.inf if timeout is None else timeout):
                     events = await self._reader.read()
-        return [self._deliver(one) for one in events]
+        return [self._deliver(event) for event in events]
 
     def __aiter__(self) -> Self:
         return self

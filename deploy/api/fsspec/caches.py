@@ -32,7 +32,7 @@ class _Target:
 
 def _move_storage(cache: Any, key: object) -> None:
     name = "tidefs-" + sha256(repr(key).encode()).hexdigest()[:32]
-    *read_only, writable = (os.path.join(one, name) for one in cache.storage)
+    *read_only, writable = (os.path.join(directory, name) for directory in cache.storage)
     with suppress(FileExistsError):
         os.mkdir(writable)
         shutil.copymode(cache.storage[-1], writable)  # several users may share the storage

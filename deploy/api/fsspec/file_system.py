@@ -146,7 +146,9 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
         source, volume = self._options.source, self._options.volume
         if self._connection is not None and volume is None:
             return source, volume, self._connection.top
-        limits = Keyring(keyring_directory()).limits(f"tcp:{one}" for one in self._addresses)
+        limits = Keyring(keyring_directory()).limits(
+            f"tcp:{address}" for address in self._addresses
+        )
         return source, volume, limits.volume or ROOT
 
     @classmethod
@@ -163,12 +165,12 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     @classmethod
     def _strip_protocol(cls, path: Any) -> Any:
-        return [urls.split(one)[1] for one in path] if type(path) is list else urls.split(path)[1]
+        return [urls.split(url)[1] for url in path] if type(path) is list else urls.split(path)[1]
 
     def _path(self, url: Any) -> Any:
         """``_strip_protocol`` of an instance, which refuses the URL of another cluster."""
         if type(url) is list:
-            return [self._path(one) for one in url]
+            return [self._path(listed_url) for listed_url in url]
         source, path = urls.split(url)
         if source and set(named := urls.addresses_of(source)).isdisjoint(self._addresses):
             raise ValueError(
@@ -260,9 +262,9 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if maxdepth is not None:
             raise ValueError("rm takes no maxdepth: a directory is removed with all its contents")
         paths = patterns.matches(self, path)
-        for one in patterns.outermost(paths) if recursive else paths:
-            is_tree = recursive and self.connection.lstat(one).is_dir()
-            (self.connection.rmtree if is_tree else self.connection.remove)(one)
+        for target in patterns.outermost(paths) if recursive else paths:
+            is_tree = recursive and self.connection.lstat(target).is_dir()
+            (self.connection.rmtree if is_tree else self.connection.remove)(target)
 
     def mv(
         self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None, **_: Any
@@ -526,7 +528,9 @@ def listing_of(fs: FileSystem, path: str, *, detail: bool) -> list[Any]:
     """The entries of a directory, or else the file itself. A symbolic link is never listed as a
     directory, so that no walk loops."""
     try:
-        entries = repeated_after_moves(lambda: sorted(fs.scandir(path), key=lambda one: one.name))
+        entries = repeated_after_moves(
+            lambda: sorted(fs.scandir(path), key=lambda entry: entry.name)
+        )
     except NotADirectoryError:
         own = info_of(fs, path)
         return [own if detail else path]

@@ -58,9 +58,13 @@ def close_writers(files: list[Any]) -> None:
     module = sys.modules.get("pyarrow.parquet.core")
     if module is None or not files:
         return
-    for writer in [one for one in gc.get_objects() if issubclass(type(one), module.ParquetWriter)]:
+    for writer in [
+        candidate
+        for candidate in gc.get_objects()
+        if issubclass(type(candidate), module.ParquetWriter)
+    ]:
         where = getattr(writer, "where", "")
-        if any(where is one or str(where).endswith(one.path.lstrip("/")) for one in files):
+        if any(where is file or str(where).endswith(file.path.lstrip("/")) for file in files):
             with suppress(OSError, ValueError):  # closing the file reports the failure
                 writer.close()
 
@@ -426,20 +430,20 @@ class WholeFiles(Transaction):  # type: ignore[misc]
     def check_unwritten(self, path: str) -> None:
         """Refuse an append or an exclusive creation that would conflict at the commit."""
         path = os.path.normpath(path)
-        if any(not one.is_ended and os.path.normpath(one.path) == path for one in self.files):
+        if any(not file.is_ended and os.path.normpath(file.path) == path for file in self.files):
             raise ValueError(f"this transaction already writes {path}: only mode w can follow")
 
 
 def _open_files() -> list[NewFile]:
     files = (reference() for reference in _new_files.valuerefs())  # an atomic copy
-    return [one for one in files if one is not None and not one.is_ended]
+    return [file for file in files if file is not None and not file.is_ended]
 
 
 def open_at(fs: Any, path: str) -> list[NewFile]:
     """The files of this connection that are yet to be published at a path."""
     path = os.path.normpath(path)
-    same = (one for one in _open_files() if os.path.normpath(one.path) == path)
-    return [one for one in same if one.fs.connection is fs.connection]
+    same = (file for file in _open_files() if os.path.normpath(file.path) == path)
+    return [file for file in same if file.fs.connection is fs.connection]
 
 
 def _interrupts(ending: BaseException | None) -> bool:

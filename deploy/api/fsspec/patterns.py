@@ -28,7 +28,7 @@ def has_slash(path: Any) -> bool:
 def expand(fs: Any, paths: Any, recursive: bool, maxdepth: int | None, **options: Any) -> list[str]:
     """fsspec's ``expand_path``, in which each name of an existing entry is literal."""
     found: set[str] = set()
-    stripped = [fs._strip_protocol(one) for one in (paths if is_list(paths) else [paths])]
+    stripped = [fs._strip_protocol(path) for path in (paths if is_list(paths) else [paths])]
     are_literal = options.pop("assume_literal", False)
     for path in stripped:
         is_literal = options["assume_literal"] = are_literal or not is_pattern(fs, path)
@@ -93,7 +93,7 @@ def copies(
         return list(sources), list(destination)
     paths = expand(fs, sources, recursive, maxdepth)
     if not is_list(sources) and (not recursive or maxdepth is not None):
-        paths = [one for one in paths if not fs.isdir(one)]
+        paths = [path for path in paths if not fs.isdir(path)]
     if not paths:
         return [], []
     if is_list(destination):
@@ -106,7 +106,7 @@ def copies(
     else:
         is_into = not has_slash(sources) and (has_slash(destination) or target_fs.isdir(target))
         targets = other_paths(paths, target, exists=is_into)
-    return paths, [one or "/" for one in targets]
+    return paths, [target_path or "/" for target_path in targets]
 
 
 def omits_link(fs: Any, path: str, roots: set[str] | None) -> bool:

@@ -65,14 +65,18 @@ class AnyCluster(AbstractFileSystem):  # type: ignore[misc]
         return self._named(path, self.of(path).info(path))
 
     def ls(self, path: str, detail: bool = True, **_: Any) -> list[Any]:
-        found = [self._named(path, one) for one in self.of(path).ls(path)]
-        return found if detail else [one["name"] for one in found]
+        found = [self._named(path, entry) for entry in self.of(path).ls(path)]
+        return found if detail else [entry["name"] for entry in found]
 
     def find(self, path: str, *arguments: Any, detail: bool = False, **options: Any) -> Any:
         """The inherited method would take an outage for an empty directory."""
         found = self.of(path).find(path, *arguments, detail=True, **options)
-        named = [self._named(path, one | {"name": name}) for name, one in found.items()]
-        return {one["name"]: one for one in named} if detail else [one["name"] for one in named]
+        named = [self._named(path, entry | {"name": name}) for name, entry in found.items()]
+        return (
+            {entry["name"]: entry for entry in named}
+            if detail
+            else [entry["name"] for entry in named]
+        )
 
     def rm(self, path: Any, *arguments: Any, **options: Any) -> None:
         for url in path if is_list(path) else [path]:

@@ -56,8 +56,8 @@ def addresses_of(source: str) -> list[str]:
     """The TCP addresses in a SOURCE, as ``host:port``."""
     with library_errors():
         found = parse_source(split_token(source)[1]).addresses
-    plain = [one.removeprefix("tcp:") for one in found if one.startswith("tcp:")]
-    return [_with_ipv6(one, lambda address: address.compressed) for one in plain]
+    plain = [address.removeprefix("tcp:") for address in found if address.startswith("tcp:")]
+    return [_with_ipv6(server, lambda address: address.compressed) for server in plain]
 
 
 def url_of(addresses: list[str], path: str) -> str:

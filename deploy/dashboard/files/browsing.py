@@ -54,7 +54,11 @@ async def entry(context: Context, request: Request) -> Fields:
 
 async def _volume_elsewhere(context: Context, place: BrowsedPath) -> Volume | None:
     """The referral or the retained copy into which a path leads. A dashboard shows one cluster."""
-    found = {one.inode: one for one in await context.admin.list_volumes() if one.state in ELSEWHERE}
+    found = {
+        volume.inode: volume
+        for volume in await context.admin.list_volumes()
+        if volume.state in ELSEWHERE
+    }
     for volume in found.values():
         if volume.name == place.volume:
             return volume
@@ -84,7 +88,7 @@ async def _entry(context: Context, place: BrowsedPath, after: int) -> Fields:
                 if found.get("totals", {}).get("referrals")
                 else []
             )
-            referrals = {one.inode for one in listed if one.state == "referral"}
+            referrals = {volume.inode for volume in listed if volume.state == "referral"}
             found |= await _page(fs, path, status, after, referrals)
         elif status.is_file():
             found |= clients | await _chunks(fs, path, status, after)
@@ -126,16 +130,16 @@ async def _page(
     fs: AsyncFileSystem, path: PurePosixPath, status: Stat, after: int, referrals: set[int]
 ) -> Fields:
     limit = WHOLE_ENTRIES_MAX if status.st_size <= WHOLE_ENTRIES_MAX else PAGE_ENTRIES
-    found = [one async for one in await fs.scandir(path, after=after, limit=limit + 1)]
+    found = [child async for child in await fs.scandir(path, after=after, limit=limit + 1)]
     rows, jobs = list[Fields](), []
-    for one in found[:limit]:
-        rows.append({"name": one.name, "kind": "unknown"})
-        if (known := _status(one)) is not None:
+    for child in found[:limit]:
+        rows.append({"name": child.name, "kind": "unknown"})
+        if (known := _status(child)) is not None:
             rows[-1] |= described(known)
             if known.st_ino in referrals:
                 rows[-1]["is_referral"] = True
             elif known.is_dir() or known.is_symlink():
-                jobs.append(partial(_with_details, fs, path / one.name, rows[-1], known))
+                jobs.append(partial(_with_details, fs, path / child.name, rows[-1], known))
     await run_all(jobs)
     return {"entries": rows, "next": str(found[limit - 1].position) if found[limit:] else None}
 
@@ -178,12 +182,12 @@ async def _chunks(fs: AsyncFileSystem, path: PurePosixPath, status: Stat, first:
         return {"is_readable": False}
     chunks = [
         {
-            "index": one.offset // CHUNK_BYTES,
-            "offset": one.offset,
-            "length": one.length,
-            "replicas": [replica._asdict() for replica in one.replicas],
+            "index": location.offset // CHUNK_BYTES,
+            "offset": location.offset,
+            "length": location.length,
+            "replicas": [replica._asdict() for replica in location.replicas],
         }
-        for one in found
+        for location in found
     ]
     following = str(first + PAGE_CHUNKS) if start + length < status.st_size else None
     return {"is_readable": True, "chunks": chunks, "next": following}

@@ -137,14 +137,16 @@ class Restores:
         return {}
 
     async def _start(self, volume: str | None, target: str, work: Work) -> Job:
-        running = [self._jobs[one] for one in self._scopes]
-        if any((one.volume, one.target) == (volume, target) for one in running):
+        running = [self._jobs[job_id] for job_id in self._scopes]
+        if any((job.volume, job.target) == (volume, target) for job in running):
             raise OSError(
                 errno.EBUSY, "a restore to this path is running: wait for its end", target
             )
         if len(running) >= RUNNING_MAX:
             raise OSError(errno.EBUSY, f"{RUNNING_MAX} restores are running: wait until one ends")
-        for old in [one for one in self._jobs if one not in self._scopes][: -ENDED_MAX + 1]:
+        for old in [job_id for job_id in self._jobs if job_id not in self._scopes][
+            : -ENDED_MAX + 1
+        ]:
             del self._jobs[old]
         job, has_ended = Job(next(self._ids), volume, target), trio.Event()
         self._jobs[job.id], self._scopes[job.id] = job, trio.CancelScope()

@@ -21,7 +21,9 @@ def routes(context: Context) -> list[Route]:
 
     async def volumes(request: Request) -> list[Volume]:
         found = await context.admin.list_volumes()
-        return [one for one in found if not (one.removed or one.state in browsing.ELSEWHERE)]
+        return [
+            volume for volume in found if not (volume.removed or volume.state in browsing.ELSEWHERE)
+        ]
 
     async def trash(request: Request) -> TrashListing:
         place = BrowsedPath.of(request)

@@ -29,29 +29,29 @@ async def versions(context: Context, request: Request) -> Fields:
     snapshots with the same version of a file form one row."""
     place, skip = BrowsedPath.of(request), number(request, "skip")
     path, denied = place.path, set[PurePosixPath]()
-    roots = {one.inode for one in await context.admin.list_volumes()}
+    roots = {volume.inode for volume in await context.admin.list_volumes()}
     async with connected(context, place) as fs:
         current, candidates = await _candidates(fs, path, roots, denied)
-        candidates.sort(key=lambda one: -one.snapshot.created_ns)
+        candidates.sort(key=lambda candidate: -candidate.snapshot.created_ns)
         page, found = candidates[skip : skip + PAGE_SNAPSHOTS], dict[_Candidate, Stat]()
 
-        async def look_up(one: _Candidate) -> None:
-            inside = PurePosixPath(one.snapshot.path) / path.relative_to(one.directory)
+        async def look_up(candidate: _Candidate) -> None:
+            inside = PurePosixPath(candidate.snapshot.path) / path.relative_to(candidate.directory)
             status = await _status(fs, inside, denied)
             # A real directory with the name .snapshots hides the snapshots.
             if status is not None and is_in_snapshot(inode_number(status)):
-                found[one] = status
+                found[candidate] = status
 
-        await run_all([partial(look_up, one) for one in page])
+        await run_all([partial(look_up, candidate) for candidate in page])
     rows: list[Fields] = []
     previous = None
-    for one in (one for one in page if one in found):
-        identity = _identity(found[one])
+    for candidate in (candidate for candidate in page if candidate in found):
+        identity = _identity(found[candidate])
         if identity is not None and identity == previous:
             rows[-1]["older"] += 1
         else:
             is_current = current is not None and identity and identity == _identity(current)
-            rows.append(_row(one, path, found[one]) | {"is_current": bool(is_current)})
+            rows.append(_row(candidate, path, found[candidate]) | {"is_current": bool(is_current)})
         previous = identity
     following = skip + PAGE_SNAPSHOTS if skip + PAGE_SNAPSHOTS < len(candidates) else None
     return {"versions": rows, "next": following, "denied": len(denied)}
@@ -70,7 +70,7 @@ async def _candidates(
         if status.st_ino in roots:
             found.clear()
         try:
-            found += [_Candidate(directory, one) for one in await fs.snapshots(directory)]
+            found += [_Candidate(directory, snapshot) for snapshot in await fs.snapshots(directory)]
         except PermissionError:
             denied.add(directory)
     return status, found
@@ -96,13 +96,13 @@ def _identity(status: Stat) -> tuple[int, int] | None:
     return None if status.is_dir() else (live, status.st_ctime_ns)
 
 
-def _row(one: _Candidate, path: PurePosixPath, status: Stat) -> Fields:
-    entry = path.relative_to(one.directory)
+def _row(candidate: _Candidate, path: PurePosixPath, status: Stat) -> Fields:
+    entry = path.relative_to(candidate.directory)
     return described(status) | {
-        "directory": str(one.directory),
-        "snapshot": one.snapshot.name,
+        "directory": str(candidate.directory),
+        "snapshot": candidate.snapshot.name,
         "entry": str(entry),
-        "path": str(one.snapshot.path / entry),
-        "created_ns": one.snapshot.created_ns,
+        "path": str(candidate.snapshot.path / entry),
+        "created_ns": candidate.snapshot.created_ns,
         "older": 0,
     }
