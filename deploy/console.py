@@ -22,9 +22,9 @@ def shell_word(argument: str | os.PathLike[str]) -> str:
     return shlex.quote(os.fspath(argument))
 
 
-def count(number: int, one: str, many: str = "") -> str:
+def count(number: int, singular: str, many: str = "") -> str:
     """Format a number with its noun: ``1 replica``, ``3 replicas``."""
-    return f"{number:,} {one if number == 1 else many or one + 's'}"
+    return f"{number:,} {singular if number == 1 else many or singular + 's'}"
 
 
 def table(rows: list[list[str]]) -> list[str]:
@@ -38,7 +38,9 @@ def table(rows: list[list[str]]) -> list[str]:
 
 def on_one_line(text: str) -> str:
     """Escape the characters that a terminal would interpret, so that text prints on one line."""
-    return "".join(one if one.isprintable() else ascii(one)[1:-1] for one in text)
+    return "".join(
+        character if character.isprintable() else ascii(character)[1:-1] for character in text
+    )
 
 
 def confirm(consequences: Sequence[str], *, yes: bool, question: str = "Continue?") -> None:

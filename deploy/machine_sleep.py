@@ -33,12 +33,16 @@ _SERVES = re.compile(rb"[\0/]tidefs(\.deploy)?\0(mount|up|metaserver|chunkserver
 
 def pause() -> None:
     """Freeze the users' processes, and the services that use a mount. Then sync the mounts."""
-    points = [one.point for one in mountinfo.mounts() if one.is_tidefs]
+    points = [mount.point for mount in mountinfo.mounts() if mount.is_tidefs]
     if not points:
         return
-    users, services = (GROUPS.glob(f"{one}.slice/**/") for one in ("user", "system"))
-    busy = (one for one in services if any(uses(pid, at) for pid in _others(one) for at in points))
-    groups = [one for one in (*users, *busy) if one.name != PAUSED and _others(one)]
+    users, services = (GROUPS.glob(f"{slice_name}.slice/**/") for slice_name in ("user", "system"))
+    busy = (
+        service
+        for service in services
+        if any(uses(pid, at) for pid in _others(service) for at in points)
+    )
+    groups = [group for group in (*users, *busy) if group.name != PAUSED and _others(group)]
     for group in groups:
         with suppress(FileNotFoundError):  # its unit has ended
             (group / PAUSED).mkdir(exist_ok=True)

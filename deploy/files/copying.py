@@ -122,7 +122,7 @@ class Copier:
                 self._pending.append(partial(self._withdraw, target, lacking))
         self.directories += 1
         self._pending += [
-            partial(self._copy, source.below(one), target.below(one)) for one in names
+            partial(self._copy, source.below(name), target.below(name)) for name in names
         ]
 
     def _withdraw(self, directory: StorePath, bits: int) -> None:
@@ -144,7 +144,7 @@ class Copier:
                     break
         with self._command.about(source):
             found = source.store.stat(source.path)
-        if any(_is_same(source, found, target, one) for one in above):
+        if any(_is_same(source, found, target, ancestor) for ancestor in above):
             raise _refusal(source, f"cannot be copied into itself, to {target}")
 
     def _copy_link(self, source: StorePath, target: StorePath) -> None:
@@ -197,11 +197,11 @@ class Copier:
             yield from sparse_pieces(file) if sparse else read_pieces(file)
 
 
-def _is_same(one: StorePath, found: Status, other: StorePath, other_found: Status) -> bool:
+def _is_same(path: StorePath, found: Status, other: StorePath, other_found: Status) -> bool:
     """Whether two files are one. A mount shows the inode numbers of its cluster, but not the id of
     the cluster, so between a local path and a URL the ctime decides."""
     if isinstance(found, Stat) and isinstance(other_found, Stat):
-        home, other_home = one.store.cluster_id or "", other.store.cluster_id or ""
+        home, other_home = path.store.cluster_id or "", other.store.cluster_id or ""
         return identity_of(found, home) == identity_of(other_found, other_home)
     if isinstance(found, os.stat_result) and isinstance(other_found, os.stat_result):
         return os.path.samestat(found, other_found)

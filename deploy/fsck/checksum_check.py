@@ -114,7 +114,7 @@ class ChecksumCheck:
         if found.good or found.away or not found.useless:
             return False
         replicas = [Replica(server, found.handle) for server in found.useless]
-        return bool(set.intersection(*(self.damaged.get(one, set()) for one in replicas)))
+        return bool(set.intersection(*(self.damaged.get(replica, set()) for replica in replicas)))
 
     async def is_good(self, replica: Replica) -> bool:
         """Read a replica again, and return whether it is intact."""

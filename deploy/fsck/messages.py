@@ -31,9 +31,9 @@ class File(NamedTuple):
 def _snapshots(files: Sequence[File]) -> str:
     """A sentence about the snapshots that contain the files, with a leading separator."""
     listed: list[str] = []
-    for one in files:
-        listed += one.in_snapshots[:SNAPSHOTS_SHOWN]
-        if (more := len(one.in_snapshots) - SNAPSHOTS_SHOWN) > 0:
+    for file in files:
+        listed += file.in_snapshots[:SNAPSHOTS_SHOWN]
+        if (more := len(file.in_snapshots) - SNAPSHOTS_SHOWN) > 0:
             listed.append(f"and {more:,} more")
     if not listed:
         return ""
@@ -45,13 +45,13 @@ def _snapshots(files: Sequence[File]) -> str:
 
 def _remedy_for_loss(files: Sequence[File]) -> str:
     sentences = []
-    if named := [one for one in files if one.paths]:
+    if named := [file for file in files if file.paths]:
         which = "the file" if len(named) == 1 else "each file"
         sentences.append(
             f"Restore {which} from a backup, write it again from empty, or delete it. The finding"
             " remains while a metadata backup, the trash or a snapshot holds the chunk"
         )
-    if deleted := [str(one.inode) for one in files if not one.paths]:
+    if deleted := [str(file.inode) for file in files if not file.paths]:
         which = "inode {} is" if len(deleted) == 1 else "inodes {} are"
         sentences.append(
             f"Of the files with this chunk, {which.format(', '.join(deleted))} deleted: the finding"
@@ -71,69 +71,69 @@ def chunkserver(server: int) -> str:
 
 def chunk(handle: int, files: Sequence[File]) -> str:
     """The name of a chunk, with the paths of the files that have or share it."""
-    paths = ", ".join(sorted(" = ".join(one.paths) for one in files if one.paths))
+    paths = ", ".join(sorted(" = ".join(file.paths) for file in files if file.paths))
     name = f"chunk {handle:016x}"
     return f"{name} of {paths}" if paths else name
 
 
-def of_state(one: StateFinding) -> Finding:
+def of_state(finding: StateFinding) -> Finding:
     """Build the finding for an error in the metadata."""
-    return Finding(STATE, one.thing, one.reason, one.remedy)
+    return Finding(STATE, finding.thing, finding.reason, finding.remedy)
 
 
-def of_follower(name: str, one: StateFinding) -> Finding:
+def of_follower(name: str, finding: StateFinding) -> Finding:
     """Build the finding for an error in the state of one follower only."""
     remedy = (
         "The other members do not have this error: `tidefs cluster status --verify` compares them,"
         " and `tidefs cluster replace` replaces this member"
     )
-    return Finding(STATE, f"{one.thing} on {name}", one.reason, remedy)
+    return Finding(STATE, f"{finding.thing} on {name}", finding.reason, remedy)
 
 
-def of_replicas(one: ChunkReplicas, files: Sequence[File]) -> Finding:
+def of_replicas(replicas: ChunkReplicas, files: Sequence[File]) -> Finding:
     """Build the finding for a chunk with missing, useless or excess replicas."""
-    name = chunk(one.handle, files)
-    servers = ", ".join(map(chunkserver, one.useless))
-    if not one.inode:
-        reason = f"no file has this chunk, and {servers} still {_has(one.useless)} it"
+    name = chunk(replicas.handle, files)
+    servers = ", ".join(map(chunkserver, replicas.useless))
+    if not replicas.inode:
+        reason = f"no file has this chunk, and {servers} still {_has(replicas.useless)} it"
         remedy = "It only wastes space; the leader's log may show the cause"
-    elif not (one.good or one.away or one.useless):
+    elif not (replicas.good or replicas.away or replicas.useless):
         reason = "its data is lost: no chunkserver has a replica"
         remedy = (
             "If a removed disk is still readable, `tidefs disk adopt` may bring the data back: try"
             f" that first. {_remedy_for_loss(files)}"
         )
-    elif not (one.good or one.away):
+    elif not (replicas.good or replicas.away):
         reason = f"no intact replica is left, only damaged or stale ones on {servers}"
         remedy = (
             "`--repair` reassembles a replica from them. If that fails, the data is lost."
             f" {_remedy_for_loss(files)}"
         )
-    elif is_under_replicated(one):
-        reason = f"it has {one.good + one.away} of {count(one.wanted, 'replica')}"
+    elif is_under_replicated(replicas):
+        reason = f"it has {replicas.good + replicas.away} of {count(replicas.wanted, 'replica')}"
         remedy = (
             "The cluster creates new replicas if chunkservers have space, and `--repair` waits for"
             " that; `tidefs status` shows what is missing"
         )
-    elif one.useless:
-        reason = f"{servers} {_has(one.useless)} a damaged or stale replica"
+    elif replicas.useless:
+        reason = f"{servers} {_has(replicas.useless)} a damaged or stale replica"
         remedy = WAIT
     else:
-        reason = f"it has {one.good} replicas instead of {one.wanted}"
+        reason = f"it has {replicas.good} replicas instead of {replicas.wanted}"
         remedy = "The cluster deletes the excess replicas; `--repair` waits until that is done"
     return Finding(COPIES, name, reason, remedy)
 
 
-def of_divergence(one: Divergence, files: Sequence[File]) -> Finding:
+def of_divergence(divergence: Divergence, files: Sequence[File]) -> Finding:
     """Build the finding for a chunk whose replicas match their checksums, but not each other."""
-    groups = (" and ".join(map(chunkserver, servers)) for servers in one.alike)
+    groups = (" and ".join(map(chunkserver, servers)) for servers in divergence.alike)
     reason = f"its data on {' differs from that on '.join(groups)}"
     remedy = (
         "If one of these servers has an old image of a disk, stop that server, delete the file"
         " `generation` from each of its disks, and start it. Otherwise restore"
         f" {_the(files)} from a backup{_snapshots(files)}"
     )
-    return Finding(COPIES, chunk(one.handle, files), reason, remedy)
+    return Finding(COPIES, chunk(divergence.handle, files), reason, remedy)
 
 
 def of_rewritten(file: File) -> Finding:

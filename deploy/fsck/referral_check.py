@@ -14,11 +14,13 @@ async def check_referrals(home: Target, leader: RequestSender, report: Report) -
     found = await referrals_in(leader, (await leader.call(ListVolumes())).volumes)
     report.not_covered = not_covered(found, "fsck {cluster}")
     for cluster in await examine(home, leader, found):
-        unchecked = [one for one in cluster.referrals if one.state in ("unknown", "no-access")]
+        unchecked = [
+            referral for referral in cluster.referrals if referral.state in ("unknown", "no-access")
+        ]
         for alert in alerts_of(home, cluster):
             if alert.name in ("REFERRAL_DANGLING", "MEMBER_CLUSTER_WRONG"):
                 remedy = alert.remedy[0].upper() + alert.remedy[1:]
                 report.findings.append(Finding(REFERRALS, "referrals", alert.cause, remedy))
             elif unchecked:
-                paths = some([one.path or one.volume for one in unchecked])
+                paths = some([referral.path or referral.volume for referral in unchecked])
                 report.skipped.append(Skipped(f"the referrals {paths}", alert.sentence()))

@@ -22,9 +22,9 @@ BATCH_SIZE = 500
 REMEMBERED_MAX = 10_000
 
 
-def is_under_replicated(one: ChunkReplicas) -> bool:
+def is_under_replicated(replicas: ChunkReplicas) -> bool:
     """Whether a chunk is under-replicated even if all servers are up."""
-    return one.good + one.away < one.wanted
+    return replicas.good + replicas.away < replicas.wanted
 
 
 class ReplicaCheck:
@@ -66,9 +66,9 @@ class ReplicaCheck:
         while self.suspects:
             passed_s = trio.current_time() - began
             waiting = [
-                one
-                for one in self.suspects.values()
-                if passed_s < (UNDER_REPLICATED_S if is_under_replicated(one) else GARBAGE_S)
+                suspect
+                for suspect in self.suspects.values()
+                if passed_s < (UNDER_REPLICATED_S if is_under_replicated(suspect) else GARBAGE_S)
             ]
             if not waiting:
                 return
@@ -77,9 +77,9 @@ class ReplicaCheck:
 
     async def recheck(self, handles: Iterable[int]) -> None:
         """Recheck the given chunks, and update the suspects to their current state."""
-        some = list(handles)
-        for start in range(0, len(some), BATCH_SIZE):
-            asked = some[start : start + BATCH_SIZE]
+        to_recheck = list(handles)
+        for start in range(0, len(to_recheck), BATCH_SIZE):
+            asked = to_recheck[start : start + BATCH_SIZE]
             part = await self._leader.call(CheckCopies(0, asked))
             for handle in asked:
                 self.suspects.pop(handle, None)
@@ -90,15 +90,19 @@ class ReplicaCheck:
         """Record the suspects and the unavailable chunks in a reply. A leader knows the replicas of
         a server that is down only if that server has reported to it."""
         may_be_elsewhere = self.are_servers_down or not part.has_all_reports
-        for one in part.found:
-            is_unavailable = one.inode and not one.good and (one.away or may_be_elsewhere)
+        for replicas in part.found:
+            is_unavailable = (
+                replicas.inode and not replicas.good and (replicas.away or may_be_elsewhere)
+            )
             if is_unavailable:
-                self.unavailable[one.handle] = one.inode
-            if _is_suspect(one) and (one.away or not is_unavailable):
-                self.suspects[one.handle] = one
+                self.unavailable[replicas.handle] = replicas.inode
+            if _is_suspect(replicas) and (replicas.away or not is_unavailable):
+                self.suspects[replicas.handle] = replicas
 
 
-def _is_suspect(one: ChunkReplicas) -> bool:
+def _is_suspect(replicas: ChunkReplicas) -> bool:
     """Whether a chunk has missing, useless or excess replicas. Replicas on servers that are down
     may be good, so those servers are reported instead."""
-    return is_under_replicated(one) or bool(one.useless) or one.good > one.wanted
+    return (
+        is_under_replicated(replicas) or bool(replicas.useless) or replicas.good > replicas.wanted
+    )

@@ -69,10 +69,10 @@ class Report(msgspec.Struct):
 
     def close(self) -> Exit:
         """Compute the totals, and return the exit code."""
-        blocks = [one for one in self.findings if one.part == BYTES]
-        self.damaged_blocks = sum(one.count for one in blocks)
-        self.repaired_blocks = sum(one.count for one in blocks if one.repaired)
-        self.healthy = not self.skipped and all(one.repaired for one in self.findings)
-        if not all(one.repaired for one in self.findings):
+        blocks = [finding for finding in self.findings if finding.part == BYTES]
+        self.damaged_blocks = sum(finding.count for finding in blocks)
+        self.repaired_blocks = sum(finding.count for finding in blocks if finding.repaired)
+        self.healthy = not self.skipped and all(finding.repaired for finding in self.findings)
+        if not all(finding.repaired for finding in self.findings):
             return Exit.FAILURE
         return Exit.PARTIAL if self.skipped else Exit.OK

@@ -63,7 +63,7 @@ class Run:
         status = await self._leader.call(GetStatus())
         self.has_referrals = status.has_referrals
         servers = [server for server in status.servers if server.role == CHUNKSERVER]
-        self._replicas.are_servers_down = any(one.state != "up" for one in servers)
+        self._replicas.are_servers_down = any(server.state != "up" for server in servers)
         if self._options.read:
             await self._read(servers)
         await self._compare(status.chunks)
@@ -104,12 +104,12 @@ class Run:
             self._skip("the repair of the metadata", error.detail)
             first, last = await self._state.check_leader(repair=False)
         self._report.records = last.rows
-        left = {one.thing for one in last.findings}
-        for one in first.findings:
-            if one.thing not in left:
-                self._add(messages.of_state(one), is_repaired=True)
-        for one in last.findings:
-            self._add(messages.of_state(one), is_repaired=False)
+        left = {finding.thing for finding in last.findings}
+        for finding in first.findings:
+            if finding.thing not in left:
+                self._add(messages.of_state(finding), is_repaired=True)
+        for finding in last.findings:
+            self._add(messages.of_state(finding), is_repaired=False)
         if not last.is_complete:
             self._skip("the rest of the metadata", "there are too many errors: repair them first")
         async with trio.open_nursery() as nursery:
@@ -123,14 +123,14 @@ class Run:
         except TideError as error:
             self._skip(f"the state of {name}", why_not_read(error))
             return
-        for one in checked.findings:
-            if one.thing not in known:
-                self._add(messages.of_follower(name, one), is_repaired=False)
+        for finding in checked.findings:
+            if finding.thing not in known:
+                self._add(messages.of_follower(name, finding), is_repaired=False)
 
     async def _read(self, servers: Sequence[ServerStatus]) -> None:
         reading = self._checksums
         await reading.begin()
-        up = [one.server for one in servers if one.state == "up"]
+        up = [server.server for server in servers if server.state == "up"]
         self._echo(f"{count(len(up), 'chunkserver')} read all their chunks")
         await reading.read(up, self._echo)
         self._report.read_bytes = reading.read_bytes
@@ -188,8 +188,8 @@ class Run:
         while True:
             await replica_check.recheck(handles)
             missing = sum(
-                abs(one.wanted - one.good) + len(one.useless)
-                for one in replica_check.suspects.values()
+                abs(suspect.wanted - suspect.good) + len(suspect.useless)
+                for suspect in replica_check.suspects.values()
             )
             if not missing:
                 return True
@@ -227,11 +227,19 @@ class Run:
     async def _describe(self) -> None:
         reading = self._checksums
         still_wrong, rewritten = self._replicas.suspects, self._replicas.rewritten
-        known = {one.handle: one.inode for one in self._wrong.values()}
-        known |= {one.handle: one.inode for one in self._diverged} | reading.inodes
+        known = {replicas.handle: replicas.inode for replicas in self._wrong.values()}
+        known |= {
+            divergence.handle: divergence.inode for divergence in self._diverged
+        } | reading.inodes
         files = await files_of(self._leader, known)
-        harmed = {one.handle for one in still_wrong.values() if not (one.good or one.away)}
-        harmed |= {one.handle for one in self._diverged} | {one.handle for one in self._damaged}
+        harmed = {
+            replicas.handle
+            for replicas in still_wrong.values()
+            if not (replicas.good or replicas.away)
+        }
+        harmed |= {divergence.handle for divergence in self._diverged} | {
+            replica.handle for replica in self._damaged
+        }
         paths = await paths_of(self._leader, rewritten.union(*files.values()))
         in_snapshots = await snapshot_paths(
             self._leader, rewritten.union(*(files.get(handle, ()) for handle in harmed))
@@ -247,10 +255,10 @@ class Run:
             self._add(messages.of_rewritten(file(inode)), is_repaired=False)
         for diverged in self._diverged:
             self._add(messages.of_divergence(diverged, names(diverged.handle)), is_repaired=False)
-        for handle, one in self._wrong.items():
+        for handle, replicas in self._wrong.items():
             is_repaired = self._options.repair and handle not in still_wrong
             is_repaired &= handle not in self._replicas.unavailable
-            finding = messages.of_replicas(still_wrong.get(handle, one), names(handle))
+            finding = messages.of_replicas(still_wrong.get(handle, replicas), names(handle))
             self._add(finding, is_repaired)
         for replica, offsets in reading.damaged.items():
             its = names(replica.handle)

@@ -51,8 +51,10 @@ class StateCheck:
     async def members(self) -> list[MemberView]:
         """Return the members, leader first. NOT_LEADER if there is no leader."""
         view = await self._observer.wait_leader()
-        found = [one for one in view.members if not _is_outside(one)]
-        return sorted(found, key=lambda one: one.status is None or one.status.role != LEADER)
+        found = [member for member in view.members if not _is_outside(member)]
+        return sorted(
+            found, key=lambda member: member.status is None or member.status.role != LEADER
+        )
 
     async def check(self, member: MemberView) -> Checked:
         """Make a member check its state, and return the findings. TideError if it does not
@@ -99,7 +101,7 @@ class StateCheck:
         check."""
         first = last = await self.check(leader)
         for _ in range(ROUNDS_MAX):
-            if not any(one.repairable for one in last.findings):
+            if not any(finding.repairable for finding in last.findings):
                 break
             self._echo(f"correcting {count(len(last.findings), 'finding')} in names and counters")
             request = RepairState(last.run)
@@ -110,5 +112,5 @@ class StateCheck:
         return first, last
 
 
-def _is_outside(one: MemberView) -> bool:
-    return one.status is not None and one.status.role in NOT_IN_GROUP
+def _is_outside(member: MemberView) -> bool:
+    return member.status is not None and member.status.role in NOT_IN_GROUP

@@ -195,13 +195,17 @@ def prepare_metaserver(pod: Pod, *, may_format: bool = True) -> str:
 def _admit(pod: Pod, number: int) -> tuple[Principal, list[ServerAddress] | None]:
     """Return the server of the empty claim ``number``, and the founders if it is one of them."""
     record = pod.secret.read() or _found(pod)
-    own = next((one for one in record.founders if one.address == pod.address), None)
+    own = next((founder for founder in record.founders if founder.address == pod.address), None)
     if own is None or own.claim not in (0, number):
         return Principal(record.cluster, METASERVER, number), None
-    founders = [replace(one, claim=number) if one is own else one for one in record.founders]
+    founders = [
+        replace(founder, claim=number) if founder is own else founder for founder in record.founders
+    ]
     if not own.claim and not pod.secret.set_founders(record, founders):
         raise not_yet(f"another pod has changed the Secret {pod.secret.name}")
-    return Principal(record.cluster, METASERVER, own.server), [one.place for one in founders]
+    return Principal(record.cluster, METASERVER, own.server), [
+        founder.place for founder in founders
+    ]
 
 
 def _found(pod: Pod) -> Record:

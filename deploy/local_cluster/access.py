@@ -79,7 +79,9 @@ def loopback_problem(host: str) -> str:
     if not host or is_loopback(host):
         return ""
     try:
-        found = [str(one[4][0]) for one in socket.getaddrinfo(host.strip("[]"), 0)]
+        found = [
+            str(address_info[4][0]) for address_info in socket.getaddrinfo(host.strip("[]"), 0)
+        ]
     except (OSError, UnicodeError):
         return ""
     if not all(map(is_loopback, found)):
@@ -161,7 +163,7 @@ def fetch_identity(directory: Path, cluster: str, member: Member, addresses: Seq
     key. Failure if no metaserver issues one."""
     own = directory / member.name / IDENTITY
     if _files(directory).text(AUTHORITY_KEY) or all(
-        local_paths.exists(own / one) for one in (KEY, CERTIFICATE)
+        local_paths.exists(own / name) for name in (KEY, CERTIFICATE)
     ):
         return
     try:

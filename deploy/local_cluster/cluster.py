@@ -116,13 +116,16 @@ class Cluster:
         if self.memory_directory is None:
             return KnownMembers()
         data = [
-            self.member_directory(one) / data_directories.DATA for one in self.file.of(CHUNKSERVER)
+            self.member_directory(member) / data_directories.DATA
+            for member in self.file.of(CHUNKSERVER)
         ]
         return read_known_members([*data, self.memory_directory])
 
     def remote_members(self) -> list[ServerAddress]:
         """The remembered metaservers that are not in this directory."""
-        local = {one for member in self.file.members for one in (member.server, *member.replaces)}
+        local = {
+            server for member in self.file.members for server in (member.server, *member.replaces)
+        }
         return [
             server_address
             for server_address in self.remembered().places
@@ -133,9 +136,9 @@ class Cluster:
         """Return the possible addresses of the metaservers on other machines."""
         remembered = self.remembered()
         learned = [
-            one
+            address
             for server_address in self.remote_members()
-            for one in remembered.addresses_of(server_address)
+            for address in remembered.addresses_of(server_address)
         ]
         return list(dict.fromkeys([*learned, *self.file.elsewhere]))
 
@@ -174,8 +177,8 @@ class Cluster:
     def running(self) -> dict[str, int]:
         """The process ids of the running members by name."""
         pids = {
-            one.name: pid_of_server(one.role, self.member_directory(one))
-            for one in self.file.members
+            member.name: pid_of_server(member.role, self.member_directory(member))
+            for member in self.file.members
         }
         return {name: pid for name, pid in pids.items() if pid is not None}
 
@@ -183,7 +186,7 @@ class Cluster:
         """The running members of a secured cluster that were started without TLS, or on other
         addresses."""
         running, found = self.running(), []
-        for member in (one for one in self.file.members if one.name in running):
+        for member in (member for member in self.file.members if member.name in running):
             config = {}
             with suppress(OSError, ValueError):
                 config = tomllib.loads((self.member_directory(member) / "config.toml").read_text())
@@ -214,7 +217,7 @@ class Cluster:
     def format_replaced(self, names: Collection[str], echo: Echo) -> dict[str, list[str]]:
         """Format the new disks of chunkservers, and return the paths of their former disks.
         Failure(USAGE) unless each has lost its data."""
-        blank = {one.name: one for one in self.file.members if self.lacks_disk(one)}
+        blank = {member.name: member for member in self.file.members if self.lacks_disk(member)}
         for name in sorted(set(names) - blank.keys()):
             raise Failure(
                 Exit.USAGE,
@@ -315,7 +318,7 @@ class Cluster:
         """Return the TCP addresses of the metaservers, remote ones first: a local one may not have
         joined yet."""
         found = dict.fromkeys([*self.remote_addresses(), *self.metaserver_addresses()])
-        return [one for one in found if one.startswith("tcp:")]
+        return [address for address in found if address.startswith("tcp:")]
 
     def check_address(self) -> None:
         """Failure(CONFIG) when the address in ``cluster.toml`` is not one of this machine."""
@@ -509,11 +512,11 @@ class Cluster:
         lines = ["# Written at each start from ../cluster.toml: change that file instead."]
         lines += toml_lines(values)
         if member.role == METASERVER:
-            for one in self.file.of(METASERVER):
+            for metaserver in self.file.of(METASERVER):
                 lines += [
                     "",
                     "[[members]]",
-                    *toml_lines(msgspec.structs.asdict(self.address_of(one))),
+                    *toml_lines(msgspec.structs.asdict(self.address_of(metaserver))),
                 ]
         return "\n".join(lines) + "\n"
 

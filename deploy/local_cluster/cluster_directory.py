@@ -108,14 +108,16 @@ def _foreign_entries(directory: Path) -> list[str]:
     """Return the entries of the directory, except the leftovers of an interrupted cluster
     creation, and empty disks that are mounted for future members."""
     ours = {ballast.BALLAST, LOCK_FILE, LOST_FOUND, temporary_path(CLUSTER_FILE)}
-    ours |= {one.name for one in directory.iterdir() if _is_prepared(one, r"(meta|chunk)-\d+")}
+    ours |= {
+        entry.name for entry in directory.iterdir() if _is_prepared(entry, r"(meta|chunk)-\d+")
+    }
     found = sorted(set(os.listdir(directory)) - ours)
     return [name for name in found if not NEW_DIRECTORY.fullmatch(name)]
 
 
 def _is_prepared(path: Path, pattern: str) -> bool:
     return bool(re.fullmatch(pattern, path.name) and local_paths.is_directory(path)) and all(
-        one.name == LOST_FOUND or _is_prepared(one, "data") for one in path.iterdir()
+        entry.name == LOST_FOUND or _is_prepared(entry, "data") for entry in path.iterdir()
     )
 
 

@@ -87,11 +87,13 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def group_size(self) -> int:
         """How many metaservers the group has. One that is being replaced counts once."""
-        return sum(not one.joining or bool(one.replaces) for one in self.of(METASERVER))
+        return sum(not member.joining or bool(member.replaces) for member in self.of(METASERVER))
 
     def with_members(self, members: Sequence[Member]) -> "ClusterFile":
         """A copy with other members, sorted: metaservers first, then by name."""
-        ordered = sorted(members, key=lambda one: (one.role != METASERVER, len(one.name), one.name))
+        ordered = sorted(
+            members, key=lambda member: (member.role != METASERVER, len(member.name), member.name)
+        )
         return msgspec.structs.replace(self, members=ordered)
 
 
@@ -177,7 +179,7 @@ def compose_joined(
     names = {METASERVER: "meta-1", CHUNKSERVER: "chunk-1"}
     members = []
     for (role, server), port in zip(dict(servers).items(), ports, strict=True):
-        lost = [one for its, one in servers if its == role == METASERVER and one != server]
+        lost = [other for its, other in servers if its == role == METASERVER and other != server]
         members.append(Member(role, names[role], server, port, bool(lost), lost))
     return ClusterFile(
         version=FORMAT_VERSION,

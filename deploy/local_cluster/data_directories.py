@@ -148,7 +148,7 @@ def _move_into(made: Path, member_directory: Path) -> None:
 def _set_aside(directory: Path, name: str) -> None:
     """Move the files of a former member into a subdirectory, the identity first."""
     target = _retired_path(directory, name)
-    for entry in sorted(os.listdir(directory), key=lambda one: one != IDENTITY):
+    for entry in sorted(os.listdir(directory), key=lambda entry: entry != IDENTITY):
         if entry not in (DATA, LOST_FOUND) and not entry.startswith(_RETIRED):
             target.mkdir(mode=0o700, exist_ok=True)
             (directory / entry).rename(target / entry)
@@ -168,10 +168,10 @@ def remove_unused(directory: Path, members: Sequence[Member]) -> None:
 def retire(directory: Path, name: str) -> Path | None:
     """Rename the directory of a former member to preserve it. Returns the new path; None if it is
     missing, or must stay in place."""
-    old, points = directory / name, {one.point for one in mountinfo.mounts()}
+    old, points = directory / name, {mount.point for mount in mountinfo.mounts()}
     with os_failures(directory):
         is_fixed = any(
-            str(one) in points or local_paths.is_symlink(one) for one in (old, old / DATA)
+            str(path) in points or local_paths.is_symlink(path) for path in (old, old / DATA)
         )
         if is_fixed or not local_paths.exists(old) or is_adopted(old):
             return None
@@ -210,7 +210,7 @@ def disks_of(member_directory: Path) -> list[str]:
         table = msgspec.json.decode(
             (member_directory / TABLE_FILE).read_bytes(), type=disk_table.DiskTable
         )
-        paths += [one.path for one in table.disks if one.path]
+        paths += [disk.path for disk in table.disks if disk.path]
     return paths
 
 
@@ -227,7 +227,9 @@ def is_fenced(member_directory: Path) -> bool:
 
 def _retired_path(directory: Path, name: str) -> Path:
     names = (f"{_RETIRED}{name}" + (f"-{number}" if number > 1 else "") for number in count(1))
-    return next(directory / one for one in names if not local_paths.exists(directory / one))
+    return next(
+        directory / retired for retired in names if not local_paths.exists(directory / retired)
+    )
 
 
 def _new_name(server: int) -> str:

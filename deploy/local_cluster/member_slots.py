@@ -60,14 +60,16 @@ def replace_member(
     retired = data_directories.vacate(cluster.directory, old.name)
     data_directories.remove_unused(cluster.directory, cluster.file.members)
     data_directories.format_new(cluster.directory, cluster.file.cluster, [new.server], [])
-    _rewrite(cluster, [new if one is old else one for one in cluster.file.members])
+    _rewrite(cluster, [new if member is old else member for member in cluster.file.members])
     return new, retired
 
 
 def mark_as_replacement(cluster: Cluster, waiting: Member, old: int) -> Member:
     """Record that a waiting metaserver will replace the member ``old``."""
     new = msgspec.structs.replace(waiting, joining=True, replaces=[old])
-    _rewrite(cluster, [new if one.server == new.server else one for one in cluster.file.members])
+    _rewrite(
+        cluster, [new if member.server == new.server else member for member in cluster.file.members]
+    )
     return new
 
 
@@ -76,10 +78,10 @@ def confirm_members(cluster: Cluster, servers: Collection[int]) -> None:
     _rewrite(
         cluster,
         [
-            msgspec.structs.replace(one, joining=False, replaces=[])
-            if one.server in servers
-            else one
-            for one in cluster.file.members
+            msgspec.structs.replace(member, joining=False, replaces=[])
+            if member.server in servers
+            else member
+            for member in cluster.file.members
         ],
     )
 
@@ -89,10 +91,10 @@ def remove_members(
 ) -> dict[str, Path | None]:
     """Stop servers that are no longer members; returns the new paths of their directories by
     name."""
-    leaving = [one for one in cluster.file.of(METASERVER) if one.server in servers]
-    names = [one.name for one in leaving]
+    leaving = [member for member in cluster.file.of(METASERVER) if member.server in servers]
+    names = [member.name for member in leaving]
     cluster.stop(echo, kill=True, only=names)
-    _rewrite(cluster, [one for one in cluster.file.members if one.server not in servers])
+    _rewrite(cluster, [member for member in cluster.file.members if member.server not in servers])
     return {name: data_directories.retire(cluster.directory, name) for name in names}
 
 
@@ -118,9 +120,11 @@ def add_chunkservers(
     """Format ``number`` new chunkservers, and record them in ``cluster.toml``."""
     file = cluster.file
     taken = {member.name for member in file.members}
-    taken |= {one.name for one in cluster.directory.iterdir() if data_directories.is_adopted(one)}
+    taken |= {
+        entry.name for entry in cluster.directory.iterdir() if data_directories.is_adopted(entry)
+    }
     free = (name for number_in_name in count(1) if (name := f"chunk-{number_in_name}") not in taken)
-    tcp = bool(file.address) or any(one.port for one in file.members)
+    tcp = bool(file.address) or any(member.port for member in file.members)
     ports = free_ports(number) if tcp else [0] * number
     new = [
         Member(CHUNKSERVER, next(free), new_server_id(), port, labels=list(labels))
@@ -142,7 +146,7 @@ def remove_chunkservers(cluster: Cluster, servers: Collection[int]) -> dict[str,
     name."""
     file = cluster.file
     names = [member.name for member in file.members if member.server in servers]
-    left = file.with_members([one for one in file.members if one.server not in servers])
+    left = file.with_members([member for member in file.members if member.server not in servers])
     replicas = max(1, min(left.replicas, len(left.of(CHUNKSERVER))))
     cluster.file = msgspec.structs.replace(left, replicas=replicas)
     write(cluster.directory, cluster.file)

@@ -46,7 +46,7 @@ def metrics_addresses(directory: Path, file: ClusterFile) -> dict[str, MetricsAd
 def _numbers(members: list[Member]) -> list[int]:
     """The numbers at the end of the names; the positions if the names have no distinct numbers."""
     endings = [member.name.rpartition("-")[2] for member in members]
-    numbers = [int(one) if one.isascii() and one.isdigit() else 0 for one in endings]
+    numbers = [int(ending) if ending.isascii() and ending.isdigit() else 0 for ending in endings]
     if 0 in numbers or len(set(numbers)) < len(numbers):
         return list(range(1, len(members) + 1))
     return numbers

@@ -75,7 +75,7 @@ def spawn(
             start_new_session=new_session,
             pass_fds=tuple(keep),
         )
-    _spawned[:] = [*(one for one in _spawned if one.poll() is None), process]
+    _spawned[:] = [*(earlier for earlier in _spawned if earlier.poll() is None), process]
     return process
 
 
@@ -186,38 +186,41 @@ def wait_ready(starting: list[Spawned], echo: Echo) -> dict[str, Failure]:
     began = now_ns()
     has_reported = False
     failures: dict[str, Failure] = {}
-    progress = {one.name: StartProgress(one.process.pid) for one in starting}
+    progress = {server.name: StartProgress(server.process.pid) for server in starting}
     extended_ns = began
     while waiting := [
-        one for one in starting if one.name not in failures and not local_paths.exists(one.ready)
+        server
+        for server in starting
+        if server.name not in failures and not local_paths.exists(server.ready)
     ]:
-        for one in waiting:
-            if failure := _failure_of(one, progress[one.name].stalled_ms(elapsed_ms(began))):
-                failures[one.name] = failure
+        for server in waiting:
+            if failure := _failure_of(server, progress[server.name].stalled_ms(elapsed_ms(began))):
+                failures[server.name] = failure
         if not has_reported and elapsed_ms(began) > PROGRESS_AFTER_MS:
             has_reported = True
             report_wait(
-                echo, f"waiting for {', '.join(one.name for one in waiting)} to be ready ..."
+                echo, f"waiting for {', '.join(server.name for server in waiting)} to be ready ..."
             )
         if elapsed_ms(extended_ns) > PROGRESS_AFTER_MS:  # a mount service may start the servers
             extended_ns = now_ns()
             extend_start()
-        alive = [one.process.pid for one in waiting if one.name not in failures]
+        alive = [server.process.pid for server in waiting if server.name not in failures]
         wait_for_end(alive, POLL_MS)
     return failures
 
 
-def _failure_of(one: Spawned, stalled_ms: int) -> Failure | None:
+def _failure_of(server: Spawned, stalled_ms: int) -> Failure | None:
     """The reason why a process will not become ready; None: it still may."""
-    if one.process.poll() is not None:
+    if server.process.poll() is not None:
         return Failure(
-            exit_code_of(one.process.returncode), f"{one.name} did not start: {_reason(one)}"
+            exit_code_of(server.process.returncode),
+            f"{server.name} did not start: {_reason(server)}",
         )
     if stalled_ms > START_TIMEOUT_MS:
         return Failure(
             Exit.FAILURE,
-            f"{one.name} (pid {one.process.pid}) is not ready after {START_TIMEOUT_MS // 1000} s"
-            f" without progress: {_reason(one)}",
+            f"{server.name} (pid {server.process.pid}) is not ready after"
+            f" {START_TIMEOUT_MS // 1000} s without progress: {_reason(server)}",
         )
     return None
 
@@ -228,14 +231,14 @@ def exit_code_of(returncode: int) -> Exit:
     return Exit(returncode) if failed else Exit.FAILURE
 
 
-def _reason(one: Spawned) -> str:
+def _reason(server: Spawned) -> str:
     """Return the last log line of a process since its start, and the path of the log."""
-    directory = one.log.parent
+    directory = server.log.parent
     # config.toml is generated, so an error in it must be corrected in cluster.toml.
-    line = last_log_line(one.log, one.log_start_bytes).replace(
+    line = last_log_line(server.log, server.log_start_bytes).replace(
         str(directory / "config.toml"), str(directory.parent / CLUSTER_FILE)
     )
-    return f"{line}; its log is {one.log}"
+    return f"{line}; its log is {server.log}"
 
 
 def cause_of_end(directory: Path, child: Spawned | None) -> str:
@@ -338,7 +341,7 @@ def _wait_all(held: dict[str, int], echo: Echo) -> list[str]:
         for descriptor in alive.values():
             poll.register(descriptor, select.POLLIN)
         ended = {descriptor for descriptor, _ in poll.poll(PROGRESS_AFTER_MS)}
-        alive = {name: one for name, one in alive.items() if one not in ended}
+        alive = {name: descriptor for name, descriptor in alive.items() if descriptor not in ended}
         if alive and not has_reported and elapsed_ms(began) > PROGRESS_AFTER_MS:
             has_reported = True
             report_wait(echo, f"waiting for {', '.join(alive)} to stop ...")

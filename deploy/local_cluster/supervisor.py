@@ -176,12 +176,18 @@ class Supervisor:
     @property
     def pids(self) -> list[int]:
         """The process ids of the running servers. The exit of any of them triggers a check."""
-        return [one.pid for one in self._servers.values() if one.pid and began(one.pid) is not None]
+        return [
+            server.pid
+            for server in self._servers.values()
+            if server.pid and began(server.pid) is not None
+        ]
 
     @property
     def next_check_ms(self) -> int:
         """The time until the next check."""
-        is_starting = any(one.pid and one.ready_ms is None for one in self._servers.values())
+        is_starting = any(
+            server.pid and server.ready_ms is None for server in self._servers.values()
+        )
         return CHECK_STARTING_MS if is_starting else CHECK_MS
 
     @property
@@ -205,8 +211,10 @@ class Supervisor:
                 " servers"
             )
         servers = {member.name: self._server(member) for member in self.cluster.file.members}
-        ready = sum(one.ready_ms is not None for one in servers.values())
-        failing = [name for name, one in servers.items() if one.failures and one.ready_ms is None]
+        ready = sum(server.ready_ms is not None for server in servers.values())
+        failing = [
+            name for name, server in servers.items() if server.failures and server.ready_ms is None
+        ]
         message = f"{ready} of {len(servers)} local servers run"
         if failing:
             message += f"; restarting {', '.join(failing)}"

@@ -119,7 +119,7 @@ def remove_mirror_service(target: str | None, unit_directory: Path) -> list[str]
         if not job.arguments:
             return _nothing_to_remove("mirror", target, unit_directory)
     elif len(jobs) > 1:
-        choices = "".join(f"\n  -- {shlex.join(one.arguments[:2])}" for one in jobs)
+        choices = "".join(f"\n  -- {shlex.join(job.arguments[:2])}" for job in jobs)
         raise Failure(
             Exit.USAGE, f"{unit_directory} has {len(jobs)} mirrors: add one of these:{choices}"
         )
@@ -148,7 +148,7 @@ def _job_for(kind: Kind, cluster: str, unit_directory: Path) -> Job:
             return job
     taken = {job.suffix for job in jobs}
     suffixes = (f"-{number}" if number > 1 else "" for number in count(1))
-    return Job(kind, next(one for one in suffixes if one not in taken), [])
+    return Job(kind, next(suffix for suffix in suffixes if suffix not in taken), [])
 
 
 def _replaced(job: Job, arguments: list[str]) -> list[str]:

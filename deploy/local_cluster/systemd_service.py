@@ -198,7 +198,9 @@ def _mount_units(disks: Iterable[str]) -> list[str]:
 def unit_text(directory: Path, disks: Iterable[str], user: str, group: str) -> str:
     """The unit that runs `tidefs up --foreground`, after the mounts of the servers' ``disks``."""
     # Only command lines take C-style escapes. An ancestor stands in for a path that needs them.
-    mounted = next(one for one in (directory, *directory.parents) if _is_plain(str(one)))
+    mounted = next(
+        ancestor for ancestor in (directory, *directory.parents) if _is_plain(str(ancestor))
+    )
     return _TEMPLATE.format(
         marker=MARKER,
         description=_escaped(str(directory)),
@@ -228,14 +230,18 @@ def _quoted(word: str) -> str:
 def _escaped(text: str) -> str:
     """With C-style escapes, and without specifiers (systemd.unit(5), "Specifiers")."""
     return "".join(
-        one if _is_plain(one) else "".join(f"\\x{byte:02x}" for byte in os.fsencode(one))
-        for one in text.replace("%", "%%")
+        character
+        if _is_plain(character)
+        else "".join(f"\\x{byte:02x}" for byte in os.fsencode(character))
+        for character in text.replace("%", "%%")
     )
 
 
 def _unescaped(text: str) -> str:
     escaped = os.fsencode(text.replace("%%", "%"))
-    return os.fsdecode(re.sub(rb"\\x([0-9a-f]{2})", lambda one: bytes([int(one[1], 16)]), escaped))
+    return os.fsdecode(
+        re.sub(rb"\\x([0-9a-f]{2})", lambda match: bytes([int(match[1], 16)]), escaped)
+    )
 
 
 UNIT_DIRECTORY = Path("/etc/systemd/system")
@@ -299,12 +305,12 @@ def remove_unit(name: str, unit_directory: Path) -> list[str]:
     if not check_ours(path):
         return [f"{path} does not exist: nothing to remove"]
     with os_failures(unit_directory):
-        links = [one / path.name for one in sorted(unit_directory.glob("*.wants"))]
+        links = [wants / path.name for wants in sorted(unit_directory.glob("*.wants"))]
         removed = [*filter(local_paths.is_symlink, links), path]
-        for one in removed:
-            one.unlink()
+        for entry in removed:
+            entry.unlink()
     return [
-        *(f"removed {one}" for one in removed),
+        *(f"removed {entry}" for entry in removed),
         f"if it runs, stop it:  systemctl stop {shlex.quote(path.name)}; systemctl daemon-reload",
     ]
 

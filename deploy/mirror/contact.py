@@ -51,7 +51,7 @@ async def report_rivals(first: States, second: States, *, is_quiet: bool = False
 async def _moved_rivals(here: States, copies: dict[str, Copy], there: States) -> set[str]:
     """The active volumes of which the other cluster has moved a relative to a third cluster."""
     found: set[str] = set()
-    served = {one.root for one in there.volumes.values() if has_files(one)}
+    served = {volume.root for volume in there.volumes.values() if has_files(volume)}
     for name, copy in copies.items():
         referral = there.volumes.get(name)
         if not (copy.is_in_service and referral and referral.state is VolumeState.REFERRAL):

@@ -100,11 +100,15 @@ class _File(NamedTuple):
         remote = RemoteFile(backend, self.attributes.size, 0, layout.chunks)
         try:
             if seed is not None:
-                return {one for one in await remote.segments(seed) if one.fingerprint != ZEROS}
+                return {
+                    segment
+                    for segment in await remote.segments(seed)
+                    if segment.fingerprint != ZEROS
+                }
         except TideError as error:
             if error.code is not Code.NOT_SUPPORTED:
                 raise
-        return {Segment(*one, _UNKNOWN) for one in await remote.stored()}
+        return {Segment(*extent, _UNKNOWN) for extent in await remote.stored()}
 
 
 async def _file(site: Site, attributes: Attributes) -> _File:
@@ -112,8 +116,8 @@ async def _file(site: Site, attributes: Attributes) -> _File:
         return _File(site, attributes, {})
     remote = await find_remote(site.tree.vfs.core.backend, attributes.inode)
     chunks = {
-        index: (one.handle, min(CHUNK_BYTES, remote.size - index * CHUNK_BYTES))
-        for index, one in remote.chunks.items()
+        index: (chunk.handle, min(CHUNK_BYTES, remote.size - index * CHUNK_BYTES))
+        for index, chunk in remote.chunks.items()
     }
     return _File(site, attributes, chunks)
 
@@ -148,7 +152,7 @@ class Contents:
             ):
                 for offset, length in _pieces(ranges):
                     await self._meter.admit(length)
-                    pair = [await one.read_at(offset, length) for one in (first, second)]
+                    pair = [await file.read_at(offset, length) for file in (first, second)]
                     if pair[0] != pair[1]:
                         return offset + len(os.path.commonprefix(pair))  # noqa: RUF071 - no paths
         return None
@@ -238,8 +242,10 @@ class Contents:
         zeros."""
         seed = self._seed if index in wanted.chunks and index in found.chunks else None
         new, old = await wanted.segments(index, seed), await found.segments(index, seed)
-        equal = {one for one in new & old if one.fingerprint != _UNKNOWN}
-        data, stale = (IntervalSet(sorted(one[:2] for one in side - equal)) for side in (new, old))
+        equal = {segment for segment in new & old if segment.fingerprint != _UNKNOWN}
+        data, stale = (
+            IntervalSet(sorted(segment[:2] for segment in side - equal)) for side in (new, old)
+        )
         for start, end in data:
             stale.remove(start, end)
         return data, stale

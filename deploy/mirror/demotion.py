@@ -36,8 +36,10 @@ async def demote(source: str, target: str | None, names: Sequence[str], *, force
 
 async def _alone(source: States, names: Sequence[str], *, force: bool) -> None:
     copies = await source.copies()
-    own = [source.volumes[name] for name, one in copies.items() if one.standing in _IN_USE]
-    volumes = _chosen([one for one in own if one.partner or one.rival], names, source.site)
+    own = [source.volumes[name] for name, copy in copies.items() if copy.standing in _IN_USE]
+    volumes = _chosen(
+        [volume for volume in own if volume.partner or volume.rival], names, source.site
+    )
     await _check_unused(source.site, volumes, force=force)
     await _retire(source, volumes, None)
     echo("No round has copied the last changes. A mirror into this cluster retains them")
@@ -49,22 +51,24 @@ async def _with_target(
     ours, theirs = await source.copies(), await target.copies()
     related = [
         source.volumes[name]
-        for name, one in ours.items()
-        if one.standing in _IN_USE and name in theirs and one.is_related(theirs[name])
+        for name, copy in ours.items()
+        if copy.standing in _IN_USE and name in theirs and copy.is_related(theirs[name])
     ]
     volumes = _chosen(related, names, source.site)
     old, new = shell_word(source.site.name), shell_word(target.site.name)
-    if replaced := [one for one in volumes if theirs[one.name].is_in_service]:
+    if replaced := [volume for volume in volumes if theirs[volume.name].is_in_service]:
         await _check_unused(source.site, replaced, force=force)
         await _retire(source, replaced, target.site.as_other)
         await report_rivals(await source.refresh(), await target.refresh())
-        is_later = all(theirs[one.name].promotions > ours[one.name].promotions for one in replaced)
+        is_later = all(
+            theirs[volume.name].promotions > ours[volume.name].promotions for volume in replaced
+        )
         echo(
             f"To make {source.site.name} the standby, run `tidefs mirror run {new} {old}"
             f"{'' if is_later else ' --overwrite'}`: a snapshot then retains the work that was not"
             " mirrored"
         )
-    elif any(theirs[one.name].standing is Standing.STANDBY for one in volumes):
+    elif any(theirs[volume.name].standing is Standing.STANDBY for volume in volumes):
         await _switch(source, target, names, force=force)
         echo(f"{target.site.name} has all their changes: run `tidefs mirror promote {new}`")
     else:
@@ -108,25 +112,27 @@ async def _switch(source: States, target: States, names: Sequence[str], *, force
             f" with `tidefs mirror promote {shell_word(source.site.name)} --force`",
         ) from None
     intent = await intent_for(source, target)
-    if not names and (added := [one for one in {*intent.volumes} - {*wanted} if intent.wants(one)]):
+    if not names and (
+        added := [name for name in {*intent.volumes} - {*wanted} if intent.wants(name)]
+    ):
         message = f"these volumes were created meanwhile: {some(sorted(added))}. Repeat the command"
         raise Failure(Exit.PARTIAL, message)
 
 
 def _chosen(volumes: list[Volume], names: Sequence[str], site: Site) -> list[Volume]:
-    unknown = sorted({*names} - {one.name for one in volumes})
+    unknown = sorted({*names} - {volume.name for volume in volumes})
     if unknown or not volumes:
         which = f" {some(unknown)}" if unknown else ""
         raise WrongDirection(
             f"{site.name} has no active volume{which} that is known to have a copy: give the"
             " cluster with the original as SOURCE, and that with the copy as TARGET"
         )
-    return [one for one in volumes if not names or one.name in names]
+    return [volume for volume in volumes if not names or volume.name in names]
 
 
 async def _check_unused(site: Site, volumes: list[Volume], *, force: bool) -> None:
-    active = [] if force else [one for one in volumes if one.role is Role.ACTIVE]
-    if lines := [line for one in active for line in await _writers(site, one)]:
+    active = [] if force else [volume for volume in volumes if volume.role is Role.ACTIVE]
+    if lines := [line for volume in active for line in await _writers(site, volume)]:
         heading = "no volume was retired: stop these programs, or add --force, and they get EROFS"
         raise Failure(Exit.BUSY, "\n  ".join([heading, *lines]))
 
@@ -136,19 +142,21 @@ async def _retire(source: States, volumes: list[Volume], partner: OtherCluster |
     for volume in volumes:
         await source.note_copies(volume, partner or volume.partner or volume.rival, volume.rival)
         await site.call(SetRole(volume.root, Role.RETIRED))
-    echo(f"these volumes of {site.name} are retired: {some([one.name for one in volumes])}")
+    echo(f"these volumes of {site.name} are retired: {some([volume.name for volume in volumes])}")
     copies = await (await source.refresh()).copies()
-    if others := [name for name, one in copies.items() if one.is_in_service]:
+    if others := [name for name, copy in copies.items() if copy.is_in_service]:
         echo(f"these volumes stay active there, and are not part of the switch: {some(others)}")
 
 
 async def _writers(site: Site, volume: Volume) -> list[str]:
     found = await site.call(FindWriters(volume.root))
-    paths = await Directories(site, volume.root).names_of(one.inode for one in found.blockers)
+    paths = await Directories(site, volume.root).names_of(
+        blocker.inode for blocker in found.blockers
+    )
     return [
         on_one_line(
-            f"{shown(paths.get(one.inode, [b'an unnamed file'])[0])} in volume {volume.name} is"
-            f" open for writing or locked: client process {one.pid} on {one.host}"
+            f"{shown(paths.get(blocker.inode, [b'an unnamed file'])[0])} in volume {volume.name} is"
+            f" open for writing or locked: client process {blocker.pid} on {blocker.host}"
         )
-        for one in found.blockers
+        for blocker in found.blockers
     ]

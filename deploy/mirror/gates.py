@@ -40,7 +40,7 @@ async def gates_from(site: Site, directory: int) -> dict[int, str]:
 
 
 async def _parents(site: Site) -> dict[int, int]:
-    return {one.root: one.parent for one in (await living_volumes(site)).values()}
+    return {volume.root: volume.parent for volume in (await living_volumes(site)).values()}
 
 
 async def _gates(site: Site, directory: int, parents: dict[int, int]) -> dict[int, str]:

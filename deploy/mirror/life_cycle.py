@@ -151,7 +151,7 @@ def kinship_of(source: Copy, target: Copy, departed: list[Copy], *, is_empty: bo
 
 def is_superseded(volume: Copy, departed: list[Copy]) -> bool:
     """Whether a later promoted relative of a volume has been removed or moved."""
-    return any(one.is_related(volume) and one.promotions > volume.promotions for one in departed)
+    return any(copy.is_related(volume) and copy.promotions > volume.promotions for copy in departed)
 
 
 def round_verdict(source: Copy, target: Copy, kinship: Kinship, *, overwrite: bool) -> Verdict:
@@ -233,4 +233,4 @@ def is_promotable(findings: list[Finding], *, force: bool, is_named: bool) -> bo
         is_forced = force and consequence.is_forcible and (is_named or consequence.is_unhealthy)
         return consequence.is_promoted or is_forced
 
-    return all(allows(PROMOTIONS[one]) for one in findings)
+    return all(allows(PROMOTIONS[finding]) for finding in findings)

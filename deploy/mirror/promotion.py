@@ -42,12 +42,14 @@ async def promote(target: str, options: PromoteOptions, say: Callable[[str], Non
     async with open_site(target) as site:
         states = await States(site).refresh()
         waiting = await prospects_of(states, await states.intents())
-        if unknown := sorted(options.names - {*states.volumes, *(one.name for one in waiting)}):
+        if unknown := sorted(
+            options.names - {*states.volumes, *(prospect.name for prospect in waiting)}
+        ):
             raise Failure(Exit.USAGE, f"{site.name} has no volume {some(unknown)}")
         # In a fail-back, --force is meant for the standbys, and not for the volumes that it omits.
         may_reactivate = options.names or not any(map(_is_expected, waiting))
         is_reactivated = may_reactivate and await _reactivate(states, options, say)
-        if is_reactivated and not any(one.name in options.names for one in waiting):
+        if is_reactivated and not any(prospect.name in options.names for prospect in waiting):
             return
         if not (waiting or await mirrors_in(states)):
             raise not_a_target(states)
@@ -68,17 +70,19 @@ async def _reactivate(states: States, options: PromoteOptions, say: Callable[[st
     """With --force, undo a demotion, and forget the rivals. Returns whether there were any."""
     site = states.site
     named = [
-        one for name, one in states.volumes.items() if name in options.names or not options.names
+        volume
+        for name, volume in states.volumes.items()
+        if name in options.names or not options.names
     ]
-    demoted = [one for one in named if one.role is Role.RETIRED and one.partner]
+    demoted = [volume for volume in named if volume.role is Role.RETIRED and volume.partner]
     if demoted and not options.force:
         raise Failure(
             Exit.FAILURE,
-            f"these volumes of {site.name} were demoted: {some([one.name for one in demoted])}."
-            " Promote the cluster with their copies. If that is lost or was never promoted, add"
-            " --force here",
+            f"these volumes of {site.name} were demoted:"
+            f" {some([volume.name for volume in demoted])}. Promote the cluster with their copies."
+            " If that is lost or was never promoted, add --force here",
         )
-    volumes = [*demoted, *(one for one in named if one.rival)] if options.force else []
+    volumes = [*demoted, *(volume for volume in named if volume.rival)] if options.force else []
     for volume in volumes:
         if not options.dry_run:
             if volume.role is Role.RETIRED:
@@ -114,18 +118,18 @@ class _Promotion:
         """The volumes that this command promotes, and the others that it concerns."""
         names, force = self._options.names, self._options.force
         found = await prospects_of(self._states, self._intents, names)
-        self._standbys = {one.volume.root for one in _mirrors(found)}
-        found = [one for one in found if not names or one.name in names]
+        self._standbys = {mirror.volume.root for mirror in _mirrors(found)}
+        found = [prospect for prospect in found if not names or prospect.name in names]
         for prospect in found:
             if self._role_in_source(prospect) is Role.RETIRED and not _is_final(prospect):
                 prospect.findings.pop(Finding.DEMOTING, None)
                 prospect.findings[Finding.DEMOTED_LATER] = "was retired after its last round"
         chosen = [
-            one
-            for one in found
-            if is_promotable([*one.findings], force=force, is_named=bool(names))
+            prospect
+            for prospect in found
+            if is_promotable([*prospect.findings], force=force, is_named=bool(names))
         ]
-        return chosen, [one for one in found if one not in chosen]
+        return chosen, [prospect for prospect in found if prospect not in chosen]
 
     def _role_in_source(self, prospect: Prospect) -> Role | None:
         """None if that is unknown, if the volume gets no rounds, or if its promotion has begun."""
@@ -142,7 +146,7 @@ class _Promotion:
         for prospect in (*chosen, *others):
             for line in prospect.explained(self._site.name):
                 say(line)
-        if flawed := [one.name for one in (*chosen, *others) if one.problems]:
+        if flawed := [prospect.name for prospect in (*chosen, *others) if prospect.problems]:
             message = f"a promotion would not fully serve these volumes: {some(flawed)}"
             raise Failure(Exit.PARTIAL, f"{message}. Nothing was changed")
         if not chosen:
@@ -154,23 +158,27 @@ class _Promotion:
         chosen, others = await self._choose()
         for prospect in chosen:
             prospect.findings.pop(Finding.UNFINISHED, None)
-        for line in (line for one in (*chosen, *others) for line in one.explained(site.name)):
+        for line in (
+            line for prospect in (*chosen, *others) for line in prospect.explained(site.name)
+        ):
             echo(line)
         await self._begin(chosen)
         await publish(states)
         for prospect in chosen:
             with volume_step(prospect.name, self._failed, site):
                 await self._activate(prospect)
-        promoted = [one for one in chosen if one.name not in self._failed]
+        promoted = [prospect for prospect in chosen if prospect.name not in self._failed]
         is_whole = await self._configure(promoted)
         for prospect in promoted:
             await self._release(prospect)
-        is_whole &= await self._attach_earlier({one.name for one in promoted})
+        is_whole &= await self._attach_earlier({prospect.name for prospect in promoted})
         await publish(states)
         await self._warn_of_sources(promoted)
         for prospect in (*chosen, *others):
-            is_whole &= not any(PROMOTIONS[one].fails_promotion for one in prospect.findings)
-        refused = [one for one in others if one.problems or self._options.names]
+            is_whole &= not any(
+                PROMOTIONS[finding].fails_promotion for finding in prospect.findings
+            )
+        refused = [prospect for prospect in others if prospect.problems or self._options.names]
         if not promoted and (self._failed or refused):
             raise Failure(Exit.FAILURE, f"no volume of {site.name} was promoted, as stated above")
         if self._failed or refused or not is_whole:
@@ -225,59 +233,65 @@ class _Promotion:
     async def _active(self, *also: Volume) -> dict[str, Volume]:
         """The volumes that users can work with. No other may receive a volume or a referral."""
         volumes = (await self._states.refresh()).volumes.values()
-        roots = {one.root for one in also}
+        roots = {volume.root for volume in also}
         return {
-            one.name: one
-            for one in volumes
-            if one.root in roots or (one.role is Role.ACTIVE and one.root not in self._standbys)
+            volume.name: volume
+            for volume in volumes
+            if volume.root in roots
+            or (volume.role is Role.ACTIVE and volume.root not in self._standbys)
         }
 
     async def _configure(self, promoted: list[Prospect]) -> bool:
         saved = [
             replace(
-                one.mirror.state.last.settings,
+                prospect.mirror.state.last.settings,
                 # Release 0.5 may have been interrupted before it attached the volume.
-                place=None if one.mirror.state.lacks_path else one.place,
+                place=None if prospect.mirror.state.lacks_path else prospect.place,
                 referrals=[],
             )
-            for one in promoted
-            if one.mirror is not None and one.mirror.state.last is not None
+            for prospect in promoted
+            if prospect.mirror is not None and prospect.mirror.state.last is not None
         ]
         referrals, active = await self._referrals(promoted), await self._active()
-        names = {one.name for one in promoted}
+        names = {prospect.name for prospect in promoted}
         restore = SettingsRestore(self._site, active)
-        referrals = [one for one in referrals if _volume_above(one) in active]
+        referrals = [referral for referral in referrals if _volume_above(referral) in active]
         # No round has copied the directories of the other volumes, so a missing one is no failure.
         excused = [
-            one
-            for one in referrals
-            if one.place is not None
-            and one.place.volume not in names
-            and await restore.lacks_directory_above(one.place)
+            referral
+            for referral in referrals
+            if referral.place is not None
+            and referral.place.volume not in names
+            and await restore.lacks_directory_above(referral.place)
         ]
-        await self._link(restore, [one for one in referrals if one not in excused], active)
+        await self._link(
+            restore, [referral for referral in referrals if referral not in excused], active
+        )
         await self._link(SettingsRestore(self._site, active), excused, active)
         is_whole = await restore.apply(saved)
-        return is_whole and not any(one.state.lacks_path for one in _mirrors(promoted))
+        return is_whole and not any(mirror.state.lacks_path for mirror in _mirrors(promoted))
 
     async def _link(
         self, restore: SettingsRestore, referrals: list[SavedReferral], active: dict[str, Volume]
     ) -> None:
         """A volume that has moved to the target takes the place of its referral."""
-        names, remote = {one.root: one.name for one in active.values()}, dict[str, SavedReferral]()
-        for one in referrals:
-            if one.cluster != self._site.cluster or one.root not in names:
-                remote[one.name] = one
-            elif one.place is not None:
-                await restore.replace_referral(names[one.root], one.place)
+        names, remote = (
+            {volume.root: volume.name for volume in active.values()},
+            dict[str, SavedReferral](),
+        )
+        for referral in referrals:
+            if referral.cluster != self._site.cluster or referral.root not in names:
+                remote[referral.name] = referral
+            elif referral.place is not None:
+                await restore.replace_referral(names[referral.root], referral.place)
         if remote:
             await restore.link_all([*remote.values()])
 
     async def _referrals(self, promoted: list[Prospect]) -> list[SavedReferral]:
         """The latest known referrals in the promoted volumes, and those that have replaced a
         mirrored volume."""
-        names, found = {one.name for one in promoted}, list[SavedReferral]()
-        clusters = {one.state.origin.cluster for one in _mirrors(promoted)}
+        names, found = {prospect.name for prospect in promoted}, list[SavedReferral]()
+        clusters = {mirror.state.origin.cluster for mirror in _mirrors(promoted)}
         for mirror in await mirrors_in(self._states):
             state = mirror.state
             if state.origin.cluster not in clusters or state.last is None:
@@ -286,10 +300,12 @@ class _Promotion:
                 is_due = mirror.volume.name in names or state.is_source_removed
                 found += state.last.settings.referrals if is_due else []
                 continue
-            for one in intent.referrals:
-                is_inside = _volume_above(one) == mirror.volume.name and mirror.volume.name in names
-                if is_inside or one.name == mirror.volume.name:
-                    found.append(one)
+            for referral in intent.referrals:
+                is_inside = (
+                    _volume_above(referral) == mirror.volume.name and mirror.volume.name in names
+                )
+                if is_inside or referral.name == mirror.volume.name:
+                    found.append(referral)
         return found
 
     async def _release(self, prospect: Prospect) -> None:
@@ -339,16 +355,16 @@ class _Promotion:
         return f"{files}, when the source was retired{unless}"
 
     async def _warn_of_sources(self, promoted: list[Prospect]) -> None:
-        exposed = _mirrors([one for one in promoted if not _is_final(one)])
-        unreached = {one.state.origin.cluster for one in exposed}
+        exposed = _mirrors([prospect for prospect in promoted if not _is_final(prospect)])
+        unreached = {prospect.state.origin.cluster for prospect in exposed}
         answered = await self._sources.report_rivals(self._states)
-        if {one.state.origin.cluster for one in _mirrors(promoted)} - unreached - answered:
+        if {mirror.state.origin.cluster for mirror in _mirrors(promoted)} - unreached - answered:
             echo(
                 "warning: the retired source was not reached, so make sure that no other standby of"
                 " it is promoted"
             )
         unreached -= answered
-        await self._sources.note_succession(self._site, [one.name for one in promoted])
+        await self._sources.note_succession(self._site, [prospect.name for prospect in promoted])
         for cluster in sorted(unreached):
             name = self._intents[cluster].source if cluster in self._intents else "SOURCE"
             echo(
@@ -360,7 +376,7 @@ class _Promotion:
 
 
 def _mirrors(prospects: list[Prospect]) -> list[VolumeMirror]:
-    return [one.mirror for one in prospects if one.mirror is not None]
+    return [prospect.mirror for prospect in prospects if prospect.mirror is not None]
 
 
 def _volume_above(referral: SavedReferral) -> str:

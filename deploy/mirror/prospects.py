@@ -76,7 +76,9 @@ class Prospect:
     @property
     def problems(self) -> list[str]:
         """The findings that make the target unhealthy."""
-        found = [text for one, text in self.findings.items() if PROMOTIONS[one].is_unhealthy]
+        found = [
+            text for finding, text in self.findings.items() if PROMOTIONS[finding].is_unhealthy
+        ]
         return [on_one_line(f"volume {self.name} {text}") for text in found]
 
     def explained(self, target: str) -> list[str]:
@@ -109,7 +111,7 @@ def end_of(state: State, name: str, intent: Intent | None) -> Finding | None:
         is_moved = state.last is not None and bool(state.last.settings.referrals)
         is_served = not state.is_source_removed
     else:
-        is_moved = any(one.name == name for one in intent.referrals)
+        is_moved = any(referral.name == name for referral in intent.referrals)
         is_served = intent.volumes.get(name) == state.origin.root
     if not is_served:
         return Finding.SOURCE_MOVED if is_moved else Finding.SOURCE_REMOVED
@@ -122,17 +124,17 @@ async def prospects_of(
     """Those of all volumes that are not promoted yet, each after the volume above it. ``names``:
     wanted in spite of an exclusion. Only reads."""
     mirrors, status = await mirrors_in(target), await target.site.call(GetStatus())
-    servers = sum(one.role == CHUNKSERVER for one in status.servers)
+    servers = sum(server.role == CHUNKSERVER for server in status.servers)
     found = [
-        await _of_copy(one, intents.get(one.state.origin.cluster), servers)
-        for one in mirrors
-        if one.state.phase is not Phase.PROMOTED
+        await _of_copy(mirror, intents.get(mirror.state.origin.cluster), servers)
+        for mirror in mirrors
+        if mirror.state.phase is not Phase.PROMOTED
     ]
     for prospect in found:
         if prospect.name in names:
             prospect.findings.pop(Finding.EXCLUDED, None)
     found = await _Places(target, found).in_order()
-    known = {one.volume.name for one in mirrors}
+    known = {mirror.volume.name for mirror in mirrors}
     for name, volume in target.volumes.items():
         is_marked = volume.role is Role.STANDBY and name not in known
         if is_marked and await xattr_of(target.site, volume.root, MIRROR_XATTR):
@@ -148,14 +150,14 @@ async def _without_copies(
     taken its standby over, the former source may be lost, so that no round could end its intent.
     That volume counts only once its own mirror is refused."""
     copied, succeeded = set(), set()
-    for one in mirrors:
-        name, origin = one.volume.name, one.state.origin
-        if one.state.phase is not Phase.PROMOTED:
+    for mirror in mirrors:
+        name, origin = mirror.volume.name, mirror.state.origin
+        if mirror.state.phase is not Phase.PROMOTED:
             copied.add((name, *origin.identity))
-        lineage = (await target.copy_of(one.volume, one.state)).lineage
+        lineage = (await target.copy_of(mirror.volume, mirror.state)).lineage
         succeeded |= {(name, *other) for other in lineage if other[0] != origin.cluster}
     found = []
-    for intent in (one for one in intents.values() if not one.is_promoted):
+    for intent in (intent for intent in intents.values() if not intent.is_promoted):
         for name, root in sorted(intent.volumes.items()):
             volume = name, intent.cluster, root
             if volume in copied or (volume in succeeded and name not in intent.refusals):
@@ -188,11 +190,15 @@ async def record_intent(target: States, intent: Intent) -> None:
 
 
 async def _note_for_health(target: States, found: list[Prospect]) -> None:
-    lines = "\n".join(dict.fromkeys(line for one in found for line in one.problems))
+    lines = "\n".join(dict.fromkeys(line for prospect in found for line in prospect.problems))
     value = lines.encode(errors="replace")[:_PUBLISHED_MAX_BYTES]
     await target.site.call(SetXattr(target.root, MIRROR_OBSTACLES_XATTR, value, 0))
-    copies = [one.mirror for one in found if one.mirror and not one.findings.keys() & _ENDS]
-    needed = b" ".join(b"%d" % root for root in sorted({one.volume.root for one in copies}))
+    copies = [
+        prospect.mirror
+        for prospect in found
+        if prospect.mirror and not prospect.findings.keys() & _ENDS
+    ]
+    needed = b" ".join(b"%d" % root for root in sorted({copy.volume.root for copy in copies}))
     await target.site.call(SetXattr(target.root, MIRROR_NEEDED_XATTR, needed, 0))
 
 
@@ -239,7 +245,7 @@ class _Places:
 
     def __init__(self, target: States, prospects: list[Prospect]) -> None:
         self._target = target
-        self._pending = {one.name: one for one in prospects}
+        self._pending = {prospect.name: prospect for prospect in prospects}
         self._done: dict[str, Prospect] = {}
         self._gates: dict[str, set[str]] = {}
         """By volume: the gates that a promotion would leave above it."""

@@ -34,16 +34,24 @@ class ReachedSources:
         removal does not count: it may be the very disaster."""
         source, now = States(site), copy(intent)
         await observe(source, now)
-        linked = {one.name for one in now.referrals}
-        retained = {one.root for one in source.volumes.values() if one.state is VolumeState.MOVED}
+        linked = {referral.name for referral in now.referrals}
+        retained = {
+            volume.root for volume in source.volumes.values() if volume.state is VolumeState.MOVED
+        }
         for name, root in [*intent.volumes.items()]:
             if now.volumes.get(name) != root and (name in linked or root in retained):
                 del intent.volumes[name]
                 if name in now.volumes:  # it has come back, and the promotion reports that
                     intent.volumes[name] = now.volumes[name]
-        earlier = [one for one in intent.referrals if one.name not in linked | now.volumes.keys()]
+        earlier = [
+            referral
+            for referral in intent.referrals
+            if referral.name not in linked | now.volumes.keys()
+        ]
         intent.referrals = [*earlier, *now.referrals]
-        self.roles |= {(site.cluster, one.root): one.role for one in source.volumes.values()}
+        self.roles |= {
+            (site.cluster, volume.root): volume.role for volume in source.volumes.values()
+        }
         self._sources.append(source)
 
     async def report_rivals(self, target: States) -> set[str]:

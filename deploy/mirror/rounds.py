@@ -186,10 +186,10 @@ class _Round:
             await self._end_copies(is_failing_back=False)
         names = self._options.names
         flawed = [
-            one
-            for one in await publish(target)
-            if one.problems and one.name in before and one.name not in self.failed
-            if not names or one.name in names
+            prospect
+            for prospect in await publish(target)
+            if prospect.problems and prospect.name in before and prospect.name not in self.failed
+            if not names or prospect.name in names
         ]
         for prospect in flawed:
             for line in prospect.explained(target.site.name):
@@ -201,7 +201,7 @@ class _Round:
                 f" {some([*self.failed])}",
             )
         if flawed:
-            listed = some([one.name for one in flawed])
+            listed = some([prospect.name for prospect in flawed])
             raise Failure(
                 Exit.PARTIAL, f"a promotion would not fully serve these volumes: {listed}"
             )
@@ -227,7 +227,9 @@ class _Round:
         source, target = self._sites
         if self._intent.allows_unsecured or await authority_at(target):
             return
-        is_public = any(one.startswith("tcp:") for one in (await contact_at(target)).addresses)
+        is_public = any(
+            address.startswith("tcp:") for address in (await contact_at(target)).addresses
+        )
         if is_public and await authority_at(source):
             raise Failure(
                 Exit.USAGE,
@@ -237,8 +239,12 @@ class _Round:
 
     async def _name_omissions(self, settings: ClusterSettings, admitted: list[Volume]) -> None:
         volumes, names = self._source.volumes, self._options.names
-        inside = {one.name for volume in admitted for one in settings.referrals_in(volume.name)}
-        named = [one for name, one in volumes.items() if not names or name in {*names, *inside}]
+        inside = {
+            referral.name for volume in admitted for referral in settings.referrals_in(volume.name)
+        }
+        named = [
+            volume for name, volume in volumes.items() if not names or name in {*names, *inside}
+        ]
         for line in await omissions(self._source.site, named, "mirror run {cluster} OTHER-TARGET"):
             echo(line)
         for name in self._standbys:
@@ -258,7 +264,7 @@ class _Round:
             await mirror.remove_marks()
             if end is not Finding.EXCLUDED and name not in intent.volumes:
                 is_moved = end is Finding.SOURCE_MOVED or any(
-                    one.root == state.origin.root for one in source.volumes.values()
+                    original.root == state.origin.root for original in source.volumes.values()
                 )
                 fate = "is in another cluster now, so it gets no further rounds"
                 echo(

@@ -87,7 +87,9 @@ class View(NamedTuple):
     async def other_volumes(self) -> dict[int, str]:
         """The names of the other volumes, by the number that their root has in this view."""
         found = (await self.site.call(ListVolumes())).volumes
-        return {self.inode(one.root): one.name for one in found if one.root != self.root}
+        return {
+            self.inode(volume.root): volume.name for volume in found if volume.root != self.root
+        }
 
 
 @asynccontextmanager

@@ -14,9 +14,11 @@ async def existing(volume: View, wanted: list[SnapshotId]) -> list[Snapshot]:
     """Those of the snapshots that exist, the oldest first."""
     if not wanted:
         return []
-    times = {os.fsencode(one.name): one.made_ns for one in wanted}
-    found = [one.snapshot for one in (await requests.listing(volume.site, volume.root)).snapshots]
-    return [one for one in found if times.get(one.name) in (0, one.made_ns)]
+    times = {os.fsencode(snapshot.name): snapshot.made_ns for snapshot in wanted}
+    found = [
+        listed.snapshot for listed in (await requests.listing(volume.site, volume.root)).snapshots
+    ]
+    return [snapshot for snapshot in found if times.get(snapshot.name) in (0, snapshot.made_ns)]
 
 
 async def find(volume: View, wanted: SnapshotId | None) -> View | None:
@@ -35,10 +37,12 @@ async def remove_unneeded(
     volume: View, own: list[SnapshotId], needed: list[SnapshotId | None]
 ) -> None:
     """Remove the snapshots that are not needed from the cluster, and from the list ``own``."""
-    names = {one.name for one in needed if one is not None}
-    for found in await existing(volume, [one for one in own if one.name not in names]):
+    names = {snapshot.name for snapshot in needed if snapshot is not None}
+    for found in await existing(
+        volume, [snapshot for snapshot in own if snapshot.name not in names]
+    ):
         await remove_snapshot(volume.site, volume.root, found.name)
-    own[:] = [one for one in own if one.name in names]
+    own[:] = [snapshot for snapshot in own if snapshot.name in names]
 
 
 async def remove_snapshot(site: Site, directory: int, name: bytes) -> None:

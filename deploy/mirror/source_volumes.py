@@ -20,7 +20,7 @@ async def served_by(source: States, intent: Intent) -> dict[str, Volume]:
     """The volumes that users work with, or did until a demotion. The working volumes of a
     migration are none, nor is a copy that a promotion has left as a standby."""
     copies, volumes = await source.copies(), source.volumes
-    is_promoted = any(one.phase is Phase.PROMOTED for one in copies.values())
+    is_promoted = any(copy.phase is Phase.PROMOTED for copy in copies.values())
     working: set[str] = set()
     for name, volume in volumes.items():
         if not name.endswith(STATE_ENDING) or volume.parent:
@@ -39,15 +39,19 @@ async def served_by(source: States, intent: Intent) -> dict[str, Volume]:
         is_copy = copies[volume.name].standing not in (Standing.ACTIVE, Standing.RETIRED)
         return is_arriving or not (is_copy and is_promoted)
 
-    return {name: one for name, one in volumes.items() if has_files(one) and is_served(one)}
+    return {
+        name: volume for name, volume in volumes.items() if has_files(volume) and is_served(volume)
+    }
 
 
 async def observe(source: States, intent: Intent) -> tuple[dict[str, Volume], ClusterSettings]:
     """Update the volumes and the referrals of an intent, in memory."""
     served = await served_by(await source.refresh(), intent)
-    settings = await read_settings(source.site, {one.root: one for one in source.volumes.values()})
-    intent.volumes = {name: one.root for name, one in served.items()}
-    intent.retired = sorted(name for name, one in served.items() if one.role is Role.RETIRED)
+    settings = await read_settings(
+        source.site, {volume.root: volume for volume in source.volumes.values()}
+    )
+    intent.volumes = {name: volume.root for name, volume in served.items()}
+    intent.retired = sorted(name for name, volume in served.items() if volume.role is Role.RETIRED)
     intent.referrals = settings.referrals
     intent.refusals = {name: text for name, text in intent.refusals.items() if name in served}
     return served, settings

@@ -134,7 +134,7 @@ class State(Struct):
     def has_own_round(self) -> bool:
         """False while ``last`` is inherited from the mirror in the other direction, and so has the
         files from before the promotion of the source."""
-        names = {one.name for one in self.own_in_source}
+        names = {snapshot.name for snapshot in self.own_in_source}
         return self.last is not None and self.last.source.name in names
 
 
@@ -168,8 +168,10 @@ class States:
         """The state of a volume; None if it has never been a target."""
         state = await self._read(b"%d.json" % volume.root, State, f"volume {volume.name}")
         if state is not None and state.omits_rounds:
-            listed = {one.name for one in (*state.own_in_target, *state.retained)}
-            state.own_in_target[:0] = [one for one in state.rounds if one.name not in listed]
+            listed = {snapshot.name for snapshot in (*state.own_in_target, *state.retained)}
+            state.own_in_target[:0] = [
+                snapshot for snapshot in state.rounds if snapshot.name not in listed
+            ]
             state.omits_rounds = False
         return state
 
@@ -180,8 +182,8 @@ class States:
             state.phase is not Phase.MIRRORING
             and len(msgspec.json.encode(state)) > INLINE_MAX_BYTES
         ):
-            rounds = {one.name for one in state.rounds}
-            others = [one for one in state.own_in_target if one.name not in rounds]
+            rounds = {snapshot.name for snapshot in state.rounds}
+            others = [snapshot for snapshot in state.own_in_target if snapshot.name not in rounds]
             state = replace(state, own_in_target=others, omits_rounds=True)
         await self._write(b"%d.json" % volume.root, state)
 
@@ -189,7 +191,7 @@ class States:
         """By the id of the source."""
         names = [name for name in await self._files() if name.startswith(_INTENT_PREFIX)]
         found = [await self._read(name, Intent, "a source") for name in names]
-        return {one.cluster: one for one in found if one is not None}
+        return {intent.cluster: intent for intent in found if intent is not None}
 
     async def write_intent(self, intent: Intent) -> None:
         await self._write(
@@ -208,12 +210,14 @@ class States:
 
     async def copies(self) -> dict[str, Copy]:
         """The facts about each volume that has files."""
-        volumes = [one for one in self.volumes.values() if has_files(one)]
-        return {one.name: await self.copy_of(one, await self.read(one)) for one in volumes}
+        volumes = [volume for volume in self.volumes.values() if has_files(volume)]
+        return {
+            volume.name: await self.copy_of(volume, await self.read(volume)) for volume in volumes
+        }
 
     async def departed(self) -> list[Copy]:
         """The promoted volumes that were removed or moved since. Their state files stay."""
-        served, found = {one.root for one in self.volumes.values() if has_files(one)}, []
+        served, found = {volume.root for volume in self.volumes.values() if has_files(volume)}, []
         for name in await self._files():
             if (number := _STATE_FILE.fullmatch(name)) and int(number[1]) not in served:
                 state = await self._read(name, State, "a removed volume")

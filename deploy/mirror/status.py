@@ -40,19 +40,21 @@ async def status(target: str) -> tuple[list[VolumeStatus], list[str]]:
         )
         if not (mirrors or found):
             raise not_a_target(states)
-        by_name = {one.name: one for one in found if one.mirror is not None}
-        rows = [await _status(one, by_name.get(one.volume.name)) for one in mirrors]
-        listed = [one for one in found if one.problems or one.mirror is None]
-        return rows, [line for one in listed for line in one.explained(site.name)]
+        by_name = {prospect.name: prospect for prospect in found if prospect.mirror is not None}
+        rows = [await _status(mirror, by_name.get(mirror.volume.name)) for mirror in mirrors]
+        listed = [prospect for prospect in found if prospect.problems or prospect.mirror is None]
+        return rows, [line for prospect in listed for line in prospect.explained(site.name)]
 
 
 async def _status(mirror: VolumeMirror, prospect: Prospect | None) -> VolumeStatus:
     state, lag_s, findings = mirror.state, None, prospect.findings if prospect else {}
-    rounds = [os.fsdecode(one.name) for one in await existing(mirror.live, state.rounds)]
-    retained = [os.fsdecode(one.name) for one in await existing(mirror.live, state.retained)]
+    rounds = [os.fsdecode(snapshot.name) for snapshot in await existing(mirror.live, state.rounds)]
+    retained = [
+        os.fsdecode(snapshot.name) for snapshot in await existing(mirror.live, state.retained)
+    ]
     if state.phase is not Phase.MIRRORING:
         word = "promoted" if state.phase is Phase.PROMOTED else "promoting"
-    elif ends := [_ENDS[one] for one in findings if one in _ENDS]:
+    elif ends := [_ENDS[finding] for finding in findings if finding in _ENDS]:
         word = ends[0]
     else:
         lacks_round = findings.keys() & {Finding.NO_ROUND, Finding.NO_SNAPSHOT}

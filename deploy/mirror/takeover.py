@@ -30,25 +30,32 @@ from .walk import printable
 async def active_volumes_in(site: Site, volume: Volume) -> list[DetachedVolume]:
     """Those that ``detach`` would take the path from."""
     return [
-        DetachedVolume(one.root, quote(path), sorted({*(await gates_above(site, one)).values()}))
-        for one, path in await _nested(site, volume)
-        if one.role is Role.ACTIVE and has_files(one)
+        DetachedVolume(
+            nested.root, quote(path), sorted({*(await gates_above(site, nested)).values()})
+        )
+        for nested, path in await _nested(site, volume)
+        if nested.role is Role.ACTIVE and has_files(nested)
     ]
 
 
 async def detach(site: Site, volume: Volume, active: list[DetachedVolume]) -> None:
     """Detach a standby, and the volumes in it. The directories above a volume belong to another
     round, so they may grant more than the source does."""
-    known = {one.root: one for one in active}
+    known = {detached.root: detached for detached in active}
     for nested, path in await _nested(site, volume):
-        said = f"detached volume {nested.name} from {printable(path)} of volume {volume.name}"
+        message = f"detached volume {nested.name} from {printable(path)} of volume {volume.name}"
         if nested.root in known and known[nested.root].gates:
             await site.call(SetRole(nested.root, Role.RETIRED))
-            said += ", and retired it, because it lies below a private directory"
+            message += ", and retired it, because it lies below a private directory"
         await site.call(MountVolume(nested.root, 0, b""))
         if nested.root in known:
-            echo(f"{said}. The promotion restores it, unless the source has a volume of that name")
-    if any(one.root == volume.root and one.parent for one in (await living_volumes(site)).values()):
+            echo(
+                f"{message}. The promotion restores it, unless the source has a volume of that name"
+            )
+    if any(
+        living.root == volume.root and living.parent
+        for living in (await living_volumes(site)).values()
+    ):
         await site.call(MountVolume(volume.root, 0, b""))
 
 
@@ -56,8 +63,12 @@ async def attach_again(
     site: Site, volume: Volume, detached: list[DetachedVolume], intent: Intent | None
 ) -> None:
     """Give the volumes that no round has replaced their paths and roles again."""
-    living = {one.root: one for one in (await living_volumes(site)).values()} if detached else {}
-    in_source = {*intent.volumes, *(one.name for one in intent.referrals)} if intent else set()
+    living = (
+        {other.root: other for other in (await living_volumes(site)).values()} if detached else {}
+    )
+    in_source = (
+        {*intent.volumes, *(referral.name for referral in intent.referrals)} if intent else set()
+    )
     for former in detached:
         nested = living.get(former.root)
         if nested is None or nested.role is Role.STANDBY or not has_files(nested):
@@ -96,22 +107,26 @@ async def _attach(site: Site, parent: Volume, nested: Volume, former: DetachedVo
 
 async def _nested(site: Site, volume: Volume) -> list[tuple[Volume, bytes]]:
     volumes = (await living_volumes(site)).values()
-    inside = await Directories(site, volume.root).paths({one.parent for one in volumes} - {0})
-    return [(one, inside[one.parent] + b"/" + one.entry) for one in volumes if one.parent in inside]
+    inside = await Directories(site, volume.root).paths({other.parent for other in volumes} - {0})
+    return [
+        (other, inside[other.parent] + b"/" + other.entry)
+        for other in volumes
+        if other.parent in inside
+    ]
 
 
 async def end_schedules(site: Site, volume: Volume) -> None:
     """A schedule that stayed would outlive its end in the source. Its snapshots stay."""
-    scheduled = [one.inode for one in await all_schedules(site)]
+    scheduled = [schedule.inode for schedule in await all_schedules(site)]
     for directory in await Directories(site, volume.root).paths(scheduled):
         await site.call(SetSchedule(directory, 0, 0))
 
 
 async def lift_quotas(site: Site, volume: Volume) -> None:
     await site.call(SetVolume(volume.root, Settings(bytes_max=0, inodes_max=0)))
-    for one in await quotas.reports(site, volume.name):
-        if one.bytes_max or one.inodes_max:
-            await site.call(SetQuota(volume.root, OwnerKind[one.kind.upper()], one.id, 0, 0))
+    for quota in await quotas.reports(site, volume.name):
+        if quota.bytes_max or quota.inodes_max:
+            await site.call(SetQuota(volume.root, OwnerKind[quota.kind.upper()], quota.id, 0, 0))
 
 
 async def end_redirected_accesses(wanted: View, live: View, common: Common | None) -> list[bytes]:

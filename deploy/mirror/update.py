@@ -55,7 +55,7 @@ async def update(
 async def _names(view: View, inodes: list[int]) -> dict[int, list[bytes]]:
     """The paths in one snapshot, by live inode, of inodes in any snapshot."""
     directories = Directories(view.site, view.root, view.snapshot)
-    return await directories.names_of(split(one)[1] for one in inodes)
+    return await directories.names_of(split(inode)[1] for inode in inodes)
 
 
 class _Update:
@@ -104,7 +104,7 @@ class _Update:
         _, _, then, now = first = names[0]
         assert then is not None
         basis = await self._basis(then)
-        inodes = {one.now and one.now.inode for one in names}
+        inodes = {name.now and name.now.inode for name in names}
         if now is not None and (now.kind, now.links, len(inodes)) == (then.kind, len(names), 1):
             if then.kind is not Kind.FILE:
                 if not await self._walk.attribute_difference(then, now):
@@ -113,9 +113,9 @@ class _Update:
                 await self._walk.contents.update(then, now, basis)
                 await self._finish(first._replace(now=await attributes_of(self._target, now.inode)))
                 return
-        for one in names:
-            await self._remove(one)
-        differences = [self._difference(one._replace(now=None)) for one in names]
+        for name in names:
+            await self._remove(name)
+        differences = [self._difference(name._replace(now=None)) for name in names]
         await in_thread(partial(self._copier(basis).create_file, differences))
 
     async def _prepare_rewrite(
@@ -168,8 +168,8 @@ class _Update:
     async def _find_bases(self, batch: list[WorkItem]) -> None:
         if self._common is not None:
             source, target = self._common
-            files = [one.then for one in batch if one.then and one.then.kind is Kind.FILE]
-            self._earlier_names = await _names(source, [one.inode for one in files if one.size])
+            files = [entry.then for entry in batch if entry.then and entry.then.kind is Kind.FILE]
+            self._earlier_names = await _names(source, [file.inode for file in files if file.size])
             self._earlier_paths = ServerPaths(self._target, as_user=False)
             await self._earlier_paths.add_top(TOP, target.inode(target.root))
 

@@ -23,14 +23,14 @@ async def verify(source: str, target: str, say: Callable[[str], None]) -> None:
         origins, states = await meet(ours, theirs)
         if not (found := await mirrors_in(states)):
             raise not_a_target(states)
-        if all(one.state.origin.cluster != ours.cluster for one in found):
+        if all(mirror.state.origin.cluster != ours.cluster for mirror in found):
             raise WrongDirection(f"{theirs.name} is no mirror of {ours.name}: check both arguments")
         failed: dict[str, str] = {}
         async with states.locked():
             intent = await intent_for(origins, states)
             served, _ = await observe(origins, intent)
             await record_intent(states, intent)
-            mirrors = {one.state.origin.identity: one for one in await mirrors_in(states)}
+            mirrors = {mirror.state.origin.identity: mirror for mirror in await mirrors_in(states)}
             volumes = [*origins.volumes.values()]
             for line in await omissions(ours, volumes, "mirror verify {cluster} OTHER-TARGET"):
                 say(line)

@@ -152,9 +152,9 @@ class VolumeMirror:
         committing, state.committing = state.committing, None
         if committing is None or not (found := await existing(self.live, [committing.target])):
             return False
-        for one in (committing.target, *state.own_in_target):
-            if one.name == committing.target.name:
-                one.made_ns = found[0].made_ns
+        for snapshot in (committing.target, *state.own_in_target):
+            if snapshot.name == committing.target.name:
+                snapshot.made_ns = found[0].made_ns
         is_of_0_5 = not state.is_exclusive and self._options.reports_lag
         state.is_last_trusted = True
         if is_of_0_5 and (checked := await find(self.live, state.examined)):
@@ -261,7 +261,9 @@ class VolumeMirror:
 
     def _retain(self, snapshot: SnapshotId, reason: str) -> None:
         state = self.state
-        state.own_in_target = [one for one in state.own_in_target if one.name != snapshot.name]
+        state.own_in_target = [
+            other for other in state.own_in_target if other.name != snapshot.name
+        ]
         state.retained.append(snapshot)
         self._say(f"{reason}. The target's snapshot {snapshot.name} stays until you remove it")
 
@@ -270,7 +272,9 @@ class VolumeMirror:
         site = self.live.site
         if self.state.has_old_quotas:
             if active := await takeover.active_volumes_in(site, self.volume):
-                self.state.detached += [one for one in active if one not in self.state.detached]
+                self.state.detached += [
+                    detached for detached in active if detached not in self.state.detached
+                ]
                 await self.save()
             await takeover.detach(site, self.volume, self.state.detached)
             await takeover.end_schedules(site, self.volume)

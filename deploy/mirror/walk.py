@@ -102,12 +102,14 @@ class Walk:
             self.paths = self._new_paths()
             await self.paths.add_top(SOURCE, self.source.inode(self.source.root))
             await self.paths.add_top(TOP, self.target.inode(self.target.root))
-            parents = {one.path.rpartition(b"/")[0] for one in batch}
+            parents = {entry.path.rpartition(b"/")[0] for entry in batch}
             await self.resolve([*map(WorkItem, sorted(parents))])
             batch = await self.resolve(batch)
             if prepare is not None:
                 await prepare(batch)
-            await run_all([partial(_visit, visit, one) for one in batch if one.then or one.now])
+            await run_all(
+                [partial(_visit, visit, entry) for entry in batch if entry.then or entry.now]
+            )
             self._meter.add(len(batch) if stage is Stage.VISIT else 0)
 
     def _new_paths(self) -> ServerPaths:
@@ -123,7 +125,7 @@ class Walk:
             found[at] = found[at]._replace(then=then, now=now)
 
         await run_all(
-            [partial(read, at) for at, one in enumerate(found) if not (one.then or one.now)]
+            [partial(read, at) for at, entry in enumerate(found) if not (entry.then or entry.now)]
         )
         return found
 
@@ -145,14 +147,14 @@ class Walk:
     async def descend(self, entry: WorkItem, *, wholly: bool) -> None:
         """Include the entries that a path has in either tree. Unless ``wholly``, only read those
         that are included already, if a listing is cheaper than their lookups."""
-        size = max((one.size for one in (entry.then, entry.now) if is_directory(one)), default=0)
+        size = max((side.size for side in (entry.then, entry.now) if is_directory(side)), default=0)
         enough = JOBS_AT_ONCE + size // LISTED_PER_LOOKUP
         if not (size and (wholly or self.worklist.has_unread(entry.path, enough))):
             return
 
         def add(is_source: bool, page: dict[bytes, Attributes]) -> None:
-            for name, one in page.items():
-                sides = (one, None) if is_source else (None, one)
+            for name, attributes in page.items():
+                sides = (attributes, None) if is_source else (None, attributes)
                 path = entry.path + b"/" + name
                 if wholly or self.worklist.is_pending(path):
                     self.worklist.add(Stage.VISIT, WorkItem(path, wholly, *sides))
@@ -232,9 +234,11 @@ async def _files_at(views: tuple[View, View], path: bytes) -> tuple[Attributes, 
                 raise
             return None
         found.append(await attributes_of(view.site, inode))
-    return (found[0], found[1]) if all(one.kind is Kind.FILE for one in found) else None
+    return (
+        (found[0], found[1]) if all(attributes.kind is Kind.FILE for attributes in found) else None
+    )
 
 
-async def _xattrs(site: Site, one: Attributes) -> dict[bytes, bytes]:
-    names = (await site.call(ListXattrs(one.inode))).names if one.has_xattrs else []
-    return {name: (await site.call(GetXattr(one.inode, name))).value for name in names}
+async def _xattrs(site: Site, attributes: Attributes) -> dict[bytes, bytes]:
+    names = (await site.call(ListXattrs(attributes.inode))).names if attributes.has_xattrs else []
+    return {name: (await site.call(GetXattr(attributes.inode, name))).value for name in names}

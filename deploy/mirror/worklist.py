@@ -58,7 +58,10 @@ class Worklist:
     def add(self, stage: Stage, entry: WorkItem) -> None:
         """Add an entry, or merge it with the one that has its path."""
         level = entry.path.count(b"/") * (1 if stage is Stage.VISIT else -1)
-        packed = [one and msgspec.msgpack.encode(one) for one in (entry.then, entry.now)]
+        packed = [
+            attributes and msgspec.msgpack.encode(attributes)
+            for attributes in (entry.then, entry.now)
+        ]
         self._execute(_ADD, (stage, level, entry.path, entry.is_deep, *packed))
 
     def take(self, stage: Stage) -> list[WorkItem]:

@@ -60,7 +60,9 @@ def trusted_in(directory: Path) -> Trusted:
             for name in (AUTHORITY, AUTHORITY_KEY, PINS)
         )
     authorities = certificates_in(certificates)
-    is_pinned = any(pins.startswith(fingerprint(one).hex().encode()) for one in authorities[:1])
+    is_pinned = any(
+        pins.startswith(fingerprint(authority).hex().encode()) for authority in authorities[:1]
+    )
     return Trusted(authorities, key, is_pinned)
 
 
@@ -99,8 +101,8 @@ class Keys(NamedTuple):
             return successor(self._new_authority(), _CREATED.format(""))
         own = local.authorities[-1] if local.authorities else old.certificate
         is_newer = own != newest.certificate and not any(
-            has_signed(own, succession_statement(one.certificate), one.signature)
-            for one in rotation.successions
+            has_signed(own, succession_statement(succession.certificate), succession.signature)
+            for succession in rotation.successions
         )
         is_retiring = local.is_pinned and local.authorities == [own]
         if is_newer and not is_retiring and is_key_of(own, local.key):

@@ -86,14 +86,15 @@ async def reporting_wait(what: str) -> AsyncIterator[None]:
 
 def with_progress(verb: str, volumes: Sequence[SavedVolume]) -> Iterator[SavedVolume]:
     """Announce each volume before it is yielded."""
-    left_bytes = sum(one.stored_bytes for one in volumes)
-    for number, one in enumerate(volumes, 1):
+    left_bytes = sum(volume.stored_bytes for volume in volumes)
+    for number, volume in enumerate(volumes, 1):
         echo(
-            f"[{number}/{len(volumes)}] {verb} volume {one.name}: {count(one.inodes, 'file')},"
-            f" {format_size(one.stored_bytes)} of the remaining {format_size(left_bytes)}"
+            f"[{number}/{len(volumes)}] {verb} volume {volume.name}:"
+            f" {count(volume.inodes, 'file')}, {format_size(volume.stored_bytes)}"
+            f" of the remaining {format_size(left_bytes)}"
         )
-        left_bytes -= one.stored_bytes
-        yield one
+        left_bytes -= volume.stored_bytes
+        yield volume
 
 
 class BackupProgram:
@@ -163,7 +164,8 @@ class BackupProgram:
     async def _run(self, run: str, part: str, directory: Path) -> str:
         """Returns how the program has failed; empty if it has not."""
         words = [
-            one.replace("{part}", part).replace("{run}", run) for one in resolved(self.command)
+            argument.replace("{part}", part).replace("{run}", run)
+            for argument in resolved(self.command)
         ]
         environment = {**os.environ, "PWD": str(directory)}
         with os_failures(directory):

@@ -151,7 +151,11 @@ def find_running(settings: ConnectionSettings, addresses: Iterable[str]) -> list
                 for address in wanted:
                     nursery.start_soon(query, client, address)
             asked |= wanted
-            wanted = {*addresses_of(p for one in found.values() for p in one.configuration.places)}
+            wanted = {
+                *addresses_of(
+                    p for survivor in found.values() for p in survivor.configuration.places
+                )
+            }
 
     run_with_client(settings, query_all)
     if refusals:
@@ -160,4 +164,4 @@ def find_running(settings: ConnectionSettings, addresses: Iterable[str]) -> list
             f"a server refuses to answer at {refusals[0]}, so the cluster may be alive: stop that"
             " server first. Nothing was changed",
         )
-    return sorted(found.values(), key=lambda one: one.server)
+    return sorted(found.values(), key=lambda survivor: survivor.server)

@@ -52,7 +52,11 @@ class DataDirectory:
         founders = await open_directory(self._disk, self._identity, self._path, self._own)
         async with self._opened() as found:
             oplog, state = found.oplog, found.state
-            later = [one for at, one in oplog.configurations if at > state.totals.applied_index]
+            later = [
+                configuration
+                for at, configuration in oplog.configurations
+                if at > state.totals.applied_index
+            ]
             configuration = later[-1] if later else state.tables.servers.group() or founders
             end = LogEnd(oplog.last_term, oplog.last_index)
             survivor = Survivor(self._own.server, self._own.host, end.term, end, configuration)

@@ -161,18 +161,18 @@ class FileBackup:
                 request = snapshot_requests.creation(volume.root, PREFIX + run)
                 snapshots[volume.root] = await self._leader.call(request)
         saved = await self._describe_all(snapshots)
-        for one in with_progress("backing up", saved):
-            volume = self._volumes[one.name]
+        for saved_volume in with_progress("backing up", saved):
+            volume = self._volumes[saved_volume.name]
             async with self._step(volume):
                 snapshot = snapshots[volume.root]
                 top = inode_in(snapshot.number, snapshot.directory)
-                one.inventory = await inventory_of(self._leader, top)
-                if one.root.entries:  # restic fails in an empty directory
-                    await self._program.run_on_snapshot(run, one.name, PREFIX + run)
+                saved_volume.inventory = await inventory_of(self._leader, top)
+                if saved_volume.root.entries:  # restic fails in an empty directory
+                    await self._program.run_on_snapshot(run, saved_volume.name, PREFIX + run)
                 await self._leader.call(RemoveSnapshot(volume.root, snapshot.name))
         part = "partial-manifest" if self._failed else "manifest"
         echo(f"backing up the {part}")
-        saved = [one for one in saved if one.name in self._volumes]
+        saved = [saved_volume for saved_volume in saved if saved_volume.name in self._volumes]
         if self._has_new_referrals:
             await self._read_referrals(saved)
         try:
@@ -194,7 +194,7 @@ class FileBackup:
         doubt = (
             " only if the command, which has no {part}, has kept each part" if lacks_part else ""
         )
-        others = sum(len(one.referrals) for one in saved)
+        others = sum(len(saved_volume.referrals) for saved_volume in saved)
         echo(
             f"run {run} is complete{doubt}: {count(len(saved), 'volume')} and the manifest"
             + (f", without the files below {count(others, 'referral')}" if others else "")
@@ -211,21 +211,28 @@ class FileBackup:
     async def _list_volumes(self) -> dict[str, Volume]:
         """The volumes whose files can be saved. Each of the others is named once."""
         found = await living_volumes(self._leader)
-        new = [one for one in found.values() if not (has_files(one) or one.root in self._omitted)]
-        self._omitted |= {one.root: one for one in new}
+        new = [
+            volume
+            for volume in found.values()
+            if not (has_files(volume) or volume.root in self._omitted)
+        ]
+        self._omitted |= {volume.root: volume for volume in new}
         for line in await omissions(self._leader, new, "backup run {cluster} -- COMMAND..."):
             echo(line)
-        return {name: one for name, one in found.items() if has_files(one)}
+        return {name: volume for name, volume in found.items() if has_files(volume)}
 
     async def _read_referrals(self, saved: list[SavedVolume]) -> None:
         """Record the referrals that have replaced volumes which this run could not save."""
         volumes = (await living_volumes(self._leader)).values()
-        settings = await read_settings(self._leader, {one.root: one for one in volumes})
+        settings = await read_settings(self._leader, {volume.root: volume for volume in volumes})
         for volume in saved:
             found = {
-                one.name: one for one in (*volume.referrals, *settings.referrals_in(volume.name))
+                referral.name: referral
+                for referral in (*volume.referrals, *settings.referrals_in(volume.name))
             }
-            volume.referrals = [one for name, one in found.items() if name not in self._volumes]
+            volume.referrals = [
+                referral for name, referral in found.items() if name not in self._volumes
+            ]
 
     @asynccontextmanager
     async def _step(self, volume: Volume) -> AsyncIterator[None]:
@@ -236,7 +243,7 @@ class FileBackup:
                 yield
         except (Failure, TideError) as error:
             living = (await living_volumes(self._leader)).values()
-            now = next((one for one in living if one.root == volume.root), None)
+            now = next((candidate for candidate in living if candidate.root == volume.root), None)
             if now is not None and has_moved(now, volume.name):
                 echo(f"volume {volume.name} has moved to another cluster meanwhile, and is omitted")
                 del self._volumes[volume.name]
@@ -249,7 +256,7 @@ class FileBackup:
                 del self._volumes[volume.name]
 
     async def _describe_all(self, snapshots: dict[int, Snapshot]) -> list[SavedVolume]:
-        volumes = {one.root: one for one in self._volumes.values()} | self._omitted
+        volumes = {volume.root: volume for volume in self._volumes.values()} | self._omitted
         settings, saved = await read_settings(self._leader, volumes), []
         for root, snapshot in snapshots.items():
             async with self._step(volumes[root]):
@@ -260,9 +267,9 @@ class FileBackup:
         """Remove the snapshots of this run, or of a killed one."""
         for volume in (await living_volumes(self._leader)).values():
             try:
-                for one in (await self._leader.call(ListSnapshots(volume.root))).snapshots:
-                    if one.name.startswith(PREFIX.encode()):
-                        await self._leader.call(RemoveSnapshot(volume.root, one.name))
+                for snapshot in (await self._leader.call(ListSnapshots(volume.root))).snapshots:
+                    if snapshot.name.startswith(PREFIX.encode()):
+                        await self._leader.call(RemoveSnapshot(volume.root, snapshot.name))
             except TideError as error:
                 if error.code not in (Code.NO_ENTRY, Code.STALE_HANDLE):
                     raise
@@ -270,7 +277,11 @@ class FileBackup:
 
 async def living_volumes(leader: RequestSender) -> dict[str, Volume]:
     """The volumes that are not being deleted, by name."""
-    return {one.name: one for one in (await leader.call(ListVolumes())).volumes if not one.removed}
+    return {
+        volume.name: volume
+        for volume in (await leader.call(ListVolumes())).volumes
+        if not volume.removed
+    }
 
 
 def has_moved(volume: Volume, name: str) -> bool:

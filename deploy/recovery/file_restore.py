@@ -88,7 +88,7 @@ class FileRestore:
                     " filled sparse files: raise the quota with `tidefs volume quota`"
                 )
         await self._mark(ROOT, ENDING)
-        for root in (*{one.root for one in self._volumes.values()} - {ROOT}, ROOT):
+        for root in (*{volume.root for volume in self._volumes.values()} - {ROOT}, ROOT):
             await remove_xattr(self._leader, root, RESTORE_XATTR)
         self._report()
 
@@ -99,15 +99,15 @@ class FileRestore:
         if not is_selective and len(self._manifest.volumes) > 1:
             echo("warning: the command has no {part}, so it may restore the wrong volumes")
         missing = await self._prepare()
-        for one in with_progress("restoring", missing):
+        for volume in with_progress("restoring", missing):
             try:
-                async with reporting_wait(f"volume {one.name}"):
-                    await self._restore_files(one)
+                async with reporting_wait(f"volume {volume.name}"):
+                    await self._restore_files(volume)
                     if is_selective:
-                        await self._mark(self._volumes[one.name].root, DONE)
+                        await self._mark(self._volumes[volume.name].root, DONE)
             except (Failure, TideError) as error:
-                echo(f"volume {one.name} has failed: {error}")
-                failed.append(one.name)
+                echo(f"volume {volume.name} has failed: {error}")
+                failed.append(volume.name)
         if failed:
             raise Failure(
                 Exit.FAILURE,
@@ -115,13 +115,13 @@ class FileRestore:
                 " and repeat the command. To keep a volume as it is, as after a backup that"
                 " excludes files, add `--accept VOLUME`",
             )
-        for one in () if is_selective else missing:
-            await self._mark(self._volumes[one.name].root, DONE)
+        for volume in () if is_selective else missing:
+            await self._mark(self._volumes[volume.name].root, DONE)
 
     def _report(self) -> None:
         """State what was compared. Failure(PARTIAL) if something is missing."""
         saved = self._manifest.volumes
-        if any(one.inventory is None for one in saved):
+        if any(volume.inventory is None for volume in saved):
             echo(
                 "warning: names, sizes and mtimes were not compared: a manifest of release 0.4 has"
                 " only the number of entries in the root of each volume"
@@ -146,7 +146,7 @@ class FileRestore:
         )
 
     def _has_no_files(self) -> bool:
-        return not any(one.root.entries for one in self._manifest.volumes)
+        return not any(volume.root.entries for volume in self._manifest.volumes)
 
     async def _check_run(self) -> None:
         """Refuse a run that cannot be the intended one."""
@@ -168,7 +168,9 @@ class FileRestore:
     async def _prepare(self) -> list[SavedVolume]:
         """Create the volumes, and return those that lack their files."""
         saved, volumes = self._manifest.volumes, await living_volumes(self._leader)
-        roots = {one.name: volumes[one.name].root for one in saved if one.name in volumes}
+        roots = {
+            volume.name: volumes[volume.name].root for volume in saved if volume.name in volumes
+        }
         progress = await self._state(ROOT)
         unmarked = DONE if progress == ENDING else ""
         states = {name: await self._state(root) or unmarked for name, root in roots.items()}
@@ -193,22 +195,22 @@ class FileRestore:
             )
         if not progress:
             await self._mark(ROOT, BEGUN)
-        for one in saved:
-            if one.name not in volumes:
+        for volume in saved:
+            if volume.name not in volumes:
                 request = CreateVolume(
-                    one.name, 0, b"", 0o700, os.getuid(), os.getgid(), Settings()
+                    volume.name, 0, b"", 0o700, os.getuid(), os.getgid(), Settings()
                 )
-                volumes[one.name] = await self._call(request)
-            if one.name not in ours:
-                states[one.name] = BEGUN
-                await self._mark(volumes[one.name].root, BEGUN)
-            elif states[one.name] == BEGUN and one.name in self._accepted:
-                states[one.name] = ACCEPTED
-                await self._mark(volumes[one.name].root, ACCEPTED)
-            await self._call(SetVolume(volumes[one.name].root, Settings(copies=one.replicas)))
+                volumes[volume.name] = await self._call(request)
+            if volume.name not in ours:
+                states[volume.name] = BEGUN
+                await self._mark(volumes[volume.name].root, BEGUN)
+            elif states[volume.name] == BEGUN and volume.name in self._accepted:
+                states[volume.name] = ACCEPTED
+                await self._mark(volumes[volume.name].root, ACCEPTED)
+            await self._call(SetVolume(volumes[volume.name].root, Settings(copies=volume.replicas)))
         self._accepted |= {name for name, state in states.items() if state == ACCEPTED}
-        self._volumes = {one.name: volumes[one.name] for one in saved}
-        return [one for one in saved if states[one.name] == BEGUN]
+        self._volumes = {volume.name: volumes[volume.name] for volume in saved}
+        return [volume for volume in saved if states[volume.name] == BEGUN]
 
     async def _restore_files(self, saved: SavedVolume) -> None:
         root = self._volumes[saved.name].root
@@ -232,18 +234,21 @@ class FileRestore:
     async def _set_aside(self, root: int) -> None:
         """Empty a volume: no program removes the wrong files of an earlier attempt, and restic 0.14
         fails on existing links. A snapshot retains the files, since a user may have added some."""
-        volumes = {one.root: name for name, one in (await living_volumes(self._leader)).items()}
+        volumes = {
+            volume.root: name for name, volume in (await living_volumes(self._leader)).items()
+        }
         files: list[meta.Unlink] = []
         directories: list[meta.RemoveDirectory] = []
 
-        def add(parent: int, path: bytes, one: Attributes) -> None:
-            if one.inode in volumes:
+        def add(parent: int, path: bytes, attributes: Attributes) -> None:
+            if attributes.inode in volumes:
                 raise Failure(
                     Exit.FAILURE,
-                    f"it cannot be emptied for a new attempt: detach volume {volumes[one.inode]}",
+                    "it cannot be emptied for a new attempt:"
+                    f" detach volume {volumes[attributes.inode]}",
                 )
             name = path.rpartition(b"/")[2]
-            if one.kind is Kind.DIRECTORY:
+            if attributes.kind is Kind.DIRECTORY:
                 directories.append(meta.RemoveDirectory(parent, name))
             else:
                 files.append(meta.Unlink(parent, name))
@@ -258,9 +263,9 @@ class FileRestore:
         for name in (await self._call(ListXattrs(root))).names:
             if name not in UNLISTED_XATTRS:  # new files would inherit a default ACL
                 await self._call(meta.RemoveXattr(root, name))
-        await run_all([partial(self._call, one) for one in files])
-        for one in reversed(directories):
-            await self._call(one)
+        await run_all([partial(self._call, removal) for removal in files])
+        for removal in reversed(directories):
+            await self._call(removal)
 
     async def _state(self, root: int) -> str:
         """The state in the mark of a root; empty if this run has not marked it."""

@@ -39,15 +39,18 @@ async def inventory_of(leader: RequestSender, root: int) -> Inventory:
     """Omits what tar(1) does not save by default: sockets, and fractions of seconds."""
     entries = size_bytes = names = mtimes = 0
 
-    def add(parent: int, path: bytes, one: Attributes) -> None:
+    def add(parent: int, path: bytes, attributes: Attributes) -> None:
         nonlocal entries, size_bytes, names, mtimes
-        if one.kind is Kind.SOCKET:
+        if attributes.kind is Kind.SOCKET:
             return
         entries += 1
-        names ^= _digest(b"%d %d %s" % (one.kind, one.size if one.kind is Kind.FILE else 0, path))
-        if one.kind is Kind.FILE:
-            size_bytes += one.size
-            mtimes ^= _digest(b"%d %s" % (one.mtime_ns // 10**9, path))
+        names ^= _digest(
+            b"%d %d %s"
+            % (attributes.kind, attributes.size if attributes.kind is Kind.FILE else 0, path)
+        )
+        if attributes.kind is Kind.FILE:
+            size_bytes += attributes.size
+            mtimes ^= _digest(b"%d %s" % (attributes.mtime_ns // 10**9, path))
 
     await walk(leader, root, add)
     return Inventory(entries, size_bytes, f"{names:064x}", f"{mtimes:064x}")
@@ -64,11 +67,11 @@ async def walk(
     pending = [(root, b"")]
 
     async def read(directory: int, above: bytes) -> None:
-        for name, one in (await entries_of(leader, directory)).items():
+        for name, attributes in (await entries_of(leader, directory)).items():
             path = b"%s/%s" % (above, name)
-            visit(directory, path, one)
-            if one.kind is Kind.DIRECTORY:
-                pending.append((one.inode, path))
+            visit(directory, path, attributes)
+            if attributes.kind is Kind.DIRECTORY:
+                pending.append((attributes.inode, path))
 
     while pending:
         await run_all([partial(read, *pending.pop()) for _ in pending[:JOBS_AT_ONCE]])

@@ -41,7 +41,9 @@ class _Directory(NamedTuple):
 def chunkserver_term(cluster: Cluster) -> int:
     """Return the highest stored term, or 0. A chunkserver with an unreadable term is reported and
     skipped."""
-    return max((trio.run(_term, cluster, one) for one in cluster.file.of(CHUNKSERVER)), default=0)
+    return max(
+        (trio.run(_term, cluster, member) for member in cluster.file.of(CHUNKSERVER)), default=0
+    )
 
 
 async def _term(cluster: Cluster, member: Member) -> int:
@@ -50,7 +52,7 @@ async def _term(cluster: Cluster, member: Member) -> int:
     disks = {_Directory(directory / DATA)}
     for searched, name in ((directory, TABLE_FILE), (directory / DATA, TABLE)):
         if table := await read_table(RealDisk(str(searched)), name, identity):
-            disks |= {_Directory(Path(one.path)) for one in table.disks if one.path}
+            disks |= {_Directory(Path(disk.path)) for disk in table.disks if disk.path}
     try:
         return await ServerFiles(lambda: list(disks)).read_highest(TERM) or 0
     except TideError as error:
@@ -79,7 +81,10 @@ def has_data(cluster: Cluster, member: Member) -> bool:
 def keys_of(cluster: Cluster) -> Keys:
     """Return the locations of the authority and the server identities in the cluster directory."""
     members = cluster.file.members
-    servers = {(one.role, one.server): cluster.member_directory(one) / IDENTITY for one in members}
+    servers = {
+        (member.role, member.server): cluster.member_directory(member) / IDENTITY
+        for member in members
+    }
     return Keys(cluster.file.cluster, cluster.directory / ACCESS, servers)
 
 
@@ -89,9 +94,10 @@ def remember_only(cluster: Cluster, server_addresses: Sequence[ServerAddress]) -
     if cluster.memory_directory is None:
         return
     before = cluster.remembered()
-    removed = {*before.removed, *(one.server for one in before.places)}
+    removed = {*before.removed, *(server_address.server for server_address in before.places)}
     after = KnownMembers(
-        list(server_addresses), sorted(removed - {one.server for one in server_addresses})
+        list(server_addresses),
+        sorted(removed - {server_address.server for server_address in server_addresses}),
     )
     with os_failures(cluster.directory):
         write_secrets(cluster.memory_directory, [(FILE, msgspec.json.encode(after) + b"\n")])
@@ -124,7 +130,9 @@ def change_metaservers(cluster: Cluster, file: ClusterFile) -> list[str]:
     """Write a new cluster file, and rename the directories of the stopped metaservers that it
     drops. Returns messages about those directories."""
     staying = {member.server for member in file.members}
-    leaving = [one.name for one in cluster.file.of(METASERVER) if one.server not in staying]
+    leaving = [
+        member.name for member in cluster.file.of(METASERVER) if member.server not in staying
+    ]
     retired = {name: data_directories.retire(cluster.directory, name) for name in leaving}
     cluster.file = file
     write(cluster.directory, file)
@@ -145,9 +153,13 @@ def start(cluster: Cluster) -> None:
 def next_steps(cluster: Cluster, member: Member) -> list[str]:
     """Return the administrator's next steps for the new group of ``member``."""
     source = cluster.directory
-    tcp = [one[len("tcp:") :] for one in cluster.addresses(member) if one.startswith("tcp:")]
+    tcp = [
+        address[len("tcp:") :]
+        for address in cluster.addresses(member)
+        if address.startswith("tcp:")
+    ]
     steps = [
-        *(("on each other machine", f"cluster rejoin DIR {one}") for one in tcp),
+        *(("on each other machine", f"cluster rejoin DIR {address}") for address in tcp),
         ("find damaged files", f"fsck {source} --read"),
         ("resume garbage collection", f"backup accept {source}"),
     ]

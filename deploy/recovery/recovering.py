@@ -45,7 +45,9 @@ def recover_directory(directory: Path, *, yes: bool) -> list[str]:
         cluster = open_cluster(directory)
         members = {member.server: member for member in cluster.file.of(METASERVER)}
         survivors = _survivors(cluster)
-        chosen = _newest(cluster, [one for one in survivors if one.server in members])
+        chosen = _newest(
+            cluster, [survivor for survivor in survivors if survivor.server in members]
+        )
         member = members[chosen.server]
         if _was_interrupted(cluster, member, chosen):
             done = [f"{member.name} is the only member of a recovered group already"]
@@ -55,7 +57,7 @@ def recover_directory(directory: Path, *, yes: bool) -> list[str]:
             cluster.stop(echo, kill=True)
             former = [*map(cluster.address_of, members.values()), *_addresses_in(survivors)]
             former += cluster.remote_members()
-            known_term = max(chunkserver_term(cluster), *(one.term for one in survivors))
+            known_term = max(chunkserver_term(cluster), *(survivor.term for survivor in survivors))
             data, keys = local_members.directory_of(cluster, member), local_members.keys_of(cluster)
             term, changes = trio.run(data.recover, former, known_term, keys)
             done = [f"{member.name} is the only member of a new group, in term {term}", *changes]
@@ -75,7 +77,7 @@ def recover_configured(config: MetaserverConfig, path: str, *, yes: bool) -> lis
             survivors = [chosen, *find_running(settings, addresses_of(server_addresses))]
         _check_needed(chosen, survivors)
         confirm(_consequences(chosen), yes=yes)
-        known_term = max(one.term for one in survivors)
+        known_term = max(survivor.term for survivor in survivors)
         former = [*server_addresses, *_addresses_in(survivors)]
         term, changes = trio.run(data.recover, former, known_term, configured_keys(config))
         done = [f"{chosen.name} is the only member of a new group, in term {term}", *changes]
@@ -131,11 +133,13 @@ def _survivors(cluster: Cluster) -> list[Survivor]:
     addresses = [*cluster.metaserver_addresses(), *addresses_of(_addresses_in(stopped))]
     cluster.identify_commands()
     answering = find_running(connection_settings_of(cluster), addresses)
-    return [*answering, *(one for one in stopped if one.configuration.voters)]
+    return [*answering, *(survivor for survivor in stopped if survivor.configuration.voters)]
 
 
 def _addresses_in(survivors: Sequence[Survivor]) -> list[ServerAddress]:
-    return [server_address for one in survivors for server_address in one.configuration.places]
+    return [
+        server_address for survivor in survivors for server_address in survivor.configuration.places
+    ]
 
 
 def _newest(cluster: Cluster, local: Sequence[Survivor]) -> Survivor:
@@ -154,9 +158,9 @@ def _newest(cluster: Cluster, local: Sequence[Survivor]) -> Survivor:
             " of a surviving metaserver, or use `tidefs backup restore`",
         )
     newest = local[0]
-    for one in local:
-        if one.is_newer_than(newest):
-            newest = one
+    for survivor in local:
+        if survivor.is_newer_than(newest):
+            newest = survivor
     return newest
 
 
@@ -166,7 +170,7 @@ def _is_recovered(survivor: Survivor) -> bool:
 
 def _was_interrupted(cluster: Cluster, member: Member, survivor: Survivor) -> bool:
     """Whether the group was founded, and only the steps after that remain."""
-    others = {one.server for one in cluster.file.of(METASERVER) if one != member}
+    others = {other.server for other in cluster.file.of(METASERVER) if other != member}
     return (
         _is_recovered(survivor)
         and others <= set(survivor.configuration.removed)
@@ -176,12 +180,12 @@ def _was_interrupted(cluster: Cluster, member: Member, survivor: Survivor) -> bo
 
 def _check_needed(chosen: Survivor, survivors: Sequence[Survivor]) -> None:
     """Failure unless the group has lost its majority and ``chosen`` has the newest log."""
-    for one in survivors:
-        if one.leads:
+    for survivor in survivors:
+        if survivor.leads:
             raise Failure(
-                Exit.BUSY, f"{one.name} leads, so the cluster works and needs no recovery"
+                Exit.BUSY, f"{survivor.name} leads, so the cluster works and needs no recovery"
             )
-    ids, now = {one.server for one in survivors}, chosen.configuration
+    ids, now = {survivor.server for survivor in survivors}, chosen.configuration
     if is_majority(ids, now):
         raise Failure(
             Exit.BUSY,
@@ -189,12 +193,12 @@ def _check_needed(chosen: Survivor, survivors: Sequence[Survivor]) -> None:
             " which is a majority, so no recovery is needed: start them, and use `tidefs cluster"
             " replace` for the lost ones",
         )
-    for one in survivors:
-        if one.is_newer_than(chosen):
+    for survivor in survivors:
+        if survivor.is_newer_than(chosen):
             raise Failure(
                 Exit.FAILURE,
-                f"{one.name} has a newer log (up to entry {one.log_end.index:,}, this one up to"
-                f" {chosen.log_end.index:,}): run this command on that machine",
+                f"{survivor.name} has a newer log (up to entry {survivor.log_end.index:,}, this one"
+                f" up to {chosen.log_end.index:,}): run this command on that machine",
             )
 
 
@@ -313,9 +317,9 @@ def _new_cluster(backup: Backup, directory: Path, address: str) -> Cluster:
             " --address, or restore with --config",
         )
     before = [
-        one.rpartition(":")
+        old_address.rpartition(":")
         for server_address in backup.header.members
-        for one in server_address.addresses
+        for old_address in server_address.addresses
     ]
     ports = [int(port) for host, _, port in before if host == f"tcp:{address}"] or free_ports(1)
     member = Member(METASERVER, FIRST_NAME, new_server_id(), ports[0])
@@ -369,16 +373,16 @@ def _check_directory(backup: Backup, cluster: Cluster, address: str) -> None:
 def _check_all_lost(backup: Backup, addresses: Iterable[str]) -> None:
     with as_owner(backup.header.cluster, backup.tables.accesses.authority()) as settings:
         running = find_running(settings, [*addresses, *addresses_of(backup.header.members)])
-    for one in running:
-        if one.leads:
+    for survivor in running:
+        if survivor.leads:
             raise Failure(
-                Exit.BUSY, f"the cluster is alive: {one.name} leads. Nothing was restored"
+                Exit.BUSY, f"the cluster is alive: {survivor.name} leads. Nothing was restored"
             )
-    for one in running:
+    for survivor in running:
         raise Failure(
             Exit.BUSY,
-            f"{one.name} runs, and its metadata may be newer than the backup: use `tidefs cluster"
-            " recover` on that machine, or stop it first. Nothing was restored",
+            f"{survivor.name} runs, and its metadata may be newer than the backup: use"
+            " `tidefs cluster recover` on that machine, or stop it first. Nothing was restored",
         )
 
 

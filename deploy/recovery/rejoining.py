@@ -93,7 +93,9 @@ def _check_accepted(cluster: Cluster, addresses: Sequence[str]) -> MemberStatus:
         leader = _leader(cluster, connection_settings_of(cluster), addresses)
     except TideError as error:
         is_refused = error.code is Code.ACCESS_DENIED
-        if not is_refused and not any(trio.run(answers_anonymously, one) for one in addresses):
+        if not is_refused and not any(
+            trio.run(answers_anonymously, address) for address in addresses
+        ):
             raise
         why = (
             "this machine and that group do not accept each other: the machine has joined after the"
@@ -101,10 +103,12 @@ def _check_accepted(cluster: Cluster, addresses: Sequence[str]) -> MemberStatus:
         )
     else:
         key = trusted_in(cluster.directory / access.ACCESS).key
-        if not key or any(is_key_of(one, key) for one in trusted_in(cluster.identity).authorities):
+        if not key or any(
+            is_key_of(authority, key) for authority in trusted_in(cluster.identity).authorities
+        ):
             return leader
         why = f"{cluster.directory} has the key of a certificate authority that was replaced"
-    arguments = [server_name(ServerId(one.server)) for one in cluster.file.of(CHUNKSERVER)]
+    arguments = [server_name(ServerId(member.server)) for member in cluster.file.of(CHUNKSERVER)]
     has_metaserver = bool(cluster.file.of(METASERVER)) or not arguments
     arguments += ["--metaserver"] * has_metaserver
     option = "" if has_metaserver else " (and --metaserver, if it is to have one)"
@@ -131,7 +135,7 @@ def _use_token(
     name, chunkservers = cluster.file.cluster, cluster.file.of(CHUNKSERVER)
     keys, ports = cluster.directory / access.ACCESS, real_ports()
     before = trusted_in(keys)
-    known = [fingerprint(one)[:FINGERPRINT_BYTES] for one in before.authorities]
+    known = [fingerprint(authority)[:FINGERPRINT_BYTES] for authority in before.authorities]
     if known != [token.fingerprint] or before.is_pinned:
         confirm(_OTHER_AUTHORITY, yes=yes)
     with tempfile.TemporaryDirectory(prefix="tidefs-identity.") as temporary:
@@ -147,7 +151,8 @@ def _use_token(
         leader = _leader(cluster, ConnectionSettings(name, machine), addresses)
         own = credentials_in(machine)
         issued = [
-            trio.run(identify, ports, own, addresses, one.role, one.server) for one in chunkservers
+            trio.run(identify, ports, own, addresses, chunkserver.role, chunkserver.server)
+            for chunkserver in chunkservers
         ]
         files = [(path.name, path.read_bytes()) for path in sorted(machine.iterdir())]
     cluster.stop(echo, kill=True)

@@ -79,9 +79,9 @@ class ClusterSettings:
     def referrals_in(self, volume: str) -> list[SavedReferral]:
         """The referrals that are saved with a volume."""
         return [
-            one
-            for one in self.referrals
-            if volume == (one.place.volume if one.place else ROOT_VOLUME)
+            referral
+            for referral in self.referrals
+            if volume == (referral.place.volume if referral.place else ROOT_VOLUME)
         ]
 
     def _place_of(self, volume: Volume) -> VolumePath | None:
@@ -101,14 +101,14 @@ class ClusterSettings:
             inodes_max=volume.inodes_max,
             trash_s=volume.trash_s,
             quotas=[
-                SavedQuota(one.kind, one.id, one.bytes_max, one.inodes_max)
-                for one in await quotas.reports(self._leader, volume.name)
-                if one.bytes_max or one.inodes_max
+                SavedQuota(quota.kind, quota.id, quota.bytes_max, quota.inodes_max)
+                for quota in await quotas.reports(self._leader, volume.name)
+                if quota.bytes_max or quota.inodes_max
             ],
             schedules=[
-                SavedSchedule(place.path or "/", one.hourly, one.daily)
-                for one in self._schedules
-                if (place := self._places.get(one.inode)) and place.volume == volume.name
+                SavedSchedule(place.path or "/", schedule.hourly, schedule.daily)
+                for schedule in self._schedules
+                if (place := self._places.get(schedule.inode)) and place.volume == volume.name
             ],
             root=await self._root(snapshot),
             referrals=self.referrals_in(volume.name),
@@ -116,18 +116,30 @@ class ClusterSettings:
 
     async def _root(self, snapshot: Snapshot) -> Root:
         call, inode = self._leader.call, inode_in(snapshot.number, snapshot.directory)
-        one = (await call(GetAttributes(inode))).attributes
+        attributes = (await call(GetAttributes(inode))).attributes
         names = sorted({*(await call(ListXattrs(inode))).names} - UNLISTED_XATTRS)
         xattrs = {quote(name): (await call(GetXattr(inode, name))).value for name in names}
-        return Root(one.mode, one.uid, one.gid, one.atime_ns, one.mtime_ns, one.size, xattrs)
+        return Root(
+            attributes.mode,
+            attributes.uid,
+            attributes.gid,
+            attributes.atime_ns,
+            attributes.mtime_ns,
+            attributes.size,
+            xattrs,
+        )
 
 
 async def read_settings(leader: RequestSender, volumes: dict[int, Volume]) -> ClusterSettings:
     """``volumes``: all volumes by root."""
     schedules = await all_schedules(leader)
-    wanted = {one.parent for one in volumes.values()} | {one.inode for one in schedules}
+    wanted = {volume.parent for volume in volumes.values()} | {
+        schedule.inode for schedule in schedules
+    }
     found = await Directories(leader, ROOT).places(wanted - {0}, volumes)
-    places = {one: VolumePath(volumes[top].name, quote(path)) for one, (top, path) in found.items()}
+    places = {
+        inode: VolumePath(volumes[top].name, quote(path)) for inode, (top, path) in found.items()
+    }
     settings = ClusterSettings(leader, places, schedules)
     for volume in volumes.values():
         if volume.state is VolumeState.REFERRAL:
@@ -146,13 +158,15 @@ class SettingsRestore:
 
     async def apply(self, saved: list[SavedVolume]) -> bool:
         """Return whether all settings were applied. Each omission is printed."""
-        for one in saved:
-            if one.place is not None:
-                await self.attach(one.name, one.place)
-        if referrals := {one.name: one for volume in saved for one in volume.referrals}:
+        for saved_volume in saved:
+            if saved_volume.place is not None:
+                await self.attach(saved_volume.name, saved_volume.place)
+        if referrals := {
+            referral.name: referral for volume in saved for referral in volume.referrals
+        }:
             await self.link_all([*referrals.values()])
-        for one in saved:
-            await self._configure(self._volumes[one.name].root, one)
+        for saved_volume in saved:
+            await self._configure(self._volumes[saved_volume.name].root, saved_volume)
         return not self._is_partial
 
     async def attach(self, name: str, place: VolumePath) -> bool:
@@ -192,29 +206,33 @@ class SettingsRestore:
             is_referral = volume.state is VolumeState.REFERRAL
             if is_referral and (found := await location_of(self._leader, volume.root)):
                 linked[found.key] = volume
-        taken = {one.name for one in volumes if not one.removed}
-        for one in referrals:
-            contact = Contact(one.cluster, one.addresses, one.is_secured, one.directory)
-            location = Location(contact, one.volume, one.root)
+        taken = {volume.name for volume in volumes if not volume.removed}
+        for referral in referrals:
+            contact = Contact(
+                referral.cluster, referral.addresses, referral.is_secured, referral.directory
+            )
+            location = Location(contact, referral.volume, referral.root)
             existing = linked.get(location.key)
-            taken.add(name := existing.name if existing else _free_name(one.name, taken))
+            taken.add(name := existing.name if existing else _free_name(referral.name, taken))
             try:
                 if existing is None:
-                    async with self._vacated(one.place) as entry:
-                        owner = one.permissions, one.uid, one.gid
+                    async with self._vacated(referral.place) as entry:
+                        owner = referral.permissions, referral.uid, referral.gid
                         await self._call(LinkVolume(name, *entry, *owner, location))
-                elif one.place is not None and not existing.parent:
-                    async with self._vacated(one.place) as entry:
+                elif referral.place is not None and not existing.parent:
+                    async with self._vacated(referral.place) as entry:
                         await self._call(MountVolume(existing.root, *entry))
-                outcome = f"is restored. It leads to the live volume {one.volume} of {contact.name}"
+                outcome = (
+                    f"is restored. It leads to the live volume {referral.volume} of {contact.name}"
+                )
             except TideError as error:
                 if error.code in RETRYABLE:
                     raise
                 self._is_partial = True
                 outcome = (
                     f"is not restored: {error}. Remove the cause, and run `tidefs volume link HOME"
-                    f" {name} --to {shlex.quote(contact.name)} --member-volume {one.volume}"
-                    f" --at {shlex.quote(await self._path(one.place))}`"
+                    f" {name} --to {shlex.quote(contact.name)} --member-volume {referral.volume}"
+                    f" --at {shlex.quote(await self._path(referral.place))}`"
                 )
             echo(on_one_line(f"the referral {name} {outcome}"))
 
@@ -275,10 +293,10 @@ class SettingsRestore:
         for quota in saved.quotas:
             kind = OwnerKind[quota.kind.upper()]
             await call(SetQuota(root, kind, quota.id, quota.bytes_max, quota.inodes_max))
-        for one in saved.schedules:
-            place = VolumePath(saved.name, one.path)
+        for schedule in saved.schedules:
+            place = VolumePath(saved.name, schedule.path)
             with self._if_path_exists("a snapshot schedule is not set", place):
-                await call(SetSchedule(await self._inode(place), one.hourly, one.daily))
+                await call(SetSchedule(await self._inode(place), schedule.hourly, schedule.daily))
 
     @contextmanager
     def _if_path_exists(self, otherwise: str, place: VolumePath) -> Iterator[None]:
@@ -302,4 +320,4 @@ def _free_name(name: str, taken: set[str]) -> str:
     """The mirror of a volume that has moved away has the name of the referral."""
     endings = itertools.chain([""], (f".link-{number}" for number in itertools.count(1)))
     names = (name[: VOLUME_NAME_MAX - len(ending)] + ending for ending in endings)
-    return next(one for one in names if one not in taken)
+    return next(candidate for candidate in names if candidate not in taken)

@@ -54,9 +54,9 @@ def _with_ending(name: str, ending: str) -> str:
 
 async def current(view: View) -> Volume:
     """The volume with its present name, state and settings."""
-    for one in (await living_volumes(view.site)).values():
-        if one.root == view.root:
-            return one
+    for volume in (await living_volumes(view.site)).values():
+        if volume.root == view.root:
+            return volume
     raise Failure(
         Exit.FAILURE,
         f"the volume was removed from {view.site.name}: `tidefs volume unlink` removes a referral"
@@ -150,12 +150,12 @@ class IncomingCopy:
     async def _remove_schedules(self) -> None:
         """Remove the schedules that an aborted switch has set, with their snapshots."""
         site, state = self.target.site, self.state
-        scheduled = [one.inode for one in await all_schedules(site)]
+        scheduled = [schedule.inode for schedule in await all_schedules(site)]
         for directory in await Directories(site, self.target.root).paths(scheduled):
             await site.call(SetSchedule(directory, 0, 0))
         found = await other_snapshots(self.target, [*state.own_in_target, *state.retained])
-        for one in found.values():
-            await remove_snapshot(site, one.inode, os.fsencode(one.name))
+        for snapshot in found.values():
+            await remove_snapshot(site, snapshot.inode, os.fsencode(snapshot.name))
 
 
 async def _evict_predecessor(site: Site, state: State) -> None:
@@ -166,8 +166,8 @@ async def _evict_predecessor(site: Site, state: State) -> None:
 
 async def remove_snapshots(volume: View, own: list[SnapshotId]) -> None:
     """Also works in a retained copy, whose snapshots cannot be listed."""
-    for one in own:
-        await remove_snapshot(volume.site, volume.root, os.fsencode(one.name))
+    for snapshot in own:
+        await remove_snapshot(volume.site, volume.root, os.fsencode(snapshot.name))
 
 
 async def remove_state(states: States, root: int, state: State) -> None:

@@ -89,11 +89,11 @@ async def _same_location(
             " --member-volume, or move that volume with `tidefs volume migrate`",
         )
     location = (await home.call(GetReferral(existing.root))).location
-    for one in (await living_volumes(member)).values():
-        is_named = member_volume in (None, one.name, location.volume)
-        if is_named and (member.cluster, one.root) == location.key:
-            if one.state is VolumeState.MOVED:  # an unfinished move may need the new addresses
-                check_active(member, one)
+    for volume in (await living_volumes(member)).values():
+        is_named = member_volume in (None, volume.name, location.volume)
+        if is_named and (member.cluster, volume.root) == location.key:
+            if volume.state is VolumeState.MOVED:  # an unfinished move may need the new addresses
+                check_active(member, volume)
             return location
     raise Failure(
         Exit.FAILURE,

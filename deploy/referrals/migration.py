@@ -144,7 +144,7 @@ class _Migration:
         own_in_source = await self._clean_up_arrival(volume)
         lines = [f"volume {self._name} is in {self._target.name} already"]
         moves = await switch.moves_of(self._home, self._name)
-        for old in [one.source for one in moves if one.target.key == location.key][-1:]:
+        for old in [move.source for move in moves if move.target.key == location.key][-1:]:
             with _after_commit(f"{old.contact.name} may retain the old copy"):
                 async with _open_cluster(self._home, old.contact) as source:
                     lines += await _release_retained(View(source, old.root), own_in_source)
@@ -163,13 +163,13 @@ class _Migration:
 
 async def _release_retained(old: View, own: list[SnapshotId]) -> list[str]:
     """Remove the migration's snapshots from the retained copy, if it exists, and describe it."""
-    for one in (await living_volumes(old.site)).values():
-        if one.root == old.root and one.state is VolumeState.MOVED:
+    for volume in (await living_volumes(old.site)).values():
+        if volume.root == old.root and volume.state is VolumeState.MOVED:
             await incoming.remove_snapshots(old, own)
             return [
-                f"The old copy is retained as volume {one.name}:"
-                f" `tidefs volume remove {shell_word(old.site.name)} {one.name} --force` frees its"
-                " space"
+                f"The old copy is retained as volume {volume.name}:"
+                f" `tidefs volume remove {shell_word(old.site.name)} {volume.name} --force`"
+                " frees its space"
             ]
     return []
 

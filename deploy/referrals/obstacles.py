@@ -62,8 +62,8 @@ async def check_source(site: Site, volume: Volume) -> None:
         )
     check_active(site, volume)
     others = (await living_volumes(site)).values()
-    inside = await Directories(site, volume.root).paths({one.parent for one in others} - {0})
-    if nested := [one.name for one in others if one.parent in inside]:
+    inside = await Directories(site, volume.root).paths({other.parent for other in others} - {0})
+    if nested := [other.name for other in others if other.parent in inside]:
         raise Failure(
             Exit.FAILURE,
             f"{what} contains other volumes, which would lose their paths: {some(nested)}. Move"
@@ -90,7 +90,7 @@ async def check_name_is_free(target: Site, name: str) -> None:
 async def check_replicas(source: Site, volume: Volume, target: Site) -> None:
     """Failure if the target has too few chunkservers. A lower default is only reported."""
     ours, theirs = await source.call(GetStatus()), await target.call(GetStatus())
-    servers = sum(one.role == CHUNKSERVER for one in theirs.servers)
+    servers = sum(server.role == CHUNKSERVER for server in theirs.servers)
     remedy = f"`tidefs volume set {shell_word(source.name)} {volume.name} --replicas N`"
     if volume.copies > servers:
         raise Failure(
@@ -121,7 +121,9 @@ def exposure_by_path(ancestors: list[str], target: Site) -> str:
 
 async def exposure_by_network(source: Site, target: Contact) -> str:
     """Empty unless a secured volume would be open to the network."""
-    is_open = not target.is_secured and any(one.startswith("tcp:") for one in target.addresses)
+    is_open = not target.is_secured and any(
+        address.startswith("tcp:") for address in target.addresses
+    )
     if not (is_open and await authority_at(source)):
         return ""
     return (
@@ -149,7 +151,7 @@ async def check_left_behind(volume: View, own: list[SnapshotId], overrides: Over
             )
         if hours := await entries_of(site, inode_in(TRASH, volume.root)):
             found.append(
-                f"the deleted files in {some([f'.trash/{shown(one)}' for one in hours])}: purge"
+                f"the deleted files in {some([f'.trash/{shown(hour)}' for hour in hours])}: purge"
                 " them with `tidefs trash empty`, or add --leave-history"
             )
     if not overrides.force and (names := await _limited_accesses(volume)):
@@ -167,7 +169,7 @@ async def _limited_accesses(volume: View) -> list[str]:
     if not await authority_at(site):
         return []
     try:
-        accesses = [one for one in (await site.call(ListAccess())).accesses if one.root]
+        accesses = [access for access in (await site.call(ListAccess())).accesses if access.root]
     except TideError as error:
         if error.code is not Code.WRONG_ROLE:
             raise
@@ -177,35 +179,43 @@ async def _limited_accesses(volume: View) -> list[str]:
             " run the command on a machine with one of its metaservers, and give its cluster"
             " directory with --from; or add --force",
         ) from None
-    inside = await Directories(site, volume.root).paths(one.root for one in accesses)
-    return [one.name for one in accesses if one.root in inside]
+    inside = await Directories(site, volume.root).paths(access.root for access in accesses)
+    return [access.name for access in accesses if access.root in inside]
 
 
 async def other_snapshots(volume: View, own: list[SnapshotId]) -> dict[str, Snapshot]:
     """The snapshots of all directories of a volume, except ``own``, by their path in it."""
-    known = {(volume.root, one.name) for one in own}
-    found = [one for one in await all_snapshots(volume.site) if (one.inode, one.name) not in known]
-    paths = await Directories(volume.site, volume.root).paths(one.inode for one in found)
+    known = {(volume.root, snapshot.name) for snapshot in own}
+    found = [
+        snapshot
+        for snapshot in await all_snapshots(volume.site)
+        if (snapshot.inode, snapshot.name) not in known
+    ]
+    paths = await Directories(volume.site, volume.root).paths(snapshot.inode for snapshot in found)
     return {
-        f"{shown(paths[one.inode])}/.snapshots/{one.name}"[1:]: one
-        for one in found
-        if one.inode in paths
+        f"{shown(paths[snapshot.inode])}/.snapshots/{snapshot.name}"[1:]: snapshot
+        for snapshot in found
+        if snapshot.inode in paths
     }
 
 
 async def in_use(volume: View, found: Blockers) -> Failure:
     """The error for a refused freeze."""
-    inodes = {one.inode for one in found.blockers} - {volume.root}
+    inodes = {blocker.inode for blocker in found.blockers} - {volume.root}
     paths = await Directories(volume.site, volume.root).names_of(inodes)
     names = {inode: shown(some_paths[0][1:]) for inode, some_paths in paths.items()}
     names[volume.root] = "its top directory"
     lines = ["the volume is in use: stop these programs and mounts, or add --force"]
-    for one in found.blockers:
-        name = names.get(one.inode, f"the unnamed inode {one.inode}")
+    for blocker in found.blockers:
+        name = names.get(blocker.inode, f"the unnamed inode {blocker.inode}")
         lines.append(
-            on_one_line(f"{name} {_USES[one.use]}: client process {one.pid} on {one.host}")
+            on_one_line(
+                f"{name} {_USES[blocker.use]}: client process {blocker.pid} on {blocker.host}"
+            )
         )
     if more := found.count - len(found.blockers):
         lines.append(f"and {more:,} more")
-    lines += dict.fromkeys(_REMEDIES[one.use] for one in found.blockers if one.use in _REMEDIES)
+    lines += dict.fromkeys(
+        _REMEDIES[blocker.use] for blocker in found.blockers if blocker.use in _REMEDIES
+    )
     return Failure(Exit.BUSY, "\n  ".join(lines))

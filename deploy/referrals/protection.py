@@ -64,7 +64,7 @@ def remedy(target: Site, name: str, marks: list[bytes]) -> list[str]:
     if not marks:
         return []
     cluster = shell_word(target.name)
-    commands = " and ".join(_COMMANDS[one].format(cluster=cluster) for one in marks)
+    commands = " and ".join(_COMMANDS[xattr].format(cluster=cluster) for xattr in marks)
     if not target.has_roles:
         return [f"Run {commands}. {target.name} lacks cluster version 6, so it gives no warning"]
     return [

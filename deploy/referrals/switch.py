@@ -65,7 +65,7 @@ async def check_links(home: Site, copy: IncomingCopy) -> None:
 
 async def moves_of(home: Site, name: str) -> list[Move]:
     """The moves of a volume that the home cluster remembers, the oldest first."""
-    return [one for one in (await home.call(referrals.ListMoves())).moves if one.name == name]
+    return [move for move in (await home.call(referrals.ListMoves())).moves if move.name == name]
 
 
 async def wait_for_earlier(home: Site, name: str) -> None:
@@ -90,7 +90,14 @@ async def wait_thawed(volume: View) -> bool:
 
 async def _unfinished(home: Site, name: str, move: bytes) -> Move | None:
     found = await moves_of(home, name)
-    return next((one for one in found if one.id == move and one.progress.phase not in _ENDED), None)
+    return next(
+        (
+            candidate
+            for candidate in found
+            if candidate.id == move and candidate.progress.phase not in _ENDED
+        ),
+        None,
+    )
 
 
 async def _wait_ended(home: Site, name: str, move: bytes) -> None:
@@ -213,7 +220,7 @@ class Switch:
             if not found.count:
                 return
             self._pause.deadline = math.inf
-            if not left or any(one.use not in _BRIEF_USES for one in found.blockers):
+            if not left or any(blocker.use not in _BRIEF_USES for blocker in found.blockers):
                 raise await obstacles.in_use(source, found)
             echo(f"volume {self._name}: files are in use; trying again")
             await trio.sleep(FREEZE_INTERVAL_S)

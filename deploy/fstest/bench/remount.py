@@ -46,7 +46,7 @@ def _watched(directory: Path) -> Iterator[Callable[[], bool]]:
     with open(descriptor, "rb", buffering=0) as events:
 
         def was_unmounted() -> bool:
-            return any(one[1] & _IN_UNMOUNT for one in _EVENT.iter_unpack(events.read() or b""))
+            return any(event[1] & _IN_UNMOUNT for event in _EVENT.iter_unpack(events.read() or b""))
 
         _checked(libc.inotify_add_watch(descriptor, os.fsencode(directory), _IN_DELETE_SELF))
         yield was_unmounted
@@ -78,6 +78,6 @@ def _run(command: str) -> None:
             message = f"the remount command did not exit within {REMOUNT_TIMEOUT_S} s"
             raise Failure(Exit.FAILURE, f"{message}: it must mount in the background") from None
         output.seek(0)
-        said = on_one_line(output.read().decode(errors="replace").strip()) or "no output"
+        printed = on_one_line(output.read().decode(errors="replace").strip()) or "no output"
     if code != 0:
-        raise Failure(Exit.FAILURE, f"the remount command failed with exit code {code}: {said}")
+        raise Failure(Exit.FAILURE, f"the remount command failed with exit code {code}: {printed}")

@@ -66,8 +66,13 @@ def as_json(places: Sequence[BenchDirectory], rows: Sequence[Row], rounds: int) 
         "version": __version__,
         "rounds": rounds,
         "paths": [
-            {"path": str(one.path), "label": one.label, "type": one.type, "remounted": remounted}
-            for one, remounted in zip(places, _remounted(places), strict=True)
+            {
+                "path": str(place.path),
+                "label": place.label,
+                "type": place.type,
+                "remounted": remounted,
+            }
+            for place, remounted in zip(places, _remounted(places), strict=True)
         ],
         "rows": [
             {
@@ -85,7 +90,11 @@ def as_json(places: Sequence[BenchDirectory], rows: Sequence[Row], rounds: int) 
 def _remounted(places: Sequence[BenchDirectory]) -> list[bool]:
     """For each place, whether it was remounted before any read."""
     return [
-        any(one.caches is CacheState.REMOUNTED for row in place.samples.values() for one in row)
+        any(
+            sample.caches is CacheState.REMOUNTED
+            for row in place.samples.values()
+            for sample in row
+        )
         for place in places
     ]
 
@@ -97,7 +106,9 @@ def as_text(places: Sequence[BenchDirectory], rows: Sequence[Row], rounds: int) 
     cells = [["row", "unit", "caches", *labels, *["ratio"] * compares]]
     for row in rows:
         states = dict.fromkeys(figure.caches for figure in row.figures if figure.caches)
-        values = [_number(one.value) + ("*" if one.time_limited else " ") for one in row.figures]
+        values = [
+            _number(figure.value) + ("*" if figure.time_limited else " ") for figure in row.figures
+        ]
         ratio = [_number(row.ratio)] * compares
         cells.append([row.name, row.unit, " / ".join(states), *values, *ratio])
     if compares:
@@ -121,11 +132,11 @@ def _notes(places: Sequence[BenchDirectory], rows: Sequence[Row], rounds: int) -
             " directory has no ratio."
         )
         if sum(remounted := _remounted(places)) == 1:
-            one, other = places if remounted[0] else places[::-1]
+            with_remount, other = places if remounted[0] else places[::-1]
             option = "--compare-remount" if remounted[0] else "--remount"
             notes.append(
-                f"Only {one.label} was remounted, so only its first reads begin with a new client."
-                f" For a fair comparison, remount {other.label} too, with {option}."
+                f"Only {with_remount.label} was remounted, so only its first reads begin with a"
+                f" new client. For a fair comparison, remount {other.label} too, with {option}."
             )
     figures = [figure for row in rows for figure in row.figures]
     if any(figure.time_limited for figure in figures):

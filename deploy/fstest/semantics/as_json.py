@@ -72,9 +72,13 @@ def run_of(result: dict[str, Any]) -> Run:
     outcome = (result["forbidden"] or list(result["observed"]))[-1]
     messages = result["messages"] and [
         Message(
-            NAMES.index(one["mount"]), one["at_us"], one["kind"], one["name"], one["about"] or ""
+            NAMES.index(message["mount"]),
+            message["at_us"],
+            message["kind"],
+            message["name"],
+            message["about"] or "",
         )
-        for one in result["messages"]
+        for message in result["messages"]
     ]
     return Run(outcome, {}, [_event(step) for step in result["steps"]], messages=messages)
 

@@ -46,7 +46,9 @@ class Claims:
             raise MistakeError(f'"{name}" already names an outcome; choose another name')
         lists = [*map(self._values, _alternatives(alternatives))]
         failures = tuple(values for values in lists if any(map(is_error, values)))
-        example, *others = [self._seen(one) for one in lists if one not in failures] or [_NEVER]
+        example, *others = [self._seen(values) for values in lists if values not in failures] or [
+            _NEVER
+        ]
         self._add(Outcome(name, description or name, example, tuple(others), failures))
 
     def expect(self, at: int, text: str) -> None:
@@ -88,20 +90,24 @@ class Claims:
         """The test. Where it expects FAILED, it also allows the errors that other lines name."""
         failures = {outcome.name for outcome in self._test.outcomes if outcome.failures}
         guarantees = {
-            mode: one._replace(allowed=one.allowed | failures) if FAILED in one.allowed else one
-            for mode, one in self._test.guarantees.items()
+            mode: guarantee._replace(allowed=guarantee.allowed | failures)
+            if FAILED in guarantee.allowed
+            else guarantee
+            for mode, guarantee in self._test.guarantees.items()
         }
         return self._test._replace(guarantees=guarantees)
 
     def _listed(self, names: frozenset[str]) -> str:
-        return " or ".join(one.name for one in self._test.outcomes if one.name in names)
+        return " or ".join(outcome.name for outcome in self._test.outcomes if outcome.name in names)
 
     def _add(self, outcome: Outcome) -> None:
         self._test = self._test._replace(outcomes=(*self._test.outcomes, outcome))
 
     def _named(self, name: str) -> str:
         names = (outcome.name for outcome in self._test.outcomes)
-        return next((one for one in names if unquoted(one).lower() == name.lower()), "")
+        return next(
+            (candidate for candidate in names if unquoted(candidate).lower() == name.lower()), ""
+        )
 
     def _outcome_name(self, text: str) -> str:
         """The outcome with this name or these values, which is listed from now on."""

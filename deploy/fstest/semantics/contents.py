@@ -73,7 +73,7 @@ def original_of(name: str) -> str:
 def listed(names: list[str]) -> str:
     """The names in a directory. A conflict copy of ``x`` is ``x.conflict``, because its real name
     has a host and a date. Names with a leading dot are the temporary files of other steps."""
-    shown = (f"{original}.conflict" if (original := original_of(one)) else one for one in names)
+    shown = (f"{original}.conflict" if (original := original_of(name)) else name for name in names)
     return " ".join(sorted(name for name in shown if not name.startswith("."))) or NOTHING
 
 

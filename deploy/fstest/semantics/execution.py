@@ -50,7 +50,7 @@ class Execution:
         self._kills_often = kills_often
         self._is_verbose = is_verbose
         self._line = StatusLine()
-        self._kills = kills_often or (wanted.may_kill and any(one.kills for one in wanted.tests))
+        self._kills = kills_often or (wanted.may_kill and any(test.kills for test in wanted.tests))
         self._crashes = any(test.uses(*RESTARTING) for test in wanted.tests)
         self._overlap = not (self._kills or self._crashes or wanted.paths)
         self._shape = TEMPORARY if self._kills else EMBEDDED  # only a failover needs several

@@ -63,7 +63,9 @@ def _origins(test: Litmus, value: str) -> Iterator[str]:
     """Where each word of a value comes from, if only one place has it."""
     vocabulary = Vocabulary(test.files, (step.action for step in test.steps))
     for word in sorted({part for whole in words_of(value) for part in vocabulary.parts(whole)}):
-        origins = {"the initial contents" for one in test.files if one.blocks and one.word == word}
+        origins = {
+            "the initial contents" for file in test.files if file.blocks and file.word == word
+        }
         for step in test.steps:
             if step.action.method in WRITING and step.action.arguments[1] == word:
                 origins.add(f"line {step.line}")
@@ -73,8 +75,10 @@ def _origins(test: Litmus, value: str) -> Iterator[str]:
 
 def _is_local(run: Run, step: Step | ServerRead) -> bool:
     """Whether the step has certainly sent no request."""
-    event = next((one for one in run.events if one.line == step.line), None)
+    event = next((event for event in run.events if event.line == step.line), None)
     if event is None or run.messages is None:
         return False
-    requests = (one for one in run.messages if (one.who, one.kind) == (event.who, REQUEST))
-    return not any(event.began_us <= one.at_us <= event.ended_us for one in requests)
+    requests = (
+        message for message in run.messages if (message.who, message.kind) == (event.who, REQUEST)
+    )
+    return not any(event.began_us <= request.at_us <= event.ended_us for request in requests)

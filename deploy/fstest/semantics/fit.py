@@ -49,7 +49,7 @@ def fit_of(results: Sequence[Result]) -> Fit:
         if (test.permutes or test.name) in BEYOND_SEMANTICS:
             continue
         no_evidence = _NO_EVIDENCE | {run.outcome for run in result.runs if run.trouble}
-        for outcome in (one for one in result.counts if one not in no_evidence):
+        for outcome in (outcome for outcome in result.counts if outcome not in no_evidence):
             decided.add(test.name)
             for mode, name in SEMANTICS.items():
                 if outcome in result._replace(judge=mode).forbidden:

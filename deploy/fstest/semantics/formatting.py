@@ -14,7 +14,9 @@ _MS, _S = 1_000, 1_000_000
 
 def printable(text: str) -> str:
     """Text with escapes for the characters that a terminal would obey, or that XML excludes."""
-    return "".join(one if one.isprintable() else ascii(one)[1:-1] for one in text)
+    return "".join(
+        character if character.isprintable() else ascii(character)[1:-1] for character in text
+    )
 
 
 def escaped(text: str) -> str:
@@ -59,7 +61,7 @@ def observed(result: Result, times: str = "x") -> str:
 def allowed_outcomes(result: Result) -> list[str]:
     """The allowed outcomes, in the order of the test."""
     allowed = result.guarantee.allowed
-    listed = [one.name for one in result.test.outcomes if one.name in allowed]
+    listed = [outcome.name for outcome in result.test.outcomes if outcome.name in allowed]
     return listed + sorted(allowed.difference(listed))
 
 

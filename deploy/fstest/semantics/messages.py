@@ -35,15 +35,20 @@ def messages_of(
     recorded = [read_since(Path(directory), prepared_s) for directory in directories]
     if not recorded or not all(recorded):
         return None
-    named = sorted((one for events in recorded for one in events if one.kind == NAMED), key=_time)
-    names = {one.inode: str(one.details["name"]) for one in reversed(named)}
-    names |= {int(one.details["parent"]): DIRECTORY for one in named}
+    named = sorted(
+        (event for events in recorded for event in events if event.kind == NAMED), key=_time
+    )
+    names = {event.inode: str(event.details["name"]) for event in reversed(named)}
+    names |= {int(event.details["parent"]): DIRECTORY for event in named}
     found = (
         message
         for who, events in enumerate(recorded)
         for message in _messages(who, events, names, int(began_s * 1e9))
     )
-    return sorted((one for one in found if _belongs(one, steps)), key=lambda one: one.at_us)
+    return sorted(
+        (message for message in found if _belongs(message, steps)),
+        key=lambda message: message.at_us,
+    )
 
 
 def _belongs(message: Message, steps: Sequence[model.Event]) -> bool:
@@ -64,12 +69,14 @@ def _messages(
     who: int, events: Sequence[Event], names: Mapping[int, str], began_ns: int
 ) -> Iterator[Message]:
     """A recall of several inodes is one message, but has an event for each."""
-    relevant = (one for one in events if one.kind == REQUEST_SENT or one.kind in _OF_RECALLS)
-    for (kind, details), group in groupby(relevant, key=lambda one: (one.kind, one.details)):
+    relevant = (
+        event for event in events if event.kind == REQUEST_SENT or event.kind in _OF_RECALLS
+    )
+    for (kind, details), group in groupby(relevant, key=lambda event: (event.kind, event.details)):
         alike = list(group)
-        times_us = [(one.at_ns - began_ns) // 1000 for one in alike]
+        times_us = [(event.at_ns - began_ns) // 1000 for event in alike]
         if kind in _OF_RECALLS:
-            about = sorted({names[one.inode] for one in alike if one.inode in names})
+            about = sorted({names[event.inode] for event in alike if event.inode in names})
             yield Message(who, times_us[0], *_OF_RECALLS[kind], ", ".join(about))
         elif (name := str(details["name"])) not in BACKGROUND:
             yield from (Message(who, at_us, REQUEST, name) for at_us in times_us)

@@ -100,7 +100,10 @@ class Litmus(NamedTuple):
     def steps(self) -> list[Step]:
         """The steps of the mounts, with those of the setup and of races."""
         groups = (part.steps if isinstance(part, Race) else [part] for part in self.program)
-        return [*self.before, *(one for group in groups for one in group if isinstance(one, Step))]
+        return [
+            *self.before,
+            *(step for group in groups for step in group if isinstance(step, Step)),
+        ]
 
     @property
     def has_faults(self) -> bool:
@@ -126,12 +129,12 @@ class Litmus(NamedTuple):
     def unmeasured(self) -> "Litmus":
         """The test without the step that measures staleness."""
         return self._replace(
-            program=tuple(one for one in self.program if not isinstance(one, Until))
+            program=tuple(part for part in self.program if not isinstance(part, Until))
         )
 
     def description(self, outcome: str) -> str:
         """The outcome as a sentence."""
-        found = (one.description for one in self.outcomes if one.name == outcome)
+        found = (candidate.description for candidate in self.outcomes if candidate.name == outcome)
         return next(found, _DESCRIPTIONS.get(outcome, f"the steps see {outcome}"))
 
 
@@ -189,9 +192,11 @@ class Run(NamedTuple):
         for name, seen in self.seen.items():
             if is_trouble(seen):
                 calls = (
-                    one.description if one.who is None else f"{NAMES[one.who]} {one.description}"
-                    for one in self.events
-                    if one.seen == seen
+                    event.description
+                    if event.who is None
+                    else f"{NAMES[event.who]} {event.description}"
+                    for event in self.events
+                    if event.seen == seen
                 )
                 return f"{next(calls, name)}: {seen}"
         return ""
@@ -242,7 +247,7 @@ class Result(NamedTuple):
         """How often each outcome occurred, in the order of the test."""
         seen = Counter(run.outcome for run in self.runs)
         unlisted = sorted(seen.keys() - _DESCRIPTIONS.keys())
-        order = [*(one.name for one in self.test.outcomes), *unlisted, *_DESCRIPTIONS]
+        order = [*(outcome.name for outcome in self.test.outcomes), *unlisted, *_DESCRIPTIONS]
         return {name: seen[name] for name in order if seen[name]}
 
     @property
@@ -328,7 +333,7 @@ def outcome_of(test: Litmus, seen: Seen) -> str:
         if test.classify is not None:
             if test.classify(seen) == outcome.name:
                 return outcome.name
-        elif any(_has(seen, one) for one in (outcome.example, *outcome.others)):
+        elif any(_has(seen, example) for example in (outcome.example, *outcome.others)):
             return outcome.name
     values = ", ".join(seen.get(name, "") for name in test.observed) or DONE
     is_taken = any(outcome.name == values for outcome in test.outcomes)

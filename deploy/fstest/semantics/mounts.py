@@ -128,7 +128,9 @@ class Fleet:
         finally:
             with trio.CancelScope(shield=True):
                 if self._equipment.is_temporary:
-                    await together(one.kill for one in everyone if isinstance(one, UnmountedClient))
+                    await together(
+                        client.kill for client in everyone if isinstance(client, UnmountedClient)
+                    )
                 else:
                     await _end(everyone, echo)  # first, so that the removal recalls no leases
                     await _remove(target, self._server.root, directory, echo)

@@ -94,11 +94,11 @@ class Heading(NamedTuple):
 
 def page(heading: Heading, results: Sequence[Result]) -> str:
     """Render the page. The experiments and the modes of the lesson come first."""
-    modes = _ordered((one.mode for one in results), SEMANTICS)
+    modes = _ordered((result.mode for result in results), SEMANTICS)
     rows: dict[str, dict[str, Result]] = {
-        name: {} for name in _ordered((one.test.name for one in results), _TOPICS)
+        name: {} for name in _ordered((result.test.name for result in results), _TOPICS)
     }
-    for result in sorted(results, key=lambda one: modes.index(one.mode)):
+    for result in sorted(results, key=lambda result: modes.index(result.mode)):
         rows[result.test.name][result.mode] = result
     compared = [mode for mode in modes if mode in SEMANTICS]
     lesson = {
@@ -147,7 +147,7 @@ def _front(title: str, heading: Heading, results: Sequence[Result]) -> Iterator[
 
 
 def _conclusion(results: Sequence[Result]) -> str:
-    verdicts = Counter(verdict(one) for one in results if not one.skipped)
+    verdicts = Counter(verdict(result) for result in results if not result.skipped)
     done = f"{verdicts.total()} experiment{'' if verdicts.total() == 1 else 's'}"
     decisive = [result for result in results if result.forbidden] or results
     is_own = all(result.test.is_own for result in decisive)
@@ -199,7 +199,7 @@ def _comparison(lesson: Mapping[Topic, _Row], modes: Sequence[str]) -> Iterator[
         f"</th>{''.join(_brief_cell(topic, row[mode], row) for mode in modes)}"
         for topic, row in lesson.items()
     ]
-    heads = (f"{_mode(one)}<small>{RULES[one]}</small>" for one in modes)
+    heads = (f"{_mode(mode)}<small>{RULES[mode]}</small>" for mode in modes)
     yield _table("comparison", [f"Experiment<small>{SETTING}</small>", *heads], rows)
     yield f"<p><small><mark>*</mark> {DIFFERS}. Each experiment links to its diagrams.</small></p>"
 
@@ -222,7 +222,9 @@ def _marked(text: str, result: Result, row: _Row) -> str:
 
 
 def _overview(rows: Iterable[_Row], modes: Sequence[str]) -> Iterator[str]:
-    meanings = (f"<dt>{_mode(one)}</dt><dd>{MEANING[one]}</dd>" for one in modes if one in MEANING)
+    meanings = (
+        f"<dt>{_mode(mode)}</dt><dd>{MEANING[mode]}</dd>" for mode in modes if mode in MEANING
+    )
     yield f"<dl>{''.join(meanings)}</dl>"
     lines = []
     for row in rows:

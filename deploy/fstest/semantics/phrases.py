@@ -132,10 +132,10 @@ def _hint(verb: str, phrases: Iterable[str]) -> str:
     meant = [
         known
         for known in verbs.values()
-        if any(_fits(one, verb) for one in (known, *_SYNONYMS.get(known, "").split()))
+        if any(_fits(synonym, verb) for synonym in (known, *_SYNONYMS.get(known, "").split()))
     ] or get_close_matches(verb, {*verbs.values()}, 1, _TYPING_ERROR_SIMILARITY)
     if meant:
-        return "write " + " or ".join(f'"{one}"' for one in verbs if verbs[one] in meant)
+        return "write " + " or ".join(f'"{known}"' for known in verbs if verbs[known] in meant)
     return f"begin with one of {', '.join(dict.fromkeys(verbs.values()))}"
 
 

@@ -48,10 +48,10 @@ async def _empty(leader: RequestSender, directories: list[int]) -> None:
             else:
                 removals.append(Unlink(directory, name))
 
-    await run_all([partial(read, one) for one in directories])
+    await run_all([partial(read, directory) for directory in directories])
     if below:
         await _empty(leader, below)
-    await run_all([partial(leader.call, one) for one in removals])
+    await run_all([partial(leader.call, removal) for removal in removals])
 
 
 async def _find(leader: RequestSender, parent: int, name: bytes) -> int | None:

@@ -396,7 +396,9 @@ class Runner:
         blocked_s = BLOCKED_WITH_FAULTS_S if test.has_faults or self._faults else BLOCKED_S
         return Stage(
             lanes=self._lanes[: test.mounts],
-            actors=[Actor(who, one, directory, test.files) for who, one in enumerate(machines)],
+            actors=[
+                Actor(who, machine, directory, test.files) for who, machine in enumerate(machines)
+            ],
             server=Actor(0, Machine(self._server), directory, test.files),
             metered=[] if self._is_foreign else [machine.calls for machine in machines],
             faults=self._faults,
@@ -404,7 +406,9 @@ class Runner:
             directory=directory,
             prepared_s=now_s(),
             recorders=tuple(
-                one.link.recorder for one in machines if one.link and one.link.recorder
+                machine.link.recorder
+                for machine in machines
+                if machine.link and machine.link.recorder
             ),
             blocked_s=blocked_s if test.is_own or self._is_foreign else None,
             durations=self._durations,

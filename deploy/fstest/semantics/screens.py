@@ -152,7 +152,7 @@ def _table(rows: Sequence[Sequence[str]]) -> Iterator[str]:
     be copied into a file. A value is folded only if the first column would get too narrow."""
     columns = [*zip(*rows, strict=True)]
     widths = [max(map(len, column)) for column in columns]
-    longest = [max(len(one) for cell in column for one in values_in(cell)) for column in columns]
+    longest = [max(len(text) for cell in column for text in values_in(cell)) for column in columns]
     narrowest = [max(len(head), _NARROW) for head in rows[0]]
     whole = [_STEPS_NARROW, *map(max, longest[1:], narrowest[1:])]
     while sum(widths) + len(_GAP) * (len(widths) - 1) > WIDTH:
@@ -185,7 +185,9 @@ def _remarks(results: Iterable[Result]) -> Iterator[str]:
 
 def _confirmation(results: Sequence[Result]) -> Iterator[str]:
     judged = [result for result in results if result.is_judged]
-    if judged and not any(one.forbidden or one.undecided or one.skipped for one in judged):
+    if judged and not any(
+        result.forbidden or result.undecided or result.skipped for result in judged
+    ):
         yield "every expectation is met"
 
 

@@ -66,7 +66,8 @@ class Selection(NamedTuple):
     def in_order(self, results: Sequence[Result]) -> list[Result]:
         """Sort results by test, and then by mode."""
         return sorted(
-            results, key=lambda one: (self.tests.index(one.test), self.modes.index(one.mode))
+            results,
+            key=lambda result: (self.tests.index(result.test), self.modes.index(result.mode)),
         )
 
     def obstacle(self, test: Litmus) -> str:
@@ -101,7 +102,9 @@ def read_experiment(path: Path) -> Litmus:
             data = file.read(FILE_MAX_BYTES + 1)
         if len(data) > FILE_MAX_BYTES:
             raise OSError(f"larger than {FILE_MAX_BYTES // KIB} KiB")
-        return parse("".join(one if one.isprintable() else "?" for one in path.stem), data)
+        return parse(
+            "".join(character if character.isprintable() else "?" for character in path.stem), data
+        )
     except OSError as error:
         raise Failure(
             Exit.USAGE,

@@ -53,10 +53,12 @@ def _on_line(at: int) -> Iterator[None]:
 def _cleaned(line: str) -> str:
     """Remove the comment, and what editors add: invisible marks, other spaces and apostrophes."""
     line = unicodedata.normalize("NFC", line).replace("\N{RIGHT SINGLE QUOTATION MARK}", "'")
-    line = " ".join("".join(one for one in line if unicodedata.category(one) != "Cf").split())
+    line = " ".join(
+        "".join(character for character in line if unicodedata.category(character) != "Cf").split()
+    )
     if not re.match("question|source", line, re.I):
         line = line.partition("#")[0].strip()
-    if any(unicodedata.category(one) == "Cc" for one in line):
+    if any(unicodedata.category(character) == "Cc" for character in line):
         raise MistakeError("there is a control character; save the file as plain text in UTF-8")
     if "\N{REPLACEMENT CHARACTER}" in line:
         raise MistakeError("a character is not valid in UTF-8; save the file in that encoding")
@@ -120,7 +122,7 @@ class _Reader:
         if self._files.setdefault(file.name, file) is not file:
             raise MistakeError(f"file {file.name} is described twice; remove one line")
         for other in self._files.values():
-            outer, inner = sorted((file, other), key=lambda one: len(one.name))
+            outer, inner = sorted((file, other), key=lambda declared: len(declared.name))
             if inner.name.startswith(f"{outer.name}/"):
                 raise MistakeError(
                     f"{inner.name} makes {outer.name} a directory with a file; remove one line"
@@ -159,7 +161,9 @@ class _Reader:
         step: Step | Until = Step(who, action, f"line {self._at}" if sees else "", self._at)
         if wanted:
             earlier = [*self._steps.values()][len(self._before) :]
-            if not sees or all(isinstance(one, ServerRead) or one.who == who for one in earlier):
+            if not sees or all(
+                isinstance(previous, ServerRead) or previous.who == who for previous in earlier
+            ):
                 raise MistakeError(
                     '"until" has nothing to wait for; use it with a step that sees something, after'
                     " a step of another mount"

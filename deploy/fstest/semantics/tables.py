@@ -53,7 +53,9 @@ def summary(results: Sequence[Result]) -> Iterator[str]:
     yield ""
     for result in wrong:
         yield from textwrap.wrap(f"FORBIDDEN: {complaint(result)}", WIDTH)
-    undecided = [one for one in results if verdict(one) in (BLOCKED, UNSUPPORTED, NOT_EXERCISED)]
+    undecided = [
+        result for result in results if verdict(result) in (BLOCKED, UNSUPPORTED, NOT_EXERCISED)
+    ]
     for result in undecided:
         yield printable(f"{verdict(result).upper()}: {result.mode}, {result.test.name}")
     verdicts = {verdict(result) for result in results if not result.skipped}
@@ -127,7 +129,9 @@ def overview(results: Sequence[Result]) -> Iterator[str]:
         yield ""
         yield "modes: " + ", ".join(f"{short} = {mode}" for mode, short in headings.items())
     yield from _LEGEND
-    if used := [f"{one:2} {kind}" for kind, one in _OTHER_SIGNS.items() if one in signs.values()]:
+    if used := [
+        f"{sign:2} {kind}" for kind, sign in _OTHER_SIGNS.items() if sign in signs.values()
+    ]:
         yield "   ".join(used)
 
 
@@ -159,4 +163,8 @@ def is_weaker(result: Result) -> bool:
 def _strong_outcomes(test: Litmus) -> frozenset[str]:
     """The outcomes that mode ``strict`` allows; for an offline test, that of a local disk."""
     strict = test.guarantees.get(STRICT)
-    return frozenset(one.name for one in test.outcomes[:1]) if strict is None else strict.allowed
+    return (
+        frozenset(outcome.name for outcome in test.outcomes[:1])
+        if strict is None
+        else strict.allowed
+    )

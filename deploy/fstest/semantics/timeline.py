@@ -36,7 +36,8 @@ CALLBACK = "callback break"
 SERVERS = "servers"
 TOGETHER = "at the same time"
 _LEAVES = {
-    one.description for one in (disconnects(), disconnects(weak=True), is_cut_off(), goes_down())
+    action.description
+    for action in (disconnects(), disconnects(weak=True), is_cut_off(), goes_down())
 }
 _RETURNS = {reconnects().description, restarts().description}
 
@@ -128,7 +129,7 @@ class _Labelled(NamedTuple):
 def lay_out(run: Run, mounts: int, mode: str = "") -> Timeline:
     """Lay out the diagram of a run with the given number of mounts."""
     lanes = _lanes(mounts)
-    labelled = [_Labelled(one, _label(one, count, mode)) for one, count in _merged(run)]
+    labelled = [_Labelled(message, _label(message, count, mode)) for message, count in _merged(run)]
     rows, ys = _rows(run.events, labelled)
     names = [Line(NAMES[who], x) for who, x in enumerate(lanes.xs)]
     bars, marks = [], []
@@ -146,7 +147,7 @@ def lay_out(run: Run, mounts: int, mode: str = "") -> Timeline:
         height=height,
         lines=(*names, Line(SERVERS, lanes.servers_x)),
         bars=tuple(bars),
-        arrows=tuple(_arrow(one, y, lanes) for one, y in zip(labelled, ys, strict=True)),
+        arrows=tuple(_arrow(arrow, y, lanes) for arrow, y in zip(labelled, ys, strict=True)),
         marks=tuple(marks),
         absences=tuple(_absences(run.events, rows, lanes, height)),
         bands=_bands(run.events, rows),
@@ -170,13 +171,15 @@ def _merged(run: Run) -> Iterator[tuple[Message, int]]:
     def timeless(message: Message) -> Message:
         return message._replace(at_us=0)
 
-    edges_us = sorted(at_us for one in run.events for at_us in (one.began_us, one.ended_us))
-    for _, group in groupby(run.messages or (), lambda one: bisect_right(edges_us, one.at_us)):
+    edges_us = sorted(at_us for event in run.events for at_us in (event.began_us, event.ended_us))
+    for _, group in groupby(
+        run.messages or (), lambda message: bisect_right(edges_us, message.at_us)
+    ):
         messages = list(group)
-        counts = [(one, len([*equal])) for one, equal in groupby(messages, timeless)]
+        counts = [(message, len([*equal])) for message, equal in groupby(messages, timeless)]
         if len(counts) > ARROWS_MAX:
             counts = [*Counter(map(timeless, messages)).items()]
-        yield from ((one._replace(at_us=messages[0].at_us), count) for one, count in counts)
+        yield from ((message._replace(at_us=messages[0].at_us), count) for message, count in counts)
 
 
 def _label(message: Message, count: int, mode: str) -> tuple[str, ...]:
@@ -205,7 +208,7 @@ def _rows(
 ) -> tuple[list[tuple[int, int]], list[int]]:
     """The top and bottom of each event, and the height of each message, in the order of time, with
     space for the labels."""
-    moments = [(one.message.at_us, _MESSAGE, index) for index, one in enumerate(labelled)]
+    moments = [(arrow.message.at_us, _MESSAGE, index) for index, arrow in enumerate(labelled)]
     for index, event in enumerate(events):
         ended_us = max(event.ended_us, event.began_us + 1)
         moments += (event.began_us, _START, index), (ended_us, _END, index)

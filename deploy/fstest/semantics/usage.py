@@ -45,7 +45,7 @@ class Usage:
         }
         # The rename of a directory gives its files other paths, but no other names.
         self._names = {TOP, *(name for path in paths for name in path.split("/"))}
-        self._aliases = {str(one.arguments[2]) for one in actions if one.method == "open"}
+        self._aliases = {str(action.arguments[2]) for action in actions if action.method == "open"}
         self._open: list[dict[str, str]] = [{} for _ in NAMES]
         self._mapped: list[set[str]] = [set() for _ in NAMES]
         self._down: set[int] = set()
@@ -54,7 +54,9 @@ class Usage:
     def check(self, step: Step | ServerRead | Until) -> None:
         """Take the next step. MistakeError."""
         action = step.action
-        name = next((one for one in action.arguments[:1] if isinstance(one, str)), "")
+        name = next(
+            (argument for argument in action.arguments[:1] if isinstance(argument, str)), ""
+        )
         is_alias = name in self._aliases and action.method in (*_OPENED_FOR, *_OF_MAPPINGS)
         is_known = is_alias or name.rpartition("/")[2] in self._names
         if name and not is_known and action.method != "look_up":

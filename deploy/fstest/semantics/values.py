@@ -28,8 +28,12 @@ class Vocabulary:
     def __init__(self, files: Iterable[File], actions: Iterable[Action]) -> None:
         files, actions = [*files], [*actions]
         self._words = {file.word for file in files if not file.is_directory}
-        self._words |= {str(one.arguments[1]) for one in actions if one.method in _OVERWRITING}
-        self._appended = {str(one.arguments[1]) for one in actions if one.method == "append_word"}
+        self._words |= {
+            str(action.arguments[1]) for action in actions if action.method in _OVERWRITING
+        }
+        self._appended = {
+            str(action.arguments[1]) for action in actions if action.method == "append_word"
+        }
         self._only_appended = self._appended - {word.lower() for word in self._words}
         self._words |= self._appended
         self._names: set[str] = set()

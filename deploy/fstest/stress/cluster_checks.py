@@ -50,7 +50,7 @@ class ClusterChecks:
             report = await self._run_fsck(options)
         except TideError as error:
             return Check(CLUSTER, FSCK_IS_CLEAN, Verdict.UNKNOWN, 0, str(error))
-        wrong = [one for one in report.findings if not _is_expected(one, damaged)]
+        wrong = [finding for finding in report.findings if not _is_expected(finding, damaged)]
         return self._judged(FSCK_IS_CLEAN, report, wrong, [])
 
     async def fsck_of_shared(self, directory: str) -> Check | None:
@@ -62,7 +62,7 @@ class ClusterChecks:
             if error.code is Code.WRONG_ROLE:
                 return None
             return Check(CLUSTER, METADATA_IS_CLEAN, Verdict.UNKNOWN, 0, failure_of(error).message)
-        own = [one for one in report.findings if f"/{directory}/" in one.thing]
+        own = [finding for finding in report.findings if f"/{directory}/" in finding.thing]
         return self._judged(METADATA_IS_CLEAN, report, own, report.findings)
 
     async def _run_fsck(self, options: Options) -> Report:
@@ -77,12 +77,12 @@ class ClusterChecks:
     ) -> Check:
         count = report.records + report.chunks
         if wrong:
-            detail = self._summary([one.sentence() for one in wrong])
+            detail = self._summary([finding.sentence() for finding in wrong])
             return Check(CLUSTER, guarantee, Verdict.VIOLATED, count, detail)
         if doubtful:
-            detail = f"{ELSEWHERE}\n{self._summary([one.sentence() for one in doubtful])}"
+            detail = f"{ELSEWHERE}\n{self._summary([finding.sentence() for finding in doubtful])}"
             return Check(CLUSTER, guarantee, Verdict.UNKNOWN, count, detail)
-        if skipped := [f"not checked: {one.sentence()}" for one in report.skipped]:
+        if skipped := [f"not checked: {omission.sentence()}" for omission in report.skipped]:
             return Check(CLUSTER, guarantee, Verdict.UNKNOWN, count, self._summary(skipped))
         return Check(CLUSTER, guarantee, Verdict.PASSED, count)
 

@@ -64,4 +64,6 @@ class FaultLog:
 
     def since(self, moment_s: float) -> list[Fault]:
         """The faults that had not ended by ``moment_s``."""
-        return [one for one in self.faults() if one.ended_s is None or one.ended_s >= moment_s]
+        return [
+            fault for fault in self.faults() if fault.ended_s is None or fault.ended_s >= moment_s
+        ]

@@ -127,7 +127,7 @@ class Schedule:
                 await _wait(until, duration_s)
             finally:
                 over.set()
-        if not self._failures and any(one and one.stalls for one in (first, second)):
+        if not self._failures and any(kind and kind.stalls for kind in (first, second)):
             # Calls wait for the lost session to expire, and each election would restart its lease.
             await _wait(until, max(0, began_s + ISOLATION_S - trio.current_time()))
 

@@ -91,7 +91,7 @@ class ClientChoices:
 
     def rested(self, rng: random.Random) -> Client | None:
         """A client that has had no fault recently."""
-        found = [one for one in self.clients if now_s() - one.disturbed_s > CLIENT_REST_S]
+        found = [client for client in self.clients if now_s() - client.disturbed_s > CLIENT_REST_S]
         return rng.choice(found) if found else None
 
     async def _kill(self, rng: random.Random) -> Injection:
@@ -189,7 +189,7 @@ class ServerChoices:
     def _names(self, role: str = "") -> list[str]:
         """The servers with a role; by default, all servers and clients."""
         everything = [*self._servers.all, *self._clients.clients]
-        return [one.name for one in (self._servers.of(role) if role else everything)]
+        return [server.name for server in (self._servers.of(role) if role else everything)]
 
     def _shaped(self, fault: Fault, parts: Part, links: Links, delay_s: float | None) -> Injection:
         assert self._servers.network is not None
@@ -262,7 +262,9 @@ class ServerChoices:
         others = [server.data for server in chunkservers if server is not victim]
         own_rng = random.Random(rng.random())  # the number of chunks must not affect ``rng``
         blocks = await trio.to_thread.run_sync(bitflips.choose, victim.data, others, own_rng)
-        blocks = {one: blocks[one] for one in await self._health.fully_replicated([*blocks])}
+        blocks = {
+            handle: blocks[handle] for handle in await self._health.fully_replicated([*blocks])
+        }
         if not blocks:
             return None
         fault = _fault(f"flipped bits in the replicas on {victim.name}")

@@ -89,9 +89,9 @@ def costs_of(
     found = costs(causes.read, Harm.DELAY) | conflicts
     found |= costs(causes.revoked, Harm.LOSS, is_lock=True)
     unlocked = _lost_locks(began_s, of_client)
-    losses = [paths.of_change(one) for one in recorded if one.outcome in _LOSSES]
+    losses = [paths.of_change(change) for change in recorded if change.outcome in _LOSSES]
     # A process that loses a lock has crashed, and a process stays within its workload.
-    crashed = {path.parts[:WORKLOAD_DEPTH] for one in causes.revoked for path in paths.of(one)}
+    crashed = {path.parts[:WORKLOAD_DEPTH] for inode in causes.revoked for path in paths.of(inode)}
 
     def has_cause(path: PurePath) -> bool:
         is_contested = any(conflict.harm_to(path) for conflict in conflicts)
@@ -142,39 +142,41 @@ _LOSSES = Outcome.LOST, Outcome.COPIED
 
 
 def _causes_of(began_s: float, of_client: Sequence[Event], events: Sequence[Event]) -> _Causes:
-    sessions = {one.details["session"] for one in of_client if "session" in one.details}
+    sessions = {event.details["session"] for event in of_client if "session" in event.details}
     causes = _Causes()
-    for one in events:
-        is_expiry = one.kind == "session ended" and one.details["session"] in sessions
-        if is_expiry and one.at_ns >= began_s * 1e9:
-            _add_expiry(causes, one, began_s, sessions, events)
+    for event in events:
+        is_expiry = event.kind == "session ended" and event.details["session"] in sessions
+        if is_expiry and event.at_ns >= began_s * 1e9:
+            _add_expiry(causes, event, began_s, sessions, events)
     return causes
 
 
 def _add_expiry(
     causes: _Causes, expiry: Event, began_s: float, sessions: set[Detail], events: Sequence[Event]
 ) -> None:
-    own = [one for one in events if one.details.get("session") == expiry.details["session"]]
-    end = next((one for one in own if one.kind == "silence ended"), None)
+    own = [event for event in events if event.details.get("session") == expiry.details["session"]]
+    end = next((event for event in own if event.kind == "silence ended"), None)
     if end is None:
         raise NotReturnedError
     causes.ends_session |= not end.details["heir"]
-    causes.revoked |= {one.inode for one in own if one.kind == "locks revoked"}
+    causes.revoked |= {event.inode for event in own if event.kind == "locks revoked"}
     # The leader ends a lease when it sends the recall, which can be shortly before the outage.
-    recent = [one for one in own if one.at_ns >= (began_s - RECOVERY_S) * 1e9]
-    leased = {one.inode for one in own if one.kind in WRITE_LEASES}
-    leased &= {one.inode for one in recent if one.kind == "lease ended"}
-    later = [one for one in events if one.inode in leased and one.at_ns >= expiry.at_ns]
+    recent = [event for event in own if event.at_ns >= (began_s - RECOVERY_S) * 1e9]
+    leased = {event.inode for event in own if event.kind in WRITE_LEASES}
+    leased &= {event.inode for event in recent if event.kind == "lease ended"}
+    later = [event for event in events if event.inode in leased and event.at_ns >= expiry.at_ns]
     of_others = [
-        one for one in later if "session" in one.details and one.details["session"] not in sessions
+        event
+        for event in later
+        if "session" in event.details and event.details["session"] not in sessions
     ]
     # A new atime does not raise ``change``. After its return, the mount itself changes the inodes.
-    stored = [one for one in events if one.kind == "inode stored" and one.inode in leased]
+    stored = [event for event in events if event.kind == "inode stored" and event.inode in leased]
     before, after = (
-        {one.inode: one.details["change"] for one in stored if one.at_ns < limit.at_ns}
+        {event.inode: event.details["change"] for event in stored if event.at_ns < limit.at_ns}
         for limit in (expiry, end)
     )
     causes.changed |= {inode for inode in after if before.get(inode) != after[inode]}
-    causes.changed |= {one.inode for one in of_others if one.kind in WRITE_LEASES}
-    causes.read |= {one.inode for one in of_others}
-    causes.read |= {one.inode for one in later if one.kind == "recall complete"}
+    causes.changed |= {event.inode for event in of_others if event.kind in WRITE_LEASES}
+    causes.read |= {event.inode for event in of_others}
+    causes.read |= {event.inode for event in later if event.kind == "recall complete"}

@@ -100,7 +100,7 @@ def _failed(setting: Setting, reason: str) -> Check:
 def _main(caller: str, *served: str) -> None:
     setting = channel.receive_setting()
     if caller == JANITOR:
-        mounts = [one for one in setting.mounts if not one.mode or one.point in served]
+        mounts = [mount for mount in setting.mounts if not mount.mode or mount.point in served]
         setting = replace(setting, mounts=mounts)
     if setting.mounts:
         channel.conclude([remove(setting)])

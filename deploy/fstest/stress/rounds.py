@@ -78,8 +78,8 @@ class Rounds:
 
     def _seeks_leaks(self) -> bool:
         is_kept = any(
-            one.guarantee == REMOVED and one.verdict is not Verdict.PASSED
-            for one in self._outcome.checks
+            check.guarantee == REMOVED and check.verdict is not Verdict.PASSED
+            for check in self._outcome.checks
         )
         return CLONES in self._plan.workloads and not (is_kept or self._has_failed())
 
@@ -154,7 +154,9 @@ class Rounds:
                     return
                 self._display.phase(setting.number, "checking the histories")
                 await self._order(children, CHECK)
-                if not any(check.guarantee == RETURNS for one in children for check in one.checks):
+                if not any(
+                    check.guarantee == RETURNS for child in children for check in child.checks
+                ):
                     self._outcome.add([Check(MOUNTS, RETURNS, Verdict.PASSED, len(children))])
             finally:
                 self._outcome.add(check for child in children for check in child.checks)
@@ -178,7 +180,9 @@ class Rounds:
 
         def is_ready() -> bool:
             injected = len(log.injected())
-            return all(one.faults_max is None or injected < one.faults_max for one in children)
+            return all(
+                child.faults_max is None or injected < child.faults_max for child in children
+            )
 
         try:
             async with trio.open_nursery() as nursery:
@@ -271,7 +275,9 @@ async def run(plan: Plan, omitted: dict[str, str], is_verbose: bool) -> Outcome:
 
 
 def _add_events(outcome: Outcome, testbed: Testbed) -> None:
-    violations = [one for one in outcome.checks if one.verdict is Verdict.VIOLATED and one.paths]
+    violations = [
+        check for check in outcome.checks if check.verdict is Verdict.VIOLATED and check.paths
+    ]
     recorded = testbed.recorded() if violations else []
     for check in violations:
         calls = [(step.began_s, step.ended_s) for step in check.steps]

@@ -158,10 +158,14 @@ class Testbed:
         """With ``--crash-states``, the calls on the only mount."""
         trace = self.trace if plan.crash_states else None
         self._clients = [
-            Client(*one, self.source, janitor.layout, disk_cache=plan.disk_cache, trace=trace)
-            for one in modes.items()
+            Client(
+                *name_and_mode, self.source, janitor.layout, disk_cache=plan.disk_cache, trace=trace
+            )
+            for name_and_mode in modes.items()
         ]
-        mounts = {one.name: Mount(one.name, one.point, one.mode) for one in self._clients}
+        mounts = {
+            client.name: Mount(client.name, client.point, client.mode) for client in self._clients
+        }
         given = [Mount(f"path-{at}", path, "") for at, path in enumerate(plan.paths, 1)]
         self.laptop = mounts.pop(LAPTOP, None)
         self.mounts = given or [*mounts.values()]
@@ -253,7 +257,7 @@ class Testbed:
 
     async def _assess(self, outage: Fault) -> Costs | None:
         """Wait until the client has returned, and has sent or recorded its buffered changes."""
-        (client,) = (one for one in self._clients if one.name in outage.isolates)
+        (client,) = (client for client in self._clients if client.name in outage.isolates)
         while True:
             await trio.sleep(RECOVERY_S)
             with suppress(NotReturnedError):
@@ -272,11 +276,11 @@ class Testbed:
             sync_directory(Path(client.point))
         conflicts = _settled_conflicts(client) if mode_named(client.mode).disconnects else None
         of_client, of_others, of_leaders = (
-            [one.event for one in recordings.read(process.directory for process in processes)]
+            [record.event for record in recordings.read(process.directory for process in processes)]
             for processes in ([client], set(self._clients) - {client}, self._servers.all)
         )
         since_ns = (wall_s() - now_s() + outage.began_s) * 1e9
-        recorded = [one.saved for one in client.record() if one.batch.time_ns >= since_ns]
+        recorded = [loss.saved for loss in client.record() if loss.batch.time_ns >= since_ns]
         if conflicts is not None:
             paths = [conflict.path for conflict in conflicts if conflict.time_ns >= since_ns]
             return costs_of_offline_log(outage.began_s, of_client, recorded, paths)
@@ -322,7 +326,11 @@ class Testbed:
         """The processes, including the clients that workloads have started."""
         known = {process.directory for process in (*self._processes(), *self._of_workloads)}
         directories = self._janitor.layout.processes()
-        self._of_workloads += [Process(one.name, one) for one in directories if one not in known]
+        self._of_workloads += [
+            Process(directory.name, directory)
+            for directory in directories
+            if directory not in known
+        ]
         return [*self._processes(), *self._of_workloads]
 
     def note_files(self, setting: Setting | None) -> None:
@@ -374,7 +382,7 @@ class Testbed:
 
     async def _reintegrate(self) -> str:
         """Returns why a mount still has offline changes; empty if none has."""
-        waiting = [one for one in self._clients if mode_named(one.mode).disconnects]
+        waiting = [client for client in self._clients if mode_named(client.mode).disconnects]
         with trio.move_on_after(REINTEGRATION_MAX_S):
             try:
                 while waiting:
@@ -406,7 +414,7 @@ class Testbed:
     async def check_leaks(self) -> Check:
         """Check a temporary cluster whose files are removed, after ``unmount``."""
         assert self._servers is not None
-        data = {one.name: one.data for one in self._servers.of(CHUNKSERVER)}
+        data = {server.name: server.data for server in self._servers.of(CHUNKSERVER)}
         return await check_no_chunks(self._health.target, data)
 
     async def trim(self) -> None:

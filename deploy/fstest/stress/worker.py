@@ -127,7 +127,9 @@ class Worker:
                 detail += f": {files[0]!r}"
             violation = ViolationError(NO_ERRORS, detail, self.recent, files)
             causes = [
-                one for one in self.log.faults() if self.errors.explains(step.error, call, [one])
+                fault
+                for fault in self.log.faults()
+                if self.errors.explains(step.error, call, [fault])
             ]
             if excuse := self.errors.accept(step.error, call, causes):
                 explains = partial(self.errors.still_explains, step.error, call)
@@ -148,12 +150,12 @@ class Worker:
         """Note that an excuse holds only if one of its causes still ``explains`` the result when
         the costs of the outages are known."""
         if causes:
-            self._presumed.append(({one.began_s for one in causes}, explains, otherwise))
+            self._presumed.append(({fault.began_s for fault in causes}, explains, otherwise))
 
     def check_presumed(self) -> None:
         """ViolationError if the costs of the outages refute an excuse."""
         for starts_s, explains, violation in self._presumed:
-            if not any(explains(one) for one in self.log.faults() if one.began_s in starts_s):
+            if not any(explains(fault) for fault in self.log.faults() if fault.began_s in starts_s):
                 violation.detail += "\nNo conflict or lost lock of these files was recorded."
                 raise violation
 

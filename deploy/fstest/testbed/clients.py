@@ -117,7 +117,9 @@ class Client(Process):
 
 async def mount_all(clients: Iterable[Client]) -> None:
     """Start the clients. Failure."""
-    await together((one.start for one in clients), STARTS_PER_CPU * len(os.sched_getaffinity(0)))
+    await together(
+        (client.start for client in clients), STARTS_PER_CPU * len(os.sched_getaffinity(0))
+    )
 
 
 async def unmount_all(clients: Iterable[Client], timeout_s: float) -> None:

@@ -62,8 +62,8 @@ async def leader_killed(health: Health, janitor: Janitor) -> AsyncIterator[None]
     assert leader is not None
     servers = Servers(open_cluster(directory), janitor)
     try:
-        victims = [one for one in servers.all if one.member.server == leader.server]
-        if not any(one.is_running for one in victims):
+        victims = [server for server in servers.all if server.member.server == leader.server]
+        if not any(victim.is_running for victim in victims):
             raise Failure(
                 Exit.FAILURE, f"the leader does not run in {directory}: see `tidefs cluster status`"
             )

@@ -51,7 +51,9 @@ class Health:
             assert view.configuration is not None
             voters = {*view.configuration.voters}
             status = await observer.client.call(view.leader.addresses, GetStatus())
-            are_up = all(one.state == "up" for one in status.servers if one.role == CHUNKSERVER)
+            are_up = all(
+                server.state == "up" for server in status.servers if server.role == CHUNKSERVER
+            )
             return Spare(
                 view.leader.server,
                 metaserver=len(voters) >= GROUP_MIN and voters <= view.up(),
@@ -70,7 +72,7 @@ class Health:
             leader = (await observer.wait_leader(ELECTION_MAX_MS)).leader
             assert leader is not None
             reply = await observer.client.call(leader.addresses, CheckCopies(0, handles))
-            faulty = {one.handle for one in reply.found}
+            faulty = {replicas.handle for replicas in reply.found}
             return [handle for handle in handles if reply.has_all_reports and handle not in faulty]
 
         try:
@@ -83,16 +85,26 @@ class Health:
 
         async def work(observer: GroupObserver) -> set[str]:
             view = await observer.observe()
-            down = {self.target.name_of(one.server) for one in view.members if one.status is None}
+            down = {
+                self.target.name_of(member.server)
+                for member in view.members
+                if member.status is None
+            }
             if view.leader is None:
                 return {"a leader", *down}
             status = await observer.client.call(view.leader.addresses, GetStatus())
             self.target.learn_servers(status)
             names = self.target.servers(CHUNKSERVER)
-            known = {one.server: one.state for one in status.servers if one.role == CHUNKSERVER}
+            known = {
+                server.server: server.state
+                for server in status.servers
+                if server.role == CHUNKSERVER
+            }
             local = [] if self.target.cluster is None else self.target.cluster.file.of(CHUNKSERVER)
             states = {member.server: "down" for member in local} | known
-            return down | {names.name_of(one) for one, state in states.items() if state != "up"}
+            return down | {
+                names.name_of(server) for server, state in states.items() if state != "up"
+            }
 
         try:
             return await self.ask(work)

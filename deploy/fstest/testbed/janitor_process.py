@@ -163,7 +163,9 @@ class CleanUp:
         )
 
     def _mounts(self) -> list[mountinfo.Mount]:
-        return [one for one in reversed(mountinfo.mounts()) if self._layout.contains(one.point)]
+        return [
+            mount for mount in reversed(mountinfo.mounts()) if self._layout.contains(mount.point)
+        ]
 
     def _restore_servers(self, cluster: Cluster) -> None:
         for name, pid in cluster.running().items():
@@ -221,7 +223,7 @@ class CleanUp:
         if recorded := recordings.read(self._layout.processes()):
             with (target / EVENTS).open("w") as file:
                 file.write(f"{recordings.HEADING}\n")
-                file.writelines(f"{one.line(self._duties.began_s)}\n" for one in recorded)
+                file.writelines(f"{event.line(self._duties.began_s)}\n" for event in recorded)
         say(f"the logs are in {target}")
 
     def _remove_scratch(self) -> None:

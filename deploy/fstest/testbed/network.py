@@ -77,7 +77,9 @@ class Network(Process):
             member.name: (str(cluster.front(member)), str(cluster.back(member)))
             for member in cluster.file.members
         }
-        await self._send(Routes(servers, {str(one.directory): one.name for one in callers}))
+        await self._send(
+            Routes(servers, {str(caller.directory): caller.name for caller in callers})
+        )
 
     def _spawn(self) -> None:
         self.directory.mkdir()
@@ -101,7 +103,7 @@ class Network(Process):
     @asynccontextmanager
     async def shaped(self, links: Links, delay_s: float | None) -> AsyncIterator[None]:
         """Delay or CUT links, in both directions, for the duration of the block."""
-        delays = [(one, other, delay_s) for one, other in links]
+        delays = [(process, other, delay_s) for process, other in links]
         self._delays.append(delays)
         await self._send([*itertools.chain(*self._delays)])
         yield

@@ -82,7 +82,7 @@ class Process:
 
     def _has_stopped(self) -> bool:
         try:
-            threads = [stat_fields(one) for one in Path(f"/proc/{self._pid}/task").glob("*")]
+            threads = [stat_fields(task) for task in Path(f"/proc/{self._pid}/task").glob("*")]
         except OSError:
             return False
         return all(fields and fields[0] in b"TtZX" for fields in threads)

@@ -51,7 +51,7 @@ def read(directories: Iterable[Path]) -> list[Recorded]:
         for ring in (directory / RINGS).glob(f"*{RING_SUFFIX}")
         for event in events_in(ring.read_bytes())
     ]
-    return sorted(found, key=lambda one: one.event.at_ns)
+    return sorted(found, key=lambda record: record.event.at_ns)
 
 
 def read_since(directory: Path, since_s: float) -> list[Event]:
@@ -80,20 +80,20 @@ def around(
 ) -> Iterator[str]:
     """The lines of the events of ``paths`` that are nearest to the starts and returns of ``calls``;
     without calls, the latest ones."""
-    names = [one.event for one in recorded if one.event.kind == NAMED]
+    names = [record.event for record in recorded if record.event.kind == NAMED]
     inodes = {inode for path in paths for inode in _inodes_at(path, names)}
     if not inodes:
         return
     relevant = [
-        one
-        for one in recorded
-        if (one.event.inode == NO_INODE or one.event.inode in inodes)
-        and one.event.kind not in (NAMED, REQUEST_SENT)
+        record
+        for record in recorded
+        if (record.event.inode == NO_INODE or record.event.inode in inodes)
+        and record.event.kind not in (NAMED, REQUEST_SENT)
     ]
     moments_s = [at_s for call in calls for at_s in call if at_s]
     if moments_s and all(ended_s for _, ended_s in calls):
         end_s = max(moments_s)
-        relevant = [one for one in relevant if one.at_s <= end_s]
+        relevant = [record for record in relevant if record.at_s <= end_s]
     moments_s = moments_s or [recorded[-1].at_s]
     nearest = sorted(
         range(len(relevant)), key=lambda at: min(abs(relevant[at].at_s - s) for s in moments_s)
@@ -117,9 +117,9 @@ def _inodes_at(path: str, names: list[Event]) -> set[int]:
     for part in PurePath(path).parts:
         name, parents = name_as_text(os.fsencode(part)), inodes
         inodes = {
-            one.inode
-            for one in names
-            if one.details["name"] == name and (not parents or one.details["parent"] in parents)
+            event.inode
+            for event in names
+            if event.details["name"] == name and (not parents or event.details["parent"] in parents)
         }
         if not inodes:
             break

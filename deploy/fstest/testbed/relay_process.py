@@ -137,8 +137,8 @@ class Relay:
 
     def _shape(self, delays: Delays) -> None:
         self._delays_s = {}
-        for one, other, delay_s in delays:
-            link = frozenset((one, other))
+        for process, other, delay_s in delays:
+            link = frozenset((process, other))
             wanted_s = math.inf if delay_s is None else delay_s
             self._delays_s[link] = max(wanted_s, self._delays_s.get(link, 0))
         for end in self._ends.values():
@@ -213,8 +213,8 @@ class Relay:
                 self._epoll.register(end.socket, events)
             end.events = events
 
-    def _close(self, one: End) -> None:
-        for end in (one, one.other):
+    def _close(self, closing: End) -> None:
+        for end in (closing, closing.other):
             del self._ends[end.socket.fileno()]
             self._timed.discard(end)
             end.socket.close()

@@ -39,7 +39,9 @@ class Servers:
 
     def __init__(self, cluster: Cluster, janitor: Janitor) -> None:
         self.cluster = cluster
-        self.all = [Server(one, cluster.member_directory(one)) for one in cluster.file.members]
+        self.all = [
+            Server(member, cluster.member_directory(member)) for member in cluster.file.members
+        ]
         self.disks: dict[str, Disk] = {}
         self.network: Network | None = None
         self.damaged: Server | None = None
@@ -70,7 +72,7 @@ class Servers:
             servers = cls(cluster, janitor)
         if has_disks:
             servers.disks = {
-                one.name: Disk(layout.disks / one.name, one.data) for one in servers.all
+                server.name: Disk(layout.disks / server.name, server.data) for server in servers.all
             }
             await together(disk.create for disk in servers.disks.values())
         return servers

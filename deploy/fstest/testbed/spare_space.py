@@ -99,7 +99,7 @@ def _without_trash(directory: Path, free_bytes: float, wanted_bytes: int) -> tup
     is_tight = trash_bytes > 0 and free_bytes - trash_bytes < wanted_bytes
     if cluster.has_inode_quota or (cluster.has_byte_quota and is_tight):
         levels = _within_volume(directory)
-        roots = [one for one in levels if inode_of(one.stat().st_ino) in cluster.volume_roots]
+        roots = [level for level in levels if inode_of(level.stat().st_ino) in cluster.volume_roots]
         visible = _trash_usage(roots[:1])
         trash_inodes = visible.inodes
         if roots and visible.is_complete:
@@ -124,7 +124,7 @@ def _ask_leader(directory: Path) -> _Cluster | None:
             has_byte_quota=volume.total_bytes != disks.total_bytes,
             has_inode_quota=volume.free_inodes >= 0,
             # The directory to which a machine is limited poses as a root without a parent.
-            volume_roots={one.root for one in volumes if one.parent or one.root == ROOT},
+            volume_roots={other.root for other in volumes if other.parent or other.root == ROOT},
         )
 
     try:

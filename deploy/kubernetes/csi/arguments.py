@@ -150,7 +150,7 @@ def _mount_options(flags: Iterable[str]) -> list[str]:
         if option in REFUSED_OPTIONS:
             raise invalid(f"the mount option {option} is refused: {REFUSED_OPTIONS[option]}")
         if option not in OPTIONS or "\0" in word:
-            allowed = ", ".join(one for one in OPTIONS if one not in REFUSED_OPTIONS)
+            allowed = ", ".join(option for option in OPTIONS if option not in REFUSED_OPTIONS)
             raise invalid(f"the mount option {option!r} is invalid; the options are {allowed}")
     try:
         parse_options(words)

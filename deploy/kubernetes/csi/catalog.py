@@ -57,7 +57,7 @@ class Catalog:
 
     def find(self, name: str) -> Volume | None:
         """The volume with this name, in any state."""
-        return next((one for one in self.volumes() if one.name == name), None)
+        return next((volume for volume in self.volumes() if volume.name == name), None)
 
     def find_or_refuse(self, name: str) -> Volume | None:
         """Like ``find``, but a volume of another cluster does not count as missing."""
@@ -77,20 +77,20 @@ class Catalog:
     def volumes(self) -> list[Volume]:
         """The volumes whose files this cluster serves."""
         found = self.admin.list_volumes()
-        return [one for one in found if not (one.removed or one.state in _ELSEWHERE)]
+        return [volume for volume in found if not (volume.removed or volume.state in _ELSEWHERE)]
 
     def with_stem(self, stem: str) -> dict[VolumeName, Volume]:
         """The driver's volumes for one requested name, including those that are being removed."""
-        found = ((self.names.parts(one.name), one) for one in self.admin.list_volumes())
+        found = ((self.names.parts(volume.name), volume) for volume in self.admin.list_volumes())
         in_order = sorted(found, key=lambda pair: not pair[1].removed)  # a name can occur twice
-        return {parts: one for parts, one in in_order if parts and parts.stem == stem}
+        return {parts: volume for parts, volume in in_order if parts and parts.stem == stem}
 
     def snapshots_of(self, volume: str) -> dict[SnapshotId, Snapshot]:
         """The snapshots of the root directory of a volume; none if the volume does not exist."""
         if self.find(volume) is None:
             return {}
         found = self.admin.list_snapshots("/", volume=volume)
-        return {SnapshotId(volume, one.name): one for one in found}
+        return {SnapshotId(volume, snapshot.name): snapshot for snapshot in found}
 
     def snapshot(self, snapshot: SnapshotId) -> Snapshot | None:
         """The snapshot with this id."""
@@ -99,6 +99,10 @@ class Catalog:
     def snapshots(self) -> dict[SnapshotId, Snapshot]:
         """The snapshots that the driver has created, and all other snapshots of its volumes."""
         found = self.admin.list_snapshots()
-        roots = {one.inode: one.name for one in self.volumes()}
-        ids = {SnapshotId(roots[one.inode], one.name): one for one in found if one.inode in roots}
-        return {key: one for key, one in ids.items() if any(map(self.names.is_own, key))}
+        roots = {volume.inode: volume.name for volume in self.volumes()}
+        ids = {
+            SnapshotId(roots[snapshot.inode], snapshot.name): snapshot
+            for snapshot in found
+            if snapshot.inode in roots
+        }
+        return {key: snapshot for key, snapshot in ids.items() if any(map(self.names.is_own, key))}

@@ -67,8 +67,8 @@ class Provisioner:
             )
         finally:
             # After the creation, so that the cluster always has the highest generation.
-            for one in earlier.values():
-                self._discard_unfinished(one.name)
+            for unfinished in earlier.values():
+                self._discard_unfinished(unfinished.name)
         if not order.source or not snapshot:
             return volume
         try:
@@ -156,7 +156,7 @@ class Provisioner:
         existing = self._catalog.snapshots()
         if wanted in existing:
             return existing[wanted]
-        if any(one.name == wanted.name for one in existing):
+        if any(volume.name == wanted.name for volume in existing):
             raise CallError(
                 StatusCode.ALREADY_EXISTS, "a snapshot of another volume has this name already"
             )
@@ -282,12 +282,12 @@ class Controller:
         self, request: spec.ListVolumesRequest, wait_s: float
     ) -> spec.ListVolumesResponse:
         page = arguments.pager(request)
-        own = [one for one in self._catalog.volumes() if self._names.parts(one.name)]
+        own = [volume for volume in self._catalog.volumes() if self._names.parts(volume.name)]
         volumes, token = page(
-            {one.name: one for one in own if self._catalog.state(one) is State.READY}
+            {volume.name: volume for volume in own if self._catalog.state(volume) is State.READY}
         )
         return spec.ListVolumesResponse(
-            entries=[{"volume": _volume(one)} for one in volumes], next_token=token
+            entries=[{"volume": _volume(volume)} for volume in volumes], next_token=token
         )
 
     def _subject(self, volume: str) -> str:
@@ -337,13 +337,13 @@ class Controller:
         found = self._catalog.snapshots_of(volume) if volume else self._catalog.snapshots()
         snapshots, token = page(
             {
-                str(key): _snapshot(key, one)
-                for key, one in found.items()
+                str(key): _snapshot(key, snapshot)
+                for key, snapshot in found.items()
                 if request.snapshot_id in ("", str(key))
             }
         )
         return spec.ListSnapshotsResponse(
-            entries=[{"snapshot": one} for one in snapshots], next_token=token
+            entries=[{"snapshot": snapshot} for snapshot in snapshots], next_token=token
         )
 
 

@@ -140,7 +140,7 @@ class MountService:
             wait_for_end(ending.values(), STOP_POLL_MS)
             alive = children(self._init)
             for mount in [
-                one for one in ending if not mount_at(one.point) or ending[one] not in alive
+                mount for mount in ending if not mount_at(mount.point) or ending[mount] not in alive
             ]:
                 del ending[mount]
                 with locked(mount.point):

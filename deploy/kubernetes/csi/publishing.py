@@ -217,7 +217,7 @@ def _remove_directory(point: str) -> None:
 
 def _remove_cache(directory: Path) -> bool:
     """Remove the file caches of a mount, unless they hold work that the servers lack."""
-    needed = [one for one in survey(directories_in(directory)) if one.has_work]
+    needed = [cache for cache in survey(directories_in(directory)) if cache.has_work]
     for cache in needed:
         log.warning("%s", "; ".join(cache.notices))
     if not needed and local_paths.exists(directory):

@@ -69,7 +69,9 @@ def registered(directory: Path) -> Iterator[ServiceFiles]:
         try:
             fcntl.flock(guard, fcntl.LOCK_EX)
             others = _entries(directory)
-            entry = ServiceFiles(directory, 1 + max((one.number for one in others), default=0))
+            entry = ServiceFiles(
+                directory, 1 + max((service.number for service in others), default=0)
+            )
             for other in others:
                 if not other.is_running():
                     other.remove()

@@ -96,7 +96,7 @@ class AppendChecker:
             gaps.append((end, file.data[end : match.start()]))
             end = match.end()
         gaps.append((end, file.data[end:]))
-        missing = [one for one in self._appends.values() if one.number not in found]
+        missing = [append for append in self._appends.values() if append.number not in found]
         self._check_gaps(file, gaps, missing)
         self._check_order(file, found.values())
         return set(found)

@@ -59,7 +59,11 @@ def _minimal(operations: list[Operation], model: Model, steps_max: int) -> list[
                 if violates(fewer, min(steps_max, SHRINK_STEPS_MAX)):
                     kept = fewer
             size //= 2
-    kept = [one for one in kept if one.returned is not None or not model.is_read_only(one.what)]
+    kept = [
+        operation
+        for operation in kept
+        if operation.returned is not None or not model.is_read_only(operation.what)
+    ]
     return model.simplified(kept)
 
 

@@ -110,7 +110,7 @@ class FileStates:
     def is_doubtful(self, until_s: float = inf) -> bool:
         """Whether a fault may have damaged a change that can have left its mount by then."""
         deliveries = (state.delivery for state in self.states)
-        return any(one.is_doubtful and one.leaves_s <= until_s for one in deliveries)
+        return any(delivery.is_doubtful and delivery.leaves_s <= until_s for delivery in deliveries)
 
     def is_stored_before(self, removal: Delivery) -> bool:
         """Whether all earlier changes had arrived when the removal or replacement began."""
@@ -119,7 +119,7 @@ class FileStates:
             for state in self.effective()
             if state.delivery.step.began_s < removal.step.began_s
         ]
-        return all(one.arrived_s <= removal.step.began_s for one in earlier)
+        return all(delivery.arrived_s <= removal.step.began_s for delivery in earlier)
 
     def steps(self, until_s: float, count: int = 6) -> list[Step]:
         """The last changes that began before a time."""

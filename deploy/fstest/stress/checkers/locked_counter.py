@@ -47,13 +47,13 @@ def check_counter(
 ) -> list[Increment]:
     """Return the increments that could be checked, or raise ViolationError. The counter began at
     0."""
-    ordered = sorted(increments, key=lambda one: one.granted_s)
-    held = [one for one in ordered if _held_until_read(one, exposure)]
+    ordered = sorted(increments, key=lambda increment: increment.granted_s)
+    held = [increment for increment in ordered if _held_until_read(increment, exposure)]
     for first, second in pairwise(held):
         _check_exclusion(name, first, second, exposure)
         _check_tokens(name, first, second)
     _check_values(name, ordered, held, exposure)
-    for first, second in pairwise(one for one in ordered if one.read):
+    for first, second in pairwise(increment for increment in ordered if increment.read):
         if not _follows(first, second):
             affected = second if exposure.is_certain(first.change) else first
             is_offline = exposure.may_be_offline(affected.change)
@@ -102,7 +102,11 @@ def _check_values(
 ) -> None:
     """A holder reads at least what the last certain increment wrote, and only what somebody
     wrote."""
-    written = {0} | {one.value + 1 for one in ordered if one.write and one.value is not None}
+    written = {0} | {
+        increment.value + 1
+        for increment in ordered
+        if increment.write and increment.value is not None
+    }
     least, proof = 0, list[Step]()
     for increment in held:
         value, mount = increment.value, increment.lock.mount

@@ -100,9 +100,9 @@ class Document:
         path, bases = self.directory / self.name, [*_lineage(lost)]
         if lost in raced:
             return Loss(excused.UNLOCKED_EDIT, lost.delivery.step.scope(path), bases)
-        for one in reversed(doubtful):
-            if one in bases or lost.read_s <= one.delivery.arrived_s:
-                return Loss(excused.LOST_CHANGE, one.delivery.step.scope(path), bases)
+        for edit in reversed(doubtful):
+            if edit in bases or lost.read_s <= edit.delivery.arrived_s:
+                return Loss(excused.LOST_CHANGE, edit.delivery.step.scope(path), bases)
         return None
 
     def check_stale(self, call: Step, since_s: float) -> None:

@@ -67,11 +67,11 @@ class Quota:
 
 def check_limits(quotas: Sequence[Quota], charges: Sequence[Charge]) -> int:
     """Return the number of accepted writes, or raise ViolationError."""
-    accepted = [one for one in charges if one.surely_counts(one.write.arrived_s)]
+    accepted = [charge for charge in charges if charge.surely_counts(charge.write.arrived_s)]
     for charge in accepted:
-        stored = [one for one in accepted if one.surely_counts(charge.write.arrived_s)]
+        stored = [other for other in accepted if other.surely_counts(charge.write.arrived_s)]
         for quota in quotas:
-            writes = [one.write for one in stored if quota.covers(one.user)]
+            writes = [other.write for other in stored if quota.covers(other.user)]
             if (used := sum(write.size for write in writes)) > quota.bytes_max:
                 detail = f"files of {used} bytes existed at once, which exceeds {quota}"
                 raise ViolationError(WITHIN, detail, _steps(writes))
@@ -89,27 +89,30 @@ def check_refusals(
         ended_s = inf if step.ended_s is None else step.ended_s
         near = faults_near(faults, step.began_s, ended_s)
         began_s = min([step.began_s, *(fault.began_s - REPORT_S for fault in near)])
-        others = [one for one in charges if one is not charge and one.may_count(began_s, ended_s)]
+        others = [
+            other for other in charges if other is not charge and other.may_count(began_s, ended_s)
+        ]
         if not _exceeds(quotas, charge, others, _bytes_max):
-            used = sum(one.write.size for one in others)
+            used = sum(other.write.size for other in others)
             limits = " and ".join(str(quota) for quota in quotas if quota.covers(charge.user))
             detail = f"{step.what} fits into {limits}: all other files had at most {used} bytes"
-            raise ViolationError(JUSTIFIED, detail, _steps([one.write for one in others], step))
+            raise ViolationError(JUSTIFIED, detail, _steps([other.write for other in others], step))
     return len(refused)
 
 
 def needs_excuse(quotas: Sequence[Quota], charges: Sequence[Charge], refused: Charge) -> bool:
     """Whether the files that can have existed during a refused write left room for it."""
     period = refused.write.step.began_s, refused.write.step.ended_s or inf
-    others = [one for one in charges if one is not refused and one.may_count(*period)]
-    return not _exceeds(quotas, refused, others, lambda one: one.write.size)
+    others = [other for other in charges if other is not refused and other.may_count(*period)]
+    return not _exceeds(quotas, refused, others, lambda charge: charge.write.size)
 
 
 def _exceeds(
     quotas: Sequence[Quota], charge: Charge, others: list[Charge], size: Callable[[Charge], int]
 ) -> bool:
     return any(
-        sum(size(one) for one in [*others, charge] if quota.covers(one.user)) > quota.bytes_max
+        sum(size(counted) for counted in [*others, charge] if quota.covers(counted.user))
+        > quota.bytes_max
         for quota in quotas
         if quota.covers(charge.user)
     )

@@ -141,12 +141,15 @@ class RegisterChecker:
         """Record the excuses without which ``checks``, which this checker has passed, would fail.
         Bugs are withdrawn first, so that none is blamed for what a guarantee allows."""
         register, needless = self._register, list[tuple[Excuse, str]]()
-        for grant in sorted(self._granted, key=lambda one: not one[0].bug_test):
+        for grant in sorted(self._granted, key=lambda grant: not grant[0].bug_test):
             try:
                 checks(RegisterChecker(register, self._mode, self._exposure, [*needless, grant]))
             except ViolationError:
                 scopes = [step.scope(register.name) for step in self._granted[grant]]
-                period = min(one.began_s for one in scopes), max(one.ended_s for one in scopes)
+                period = (
+                    min(scope.began_s for scope in scopes),
+                    max(scope.ended_s for scope in scopes),
+                )
                 self._exposure.ledger.use(grant[0], Scope(register.name, grant[1], *period))
             else:
                 needless.append(grant)
@@ -173,7 +176,9 @@ class RegisterChecker:
             over_s = inf if fault.ended_s is None else fault.ended_s
             certain = [write for write in writes if write.value in self._certain]
             later = (self._period(write)[1] for write in certain if write.step.began_s > over_s)
-            synced = (one.step.began_s for one in certain if one.change.synced_s < fault.began_s)
+            synced = (
+                write.step.began_s for write in certain if write.change.synced_s < fault.began_s
+            )
             rewritten_s, durable_s = min(later, default=inf), max(synced, default=-inf)
             survivors = {
                 write.value
@@ -182,15 +187,15 @@ class RegisterChecker:
                 and (write.value not in self._certain or self._period(write)[1] >= durable_s)
             }
             reads = [
-                one
-                for one in self._register.reads
-                if self._is_excused(one, fault, rewritten_s, survivors)
+                read
+                for read in self._register.reads
+                if self._is_excused(read, fault, rewritten_s, survivors)
             ]
             exposed = {write.value for write in writes if write.step.began_s <= over_s}
             outcomes = {
-                one.values
-                for one in reads
-                if self._validated_s(one) > over_s + RECOVERY_S and exposed.issuperset(one.values)
+                read.values
+                for read in reads
+                if self._validated_s(read) > over_s + RECOVERY_S and exposed.issuperset(read.values)
             }
             if len(outcomes) <= 1:
                 yield from (read for read in reads if self._grants(excused.LOST_CHANGE, read.step))
@@ -209,7 +214,9 @@ class RegisterChecker:
         The history must be complete."""
         name = self._register.name
         for read in self._register.stale_reads:
-            earlier = [one for one in self._register.writes if one.step.began_s < _end(read.step)]
+            earlier = [
+                write for write in self._register.writes if write.step.began_s < _end(read.step)
+            ]
             if not any(self._may_arrive_during(write, read) for write in earlier):
                 detail = (
                     f"{read.mount.name} got ESTALE for {name}, which no other mount was replacing"
@@ -238,7 +245,9 @@ class RegisterChecker:
         ]
         for read in reads:
             if len(read.values) != 1:
-                sources = [self._writes[one].step for one in read.values if one in self._writes]
+                sources = [
+                    self._writes[value].step for value in read.values if value in self._writes
+                ]
                 detail = f"{read.mount.name} read {read.step.result} from {self._register.name}"
                 raise ViolationError(
                     UNTORN, detail, _shown([*sources, read.step]), [self._register.name]
@@ -254,7 +263,9 @@ class RegisterChecker:
                 continue
             count += 1
             if read.values != (before.values if isinstance(before, ReadCall) else (before.value,)):
-                sources = [self._writes[one].step for one in read.values if one in self._writes]
+                sources = [
+                    self._writes[value].step for value in read.values if value in self._writes
+                ]
                 detail = f"{self._register.name} changed while {read.mount.name} had it open"
                 steps = [read.file.opened, before.step, *sources, read.step]
                 raise ViolationError(UNCHANGING, detail, _shown(steps), [self._register.name])
@@ -307,7 +318,7 @@ class RegisterChecker:
             raise self._stale([evidence[tag] for tag in history.missed[0].tags])
         if verdict is Verdict.VIOLATION:
             raise self._stale(
-                [evidence[one.tag] for one in counterexample(operations, UNIQUE_VALUES)]
+                [evidence[operation.tag] for operation in counterexample(operations, UNIQUE_VALUES)]
             )
         return count if verdict is Verdict.OK else None
 
@@ -378,6 +389,6 @@ class RegisterChecker:
     def _cached_since(self, read: ReadCall, history: CloseToOpenHistory) -> float:
         """A time to live begins when the reply arrives, which a fault can delay."""
         since_s = history.cached_since(self._register.name, read.step.began_s)
-        same = (one.step for one in self._reads if one.values == read.values)
+        same = (other.step for other in self._reads if other.values == read.values)
         own = (step for step in same if step.mount == read.mount.name and _end(step) > since_s)
         return min(since_s, *(step.began_s for step in own))

@@ -36,7 +36,7 @@ class Charts:
         self._interval_s = outcome.series.interval_s
         self._span_s = max(outcome.ended_s - outcome.began_s, 1)
         self._workloads = {
-            name: {at: one for at, one in intervals.items() if one.count}
+            name: {at: interval for at, interval in intervals.items() if interval.count}
             for name in outcome.plan.workloads
             for intervals in [outcome.series.workloads.get(name, {})]
         }
@@ -77,7 +77,7 @@ class Charts:
     def _backdrop(self) -> Iterator[str]:
         """Define the bands once, for all charts to refer to."""
         outcome = self._outcome
-        edges = [0, *(one - outcome.began_s for load in outcome.rounds for one in load)]
+        edges = [0, *(moment_s - outcome.began_s for load in outcome.rounds for moment_s in load)]
         yield '<svg width="0" height="0" style="position:absolute" aria-hidden="true"><defs>'
         yield '<g id="idle">'
         for began_s, ended_s in zip(edges[::2], [*edges[1::2], self._span_s], strict=True):
@@ -98,7 +98,7 @@ class Charts:
 
     def _time_axis(self) -> str:
         steps_s = (*TICK_STEPS_S, 3600 * math.ceil(self._span_s / 3600 / TIME_TICKS_MAX))
-        step_s = next(one for one in steps_s if self._span_s <= one * TIME_TICKS_MAX)
+        step_s = next(step_s for step_s in steps_s if self._span_s <= step_s * TIME_TICKS_MAX)
         ticks = "".join(
             f'<span style="left:{100 * at_s / self._span_s:.2f}%">{format_clock(at_s)}</span>'
             for at_s in range(0, math.ceil(self._span_s * 0.96), step_s)
@@ -164,11 +164,16 @@ class Charts:
             name: {at: _exponents(histogram) for at, histogram in intervals.items()}
             for name, intervals in self._workloads.items()
         }
-        values = [one for rows in exponents.values() for row in rows.values() for one in row]
+        values = [
+            exponent for rows in exponents.values() for row in rows.values() for exponent in row
+        ]
         low = math.floor(min(values))
         high = max(math.ceil(max(values)), low + 1)
         stride = math.ceil((high - low + 1) / LATENCY_TICKS_MAX)
-        ticks = {(one - low) / (high - low): _decade(one) for one in range(high, low - 1, -stride)}
+        ticks = {
+            (exponent - low) / (high - low): _decade(exponent)
+            for exponent in range(high, low - 1, -stride)
+        }
         for name, rows in exponents.items():
             lines = [
                 self._line(
@@ -219,5 +224,5 @@ def _decade(exponent: int) -> str:
 
 def _round_ceiling(value: float) -> int:
     """The lowest round and even number that is at least ``value``."""
-    numbers = (one * 10**exponent for exponent in counting() for one in ROUND_NUMBERS)
+    numbers = (factor * 10**exponent for exponent in counting() for factor in ROUND_NUMBERS)
     return next(int(number) for number in numbers if number >= value and number % 2 == 0)

@@ -31,7 +31,12 @@ class _Axis:
     """Maps times to percentages of the width."""
 
     def __init__(self, steps: Sequence[Step]) -> None:
-        moments = {one for step in steps for one in (step.began_s, step.ended_s) if one is not None}
+        moments = {
+            moment_s
+            for step in steps
+            for moment_s in (step.began_s, step.ended_s)
+            if moment_s is not None
+        }
         self._moments = [min(moments) - AROUND_S, *sorted(moments), max(moments) + AROUND_S]
         self._offsets = [0]
         for moment_s in self._moments[:-1]:
@@ -60,7 +65,7 @@ def timeline(steps: Sequence[Step], faults: Sequence[Fault]) -> Iterator[str]:
         own = [(number, step) for number, step in enumerate(steps, 1) if step.mount == mount]
         own.sort(key=lambda entry: entry[1].began_s)
         bars = [_step_bar(axis, number, step) for number, step in own]
-        overlap = any(_end_s(one) > other.began_s for (_, one), (_, other) in pairwise(own))
+        overlap = any(_end_s(step) > other.began_s for (_, step), (_, other) in pairwise(own))
         yield _lane(f"<b>{as_text(mount)}</b>", bars if overlap else ["".join(bars)])
     for kind in sorted({fault.kind for fault in faults}):
         bars = [_fault_bar(axis, fault) for fault in faults if fault.kind == kind]

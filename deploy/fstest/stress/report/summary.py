@@ -178,7 +178,7 @@ def check_table(outcome: Outcome) -> Table:
     groups: dict[tuple[str, str], list[Check]] = {}
     order = {name: at for at, name in enumerate(outcome.plan.workloads)}
     for check in sorted(
-        outcome.checks, key=lambda one: (order.get(one.subject, len(order)), one.subject)
+        outcome.checks, key=lambda check: (order.get(check.subject, len(order)), check.subject)
     ):
         is_shared = check.verdict is Verdict.PASSED and check.subject in order
         groups.setdefault((check.guarantee, "" if is_shared else check.subject), []).append(check)
@@ -213,7 +213,7 @@ def excuse_table(outcome: Outcome) -> Table:
 def excuse_sentences(outcome: Outcome) -> list[str]:
     """What each of those excuses accepts."""
     excuses = [usage.excuse for usage in outcome.excuses]
-    sentences = [f"{one.name}: {one.allows} (docs/{one.source})." for one in excuses]
+    sentences = [f"{excuse.name}: {excuse.allows} (docs/{excuse.source})." for excuse in excuses]
     return sentences or ["No excuse was counted."]
 
 

@@ -33,7 +33,7 @@ def brief(outcome: Outcome) -> list[str]:
         _listed("Faults", summary.fault_counts(outcome)) or "Faults: none.",
         _listed("Faults that did not come up in the time", summary.missed_faults(outcome)),
         _listed("Omitted", [*outcome.omitted]),
-        _listed("Excused", [f"{one.count:,} {one.excuse.name}" for one in outcome.excuses]),
+        _listed("Excused", [f"{use.count:,} {use.excuse.name}" for use in outcome.excuses]),
         "For each check, excuse and omission, add --verbose, --json or --report FILE.",
     ]
     findings = (_finding(outcome, check) for check in summary.findings(outcome))

@@ -82,7 +82,10 @@ class Appends(Workload):
                 ]
                 found.append(checker.check(_read(worker, name), copies))
             records += min(found)
-        return [Check(NAME, one, Verdict.PASSED, records) for one in (INTACT, COMPLETE, ORDERED)]
+        return [
+            Check(NAME, guarantee, Verdict.PASSED, records)
+            for guarantee in (INTACT, COMPLETE, ORDERED)
+        ]
 
 
 def _read(worker: Worker, name: str) -> Contents:

@@ -115,7 +115,9 @@ class Commands(Workload):
             workers, self.job, setting.scratch, retains=bool(setting.plan.check)
         )
         self._checks = {
-            one: UserCheck(one, setting, self._runner) for one in workers if setting.plan.check
+            worker: UserCheck(worker, setting, self._runner)
+            for worker in workers
+            if setting.plan.check
         }
         self._guarantees = [*dict.fromkeys(map(_exits_with_0, setting.plan.commands))]
 
@@ -145,8 +147,8 @@ class Commands(Workload):
 
     def check(self) -> list[Check]:
         return self._runner.check(self._guarantees) + [
-            Check(RUN, one.guarantee, Verdict.PASSED, one.passed, if_unchecked=NO_CHECK)
-            for one in self._checks.values()
+            Check(RUN, check.guarantee, Verdict.PASSED, check.passed, if_unchecked=NO_CHECK)
+            for check in self._checks.values()
         ]
 
     def job(self, worker: Worker, number: int) -> Job:

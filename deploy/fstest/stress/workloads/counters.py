@@ -109,7 +109,9 @@ class Counters(Workload):
         counts = {EXCLUSIVE: len(checked), NO_LOST_UPDATE: len(checked)}
         if self.setting.plan.mode:
             counts[TOKENS] = sum(increment.token > 0 for increment in checked)
-        return [Check(NAME, guarantee, Verdict.PASSED, one) for guarantee, one in counts.items()]
+        return [
+            Check(NAME, guarantee, Verdict.PASSED, count) for guarantee, count in counts.items()
+        ]
 
 
 def _encoded(value: int) -> bytes:

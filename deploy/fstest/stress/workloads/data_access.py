@@ -77,7 +77,9 @@ class FileModel:
         """The oldest unsynced change of each mount that has one."""
         since_s = self._at_risk_since_s
         return [
-            Change(one, since_s[one.name], file=self.name) for one in mounts if one.name in since_s
+            Change(mount, since_s[mount.name], file=self.name)
+            for mount in mounts
+            if mount.name in since_s
         ]
 
     def retract(self) -> None:
@@ -388,7 +390,9 @@ class Access:
 
     def _excuse_loss(self, read: Step) -> None:
         exposure = Exposure(self._worker.log.faults())
-        retained = {exposure.is_retained(one, read) for one in self.file.at_risk(self._mounts)}
+        retained = {
+            exposure.is_retained(change, read) for change in self.file.at_risk(self._mounts)
+        }
         is_refused = any(step.error == errno.ENOSPC for step in self.file.steps)
         if retained == {True} and not is_refused:
             self._judge(read, "a version without changes that were accepted on full disks")

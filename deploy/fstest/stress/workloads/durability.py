@@ -251,7 +251,10 @@ class Durability(Workload):
         for record, step, error in self._old_reads:
             scope = step.scope(record.name)
             connections = self._connections[record.writer], self._connections[step.mount]
-            if all(one.was_connected(record.began_s, scope.ended_s) for one in connections):
+            if all(
+                connection.was_connected(record.began_s, scope.ended_s)
+                for connection in connections
+            ):
                 raise error
             self.workers[0].ledger.use(excused.OFFLINE, scope)
 

@@ -138,7 +138,9 @@ class PrivateTree:
         matching = [state for state in self.candidates if not state.differences(found)]
         self.results += 1
         if not matching:
-            nearest = min(reversed(self.candidates), key=lambda one: len(one.differences(found)))
+            nearest = min(
+                reversed(self.candidates), key=lambda candidate: len(candidate.differences(found))
+            )
             raise self._violation(PREFIX, self.owner, nearest, found)
         if not any(state in matching for state in self._lossless):
             self.owner.ledger.use(excused.LOST_CHANGE, self._steps[-1].scope(self.name))

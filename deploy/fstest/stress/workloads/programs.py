@@ -133,7 +133,11 @@ class JobRunner:
     def check(self, guarantees: Iterable[str]) -> list[Check]:
         """Make the last runs, count the successful runs, and remove the last directories."""
         with ThreadPoolExecutor(len(self._workers)) as pool:
-            unknown = {one for found in pool.map(self._run_last, self._workers) for one in found}
+            unknown = {
+                guarantee
+                for found in pool.map(self._run_last, self._workers)
+                for guarantee in found
+            }
         name = self._workers[0].directory.name
         return [
             Check(name, guarantee, Verdict.UNKNOWN, self.passed(guarantee), NO_LAST_RUN)
@@ -147,7 +151,9 @@ class JobRunner:
         Returns the guarantees whose latest complete run is still a failure."""
         for run in [*self._latest[worker].values()]:
             faults = worker.log.since(run.began_s)
-            is_hit = any(can_cause_errors(one, worker.mount, run.began_s, ".") for one in faults)
+            is_hit = any(
+                can_cause_errors(fault, worker.mount, run.began_s, ".") for fault in faults
+            )
             if run.has_failed or is_hit or (faults and _was_offline(worker, run.began_s)):
                 wait_for_recovery(worker)
                 directory = self._new_directory(worker, next(self._numbers[worker]))
@@ -204,7 +210,7 @@ class JobRunner:
         """Remove the directories of earlier runs. A killed background process can still change
         them; the next call retries."""
         _, retained = self.retained.get(worker, (None, None))
-        for directory in [one for one in self._leftovers[worker] if one != retained]:
+        for directory in [leftover for leftover in self._leftovers[worker] if leftover != retained]:
             races = errno.ENOENT, errno.ENOTEMPTY
             what = f"rm -r {directory.name}"
             with suppress(OSError), worker.operation(what, races, counted=False):
@@ -231,7 +237,9 @@ def _was_offline(worker: Worker, since_s: float) -> bool:
 
 def _excuse(worker: Worker, step: Step, directory: Path, failure: ViolationError) -> None:
     """InterruptedByFaultError if a fault explains the failure of a run."""
-    recent = [one for one in worker.log.since(step.began_s - AFTERMATH_S) if one.kind != COMMAND]
+    recent = [
+        fault for fault in worker.log.since(step.began_s - AFTERMATH_S) if fault.kind != COMMAND
+    ]
     faults = recent + worker.log.since(step.began_s)
     was_offline = bool(faults) and _was_offline(worker, step.began_s)
 

@@ -132,7 +132,9 @@ class SharedFiles:
         with worker.operation("list the directory"):
             names = [entry.name for entry in worker.directory.iterdir()]
         prefix = f"{path.stem} (conflict"
-        return sorted(one for one in names if one.startswith(prefix) and one.endswith(path.suffix))
+        return sorted(
+            entry for entry in names if entry.startswith(prefix) and entry.endswith(path.suffix)
+        )
 
 
 def commit(changes: list[Change], *, synced: bool) -> None:

@@ -43,5 +43,5 @@ def remove_snapshots(directory: Path) -> None:
     directory only through a mount."""
     if local_paths.is_directory(directory):
         subject = snapshots.directory_at(directory)
-        names = [os.fsdecode(one.name) for one in snapshots.listed(subject).snapshots]
+        names = [os.fsdecode(snapshot.name) for snapshot in snapshots.listed(subject).snapshots]
         snapshots.remove(subject, names)

@@ -190,7 +190,9 @@ class Transfers(Workload):
         for name in self._shared.conflict_copies(self.workers[0], DATABASE):
             self._inspect(self.workers[0], name, [])
         counts = {BALANCED: len(self._audits), INTACT: len(self.workers), DURABLE: len(committed)}
-        return [Check(NAME, guarantee, Verdict.PASSED, one) for guarantee, one in counts.items()]
+        return [
+            Check(NAME, guarantee, Verdict.PASSED, passed) for guarantee, passed in counts.items()
+        ]
 
     def _inspect(
         self, worker: Worker, name: str, committed: list[_Transfer], *, is_final: bool = True
@@ -260,5 +262,5 @@ def _as_os_errors(worker: Worker, name: str, step: Step) -> Iterator[None]:
             Call(name, step.began_s, reports=True),
             (errno.ENONET, errno.EIO, errno.ENOSPC),
         )
-        causes = (one for one in errors if worker.errors.explains(one, call, faults))
+        causes = (number for number in errors if worker.errors.explains(number, call, faults))
         raise OSError(next(causes, errno.EIO), str(error)) from None

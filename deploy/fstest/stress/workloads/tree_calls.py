@@ -63,16 +63,16 @@ def perform(top: Path, call: Call) -> None:
 
 def unsupported_verbs(top: Path) -> set[str]:
     """Try the calls that some file systems lack, in the empty directory ``top``."""
-    one, two, lacking = ("one",), ("two",), set()
-    perform(top, Call("create", one))
+    first, second, lacking = ("one",), ("two",), set()
+    perform(top, Call("create", first))
     for call in (
-        Call("setxattr", one),
-        Call("removexattr", one),
-        Call("rename_noreplace", one, two),
-        Call("create", one),
-        Call("create", two),
-        Call("rename_exchange", one, two),
-        Call("link", one, ("three",)),
+        Call("setxattr", first),
+        Call("removexattr", first),
+        Call("rename_noreplace", first, second),
+        Call("create", first),
+        Call("create", second),
+        Call("rename_exchange", first, second),
+        Call("link", first, ("three",)),
         Call("symlink", ("four",)),
     ):
         try:

@@ -122,7 +122,7 @@ class Tree:
 
     def _error_of_parent(self, path: Names) -> int:
         kinds = (self.kind(path[:depth]) for depth in range(1, len(path)))
-        return next((ENOTDIR if one == FILE else ENOENT for one in kinds if one != DIRECTORY), 0)
+        return next((ENOTDIR if kind == FILE else ENOENT for kind in kinds if kind != DIRECTORY), 0)
 
 
 def _apply(top: _Node, call: Call) -> None:

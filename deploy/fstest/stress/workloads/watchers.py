@@ -146,7 +146,7 @@ class Watchers(Workload):
         inotify.read()
         parent = worker.rng.choice(directories)
         with suppress(OSError), os.scandir(parent) as entries:  # the tree keeps changing
-            for path in [Path(one) for one in entries if one.is_dir(follow_symlinks=False)]:
+            for path in [Path(entry) for entry in entries if entry.is_dir(follow_symlinks=False)]:
                 if path not in directories and len(directories) < OTHER_WATCHES_MAX:
                     inotify.add(path)
                     directories.append(path)
@@ -168,7 +168,7 @@ class Watchers(Workload):
             after_late_error(self, worker, partial(self._change, worker, ""))
         last = [changes[-1].effects[0] for changes in self._changes.values()]
         for worker in self.workers:
-            self._wait(worker, lambda watcher: all(watcher.seen[one] for one in last))
+            self._wait(worker, lambda watcher: all(watcher.seen[effect] for effect in last))
         checked = 0
         for watcher in (*self._ended, *self._watchers.values()):
             for changes in self._changes.values():
@@ -176,7 +176,7 @@ class Watchers(Workload):
                     if excuse := _check(watcher, change):
                         return [Check(NAME, ONCE, Verdict.UNKNOWN, checked, excuse)]
                     checked += 1
-        troubles = "; ".join({one.trouble for one in self._watchers.values()} - {""})
+        troubles = "; ".join({watcher.trouble for watcher in self._watchers.values()} - {""})
         unchecked = troubles or "no mount has found its watch"
         return [Check(NAME, ONCE, Verdict.PASSED, checked, if_unchecked=unchecked)]
 
@@ -193,7 +193,7 @@ class Watchers(Workload):
         due = [change for change in changes if change.step.began_s > watcher.ready_s]
         if self._watchers[watcher.worker] is watcher:
             return due
-        seen = [change for change in due if all(watcher.seen[one] for one in change.effects)]
+        seen = [change for change in due if all(watcher.seen[effect] for effect in change.effects)]
         required = seen
         if seen and watcher.worker.mount.mode != "coda":
             required = due[: due.index(seen[-1]) + 1]

@@ -148,7 +148,9 @@ class Search:
         recent = [*dict.fromkeys(changes[number].inode for number in reversed(losable))]
         del recent[RECENT_INODES:]
         causes: list[Iterable[int]] = [(), losable]
-        causes += [array("I", (n for n in losable if changes[n].inode == one)) for one in recent]
+        causes += [
+            array("I", (n for n in losable if changes[n].inode == inode)) for inode in recent
+        ]
         shuffle(causes)
         for cause in causes:
             yield self._with_dependents(losable, cause)

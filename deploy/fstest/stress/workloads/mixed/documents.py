@@ -193,13 +193,15 @@ def check_cause(conflict: Listed, documents: dict[str, Document], refused: set[s
     else:
         has_cause = document is not None and document.has_concurrent_edits()
     name = document.name if document else Path(conflict.path).name.partition(".")[0]
-    own = [one for one in actor.deliveries if name in re.split(r"[ /,]", one.step.what)]
+    own = [
+        delivery for delivery in actor.deliveries if name in re.split(r"[ /,]", delivery.step.what)
+    ]
     if has_cause:
         return
-    if doubtful := [one for one in own if one.is_doubtful]:
+    if doubtful := [delivery for delivery in own if delivery.is_doubtful]:
         actor.worker.ledger.use(excused.LOST_CHANGE, doubtful[-1].step.scope(conflict.path))
         return
     conflict.step.result = f"{entry.kind}: {entry.detail}"
     detail = f"{actor.name} lists a conflict for {conflict.path}, which nothing else had changed"
-    steps = document.last_steps() if document else [one.step for one in own[-10:]]
+    steps = document.last_steps() if document else [delivery.step for delivery in own[-10:]]
     raise ViolationError(HAS_CAUSE, detail, [*steps, conflict.step], [conflict.path])

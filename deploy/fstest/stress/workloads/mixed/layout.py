@@ -172,7 +172,9 @@ def _drain(mount: Mount) -> None:
 
 async def remove_volumes(session: Session, names: set[str]) -> bool:
     """Remove these volumes with their snapshots. Return whether there were any."""
-    found = [one for one in (await session.call(ListVolumes())).volumes if one.name in names]
+    found = [
+        volume for volume in (await session.call(ListVolumes())).volumes if volume.name in names
+    ]
     for volume in found:
         if not volume.removed:
             for snapshot in (await session.call(ListSnapshots(volume.root))).snapshots:

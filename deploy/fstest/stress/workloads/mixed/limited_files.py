@@ -71,7 +71,7 @@ class LimitedFiles:
         while now_s() < deadline_s:
             with suppress(InterruptedByFaultError, OSError):
                 self.end_pause(actor)
-            if all(one.write.arrived_s < inf for one in self._live[actor]):
+            if all(charge.write.arrived_s < inf for charge in self._live[actor]):
                 return
             threading.Event().wait(RETRY_S)
 
@@ -123,7 +123,9 @@ class LimitedFiles:
 
     def _check_survival(self, reader: Actor) -> int:
         files = reader.read_tree(LIMITED)
-        saved = [one for one in self.charges if one.write.is_complete and one.removal is None]
+        saved = [
+            charge for charge in self.charges if charge.write.is_complete and charge.removal is None
+        ]
         for charge in saved:
             content = content_of(charge.name, charge.write.size)
             if files.get(charge.name) != content:
@@ -144,9 +146,9 @@ class LimitedFiles:
         while True:
             with reader.calls(f"sum the sizes in {LIMITED}", LIMITED):
                 statuses = [path.lstat() for path in (reader.worker.directory / LIMITED).iterdir()]
-            summed: dict[int | None, int] = {None: sum(one.st_size for one in statuses)}
+            summed: dict[int | None, int] = {None: sum(status.st_size for status in statuses)}
             for user in self._layout.users:
-                summed[user] = sum(one.st_size for one in statuses if one.st_uid == user)
+                summed[user] = sum(status.st_size for status in statuses if status.st_uid == user)
             step = reader.worker.recent[-1]
             step.result = f"{len(statuses)} files, {summed[None]} bytes"
             for quota in self._layout.quotas:
@@ -171,5 +173,5 @@ class LimitedFiles:
         owners = await quotas.reports(session, name)
         return {
             None: (await volumes.named(session, name)).stored_bytes,
-            **{one.id: one.stored_bytes for one in owners if one.kind == "user"},
+            **{owner.id: owner.stored_bytes for owner in owners if owner.kind == "user"},
         }

@@ -119,7 +119,9 @@ class Snapshots:
             snapshot.readings.append(Reading(reader.worker.recent[-1], contents))
         decided = compared = 0
         for snapshot in self._all:
-            decided += sum(self._check_contents(snapshot, one, reader) for one in snapshot.readings)
+            decided += sum(
+                self._check_contents(snapshot, reading, reader) for reading in snapshot.readings
+            )
             compared += self._check_constancy(snapshot, reader)
         return [
             Check(MIXED, HOLDS, Verdict.PASSED, decided),
@@ -146,7 +148,7 @@ class Snapshots:
                 read = _read_step(snapshot, reading, file.path)
                 steps = [*file.history.steps(read.began_s), creation, read]
                 raise ViolationError(
-                    HOLDS, detail, sorted(steps, key=lambda one: one.began_s), [FILES / file.path]
+                    HOLDS, detail, sorted(steps, key=lambda step: step.began_s), [FILES / file.path]
                 )
         return decided
 
@@ -172,7 +174,9 @@ class Snapshots:
                         scope = reading.step.scope(snapshot.top / path)
                         reader.worker.ledger.use(excused.LOST_CHANGE, scope)
                         continue
-                    reads = [_read_step(snapshot, one, path) for one in (earlier, reading)]
+                    reads = [
+                        _read_step(snapshot, differing, path) for differing in (earlier, reading)
+                    ]
                     detail = f"{path} in {snapshot.name} differs between two reads"
                     raise ViolationError(CONSTANT, detail, [creation, *reads], [FILES / path])
         return compared

@@ -35,8 +35,12 @@ class Trash:
     def visit(self, actor: Actor, *, restores: bool) -> bool:
         """Read a file that the mount has recently deleted, as its owner and as another user. Return
         whether it was there; ``check`` decides whether it had to be."""
-        recent = [one for one in self._files.deletions[actor][-RECENT:] if one.restore is None]
-        recent = [one for one in recent if one.delivery.is_complete]
+        recent = [
+            deletion
+            for deletion in self._files.deletions[actor][-RECENT:]
+            if deletion.restore is None
+        ]
+        recent = [deletion for deletion in recent if deletion.delivery.is_complete]
         if not recent:
             return False
         deletion = actor.rng.choice(recent)
@@ -71,10 +75,14 @@ class Trash:
     def check(self, reader: Actor, *, may_be_full: bool) -> list[Check]:
         """Check that the trash has all that it must have. ``may_be_full``: the disks may be so full
         that the trash is purged without a fault."""
-        deletions = [one for some in self._files.deletions.values() for one in some]
+        deletions = [
+            deletion for of_actor in self._files.deletions.values() for deletion in of_actor
+        ]
         faults = reader.worker.log.faults()
-        expected = sorted(filter(_is_expected, deletions), key=lambda one: one.delivery.arrived_s)
-        required = [one for one in expected if not _excuse_for(one, faults)]
+        expected = sorted(
+            filter(_is_expected, deletions), key=lambda deletion: deletion.delivery.arrived_s
+        )
+        required = [deletion for deletion in expected if not _excuse_for(deletion, faults)]
         errors = _purge_errors(reader)
         listed: dict[str, list[Path]] = {}
         with suppress(OSError):
@@ -93,7 +101,9 @@ class Trash:
                     detail = "the oldest deletion is missing: a lack of space may have purged it"
                     return [Check(MIXED, RETAINS, Verdict.UNKNOWN, 0, detail)]
                 raise _missing(deletion, contents, reader.worker.recent[-1])
-        restores = [one for one in deletions if one.restore and one.restore.is_complete]
+        restores = [
+            deletion for deletion in deletions if deletion.restore and deletion.restore.is_complete
+        ]
         return [
             Check(MIXED, RETAINS, Verdict.PASSED, len({*required, *self._found})),
             Check(MIXED, RESTORES, Verdict.PASSED, len(restores)),
@@ -127,11 +137,15 @@ def _is_expected(deletion: Deletion) -> bool:
 
 def _excuse_for(deletion: Deletion, faults: Sequence[Fault]) -> Excuse | None:
     delivery = deletion.delivery
-    if any(_purges(one) and overlaps(one, delivery.leaves_s - AFTERMATH_S, inf) for one in faults):
+    if any(
+        _purges(fault) and overlaps(fault, delivery.leaves_s - AFTERMATH_S, inf) for fault in faults
+    ):
         return excused.PURGED
     states = deletion.file.history.states
-    earlier = (one.delivery for one in states if one.delivery.step.began_s <= delivery.step.began_s)
-    return excused.LOST_CHANGE if any(one.is_doubtful for one in earlier) else None
+    earlier = (
+        state.delivery for state in states if state.delivery.step.began_s <= delivery.step.began_s
+    )
+    return excused.LOST_CHANGE if any(previous.is_doubtful for previous in earlier) else None
 
 
 def _missing(deletion: Deletion, contents: list[bytes], look: Step) -> ViolationError:

@@ -37,7 +37,9 @@ class Mixed(Workload):
 
     def __init__(self, setting: Setting, workers: list[Worker]) -> None:
         super().__init__(setting, workers)
-        self._actors = {one: Actor(one, is_laptop=one.mount == setting.laptop) for one in workers}
+        self._actors = {
+            worker: Actor(worker, is_laptop=worker.mount == setting.laptop) for worker in workers
+        }
         *self._ordinary, self._laptop = self._actors.values()
         self._layout = Layout(setting, self.omitted)
         self._documents = Documents(self._ordinary)
@@ -174,12 +176,16 @@ class Mixed(Workload):
         self._documents.check_errors()
         first = self._ordinary[0]
         reader = self._laptop if first.worker.mount.mode == "nfs" else first  # with current names
-        listed = [one for actor in self._actors.values() for one in listed_by(actor, self.setting)]
+        listed = [
+            conflict
+            for actor in self._actors.values()
+            for conflict in listed_by(actor, self.setting)
+        ]
         kept = {content for conflict in listed for content in conflict.kept}
         tree = reader.read_tree(FILES)
         checks = [Check(MIXED, SURVIVES, Verdict.PASSED, self._check_survival(reader, tree, kept))]
         documents = {document.name: document for document in self._documents.all}
-        refused = {f"{LIMITED}/{one.name}" for one in self._limited.charges if one.refused}
+        refused = {f"{LIMITED}/{charge.name}" for charge in self._limited.charges if charge.refused}
         for conflict in listed:
             check_cause(conflict, documents, refused)
         checks.append(Check(MIXED, HAS_CAUSE, Verdict.PASSED, len(listed) + len(documents)))

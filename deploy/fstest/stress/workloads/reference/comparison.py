@@ -90,9 +90,9 @@ class _Run:
         used = sorted({line.split()[0] for line in program if line not in EVENTS})
         self.lines: list[str] = []
         for line in program:
-            self.lines += [f"{one} close_all" for one in used if line == REMOUNT] + [line]
-        self.lines += [f"{one} close_all" for one in used]
-        self.lines += [f"{one} tree" for one in PROCESSES[: len(site.views)]]
+            self.lines += [f"{process} close_all" for process in used if line == REMOUNT] + [line]
+        self.lines += [f"{process} close_all" for process in used]
+        self.lines += [f"{process} tree" for process in PROCESSES[: len(site.views)]]
         if site.traveller is not None:
             self.lines += [RECONNECT, TREE]
         self.places: set[tuple[str, ProgramSite]] = set()
@@ -204,7 +204,7 @@ class Comparer:
     def _call(self, site: Site, view: View, run: _Run, line: str) -> Result:
         is_oracle, process = view is self._local, line.split(maxsplit=1)[0]
         is_foreign = is_oracle or site.is_foreign
-        if is_foreign and any("times " in one for one in run.program):
+        if is_foreign and any("times " in call for call in run.program):
             _wait_for_tick(run.returned_ns or time.time_ns())
         place = ProgramSite(
             f"{view.directory}/{run.name}",
@@ -257,7 +257,7 @@ def shrink(difference: Difference, trial: Trial) -> Difference:
 
     def similar(programs: Iterable[Program]) -> list[Difference]:
         """Otherwise a rare bug would shrink to a frequent one."""
-        return [one for one in trial([*programs]) if one.symptom == symptom]
+        return [candidate for candidate in trial([*programs]) if candidate.symptom == symptom]
 
     while True:
         program = difference.program
@@ -265,7 +265,7 @@ def shrink(difference: Difference, trial: Trial) -> Difference:
         found = similar(edits)
         if not found:
             return difference
-        harmless = sorted((edits[one.program] for one in found), key=_removals_first)
+        harmless = sorted((edits[candidate.program] for candidate in found), key=_removals_first)
         combined = {
             _edited(program, dict(reversed(harmless[:count]))): None
             for count in range(2, len(harmless) + 1)

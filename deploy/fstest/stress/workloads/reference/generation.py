@@ -46,7 +46,7 @@ _GROUPS = {
 _WITHOUT_DESCRIPTORS = {
     group: by_name
     for group, templates in _GROUPS.items()
-    if (by_name := [one for one in templates if not re.search("FILE|MAPPING", one)])
+    if (by_name := [template for template in templates if not re.search("FILE|MAPPING", template)])
 }
 _VALUES = {
     "WHENCE": "SEEK_SET SEEK_CUR SEEK_END",
@@ -84,7 +84,9 @@ def random_events(rng: random.Random) -> Program:
             is_offline = not is_offline
             events.append(DISCONNECT if is_offline else RECONNECT)
         else:
-            events.append(rng.choice([one for one in EVENTS if one not in (DISCONNECT, RECONNECT)]))
+            events.append(
+                rng.choice([event for event in EVENTS if event not in (DISCONNECT, RECONNECT)])
+            )
     return tuple(events)
 
 
@@ -106,7 +108,7 @@ class _Generator:
         usable = _GROUPS if "descriptors" in groups else _WITHOUT_DESCRIPTORS
         groups += rng.sample([*usable], rng.randint(1, len(usable) // 3))
         if "stores" in groups:  # Omission.TIMES_OF_STORES
-            groups = [one for one in groups if not one.endswith("times")]
+            groups = [group for group in groups if not group.endswith("times")]
         self._templates = [template for group in groups for template in usable[group]]
         self._has_directories = "directories" in groups
         names = ["a", "b", "c"][: rng.randint(1 + bool({"hard links", "renames"} & {*groups}), 3)]

@@ -65,7 +65,7 @@ def without_unopened(program: Program) -> Program:
     def is_usable(line: str) -> bool:
         process, method, arguments = parse(line)
         pairs = zip(_PARAMETERS[method], arguments, strict=False)
-        slots = [(process, value) for one, value in pairs if one.annotation is Slot]
+        slots = [(process, value) for parameter, value in pairs if parameter.annotation is Slot]
         if slots and method != "open" and slots[0] not in opened:
             return False
         opened.update(slots)
@@ -78,7 +78,9 @@ def names_in(program: Program) -> list[str]:
     """The paths that a program uses."""
     calls = [parse(line) for line in program if line not in EVENTS]
     pairs = (zip(_PARAMETERS[call.method], call.arguments, strict=False) for call in calls)
-    return sorted({str(value) for one, value in chain(*pairs) if one.annotation is Name})
+    return sorted(
+        {str(value) for parameter, value in chain(*pairs) if parameter.annotation is Name}
+    )
 
 
 @lru_cache(maxsize=64)
@@ -92,11 +94,17 @@ def parse(line: str) -> Call:
     if method not in _PARAMETERS:
         raise ValueError(f"choose a call from {', '.join(sorted(_PARAMETERS))}")
     parameters = _PARAMETERS[method]
-    if not sum(one.default is one.empty for one in parameters) <= len(words) <= len(parameters):
-        names = (one.name.upper() for one in parameters)
+    if (
+        not sum(parameter.default is parameter.empty for parameter in parameters)
+        <= len(words)
+        <= len(parameters)
+    ):
+        names = (parameter.name.upper() for parameter in parameters)
         raise ValueError(" ".join(["the form is", process, method, *names]))
     pairs = zip(parameters, words, strict=False)
-    return Call(process, method, tuple(_PARSERS[one.annotation](word) for one, word in pairs))
+    return Call(
+        process, method, tuple(_PARSERS[parameter.annotation](word) for parameter, word in pairs)
+    )
 
 
 def _name(word: str) -> str:
@@ -107,7 +115,9 @@ def _name(word: str) -> str:
 
 def _number(word: str) -> int:
     try:
-        parts = [_CONSTANTS[one] if one in _CONSTANTS else int(one, 0) for one in word.split("|")]
+        parts = [
+            _CONSTANTS[term] if term in _CONSTANTS else int(term, 0) for term in word.split("|")
+        ]
     except ValueError:
         raise ValueError(f"{word!r} is not a number such as 5, 0o644 or O_RDWR|O_TRUNC") from None
     if max(map(abs, parts)) > NUMBER_MAX:

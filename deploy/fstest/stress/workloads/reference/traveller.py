@@ -43,7 +43,9 @@ class Traveller:
     def start(self, volume: str) -> None:
         """Create the volume, and mount. Failure, TideError."""
         path, settings = f"/{self._directory}", Settings(bytes_max=QUOTA_BYTES)
-        in_session(Target(self._source), lambda one: volumes.create(one, volume, path, settings))
+        in_session(
+            Target(self._source), lambda session: volumes.create(session, volume, path, settings)
+        )
         for client in self._client, self._observer:
             trio.run(client.start)
 

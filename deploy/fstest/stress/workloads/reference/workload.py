@@ -65,7 +65,7 @@ class Reference(Workload):
         """Start the processes, and in mode ``coda`` the traveller."""
         setting, plan, (worker,) = self.setting, self.setting.plan, self.workers
         top = PurePath(setting.directory, REFERENCE)
-        views = [View(one.name, Path(one.point, top, PROGRAMS)) for one in setting.mounts[:2]]
+        views = [View(mount.name, Path(mount.point, top, PROGRAMS)) for mount in setting.mounts[:2]]
         self._local = Path(setting.scratch, f"{REFERENCE}-{setting.number}")
         self._sites = {ONE_MOUNT: Site(views[:1], is_foreign=bool(plan.paths))}
         if len(views) > 1 and shows_writes_at_once(plan):
@@ -138,7 +138,11 @@ class Reference(Workload):
     def _compare(self, site: Site, programs: list[Program]) -> list[Difference]:
         """Compare programs with equal events; one in each operation, unless they share events or
         take turns."""
-        batches = [programs] if site.traveller or site.takes_turns else [[one] for one in programs]
+        batches = (
+            [programs]
+            if site.traveller or site.takes_turns
+            else [[program] for program in programs]
+        )
         return [found for batch in batches for found in self._undisturbed(site, batch)]
 
     def _undisturbed(self, site: Site, programs: list[Program]) -> list[Difference]:
@@ -171,7 +175,9 @@ class Reference(Workload):
 
     def _outages(self, site: Site, since_s: float) -> list[Fault]:
         faults = self.workers[0].log.since(since_s)
-        return [one for one in faults if any(view.mount in one.isolates for view in site.views)]
+        return [
+            fault for fault in faults if any(view.mount in fault.isolates for view in site.views)
+        ]
 
     def _is_explained(self, site: Site, began_s: float, names: list[str]) -> bool:
         """Whether faults explain a difference in each of these directories of the site. Only a
@@ -202,7 +208,7 @@ class Reference(Workload):
         for outage in self._outages(site, since_s):
             expired_s = outage.began_s + SESSION_EXPIRY_S
             if expired_s < (outage.ended_s or now_s()):
-                self._in_outages += sum(spans(one, expired_s) for one in self._comparer.calls)
+                self._in_outages += sum(spans(call, expired_s) for call in self._comparer.calls)
 
     def _shrunk(self, site: Site, difference: Difference) -> Difference:
         deadline_s = now_s() + SHRINK_MAX_S
@@ -231,7 +237,7 @@ class Reference(Workload):
 
     def check(self) -> list[Check]:
         """Test each site that has had no turn. Remove what interrupted programs have left."""
-        for guarantee in [one for one, count in self._counts.items() if not count]:
+        for guarantee in [untested for untested, count in self._counts.items() if not count]:
             self._test(guarantee)
         self._comparer.close()
         self._local.rmdir()
@@ -243,7 +249,10 @@ class Reference(Workload):
                     site.traveller.stop()
                     self.clean(self.setting)
         counts = self._counts | ({OUTAGES: self._in_outages} if self._in_outages else {})
-        return [Check(REFERENCE, one, Verdict.PASSED, count) for one, count in counts.items()]
+        return [
+            Check(REFERENCE, guarantee, Verdict.PASSED, count)
+            for guarantee, count in counts.items()
+        ]
 
     @classmethod
     def clean(cls, setting: Setting) -> None:
