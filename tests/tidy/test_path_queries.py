@@ -23,7 +23,7 @@ NOT_PATHS = {
     "deploy/api/fsspec/file_system.py": {
         "found",
         "own",
-        "self.connection.lstat(one)",
+        "self.connection.lstat(target)",
         "self.connection.stat(source)",
         "target",
     },
@@ -34,7 +34,7 @@ NOT_PATHS = {
     "deploy/dashboard/files/browsing.py": {"known", "status"},
     "deploy/dashboard/files/versions.py": {"status"},
     "deploy/fstest/stress/workloads/mixed/actor.py": {"entry"},
-    "deploy/fstest/stress/workloads/watchers.py": {"one"},
+    "deploy/fstest/stress/workloads/watchers.py": {"entry"},
     "fs/ports/cache_files_real.py": {"entry"},
 }
 """By file, the objects of other types with such a method. ``os.DirEntry`` hides only ENOENT."""

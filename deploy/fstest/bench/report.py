@@ -131,7 +131,7 @@ def _notes(places: Sequence[BenchDirectory], rows: Sequence[Row], rounds: int) -
             f"ratio: above 1, {places[0].label} is faster. A row that was cold in only one"
             " directory has no ratio."
         )
-        if sum(remounted := _remounted(places)) == 1:
+        if sum(remounted := _remounted(places)) == 1 and places[0].device != places[1].device:
             with_remount, other = places if remounted[0] else places[::-1]
             option = "--compare-remount" if remounted[0] else "--remount"
             notes.append(

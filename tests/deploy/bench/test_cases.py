@@ -188,6 +188,8 @@ def test_the_report_says_that_only_one_directory_was_remounted(tmp_path):
         paths = report.as_json(places, rows, 1)["paths"]
         return report.as_text(places, rows, 1), [path["remounted"] for path in paths]
 
+    assert "Only" not in reports(CacheState.DROPPED, CacheState.REMOUNTED)[0]
+    places[1].device += 1  # one remount serves both directories of a file system
     text, remounted = reports(CacheState.DROPPED, CacheState.REMOUNTED)
     assert remounted == [False, True]
     assert "Only b was remounted" in text
