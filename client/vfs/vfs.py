@@ -24,18 +24,19 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable
-from typing import NamedTuple
+from functools import cached_property
+from typing import TYPE_CHECKING, NamedTuple
 
 import trio
 
 from ...fs.errors import Code, TideError
+from ...fs.imports import on_demand
 from ...fs.limits import ATIME_BATCH_MS, ATIME_UNMOUNT_TIMEOUT_MS
 from ...fs.messages.locks import LocksGranted
 from ..cache.dentries import Places
 from ..locks.processes import LockingProcesses
 from ..salvage import WriteError
 from ..servers.open_gate import OpenGate
-from .cached_opens import CachedOpens
 from .core import Core
 from .file_contents import FileContents
 from .file_locks import FileLocks
@@ -43,6 +44,11 @@ from .files import FileOperations, Ranges
 from .gated_opens import GatedOpens
 from .interface import KernelCaches, Revalidating, UnsettledOpens
 from .paged_files import PagedFiles
+
+if TYPE_CHECKING:
+    from . import cached_opens
+else:
+    cached_opens = on_demand(".cached_opens", __package__)
 
 log = logging.getLogger(__name__)
 
@@ -64,6 +70,7 @@ class Vfs:
         """``contents`` must have been created for the same ``core``."""
         self.core = core
         self.contents = contents
+        self._gate = gate
         self.counters = core.meta.counters
         self.locking_processes: LockingProcesses | None = core.locking_processes
         self.revalidation: Revalidating | None = core.revalidation
@@ -86,9 +93,6 @@ class Vfs:
         files = self.file_operations = FileOperations(core, contents, locks)
         opens = files if gate is None else GatedOpens(files, core, gate)
         self.open, self.create, self.tmpfile = opens.open, opens.create, opens.tmpfile
-        self.cached_opens: UnsettledOpens | None = None
-        if core.mode.leases and isinstance(contents, PagedFiles):
-            self.cached_opens = CachedOpens(core, contents, gate)
         self.read, self.write, self.fsync = files.read, files.write, files.fsync
         self.begin_read = files.begin_read
         self.flush, self.flush_unreported, self.release = (
@@ -100,6 +104,13 @@ class Vfs:
         self.fallocate, self.lseek = ranges.fallocate, ranges.lseek
         self.copy_file_range = ranges.copy_file_range
         core.meta.listen(self)
+
+    @cached_property
+    def cached_opens(self) -> UnsettledOpens | None:
+        """Only the kernel driver uses them."""
+        if not (self.core.mode.leases and isinstance(self.contents, PagedFiles)):
+            return None
+        return cached_opens.CachedOpens(self.core, self.contents, self._gate)
 
     @property
     def kernel(self) -> KernelCaches | None:

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 import trio
-from tidefs.client.file_io.dirty_ranges import WRITE_RANGES_MAX
+from tidefs.client.file_io import dirty_ranges
 from tidefs.client.modlog import schedule, write_back
 from tidefs.tests import tiers
 
@@ -184,7 +184,8 @@ def test_the_session_ends_while_a_sync_fails(monkeypatch: Any) -> None:
     """Rewriting the pages needs a new write lease, which is granted only after the log is sent."""
     monkeypatch.setattr(write_back, "WRITE_BACK_FREE_MIN_BYTES", 0)
     monkeypatch.setattr(schedule, "WRITE_BACK_MS", 10**6)  # no write-back is due during the test
-    many = 2 * WRITE_RANGES_MAX + 2
+    monkeypatch.setattr(dirty_ranges, "WRITE_RANGES_MAX", 32)  # more would make the log large
+    many = 2 * dirty_ranges.WRITE_RANGES_MAX + 2
 
     async def scene(stage: Stage) -> None:
         user = await stage.mount("c0")
