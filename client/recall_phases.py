@@ -24,7 +24,7 @@ from ..fs.limits import KERNEL_READ_DRAIN_MS, LEASE_TURN_MAX_MS, RECALL_READ_MS,
 NS_PER_MS = 10**6
 
 
-class Phase(Enum):
+class RecallPhase(Enum):
     DEFERRED = auto()
     WRITING_PAGES = auto()
     DRAINING_READS = auto()
@@ -34,7 +34,7 @@ class Phase(Enum):
     ANSWERED = auto()
 
 
-class Action(Enum):
+class RecallAction(Enum):
     """What must happen between two phases, without a wait."""
 
     END_LEASES = auto()
@@ -47,27 +47,31 @@ class Row(NamedTuple):
     """``limit_ms``: None for no deadline. ``action`` ends the phase."""
 
     limit_ms: int | None
-    action: Action | None
-    following: Phase
+    action: RecallAction | None
+    following: RecallPhase
 
 
 ROWS = {
-    Phase.DEFERRED: Row(LEASE_TURN_MAX_MS, None, Phase.WRITING_PAGES),
-    Phase.WRITING_PAGES: Row(SESSION_LEASE_MS, None, Phase.DRAINING_READS),
-    Phase.DRAINING_READS: Row(KERNEL_READ_DRAIN_MS, Action.END_LEASES, Phase.SENDING),
-    Phase.SENDING: Row(None, None, Phase.FINISHING_READS),
-    Phase.FINISHING_READS: Row(RECALL_READ_MS, Action.REVOKE_READS, Phase.INVALIDATING),
-    Phase.INVALIDATING: Row(SESSION_LEASE_MS, None, Phase.ANSWERED),
-    Phase.ANSWERED: Row(0, None, Phase.ANSWERED),
+    RecallPhase.DEFERRED: Row(LEASE_TURN_MAX_MS, None, RecallPhase.WRITING_PAGES),
+    RecallPhase.WRITING_PAGES: Row(SESSION_LEASE_MS, None, RecallPhase.DRAINING_READS),
+    RecallPhase.DRAINING_READS: Row(
+        KERNEL_READ_DRAIN_MS, RecallAction.END_LEASES, RecallPhase.SENDING
+    ),
+    RecallPhase.SENDING: Row(None, None, RecallPhase.FINISHING_READS),
+    RecallPhase.FINISHING_READS: Row(
+        RECALL_READ_MS, RecallAction.REVOKE_READS, RecallPhase.INVALIDATING
+    ),
+    RecallPhase.INVALIDATING: Row(SESSION_LEASE_MS, None, RecallPhase.ANSWERED),
+    RecallPhase.ANSWERED: Row(0, None, RecallPhase.ANSWERED),
 }
-_LEASED = frozenset({Phase.DEFERRED, Phase.WRITING_PAGES, Phase.DRAINING_READS})
+_LEASED = frozenset({RecallPhase.DEFERRED, RecallPhase.WRITING_PAGES, RecallPhase.DRAINING_READS})
 
 
 class RecallState(NamedTuple):
     """The recall ends the leases up to ``generation`` (0: all), which is a number of this
     ``LeaseTable.connection``. ``deadline_ns``: the end of the phase; None: it has no deadline."""
 
-    phase: Phase
+    phase: RecallPhase
     generation: int
     connection: int
     deadline_ns: int | None
@@ -75,16 +79,16 @@ class RecallState(NamedTuple):
 
 def begin(
     generation: int, connection: int, now_ns: int, *, is_in_use: bool
-) -> tuple[RecallState, Action | None]:
+) -> tuple[RecallState, RecallAction | None]:
     """The first state of a recall. ``is_in_use``: calls are about to use the leases."""
     if is_in_use and generation:
-        return _entered(Phase.DEFERRED, generation, connection, now_ns), None
-    return _entered(Phase.SENDING, generation, connection, now_ns), Action.END_LEASES
+        return _entered(RecallPhase.DEFERRED, generation, connection, now_ns), None
+    return _entered(RecallPhase.SENDING, generation, connection, now_ns), RecallAction.END_LEASES
 
 
 def step(
     state: RecallState, connection: int, now_ns: int, patience_ms: int = 0
-) -> tuple[RecallState, Action | None]:
+) -> tuple[RecallState, RecallAction | None]:
     """End a phase. ``connection``: the current one. ``patience_ms``: the time that the reads in
     progress have asked for."""
     row, generation = ROWS[state.phase], state.generation
@@ -94,12 +98,12 @@ def step(
         # The recall may have preceded the news of its own connection, so it is not ignored. Its
         # generation cannot be compared with the present ones.
         generation = 0
-    at_least_ms = patience_ms if row.following is Phase.FINISHING_READS else 0
+    at_least_ms = patience_ms if row.following is RecallPhase.FINISHING_READS else 0
     return _entered(row.following, generation, connection, now_ns, at_least_ms), row.action
 
 
 def _entered(
-    phase: Phase, generation: int, connection: int, now_ns: int, at_least_ms: int = 0
+    phase: RecallPhase, generation: int, connection: int, now_ns: int, at_least_ms: int = 0
 ) -> RecallState:
     limit_ms = ROWS[phase].limit_ms
     deadline_ns = None if limit_ms is None else now_ns + max(limit_ms, at_least_ms) * NS_PER_MS

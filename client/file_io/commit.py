@@ -39,13 +39,13 @@ from .backend import Backend, under_locks
 from .dirty_ranges import UnsyncedChunk
 from .file import File
 from .push import Pusher, release_reservation
-from .write_state import Written
+from .write_state import WrittenChunk
 
 
 class _Attempt(msgspec.Struct):
     """The contents of one Commit, retained to restore the file's state after a failure."""
 
-    written: dict[int, Written]
+    written: dict[int, WrittenChunk]
     fresh: list[int]
     ranges: IntervalSet
     base: int

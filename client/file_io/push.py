@@ -570,7 +570,7 @@ def _has_chunks(file: File) -> bool:
     return file.inline is False or file.writes.inline_base is not None
 
 
-class Synced(Enum):
+class SyncedParts(Enum):
     """What a synced push has put on stable storage."""
 
     NOT_ALL = auto()
@@ -578,7 +578,7 @@ class Synced(Enum):
     DATA_AND_SIZE = auto()
 
 
-def start_synced_push(backend: Backend, pusher: Pusher, file: File) -> Future[Synced] | None:
+def start_synced_push(backend: Backend, pusher: Pusher, file: File) -> Future[SyncedParts] | None:
     """Push and sync the deferred data of a file, without committing it. Returns None if that needs
     several requests or must wait.
 
@@ -617,7 +617,7 @@ class _SyncedPush:
     def __init__(
         self, backend: Backend, pusher: Pusher, file: File, slot: Slot, ranges: list[Range]
     ) -> None:
-        self.outcome: Future[Synced] = Future()
+        self.outcome: Future[SyncedParts] = Future()
         self._tail: Tail | None = None
         self._backend = backend
         self._pusher = pusher
@@ -710,6 +710,6 @@ class _SyncedPush:
         # Resolve last: the steps run immediately, and must find the file unlocked and its ranges up
         # to date.
         if self._tail is not None and self._tail.acknowledged(is_complete=is_all):
-            self.outcome.resolve(Synced.DATA_AND_SIZE)
+            self.outcome.resolve(SyncedParts.DATA_AND_SIZE)
         else:
-            self.outcome.resolve(Synced.DATA if is_all else Synced.NOT_ALL)
+            self.outcome.resolve(SyncedParts.DATA if is_all else SyncedParts.NOT_ALL)

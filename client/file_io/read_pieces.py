@@ -19,15 +19,15 @@ from ..servers.future import Future
 _START, _END = attrgetter("start"), attrgetter("end")
 
 
-class Owner(Protocol):
+class PieceOwner(Protocol):
     """The stream that has requested a piece."""
 
-    def removed(self, piece: Piece, *, is_lost: bool) -> None:
+    def removed(self, piece: ReadPiece, *, is_lost: bool) -> None:
         """The piece has left its file. ``is_lost``: it was invalidated, or its request failed."""
         ...
 
 
-class Piece:
+class ReadPiece:
     """One request. ``data`` is None while it is in flight.
 
     ``unread`` has the bytes that may still be used. It excludes those that were cached at the time
@@ -36,12 +36,12 @@ class Piece:
 
     __slots__ = ("data", "end", "owner", "start", "unread", "waiting")
 
-    def __init__(self, missing: list[Range], owner: Owner) -> None:
+    def __init__(self, missing: list[Range], owner: PieceOwner) -> None:
         self.start, self.end = missing[0][0], missing[-1][1]
         self.unread = IntervalSet(missing)
         self.owner = owner
         self.data: memoryview | None = None
-        self.waiting: list[Callable[[Piece], None]] = []
+        self.waiting: list[Callable[[ReadPiece], None]] = []
 
     def view(self, start: int, end: int) -> memoryview:
         """The data that lies within a range of the file."""
@@ -55,12 +55,12 @@ class Pieces:
     __slots__ = ("ordered",)
 
     def __init__(self) -> None:
-        self.ordered: list[Piece] = []
+        self.ordered: list[ReadPiece] = []
 
-    def add(self, piece: Piece) -> None:
+    def add(self, piece: ReadPiece) -> None:
         insort(self.ordered, piece, key=_START)
 
-    def remove(self, piece: Piece, *, is_lost: bool = False) -> None:
+    def remove(self, piece: ReadPiece, *, is_lost: bool = False) -> None:
         self.ordered.remove(piece)
         piece.unread.clear()
         piece.owner.removed(piece, is_lost=is_lost)
@@ -72,7 +72,7 @@ class Pieces:
             for piece in self.within(start, end):
                 self.remove(piece, is_lost=True)
 
-    def within(self, start: int, end: int) -> list[Piece]:
+    def within(self, start: int, end: int) -> list[ReadPiece]:
         """The pieces that overlap a range."""
         pieces = self.ordered
         return pieces[bisect_right(pieces, start, key=_END) : bisect_left(pieces, end, key=_START)]
@@ -85,7 +85,7 @@ class Pieces:
             return None
         result: Future[None] = Future()
 
-        def answered(piece: Piece) -> None:
+        def answered(piece: ReadPiece) -> None:
             awaited.remove(piece)
             if not awaited:
                 result.resolve(None)
@@ -94,7 +94,7 @@ class Pieces:
             piece.waiting.append(answered)
         return result
 
-    def take(self, pieces: list[Piece], start: int, end: int) -> Buffer | None:
+    def take(self, pieces: list[ReadPiece], start: int, end: int) -> Buffer | None:
         """Consume a range from the pieces ``within`` it, which have arrived. Returns None if they
         lack a part of it."""
         if sum(piece.unread.count(start, end) for piece in pieces) < end - start:

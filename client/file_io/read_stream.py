@@ -27,7 +27,7 @@ from ..servers.future import then
 from ..servers.pace import NS_PER_MS, QUEUE_MS
 from .backend import Backend
 from .file import File
-from .read_pieces import Piece
+from .read_pieces import ReadPiece
 from .readahead import REORDERED_READS, LinkWindow, Run, Sent
 
 Outcome = Sequence[Buffer] | Awaitable[Sequence[Buffer]] | Exception
@@ -63,17 +63,17 @@ class ReadStream:
 
 
 class _Share:
-    """The part of the budget that one stream holds. Implements ``Owner``."""
+    """The part of the budget that one stream holds. Implements ``PieceOwner``."""
 
     def __init__(self, stream: ReadStream, budget: ReadAhead) -> None:
-        self.pieces: list[Piece] = []
+        self.pieces: list[ReadPiece] = []
         self.planned = range(0)
         """While the run ends in this range, its pieces need no review."""
         self.active_ns = 0
         self.stream = stream
         self._budget = budget
 
-    def removed(self, piece: Piece, *, is_lost: bool) -> None:
+    def removed(self, piece: ReadPiece, *, is_lost: bool) -> None:
         self.pieces.remove(piece)
         if piece.data is not None:
             self._budget.used_bytes -= piece.end - piece.start
@@ -166,7 +166,7 @@ class ReadAhead:
         location = file.layout.readable(index) if file.layout.known(index) else None
         if location is None or not location.replicas:
             return False
-        piece = Piece(file.data.valid.gaps(start, end), share)
+        piece = ReadPiece(file.data.valid.gaps(start, end), share)
         length = piece.end - start
         if self.used_bytes + length > self.capacity_bytes:
             return False
@@ -182,7 +182,7 @@ class ReadAhead:
         return True
 
     async def _wait(
-        self, file: File, piece: Piece, sent: Sent, pending: Awaitable[Sequence[Buffer]]
+        self, file: File, piece: ReadPiece, sent: Sent, pending: Awaitable[Sequence[Buffer]]
     ) -> None:
         try:
             found = await pending
@@ -191,7 +191,7 @@ class ReadAhead:
         else:
             self._answered(file, piece, sent, found)
 
-    def _answered(self, file: File, piece: Piece, sent: Sent, outcome: Outcome) -> None:
+    def _answered(self, file: File, piece: ReadPiece, sent: Sent, outcome: Outcome) -> None:
         if isinstance(outcome, Awaitable):
             self._backend.nursery.start_soon(self._wait, file, piece, sent, outcome)
             return

@@ -35,7 +35,7 @@ class Fetch:
         self.done = trio.Event()
 
 
-class Written(NamedTuple):
+class WrittenChunk(NamedTuple):
     """A chunk with uncommitted bytes."""
 
     handle: int
@@ -154,7 +154,7 @@ class WriteState:
         self.changes = Changes(account)
         self.promoted = IntervalSet()
         """The changed ranges that are only inline data on its way to chunk 0."""
-        self.written: dict[int, Written] = {}
+        self.written: dict[int, WrittenChunk] = {}
         self.reserved: dict[int, Reservation] = {}
         self.unsynced = Unsynced()
 
@@ -246,15 +246,15 @@ class WriteState:
         before = self.written.get(location.index)
         version = location.version if before is None else min(before.version, location.version)
         if before != (location.handle, version):
-            self.written[location.index] = Written(location.handle, version)
+            self.written[location.index] = WrittenChunk(location.handle, version)
 
-    def begin_commit(self) -> dict[int, Written]:
+    def begin_commit(self) -> dict[int, WrittenChunk]:
         """Take the pushed data for a Commit. Returns its chunks."""
         written, self.written = self.written, {}
         self.changes.begin_commit()
         return written
 
-    def commit_failed(self, written: dict[int, Written]) -> None:
+    def commit_failed(self, written: dict[int, WrittenChunk]) -> None:
         """Leave the data and the chunks of a failed Commit to the next."""
         self.changes.commit_failed()
         self.written = written | self.written

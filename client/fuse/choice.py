@@ -36,7 +36,7 @@ class MountedDriver(Protocol):
         ...
 
 
-class Opened(NamedTuple):
+class IdleDriver(NamedTuple):
     """A mounted driver that does not serve yet, and the kernel's caches for the vfs."""
 
     driver: MountedDriver
@@ -94,7 +94,7 @@ def _pyfuse3_problem() -> str | None:
     return None
 
 
-def open_driver(name: DriverName, file_system: FileSystem, target: MountTarget) -> Opened:
+def open_driver(name: DriverName, file_system: FileSystem, target: MountTarget) -> IdleDriver:
     """Mount with the named driver. Raises NOT_SUPPORTED if this driver is unusable here but another
     might work. Any other TideError means that no driver can mount at this point."""
     if name is DriverName.PYFUSE3:
@@ -105,10 +105,10 @@ def open_driver(name: DriverName, file_system: FileSystem, target: MountTarget) 
     # directory, and must be recognised at a barrier (`invalidation.py`). Snapshots have none.
     skips_opens = target.may_skip_opens and mode.leases and (is_snapshot or can_inspect_all())
     driver = KernelDriver(device, file_system, target, skips_opens=skips_opens)
-    return Opened(driver, driver.caches)
+    return IdleDriver(driver, driver.caches)
 
 
-def _open_pyfuse3(file_system: FileSystem, target: MountTarget) -> Opened:
+def _open_pyfuse3(file_system: FileSystem, target: MountTarget) -> IdleDriver:
     if target.root != ROOT:
         raise TideError(Code.NOT_SUPPORTED, "pyfuse3 cannot mount a single volume or snapshot")
     if target.access_log is not None:
@@ -130,7 +130,7 @@ def _open_pyfuse3(file_system: FileSystem, target: MountTarget) -> Opened:
                 invalidation,
                 sessions=target.options.mode.sessions,
             )
-            return Opened(driver, invalidation)
+            return IdleDriver(driver, invalidation)
         except (RuntimeError, OSError) as error:
             raise refusal(target.point, captured() or str(error)) from None
 

@@ -21,15 +21,15 @@ from ...fs.attributes import Attributes, Kind
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ..vfs.interface import Known
-from .kernel_cache import NOTHING, KernelCache, RemoteChanges
-from .late_replies import Replies
+from .kernel_cache import NOTHING, KernelCache, RemoteFileChanges
+from .late_replies import KernelReplies
 from .notifications import KernelNotifier
 
 
 class FileSizes:
     """Sends the size of each version of a file to the kernel once."""
 
-    def __init__(self, kernel: KernelNotifier, cached: KernelCache, replies: Replies) -> None:
+    def __init__(self, kernel: KernelNotifier, cached: KernelCache, replies: KernelReplies) -> None:
         self._replies = replies
         self._kernel = kernel
         self._cached = cached
@@ -38,14 +38,14 @@ class FileSizes:
         """Record that another mount may have extended a file."""
         record = self._cached.inodes.get(inode)
         if record is not None:
-            record.remote = record.remote or RemoteChanges()
+            record.remote = record.remote or RemoteFileChanges()
             record.remote.growths += 1
 
     def has_new_permissions(self, inode: int) -> None:
         """Record that the mode or owner of a file may have changed."""
         record = self._cached.inodes.get(inode)
         if record is not None:
-            record.remote = record.remote or RemoteChanges()
+            record.remote = record.remote or RemoteFileChanges()
             record.remote.has_new_permissions = True
 
     def sends_permissions(self, inode: int, thread: int) -> bool:
@@ -96,7 +96,7 @@ class FileSizes:
         The kernel must have no pages of an earlier version."""
         attributes = known.attributes
         record = self._cached.inodes[attributes.inode]
-        remote = record.remote or RemoteChanges()
+        remote = record.remote or RemoteFileChanges()
         growths = remote.growths
         if remote.permissions_thread:
             await self._replies.wait_processed(remote.permissions_thread)

@@ -58,8 +58,8 @@ from ..vfs.interface import MIXED, Known
 from .callers import Callers, uptime_s
 from .dispatch import MS_PER_S, Dispatcher
 from .file_sizes import FileSizes
-from .kernel_cache import NOTHING, UNKNOWN, KernelCache, KernelInode, Loss
-from .late_replies import CreatedFiles, RepeatedLookups, Replies
+from .kernel_cache import NOTHING, UNKNOWN, DirectoryLoss, KernelCache, KernelInode
+from .late_replies import CreatedFiles, KernelReplies, RepeatedLookups
 from .notifications import KernelNotifier
 from .postponed import PostponedRemoval
 from .protocol import notify
@@ -109,7 +109,7 @@ class KernelCoherence:
         self._name_ttl_ms = IMMUTABLE_TTL_MS if is_immutable else ttl_ms
         self.cached = KernelCache(kernel.nodes, is_immutable=is_immutable)
         self._inodes = self.cached.inodes
-        self.replies = Replies(callers, dispatcher.unprocessed)
+        self.replies = KernelReplies(callers, dispatcher.unprocessed)
         self.sizes = FileSizes(kernel, self.cached, self.replies)
         self.has_new_permissions = self.sizes.has_new_permissions
         self.has_grown = self.sizes.has_grown
@@ -366,7 +366,7 @@ class KernelCoherence:
         now_s = uptime_s()
         for inode in inodes:
             if inode in self._inodes:
-                self._inodes[inode].loss = Loss(error, now_s, set())
+                self._inodes[inode].loss = DirectoryLoss(error, now_s, set())
 
     # --- invalidation
 

@@ -36,7 +36,7 @@ class KernelListing(msgspec.Struct, eq=False):
     is_kept: bool = False
 
 
-class Loss(msgspec.Struct):
+class DirectoryLoss(msgspec.Struct):
     """A change to a directory that was lost at ``uptime_s``, and the processes that were told."""
 
     error: TideError
@@ -44,7 +44,7 @@ class Loss(msgspec.Struct):
     reported: set[int]
 
 
-class RemoteChanges(msgspec.Struct, gc=False):
+class RemoteFileChanges(msgspec.Struct, gc=False):
     """The changes of other mounts to a file that the kernel has (`file_sizes.py`)."""
 
     growths: int = 0
@@ -72,7 +72,7 @@ class KernelInode(msgspec.Struct, gc=False):
     sent_version: int | None = None
     sent_size: int = 0
     """The data version and the size of a file that were last sent (`file_sizes.py`)."""
-    remote: RemoteChanges | None = None
+    remote: RemoteFileChanges | None = None
     resizer: int | None = None
     """The last thread that may have extended the file. The kernel has the new size once that thread
     has processed its reply."""
@@ -92,7 +92,7 @@ class KernelInode(msgspec.Struct, gc=False):
     has_leased_links: bool = False
     """Whether such a name was sent under the present lease of the inode."""
     listing: KernelListing | None = None
-    loss: Loss | None = None
+    loss: DirectoryLoss | None = None
 
 
 NOTHING = KernelInode()
@@ -270,4 +270,4 @@ class KernelCache:
             )
         for loss in record.losses:
             error = TideError(Code(loss.code), loss.detail)
-            self.inodes[loss.inode].loss = Loss(error, loss.uptime_s, set(loss.reported))
+            self.inodes[loss.inode].loss = DirectoryLoss(error, loss.uptime_s, set(loss.reported))

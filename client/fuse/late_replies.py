@@ -33,7 +33,7 @@ _NO_ID = -1
 """Stands for all threads with id 0, whose requests show nothing about each other."""
 
 
-class Replies:
+class KernelReplies:
     """Finds out whether a thread has processed a reply. Its next request proves that, and so does
     ``Callers.is_idle``. Without a proof, KERNEL_LEASE_MARGIN_MS must pass, on which every cache
     timeout under a lease relies too."""
@@ -81,7 +81,7 @@ class CreatedFiles:
     tracked.
     """
 
-    def __init__(self, replies: Replies) -> None:
+    def __init__(self, replies: KernelReplies) -> None:
         self._replies = replies
         self.creators: dict[int, int] = {}
         """For each inode, the thread that created it and may not have processed the reply."""
@@ -124,7 +124,7 @@ class RepeatedLookups:
     ``UNORDERED_NOTIFY_KERNELS``). On those kernels every thread that receives a name is tracked.
     """
 
-    def __init__(self, replies: Replies) -> None:
+    def __init__(self, replies: KernelReplies) -> None:
         self._replies = replies
         self._threads: dict[int, set[int]] = {}
 

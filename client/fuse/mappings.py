@@ -37,7 +37,7 @@ from ..cache.intervals import END_OF_FILE_MAX, IntervalSet
 from ..servers.future import finally_, settled
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..takeover_record import MappingsRecord
-from ..vfs.interface import MIXED, Opened
+from ..vfs.interface import MIXED, OpenedFile
 from .notifications import KernelNotifier, whole_pages
 from .protocol import notify
 from .protocol.negotiation import BACKGROUND_MAX
@@ -162,7 +162,7 @@ class Mappings:
 
     # --- tracking open files
 
-    def opened(self, inode: int, opened: Opened, flags: int, thread: int) -> Opened:
+    def opened(self, inode: int, opened: OpenedFile, flags: int, thread: int) -> OpenedFile:
         """The reply to an open. Under leases, the vfs tracks its own choice of the page cache."""
         access = flags & os.O_ACCMODE
         is_tracked = self.through_pages and (opened.direct_io or self._caches.leases is None)

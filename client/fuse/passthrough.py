@@ -30,7 +30,7 @@ from msgspec.structs import replace
 from ...fs.errors import Code, TideError
 from ...fs.limits import BACKING_FILES_IDLE_MAX
 from ..takeover_record import BackingRecord, PassthroughRecord
-from ..vfs.interface import BackingFile, Known, LocalFile, Opened
+from ..vfs.interface import BackingFile, Known, LocalFile, OpenedFile
 from .callers import uses_descriptor
 from .device import Device
 from .nodeids import INODE_MASK, node_of
@@ -110,7 +110,7 @@ class Passthrough:
         if use.backing is not None or header[PID] not in self._reopening:
             self._use_other_node(header, None)
 
-    def opened(self, header: Header, opened: Opened) -> Opened:
+    def opened(self, header: Header, opened: OpenedFile) -> OpenedFile:
         """The reply to an open. Raises STALE_HANDLE if the open needs another node."""
         node, local = node_of(header), opened.local
         use = self._uses.get(node)
@@ -130,9 +130,11 @@ class Passthrough:
             return self._add_handle(node, use, opened)
         assert local is not None
         local.is_passthrough = True
-        return self._add_handle(node, use, Opened(opened.handle, False, False, local, use.number))
+        return self._add_handle(
+            node, use, OpenedFile(opened.handle, False, False, local, use.number)
+        )
 
-    def created(self, both: tuple[Known, Opened]) -> tuple[Known, Opened]:
+    def created(self, both: tuple[Known, OpenedFile]) -> tuple[Known, OpenedFile]:
         """The reply to a create, which may have found an existing file."""
         self.enabled = False
         known, opened = both
@@ -233,7 +235,7 @@ class Passthrough:
             use.handles = set(inherited.handles)
             self._handles.update(dict.fromkeys(inherited.handles, inherited.node))
 
-    def _add_handle(self, node: int, use: _NodeUse, opened: Opened) -> Opened:
+    def _add_handle(self, node: int, use: _NodeUse, opened: OpenedFile) -> OpenedFile:
         use.handles.add(opened.handle)
         self._handles[opened.handle] = node
         return opened

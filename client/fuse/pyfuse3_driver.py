@@ -27,7 +27,7 @@ from ...fs.limits import CACHE_BLOCK_BYTES, NAME_MAX_BYTES
 from ...fs.messages.clones import RELAY_XATTR
 from ...fs.messages.feed import FEED_XATTR
 from ..servers.future import settled
-from ..vfs.interface import Caller, FileSystem, Known, LeasedCaches, NewAttributes, Opened
+from ..vfs.interface import Caller, FileSystem, Known, LeasedCaches, NewAttributes, OpenedFile
 from .callers import process_of, user_of
 from .notifications import UNMOUNTED, PageQueue
 from .pyfuse3_pages import MappableFiles
@@ -78,7 +78,7 @@ def _translated(handler: Handler) -> Handler:
     return translated  # type: ignore[return-value]
 
 
-class Nodes:
+class Pyfuse3Nodes:
     """Maps inodes to the node ids that the kernel knows. pyfuse3 uses one number for the node and
     for st_ino, so each request must be translated back (`st_ino.py`)."""
 
@@ -102,7 +102,7 @@ class Nodes:
         return inode
 
 
-def stat_of(known: Known, nodes: Nodes) -> pyfuse3.EntryAttributes:
+def stat_of(known: Known, nodes: Pyfuse3Nodes) -> pyfuse3.EntryAttributes:
     """The attributes for the kernel, and how long it may cache them."""
     attributes = known.attributes
     entry = pyfuse3.EntryAttributes()
@@ -319,7 +319,7 @@ class Operations(pyfuse3.Operations):
         return self._file_info(known.attributes.inode, opened, flags, ctx), self._stat(known)
 
     def _file_info(
-        self, inode: int, opened: Opened, flags: int, context: pyfuse3.RequestContext
+        self, inode: int, opened: OpenedFile, flags: int, context: pyfuse3.RequestContext
     ) -> pyfuse3.FileInfo:
         opened = self._mappable.opened(inode, opened, flags)
         if opened.direct_io and context.uid != 0:
@@ -429,7 +429,7 @@ class Invalidation:
     reads_files = False
 
     def __init__(self) -> None:
-        self.nodes = Nodes()
+        self.nodes = Pyfuse3Nodes()
         self._queue = PageQueue()
 
     def invalidate_inode(self, inode: int, *, attributes_only: bool) -> None:

@@ -12,7 +12,7 @@ import os
 from msgspec.structs import replace
 
 from ...fs.attributes import Attributes
-from ..vfs.interface import Opened
+from ..vfs.interface import OpenedFile
 
 
 class MappableFiles:
@@ -27,7 +27,7 @@ class MappableFiles:
         self._sent: dict[int, Attributes | None] = {}
         """For each of these inodes, the last reply to a GETATTR."""
 
-    def opened(self, inode: int, opened: Opened, flags: int) -> Opened:
+    def opened(self, inode: int, opened: OpenedFile, flags: int) -> OpenedFile:
         """The reply to an open. An appender retains direct I/O, because the kernel can split a
         write through the page cache (``fuse_fill_write_pages``)."""
         is_mappable = flags & (os.O_ACCMODE | os.O_APPEND) == os.O_RDWR

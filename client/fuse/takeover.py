@@ -20,7 +20,7 @@ from .served_mode import ServedMode
 POLL_S = 0.001
 
 
-class Pause:
+class DriverPause:
     """One pause of a driver. ``lock_waits`` returns the number of lock requests of applications
     that only wait for their turn; the successor answers those."""
 

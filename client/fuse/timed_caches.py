@@ -18,7 +18,7 @@ from ..takeover_record import Sent
 from ..vfs.interface import InodeOf
 from .dispatch import MS_PER_S, Call, Dispatcher
 from .handlers import after
-from .late_replies import Replies
+from .late_replies import KernelReplies
 from .protocol import notify
 from .protocol.opcodes import Opcode
 from .protocol.requests import NODEID, OPCODE, PID, Arguments, Header
@@ -53,7 +53,7 @@ class KernelTimedCaches:
         self._sent: OrderedDict[tuple[int, bytes], tuple[int, float]] = OrderedDict()
         """By directory and name: the inode (0: unknown), and the time.
         Attributes are under their inode and an empty name."""
-        self._replies = Replies(served.callers, dispatcher.unprocessed)
+        self._replies = KernelReplies(served.callers, dispatcher.unprocessed)
         self._expiring = trio.Lock()
         table = dispatcher.tables[served.number]
         for opcode in _TRACKED:

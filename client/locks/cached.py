@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 
 from ...fs.limits import LOCK_END
 from ..cache.intervals import IntervalSet
-from .table import Holder, LockTable, Piece
+from .table import Holder, LockedRange, LockTable
 
 WriteLease = Callable[[int, int], int]
 """``LeaseTable.number``, for the write leases under which locks may be cached."""
@@ -37,7 +37,7 @@ class CachedLocks:
     # --- replies of the servers
 
     def granted(
-        self, holder: Holder, piece: Piece, token: int, handle: int, write_lease: int
+        self, holder: Holder, piece: LockedRange, token: int, handle: int, write_lease: int
     ) -> None:
         """Record a granted lock. ``write_lease``: the write lease that has lasted since the
         grant, or 0."""
@@ -78,7 +78,7 @@ class CachedLocks:
 
     # --- local operations
 
-    def lock(self, holder: Holder, piece: Piece, handle: int) -> bool:
+    def lock(self, holder: Holder, piece: LockedRange, handle: int) -> bool:
         """Acquire a lock that the servers still count as held. Return whether that was possible.
         This may downgrade a lock, so the caller must schedule a report, as after a release."""
         if not (self._is_cached(holder, [piece]) and self.known.covers(holder, piece)):
@@ -93,12 +93,12 @@ class CachedLocks:
         self._held.unlocked(holder, start, end)
         return True
 
-    def _locked(self, holder: Holder, start: int, end: int) -> list[Piece]:
+    def _locked(self, holder: Holder, start: int, end: int) -> list[LockedRange]:
         return [
             piece for piece in self.known.pieces(holder, start, end) if piece.exclusive is not None
         ]
 
-    def _is_cached(self, holder: Holder, pieces: Iterable[Piece]) -> bool:
+    def _is_cached(self, holder: Holder, pieces: Iterable[LockedRange]) -> bool:
         if holder not in self._under:
             return False
         write_lease, ranges = self._under[holder]
@@ -111,7 +111,7 @@ class CachedLocks:
         """Whether the servers count released locks of a file as held."""
         return any(self.unreported(holder) for holder in self.known.holders(inode))
 
-    def unreported(self, holder: Holder) -> list[Piece]:
+    def unreported(self, holder: Holder) -> list[LockedRange]:
         """The ranges whose local mode differs from the mode on the servers, with the local mode."""
         return [
             part

@@ -37,7 +37,7 @@ from ..servers.interface import MetaServers
 from ..servers.retry import time_limit
 from ..takeover_record import LocksRecord, WaitRecord
 from .cached import CachedLocks, WriteLease
-from .table import Holder, LockTable, Piece, holder_of
+from .table import Holder, LockedRange, LockTable, holder_of
 
 log = logging.getLogger(__name__)
 
@@ -100,7 +100,7 @@ class _Attempt:
         self.requested = trio.Event()
         self.done = trio.Event()
         self.outcome: LockAnswer | TideError | None = None
-        self.before: list[Piece] = []
+        self.before: list[LockedRange] = []
 
     def give_up(self) -> None:
         """Abandon the attempt, because its application was interrupted."""
@@ -201,7 +201,7 @@ class LockManager:
     def lock_locally(self, wanted: LockRequest) -> bool:
         """Acquire a lock at once if the servers still count it as held. Return whether that was
         possible."""
-        piece = Piece(wanted.start, wanted.end, wanted.exclusive)
+        piece = LockedRange(wanted.start, wanted.end, wanted.exclusive)
         # A request in flight may change what the servers hold, and so outdate the cache.
         if wanted.holder in self._mutexes or not self.cached.lock(
             wanted.holder, piece, wanted.handle
@@ -452,7 +452,7 @@ class LockManager:
         lost = {request.inode for request, answer in answers if answer is None}
         for request, answer in answers:
             holder = Holder(request.inode, request.kind, request.owner)
-            piece = Piece(request.start, request.end, request.exclusive)
+            piece = LockedRange(request.start, request.end, request.exclusive)
             for table in (self.held, self.cached.known):
                 if request.inode in lost:
                     table.unlocked(holder, 0, LOCK_END)
@@ -637,7 +637,7 @@ class LockManager:
             attempt.check()
         wanted = attempt.wanted
         attempt.before = self.held.pieces(wanted.holder, wanted.start, wanted.end)
-        piece = Piece(wanted.start, wanted.end, wanted.exclusive)
+        piece = LockedRange(wanted.start, wanted.end, wanted.exclusive)
         self.session = attempt.session
         _record("lock acquired", wanted.holder, wanted.start, token=answer.token)
         self.held.granted(wanted.holder, piece, answer.token, wanted.handle)
@@ -672,7 +672,7 @@ class LockManager:
                     elif exclusive is False and wanted.exclusive:
                         token = await self._downgrade_remotely(wanted.holder, start, end)
                         self.held.granted(
-                            wanted.holder, Piece(start, end, False), token, wanted.handle
+                            wanted.holder, LockedRange(start, end, False), token, wanted.handle
                         )
                 self._on_change(wanted.holder.inode)
 
@@ -681,7 +681,7 @@ class LockManager:
         pid = self.cached.pids.get(holder, 0)
         request = SetLock(*holder, False, start, end, wait=False, pid=pid)
         answer = await self._call_while_held(holder, request)
-        self.cached.known.granted(holder, Piece(start, end, False), answer.token, 0)
+        self.cached.known.granted(holder, LockedRange(start, end, False), answer.token, 0)
         return answer.token
 
     async def _unlock(self, holder: Holder, start: int, end: int) -> None:

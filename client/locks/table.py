@@ -22,7 +22,7 @@ class Holder(NamedTuple):
     owner: int
 
 
-class Piece(NamedTuple):
+class LockedRange(NamedTuple):
     """A range of bytes in one mode; None: not locked."""
 
     start: int
@@ -69,7 +69,7 @@ class LockTable:
         """The holders of locks on a file."""
         return list(self._files.get(inode, ()))
 
-    def covers(self, holder: Holder, piece: Piece) -> bool:
+    def covers(self, holder: Holder, piece: LockedRange) -> bool:
         """Whether a holder has locked all of a range, in at least that mode."""
         held = self._find(holder)
         if held is None:
@@ -105,18 +105,18 @@ class LockTable:
         held = self._files.get(inode)
         return [holder for holder in held if handle in held[holder].handles] if held else []
 
-    def pieces(self, holder: Holder, start: int, end: int) -> list[Piece]:
+    def pieces(self, holder: Holder, start: int, end: int) -> list[LockedRange]:
         """A range in parts, each with the mode in which the holder has locked it."""
         held = self._find(holder)
         if held is None:
-            return [Piece(start, end, None)]
-        pieces = [Piece(*part, True) for part in held.exclusive.within(start, end)]
-        pieces += [Piece(*part, False) for part in held.shared.within(start, end)]
+            return [LockedRange(start, end, None)]
+        pieces = [LockedRange(*part, True) for part in held.exclusive.within(start, end)]
+        pieces += [LockedRange(*part, False) for part in held.shared.within(start, end)]
         covered = IntervalSet((piece.start, piece.end) for piece in pieces)
-        pieces += [Piece(*part, None) for part in covered.gaps(start, end)]
+        pieces += [LockedRange(*part, None) for part in covered.gaps(start, end)]
         return sorted(pieces)
 
-    def granted(self, holder: Holder, piece: Piece, token: int, handle: int) -> None:
+    def granted(self, holder: Holder, piece: LockedRange, token: int, handle: int) -> None:
         """Record a lock, replacing the holder's locks in that range. ``handle`` 0: no open file."""
         holders = self._files.setdefault(holder.inode, {})
         held = holders.get(holder)

@@ -13,13 +13,13 @@ from .log import EntryKey
 
 
 class DirectoriesOf(NamedTuple):
-    """The question of ``Facts.directories_of``."""
+    """The question of ``DecisionFacts.directories_of``."""
 
     inode: int
 
 
 class ShapeOf(NamedTuple):
-    """The question of ``Facts.shape``."""
+    """The question of ``DecisionFacts.shape``."""
 
     inode: int
     data_version: int
@@ -37,7 +37,7 @@ class UnknownFactError(Exception):
         self.question = question
 
 
-class Facts:
+class DecisionFacts:
     """What the servers have said for one decision. None stands for whatever does not exist."""
 
     def __init__(self, places: Callable[[frozenset[EntryKey]], Places]) -> None:

@@ -6,7 +6,7 @@ from itertools import takewhile
 from ...fs.attributes import Attributes
 from ...fs.limits import MERGED_MAX_BYTES
 from ..append_merges import Shape, appends_commute
-from .decisions import Facts
+from .decisions import DecisionFacts
 from .log import Record
 
 
@@ -24,7 +24,7 @@ class LateAppends:
         """By file, its size before the first merge. Later sizes in the log lack the other data."""
 
     def may_follow(
-        self, record: Record, later: Iterable[Record], now: Attributes, facts: Facts
+        self, record: Record, later: Iterable[Record], now: Attributes, facts: DecisionFacts
     ) -> bool:
         """Whether an append may go to the end of a file that another client has changed.
         ``later``: the later changes of the file."""

@@ -46,8 +46,8 @@ class Outlook:
         without: Iterable[EntryKey],
     ) -> EntryKey | None:
         """An entry that the file of a change had at its time, and that is not in ``without``.
-        ``places``: see ``Facts``. It shows the effects of the later changes, also of those that
-        are lost."""
+        ``places``: see ``DecisionFacts``. It shows the effects of the later changes, also of those
+        that are lost."""
         inode = record.after[0].inode
         given = set(without)
         for later in self._all_after(record, inode):

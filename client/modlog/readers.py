@@ -11,7 +11,7 @@ from ...fs import acl
 from ...fs.attributes import Attributes, Kind
 from ...fs.messages.meta import SetAttributes
 from ..permissions import Permissions, may_still_write
-from .decisions import Facts
+from .decisions import DecisionFacts
 
 OTHERS = 0o077
 """The bits of a mode for the group and for all other users. With an ACL they limit its entries."""
@@ -73,7 +73,9 @@ def merged_permissions(
     )
 
 
-def may_merge(ours: list[Attributes], theirs: Attributes, parent: Attributes, facts: Facts) -> bool:
+def may_merge(
+    ours: list[Attributes], theirs: Attributes, parent: Attributes, facts: DecisionFacts
+) -> bool:
     """Whether the directory of another client may receive the entries of a new one. ``ours``: all
     versions of the new directory in the log."""
     if theirs.kind is not Kind.DIRECTORY or theirs.caching:
@@ -93,7 +95,7 @@ def may_merge(ours: list[Attributes], theirs: Attributes, parent: Attributes, fa
     )
 
 
-def protections_above(directory: int, facts: Facts) -> dict[int, Permissions]:
+def protections_above(directory: int, facts: DecisionFacts) -> dict[int, Permissions]:
     """By inode, a directory and those above it, as the servers have them."""
     path: dict[int, Permissions] = {}
     found = facts.inode(directory)

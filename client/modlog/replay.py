@@ -45,8 +45,8 @@ from ..servers.interface import MetaServers
 from ..servers.retry import request_until
 from .decisions import (
     Decision,
+    DecisionFacts,
     DirectoriesOf,
-    Facts,
     MakeCopy,
     Question,
     ShapeOf,
@@ -200,7 +200,7 @@ class Replay:
         the data of a file is read under it."""
         self.rule.versions.outdate()  # after a batch, the attributes are only predictions
         await self._observe([record], session)
-        facts = Facts(self._places)
+        facts = DecisionFacts(self._places)
         while True:
             try:
                 decision = self.rule.decide(record, facts)

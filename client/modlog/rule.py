@@ -38,7 +38,7 @@ from ..cache.dentries import path_in
 from ..conflict_names import conflict_date, conflict_name
 from ..private_directories import Enclosing, has_escaped, loses_protection
 from ..salvage import LostChange, Outcome, quoted
-from .decisions import Decision, Detach, Drop, Facts, MakeCopy, Merge, Send, Write
+from .decisions import Decision, DecisionFacts, Detach, Drop, MakeCopy, Merge, Send, Write
 from .enclosures import Enclosures
 from .late_appends import LateAppends
 from .log import EntryKey, Record, WriteBackLog
@@ -242,7 +242,7 @@ class Rule:
         is_moved = any(self._number(attributes) in self.versions.revised for attributes in movable)
         return is_moved or self._is_opened(enclosure[-1])
 
-    def _has_escaped(self, record: Record, file: Attributes, facts: Facts) -> bool:
+    def _has_escaped(self, record: Record, file: Attributes, facts: DecisionFacts) -> bool:
         """Whether the inode of a change, with the permissions of ``file``, has readers whom its
         enclosure excluded."""
         if not self._may_have_escaped(record):
@@ -259,13 +259,15 @@ class Rule:
             self._escapes_in(directory, record, file, facts) for directory in directories
         )
 
-    def _escapes_in(self, directory: int, record: Record, file: Attributes, facts: Facts) -> bool:
+    def _escapes_in(
+        self, directory: int, record: Record, file: Attributes, facts: DecisionFacts
+    ) -> bool:
         """The same for one of its names, which is in this directory."""
         path, seen = protections_above(directory, facts), self._enclosures.after[record]
         enclosure = (Enclosing(protection_of(above), path.get(above.inode)) for above in seen)
         return has_escaped(enclosure, [protection_of(file), *path.values()])
 
-    def _exposes(self, record: Record, facts: Facts) -> bool:
+    def _exposes(self, record: Record, facts: DecisionFacts) -> bool:
         now = self._now(record.after[0])
         if now is None or not self._moves_their_data(record):
             return False
@@ -278,7 +280,7 @@ class Rule:
 
     # --- decisions about the first change of the log
 
-    def decide(self, record: Record, facts: Facts) -> Decision | None:
+    def decide(self, record: Record, facts: DecisionFacts) -> Decision | None:
         """None: send the change as it was made. The inodes of ``inodes_of`` must be observed. May
         raise ``UnknownFactError``."""
         if error := self.loss(record):
@@ -293,7 +295,7 @@ class Rule:
             return self._change_xattr(record, request, facts)
         return self._change_names(record, request, facts)
 
-    def _change_names(self, record: Record, request: Change[Any], facts: Facts) -> Decision:
+    def _change_names(self, record: Record, request: Change[Any], facts: DecisionFacts) -> Decision:
         if record.source is not None:
             return self._take_name(record, request, record.source, facts)
         if record.before is not None:  # a link
@@ -306,7 +308,7 @@ class Rule:
         return entry[0], self._conflict_names.get(entry, entry[1])
 
     def _take_name(
-        self, record: Record, request: Change[Any], source: EntryKey, facts: Facts
+        self, record: Record, request: Change[Any], source: EntryKey, facts: DecisionFacts
     ) -> Decision:
         """A removal or a rename."""
         before = record.subjects[0]
@@ -321,7 +323,7 @@ class Rule:
             return self._give_name(record, request, facts)
         return _conflict(CHANGED) if self._is_changed(before) else Send((request,), found.inode)
 
-    def _give_name(self, record: Record, request: Change[Any], facts: Facts) -> Decision:
+    def _give_name(self, record: Record, request: Change[Any], facts: DecisionFacts) -> Decision:
         """A creation, a link or a rename."""
         target, directory = record.target, record.directories[-1]
         assert target is not None
@@ -351,7 +353,7 @@ class Rule:
             is_opened = facts.xattr(revised, acl.DEFAULT) is not None
         return self._concealed(record, send) if is_opened else send
 
-    def _may_merge(self, record: Record, theirs: Attributes, facts: Facts) -> bool:
+    def _may_merge(self, record: Record, theirs: Attributes, facts: DecisionFacts) -> bool:
         """A directory that the log later removes or renames is never merged, because it may be a
         lock or a temporary directory of both machines."""
         made, target = record.after[0], record.target
@@ -361,7 +363,7 @@ class Rule:
         ours = [made, *(later.after[0] for later in self._outlook.after(record, made.inode))]
         return may_merge(ours, theirs, self._now(record.after[1]) or record.after[1], facts)
 
-    def _free_name(self, record: Record, entry: EntryKey, facts: Facts) -> bytes:
+    def _free_name(self, record: Record, entry: EntryKey, facts: DecisionFacts) -> bytes:
         parent, name = entry
         is_ref = any(
             part.endswith(b".git") for part in path_in(facts.places(frozenset()), parent, 0)[1]
@@ -371,7 +373,7 @@ class Rule:
         return next(free for free in names if facts.entry(parent, free) is None)
 
     def _copy_notices(
-        self, record: Record, inode: int, entry: EntryKey, name: bytes, facts: Facts
+        self, record: Record, inode: int, entry: EntryKey, name: bytes, facts: DecisionFacts
     ) -> tuple[LostChange, ...]:
         """The conflict copies that stay if an inode gets ``name`` in place of ``entry``. A copy
         does not stay if the log frees its entry again, as that of a temporary file."""
@@ -380,7 +382,9 @@ class Rule:
             return notices
         return (*notices, _copy_notice(inode, entry, name))
 
-    def _passed_over(self, entry: EntryKey, name: bytes, facts: Facts) -> tuple[LostChange, ...]:
+    def _passed_over(
+        self, entry: EntryKey, name: bytes, facts: DecisionFacts
+    ) -> tuple[LostChange, ...]:
         """The notice of an unlisted copy, if its entry passes to another name on the servers. The
         later changes of the entry then act on that name, so none takes the copy away."""
         copy = self._on_servers(entry)
@@ -407,7 +411,9 @@ class Rule:
         notice = _notice(send.inode, Outcome.RESTRICTED, cause, entry)
         return send._replace(requests=requests, notices=(*send.notices, notice))
 
-    def _set_attributes(self, record: Record, request: SetAttributes, facts: Facts) -> Decision:
+    def _set_attributes(
+        self, record: Record, request: SetAttributes, facts: DecisionFacts
+    ) -> Decision:
         before, versions = record.subjects[0], self.versions
         inode, now = self._number(before), self._now(before)
         if now is None:
@@ -431,7 +437,7 @@ class Rule:
         return Send((merged,), notices=(notice._replace(arguments=record.arguments),))
 
     def _change_xattr(
-        self, record: Record, request: SetXattr | RemoveXattr, facts: Facts
+        self, record: Record, request: SetXattr | RemoveXattr, facts: DecisionFacts
     ) -> Decision:
         """An ACL may both add and remove readers. If it cannot apply, only the owner has access."""
         before = record.subjects[0]
@@ -449,7 +455,7 @@ class Rule:
         private = SetAttributes(inode, mode=now.mode & ~OTHERS)
         return Send((private,), notices=(notice._replace(arguments=record.arguments),))
 
-    def _change_contents(self, record: Record, facts: Facts) -> Decision | None:
+    def _change_contents(self, record: Record, facts: DecisionFacts) -> Decision | None:
         before, request = record.subjects[0], record.request
         inode = self._number(before)
         obstacle = self._obstacle_to_writes(record, facts)
@@ -461,7 +467,7 @@ class Rule:
             return Send((replace(request, inode=inode),))
         return self._place_data(record, obstacle, facts)
 
-    def _place_data(self, record: Record, obstacle: str, facts: Facts) -> Decision:
+    def _place_data(self, record: Record, obstacle: str, facts: DecisionFacts) -> Decision:
         if (record.request is None or record.is_append) and not record.pieces:
             return Drop()  # an earlier change of the file has taken the data
         if record.is_append and obstacle is CHANGED:
@@ -470,7 +476,7 @@ class Rule:
             return self._keep_both(record, facts) or _conflict(obstacle)
         return Write(self._number(record.subjects[0]), appends=False)
 
-    def _append(self, record: Record, facts: Facts) -> Decision:
+    def _append(self, record: Record, facts: DecisionFacts) -> Decision:
         """An append to a file whose contents another client has changed."""
         before = record.subjects[0]
         later, now = self._outlook.after(record, before.inode), self._now(before) or before
@@ -478,7 +484,7 @@ class Rule:
             return Write(self._number(before), appends=True)
         return self._keep_both(record, facts) or _conflict(UNMERGED)
 
-    def _obstacle_to_writes(self, record: Record, facts: Facts) -> str:
+    def _obstacle_to_writes(self, record: Record, facts: DecisionFacts) -> str:
         before = record.subjects[0]
         if self._is_removed(before):
             return REMOVED
@@ -486,7 +492,7 @@ class Rule:
             return OPENED
         return CHANGED if self._number(before) in self.versions.rewritten else ""
 
-    def _keep_both(self, record: Record, facts: Facts) -> MakeCopy | None:
+    def _keep_both(self, record: Record, facts: DecisionFacts) -> MakeCopy | None:
         """A conflict copy, if the log has the whole local version and the file's name is known."""
         ours = record.after[0]
         if not (record.replaces_contents and ours.links) or self._only_empties(record):
@@ -515,7 +521,7 @@ class Rule:
         following = self._outlook.next_write(record)
         return following is None or following.is_append
 
-    def _entry_of(self, record: Record, facts: Facts) -> EntryKey | None:
+    def _entry_of(self, record: Record, facts: DecisionFacts) -> EntryKey | None:
         before = record.subjects[0]
         void = self._void_links.get(before.inode, ())
         entry = self._outlook.entry_of(record, facts.places, void)

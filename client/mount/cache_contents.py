@@ -25,7 +25,7 @@ _CONTAINER = re.compile(r"(kept\.|open\.)?([0-9a-f]+)\.([0-9a-f]+)\.(?:[0-9a-f]+
 _SET_ASIDE = re.compile(r"inode-(\d+)\.\d+")
 
 
-class Origin(Enum):
+class UnsentReason(Enum):
     """Why the contents of a file exist only in the cache."""
 
     OPEN = "written and not closed"
@@ -39,7 +39,7 @@ class UnsentFile(NamedTuple):
 
     inode: int
     source: str
-    origin: Origin
+    origin: UnsentReason
 
 
 class SavedBatch(NamedTuple):
@@ -83,7 +83,7 @@ class CacheContents:
                 continue
             found = _SET_ASIDE.fullmatch(name)
             inode = int(found[1]) if found else 0
-            self.files.append(UnsentFile(inode, source, Origin.ASIDE))
+            self.files.append(UnsentFile(inode, source, UnsentReason.ASIDE))
 
     @property
     def record(self) -> list[RecordedChange]:
@@ -121,18 +121,18 @@ class CacheContents:
             return
         found = sorted(found, reverse=True)
         files = [
-            UnsentFile(inode, container.path, Origin.OPEN)
+            UnsentFile(inode, container.path, UnsentReason.OPEN)
             for container in found
             if container.is_open
         ]
         closed = next((container for container in found if not container.is_open), None)
         if closed is not None and (is_written or self._is_unsent(inode, closed.version)):
-            files.append(UnsentFile(inode, closed.path, Origin.CLOSED))
+            files.append(UnsentFile(inode, closed.path, UnsentReason.CLOSED))
         if not files and known is not None and (is_written or is_new):
             if known.size:
                 self.missing.append(inode)
             else:
-                files.append(UnsentFile(inode, "", Origin.CLOSED))
+                files.append(UnsentFile(inode, "", UnsentReason.CLOSED))
         self.files += files
 
     def _is_unsent(self, inode: int, version: int) -> bool:

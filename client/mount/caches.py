@@ -224,10 +224,12 @@ def _has_retained(directory: Path) -> bool:
 
 def _read(cache: Cache) -> Cache:
     contents = cache_contents.CacheContents(cache.directory)
-    aside = (file for file in contents.files if file.origin is cache_contents.Origin.ASIDE)
+    aside = (file for file in contents.files if file.origin is cache_contents.UnsentReason.ASIDE)
     kept = tuple(os.path.basename(file.source) for file in aside)
     files = {
-        file.inode for file in contents.files if file.origin is not cache_contents.Origin.ASIDE
+        file.inode
+        for file in contents.files
+        if file.origin is not cache_contents.UnsentReason.ASIDE
     }
     paths = tuple(sorted(map(contents.path, files)))
     problems = tuple(contents.problems)

@@ -31,7 +31,7 @@ from ..fuse.sync_extents import UNKNOWN, Extent
 from ..servers.future import settled
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..vfs.files import KEEP_SIZE
-from ..vfs.interface import Caller, Known, LockRange, NewAttributes, Opened, OpenedDirectory
+from ..vfs.interface import Caller, Known, LockRange, NewAttributes, OpenedDirectory, OpenedFile
 from ..vfs.vfs import Vfs
 
 log = logging.getLogger(__name__)
@@ -213,7 +213,7 @@ class CallRecorder:
 
     # --- open files
 
-    async def open(self, inode: int, flags: int, *, kill_privileges: bool = False) -> Opened:
+    async def open(self, inode: int, flags: int, *, kill_privileges: bool = False) -> OpenedFile:
         call = partial(self._vfs.open, inode, flags, kill_privileges=kill_privileges)
         opened = await (self._recorded(inode, call) if flags & os.O_TRUNC else settled(call()))
         self._opened(inode, opened, flags)
@@ -221,7 +221,7 @@ class CallRecorder:
 
     async def create(
         self, parent: int, name: bytes, mode: int, flags: int, caller: Caller
-    ) -> tuple[Known, Opened]:
+    ) -> tuple[Known, OpenedFile]:
         call = partial(self._vfs.create, parent, name, mode, flags, caller)
         known, opened = await self._recorded(NO_INODE, call)
         self._created(parent, name, known)
@@ -230,13 +230,13 @@ class CallRecorder:
 
     async def tmpfile(
         self, parent: int, mode: int, flags: int, caller: Caller
-    ) -> tuple[Known, Opened]:
+    ) -> tuple[Known, OpenedFile]:
         known, opened = await settled(self._vfs.tmpfile(parent, mode, flags, caller))
         self._created(NO_INODE, b"", known)
         self._opened(known.attributes.inode, opened, flags & ~os.O_TRUNC)
         return known, opened
 
-    def _opened(self, inode: int, opened: Opened, flags: int) -> None:
+    def _opened(self, inode: int, opened: OpenedFile, flags: int) -> None:
         record = trace.Opened(
             inode, opened.handle, bool(flags & os.O_APPEND), bool(flags & os.O_TRUNC)
         )

@@ -72,7 +72,7 @@ from ..coda.disconnected.records import inodes_of, request_of
 from ..coda.hoard.hoard import Hoard
 from ..coda.hoard.walk import Walked
 from ..coda.planner.units import LocalState
-from ..coda.resolution.inspection import Found, Inspector, Locator, Versions, shown
+from ..coda.resolution.inspection import ConflictVersions, Found, Inspector, Locator, shown
 from ..servers.future import settled
 from ..vfs.mount_xattrs import STATS_XATTR
 from ..wholefile.container_files import was_synced
@@ -219,7 +219,9 @@ class ConflictControl:
         locator = Locator(parts.servers, parts.local.tree, self._root)
         return Inspector(parts.servers, locator, self._in_mount)
 
-    def _entry(self, number: int, conflict: Conflict, versions: Versions | None) -> ConflictEntry:
+    def _entry(
+        self, number: int, conflict: Conflict, versions: ConflictVersions | None
+    ) -> ConflictEntry:
         path = self._in_mount(conflict.path)
         ours = "" if conflict.kept else self._in_mount(conflict.ours)
         if versions is not None:

@@ -21,7 +21,7 @@ from ..wholefile.cache_dir import directory_of
 NAME = "mounted"
 
 
-class Shown(msgspec.Struct, frozen=True):
+class RememberedVolume(msgspec.Struct, frozen=True):
     """A volume that was mounted on the point. Unless ``is_mode_asked``, ``mode`` is the
     volume's."""
 
@@ -37,7 +37,7 @@ class Remembered(msgspec.Struct, frozen=True):
     the empty name is the whole tree."""
 
     addresses: list[str] = []
-    volumes: dict[str, Shown] = {}
+    volumes: dict[str, RememberedVolume] = {}
     kept_changes: int | None = 0
     """The number of unsent changes when the last mount ended. None: it is running, or was
     killed."""
@@ -74,7 +74,7 @@ async def compare(
     raises WRONG_CLUSTER when the cached files may belong to another cluster."""
     before = remembered(options, point)
     if cluster:
-        shown = Shown(root, options.mode.name, options.is_mode_asked, location)
+        shown = RememberedVolume(root, options.mode.name, options.is_mode_asked, location)
         volumes = {**before.volumes, options.volume: shown}
         await _write(disk, before, Remembered(list(addresses), volumes, None, point=point))
     elif before.addresses and not set(addresses).intersection(before.addresses):

@@ -39,8 +39,8 @@ from ..vfs.interface import (
     FileSystem,
     Known,
     ListingState,
-    Opened,
     OpenedDirectory,
+    OpenedFile,
     PagedRead,
     UnsettledOpens,
 )
@@ -248,11 +248,13 @@ class SnapshotView:
 
     def open(
         self, inode: int, flags: int, *, kill_privileges: bool = False
-    ) -> MaybeAwaitable[Opened]:
+    ) -> MaybeAwaitable[OpenedFile]:
         opening = self._checked(
             self._vfs.open, inode, flags, undo=lambda opened: self._vfs.release(opened.handle)
         )
-        return then(opening, lambda opened: Opened(opened.handle, keep_cache=True, direct_io=False))
+        return then(
+            opening, lambda opened: OpenedFile(opened.handle, keep_cache=True, direct_io=False)
+        )
 
     def begin_read(self, handle: int) -> MaybeAwaitable[PagedRead]:
         return then(self._vfs.begin_read(handle), lambda read: PagedRead(_for_ever(read.known)))

@@ -34,7 +34,7 @@ class Change(NamedTuple):
     received_s: float
 
 
-class Backlog:
+class ReplayBacklog:
     """The watches of one mount, and the changes that wait for their replay."""
 
     def __init__(

@@ -50,7 +50,7 @@ Name: TypeAlias = tuple[int, bytes]
 """The inode of a directory, and a name in it."""
 
 
-class Shown(NamedTuple):
+class ShownNode(NamedTuple):
     """A node that the replayer is shown. ``is_removed``: its inode has no name any more."""
 
     node: int
@@ -64,7 +64,7 @@ class Script:
     appear absent. ``paths`` must lead to no mount point. ``inode``: the only real inode that the
     call may open or touch. ``looked_up``, ``reached`` and ``is_blocked`` are set by the gate."""
 
-    names: dict[Name, Shown | None] = field(default_factory=dict)
+    names: dict[Name, ShownNode | None] = field(default_factory=dict)
     paths: list[Names] = field(default_factory=list)
     inode: int = 0
     looked_up: set[Name] = field(default_factory=set)
@@ -113,11 +113,11 @@ class Gate:
             Opcode.FLUSH: Operation(lambda header, arguments: None, replies.done),
         }
 
-    def stand_in(self, kind: Kind) -> Shown:
+    def stand_in(self, kind: Kind) -> ShownNode:
         """A new stand-in, which is a directory or a regular file. Directories have even nodes."""
         self.stand_ins += 1
         node = SECRET_DIRECTORY + 2 * self.stand_ins
-        return Shown(node, kind) if kind is Kind.DIRECTORY else Shown(node + 1, Kind.FILE)
+        return ShownNode(node, kind) if kind is Kind.DIRECTORY else ShownNode(node + 1, Kind.FILE)
 
     def _inode(self, header: Header) -> int:
         return self._mount_wide(node_of(header))
@@ -182,7 +182,7 @@ class Gate:
         script.is_blocked = bool(script.paths) and await self._has_mounts(script.paths)
         return script.is_blocked
 
-    def _known(self, shown: Shown) -> MaybeAwaitable[Known]:
+    def _known(self, shown: ShownNode) -> MaybeAwaitable[Known]:
         if shown.node in STAND_INS:
             return self._invented(shown.node, shown.kind)
         if not shown.is_removed:
@@ -198,11 +198,11 @@ class Gate:
         attributes = Attributes(inode, kind, 0o700, 1, *owner, 0, 0, 0, 0, 0, 0, 0, 0)
         return Known(attributes, _STAND_IN_TTL_MS, 0, node)
 
-    def _without_inode(self, header: Header) -> Shown | None:
+    def _without_inode(self, header: Header) -> ShownNode | None:
         """The node of a request, if it is a stand-in or removed."""
         node = node_of(header)
         if node in STAND_INS:
-            return Shown(node, Kind.FILE if node % 2 else Kind.DIRECTORY)
+            return ShownNode(node, Kind.FILE if node % 2 else Kind.DIRECTORY)
         shown = self.script.names.values()
         return next(
             (

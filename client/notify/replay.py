@@ -39,8 +39,8 @@ from ...fs.messages.feed import EventKind
 from ..fuse.dispatch import Dispatcher
 from ..fuse.nodeids import INODE_MASK
 from . import replayer_process
-from .backlog import Backlog, Change, Names
-from .gate import SECRET_DIRECTORY, Gate, Name, Script, Shown
+from .backlog import Change, Names, ReplayBacklog
+from .gate import SECRET_DIRECTORY, Gate, Name, Script, ShownNode
 from .inodes import Directory, Inodes
 from .replayer_process import NOT_MOUNTED, Place
 from .submounts import Submounts
@@ -147,16 +147,16 @@ class _Entry(NamedTuple):
     path: Names
     name: Name
     directory: Directory | None = None
-    removed: Shown | None = None
+    removed: ShownNode | None = None
 
 
-class Replay:
+class EventReplay:
     """Replays one change at a time."""
 
     def __init__(
         self,
         inodes: Inodes,
-        backlog: Backlog,
+        backlog: ReplayBacklog,
         submounts: Submounts,
         gate: Gate,
         replayer: Replayer,
@@ -242,13 +242,15 @@ class Replay:
             nodes = self._backlog.nodes.get(lost, set())
             await self._touch_nodes("attrib", lost, kind or Kind.FILE, nodes)
 
-    async def _removed_nodes(self, inode: int, kind: Kind) -> list[Shown] | None:
+    async def _removed_nodes(self, inode: int, kind: Kind) -> list[ShownNode] | None:
         """The kernel's nodes of an inode that has lost a name; None if it still has a name."""
         if not await self._inodes.is_removed(inode):
             return None
         if kind is Kind.DIRECTORY and await self._submounts.are_displaced():
             return []
-        return [Shown(node, kind, is_removed=True) for node in self._inodes.nodes_of_removed(inode)]
+        return [
+            ShownNode(node, kind, is_removed=True) for node in self._inodes.nodes_of_removed(inode)
+        ]
 
     async def _create(self, change: Change, attempt: int) -> int:
         event = change.event
@@ -258,7 +260,7 @@ class Replay:
         verb = "mkdir" if event.file_kind is Kind.DIRECTORY else "mknod"
         return await self._call(verb, Script({entry.name: None}, [change.path]), entry)
 
-    async def _delete(self, change: Change, removed: list[Shown] | None, attempt: int) -> int:
+    async def _delete(self, change: Change, removed: list[ShownNode] | None, attempt: int) -> int:
         event = change.event
         entry = await self._entry(event.directory, change.path, attempt)
         if entry is None:
@@ -280,7 +282,7 @@ class Replay:
         shown = self._gate.stand_in(event.file_kind)
         if old and new and not attempt and await self._may_move_real(change, old, new):
             assert new.directory is not None
-            shown = Shown(self._inodes.node_of(new.directory, event.inode), event.file_kind)
+            shown = ShownNode(self._inodes.node_of(new.directory, event.inode), event.file_kind)
         old, new = old or self._secret(b"old"), new or self._secret(b"new")
         paths = [path for path in (change.old_path, change.path) if path]
         return await self._call(
@@ -351,7 +353,7 @@ class Replay:
         for node in nodes if kind is not Kind.DIRECTORY else ():
             entry = self._secret(b"%x" % node)
             failure = await self._call(
-                verb, Script({entry.name: Shown(node, kind)}, [], inode), entry
+                verb, Script({entry.name: ShownNode(node, kind)}, [], inode), entry
             )
             if failure and not await self._inodes.is_removed(inode):
                 raise _missed(failure)
@@ -383,7 +385,7 @@ class Replay:
             raise MissedError(_MOUNT_POINT)
         for node in self._inodes.nodes_of_removed(inode):
             path = self._gate.secret_name, b"%x" % node
-            return _Entry(path, name, removed=Shown(node, Kind.DIRECTORY, is_removed=True))
+            return _Entry(path, name, removed=ShownNode(node, Kind.DIRECTORY, is_removed=True))
         return None
 
     async def _call(self, verb: str, script: Script, *entries: _Entry) -> int:

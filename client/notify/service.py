@@ -33,11 +33,11 @@ from ..fuse.mountinfo import Mount
 from ..fuse.nodeids import mode_of
 from ..options import MountOptions
 from ..takeover_record import InotifyRecord
-from .backlog import Backlog, Change, names_of
+from .backlog import Change, ReplayBacklog, names_of
 from .feeds import Feeds
 from .gate import Gate
 from .inodes import Inodes
-from .replay import MissedError, Replay, Replayer
+from .replay import EventReplay, MissedError, Replayer
 from .report import Report
 from .submounts import Submounts
 from .watches import Scan, WatchScanner
@@ -103,7 +103,7 @@ class Inotify:
             while isinstance(self._driver, KernelDriver) and not self._obstacle:
                 subtrees = [names_of(os.fsencode(path)) for path in options.inotify]
                 dispatcher = self._driver.dispatcher
-                backlog = Backlog(dispatcher.root, subtrees, dispatcher.clusters)
+                backlog = ReplayBacklog(dispatcher.root, subtrees, dispatcher.clusters)
                 async with self._serving:
                     parts = self._client, self._driver, self._mount, backlog, self._report
                     service = _Service(*parts, self._randomness, self.position, self._covered)
@@ -170,7 +170,7 @@ class _Service:
         client: Client,
         driver: KernelDriver,
         mount: Mount,
-        backlog: Backlog,
+        backlog: ReplayBacklog,
         report: Report,
         randomness: Randomness,
         position: InotifyRecord,
@@ -191,7 +191,7 @@ class _Service:
             driver.dispatcher.clusters,
         )
         self._replayer = Replayer(mount.point, driver.dispatcher, gate)
-        self._replay = Replay(
+        self._replay = EventReplay(
             inodes, backlog, self._submounts, gate, self._replayer, driver.dispatcher
         )
         self._earlier = dict(position.cursors)

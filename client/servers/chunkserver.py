@@ -64,7 +64,7 @@ from ...fs.rpc.peer import Mutation, Peer
 from .cached_reads import CachedReads
 from .connection_pool import Connections
 from .counters import LOCAL_READ, TransferMeter
-from .direct_write import Failures, Replies, Serials
+from .direct_write import Failures, ReplicaReplies, Serials
 from .disk_cache import DiskCache
 from .future import Future, resolved
 from .interface import MetaServers
@@ -501,7 +501,7 @@ class ChunkClient:
                 done(None)
 
         self._metaservers.counters.count_request(request)
-        take = Replies(len(peers), self._meter.timed(request, buffers, completed)).take
+        take = ReplicaReplies(len(peers), self._meter.timed(request, buffers, completed)).take
         for replica, peer in zip(location.replicas, peers, strict=True):
             peer.post(
                 request,

@@ -52,7 +52,7 @@ class Serials:
 _NONE = 0, 0, False
 
 
-class Replies:
+class ReplicaReplies:
     """Collects the replies of ``count`` replicas, and then calls ``done`` with the failures."""
 
     __slots__ = ("_done", "_failures", "_left")

@@ -16,7 +16,7 @@ from ...fs.limits import CACHE_BLOCK_BYTES
 from ..file_io.file import File
 from ..servers.open_gate import OpenGate
 from .core import Core
-from .interface import LeasedCaches, Opened
+from .interface import LeasedCaches, OpenedFile
 from .paged_files import PagedFiles
 
 STORED_MAX_BYTES = CACHE_BLOCK_BYTES
@@ -38,7 +38,7 @@ class CachedOpens:
         self._open_files = core.open_files
         self._prefetch = core.content_prefetch
 
-    def open(self, inode: int, flags: int) -> Opened | None:
+    def open(self, inode: int, flags: int) -> OpenedFile | None:
         """Open a file for reading. Returns None if that needs ``FileSystem.open``."""
         metadata, kernel = self._metadata, self._kernel.leased
         if flags & _UNUSUAL or kernel is None or (self._gate and self._gate.is_switching):
@@ -62,7 +62,7 @@ class CachedOpens:
             metadata.was_read(inode)
         handle = self._open_files.handles.reserve()
         self.handles[handle] = cached.attributes, flags
-        return Opened(handle, True, False)
+        return OpenedFile(handle, True, False)
 
     def _store(self, kernel: LeasedCaches, file: File) -> bool:
         """Give a prefetched file to the kernel, if it is small and still in memory."""

@@ -58,10 +58,10 @@ from .prefetch.contents import ContentPrefetch
 from .prefetch.listings import Prefetch, TreeWalks
 from .privileges import Privileges
 from .recalls import Recalls
-from .revalidation import Revalidation
+from .revalidation import TimedRevalidation
 from .session_locks import SessionLocks
 from .snapshot_xattrs import SnapshotXattrs
-from .xattrs import DirectoryModes, ExtendedAttributes
+from .xattrs import ExtendedAttributes, ModeAttributes
 
 if TYPE_CHECKING:
     from ..file_io import detached as detaching
@@ -271,7 +271,7 @@ class Core:
             exclusive,
             self.attributes,
             mount_xattrs,
-            DirectoryModes(meta, self.metadata, self.attributes, self.local_changes, self.kernel),
+            ModeAttributes(meta, self.metadata, self.attributes, self.local_changes, self.kernel),
             SnapshotXattrs(meta, environment.emulation),
             environment.feed,
             environment.clones,
@@ -307,7 +307,7 @@ class Core:
         )
         self.revalidation = None
         if mode.attributes.basis is ValidityBasis.UNTIL:
-            self.revalidation = Revalidation(clock, nursery, self.metadata, self.names)
+            self.revalidation = TimedRevalidation(clock, nursery, self.metadata, self.names)
 
     # --- calls of earlier components to later ones
 

@@ -16,7 +16,7 @@ from ...fs.errors import TideError
 from ...fs.messages.locks import LockAnswer
 from ..file_io.file import File
 from ..servers.maybe_awaitable import MaybeAwaitable
-from .interface import Known, NewAttributes, Opened, PagedRead
+from .interface import Known, NewAttributes, OpenedFile, PagedRead
 from .open_files import OpenFile
 
 
@@ -37,7 +37,7 @@ class FileContents(Protocol):
 
     def open(
         self, file: File, flags: int, *, kill_privileges: bool = False
-    ) -> MaybeAwaitable[Opened]:
+    ) -> MaybeAwaitable[OpenedFile]:
         """Create a handle for ``file``, which is already counted as open. On failure, the file is
         closed."""
         ...

@@ -15,7 +15,7 @@ from ...fs.snapshot_inodes import is_in_snapshot
 from ..file_io.file import File
 from ..locks.manager import LockRequest
 from ..locks.processes import Acquired
-from ..locks.table import Holder, Piece
+from ..locks.table import Holder, LockedRange
 from ..servers.future import then
 from ..servers.maybe_awaitable import MaybeAwaitable
 from .core import Core
@@ -113,7 +113,7 @@ class FileLocks:
         await self._acquire(opened, wanted)
 
     async def _acquire(self, opened: OpenFile, wanted: LockRequest) -> None:
-        piece = Piece(wanted.start, wanted.end, wanted.exclusive)
+        piece = LockedRange(wanted.start, wanted.end, wanted.exclusive)
         is_fcntl = wanted.holder.kind is LockKind.RANGE  # flock(2) converts by releasing first
         is_held = is_fcntl and self._manager.held.covers(wanted.holder, piece)
         is_first = not (is_fcntl and self._manager.held.holds(wanted.holder))

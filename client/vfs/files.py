@@ -26,7 +26,7 @@ from ..servers.maybe_awaitable import MaybeAwaitable
 from .core import Core
 from .file_contents import FileContents
 from .file_locks import FileLocks
-from .interface import Caller, Known, Opened, PagedRead
+from .interface import Caller, Known, OpenedFile, PagedRead
 from .open_files import OpenFiles
 
 # linux/falloc.h
@@ -117,7 +117,7 @@ class FileOperations:
 
     def open(
         self, inode: int, flags: int, *, kill_privileges: bool = False
-    ) -> MaybeAwaitable[Opened]:
+    ) -> MaybeAwaitable[OpenedFile]:
         """Open a file under a lease, or fetch its current version from the servers. Cached data of
         another version is dropped."""
         writes = bool(flags & (os.O_ACCMODE | os.O_TRUNC))
@@ -133,11 +133,11 @@ class FileOperations:
         change = None if before is None else before.attributes.change
         held = self._metadata.version_held(inode)
 
-        def learn(answer: tuple[Content, Buffer]) -> MaybeAwaitable[Opened]:
+        def learn(answer: tuple[Content, Buffer]) -> MaybeAwaitable[OpenedFile]:
             reply, content = answer
             file = self._open_files.open_answered(reply)
 
-            def use() -> MaybeAwaitable[Opened]:
+            def use() -> MaybeAwaitable[OpenedFile]:
                 self._metadata.learn_content(file, reply, content, held)
                 # This precedes the reply, or the kernel would still read up to the old size.
                 if reply.attributes.change != change:
@@ -149,7 +149,9 @@ class FileOperations:
         pending = self._meta.start_exchange(Open(inode, held, writes))
         return then(pending, learn, lambda error: self._metadata.failed(inode, error))
 
-    async def _when_settled(self, file: File, use: Callable[[], MaybeAwaitable[Opened]]) -> Opened:
+    async def _when_settled(
+        self, file: File, use: Callable[[], MaybeAwaitable[OpenedFile]]
+    ) -> OpenedFile:
         """Finish an open once the file's lost changes are dropped. They were lost before this open,
         which must not fail because of them."""
         assert file.lost is not None
@@ -162,7 +164,7 @@ class FileOperations:
 
     def create(
         self, parent: int, name: bytes, mode: int, flags: int, caller: Caller
-    ) -> MaybeAwaitable[tuple[Known, Opened]]:
+    ) -> MaybeAwaitable[tuple[Known, OpenedFile]]:
         exclusive = bool(flags & os.O_EXCL)
         request = Create(
             parent,
@@ -177,13 +179,13 @@ class FileOperations:
             umask=caller.umask,
         )
 
-        def learn(reply: EntryReply) -> MaybeAwaitable[tuple[Known, Opened]]:
+        def learn(reply: EntryReply) -> MaybeAwaitable[tuple[Known, OpenedFile]]:
             attributes = reply.attributes
             is_local = self._write_back.log.touches(attributes.inode)
             self._names.created(parent, name, reply)
             file = self._open_files.open_created(attributes, is_local=is_local)
             opening = self._contents.open(file, _flags_for_created(attributes, flags))
-            if isinstance(opening, Opened):
+            if isinstance(opening, OpenedFile):
                 return self._metadata.known(attributes, parent), opening
             return then(opening, lambda opened: (self._metadata.known(attributes, parent), opened))
 
@@ -191,7 +193,7 @@ class FileOperations:
 
     def tmpfile(
         self, parent: int, mode: int, flags: int, caller: Caller
-    ) -> MaybeAwaitable[tuple[Known, Opened]]:
+    ) -> MaybeAwaitable[tuple[Known, OpenedFile]]:
         """O_TMPFILE. Other mounts cannot open the file before it has a name; with O_EXCL it never
         gets one."""
         request = CreateUnnamed(
@@ -203,7 +205,7 @@ class FileOperations:
             linkable=not flags & os.O_EXCL,
         )
 
-        def learn(reply: Node) -> MaybeAwaitable[tuple[Known, Opened]]:
+        def learn(reply: Node) -> MaybeAwaitable[tuple[Known, OpenedFile]]:
             self._metadata.absorb(reply.attributes, own=True)
             file = self._open_files.open_created(reply.attributes)
             file.is_linkable = request.linkable

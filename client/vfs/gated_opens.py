@@ -7,7 +7,7 @@ from ..servers.maybe_awaitable import MaybeAwaitable
 from ..servers.open_gate import OpenGate
 from .core import Core
 from .files import FileOperations
-from .interface import Caller, Known, Opened
+from .interface import Caller, Known, OpenedFile
 
 
 class GatedOpens:
@@ -37,7 +37,7 @@ class GatedOpens:
 
     def open(
         self, inode: int, flags: int, *, kill_privileges: bool = False
-    ) -> MaybeAwaitable[Opened]:
+    ) -> MaybeAwaitable[OpenedFile]:
         writes = bool(flags & (os.O_ACCMODE | os.O_TRUNC))
         if not (writes or self._gate.is_switching):
             return self._operations.open(inode, flags, kill_privileges=kill_privileges)
@@ -46,12 +46,12 @@ class GatedOpens:
 
     def create(
         self, parent: int, name: bytes, mode: int, flags: int, caller: Caller
-    ) -> MaybeAwaitable[tuple[Known, Opened]]:
+    ) -> MaybeAwaitable[tuple[Known, OpenedFile]]:
         opener = partial(self._operations.create, parent, name, mode, flags, caller)
         return self._gate.admit(parent, opener, writes=True)
 
     def tmpfile(
         self, parent: int, mode: int, flags: int, caller: Caller
-    ) -> MaybeAwaitable[tuple[Known, Opened]]:
+    ) -> MaybeAwaitable[tuple[Known, OpenedFile]]:
         opener = partial(self._operations.tmpfile, parent, mode, flags, caller)
         return self._gate.admit(parent, opener, writes=True)

@@ -84,7 +84,7 @@ class LocalFile(Protocol):
         ...
 
 
-class Opened(msgspec.Struct, frozen=True):
+class OpenedFile(msgspec.Struct, frozen=True):
     """An open file. ``keep_cache``: its pages in the kernel's page cache are valid. ``backing_id``
     is set by a driver: the id under which ``local`` is registered as a passthrough backing file, or
     0."""
@@ -159,8 +159,11 @@ class FileSystem(Protocol):
     """A driver reports the changing calls of these processes. None: no lock can be lost."""
     revalidation: "Revalidating | None"
     """None: nothing is cached for a time to live."""
-    cached_opens: "UnsettledOpens | None"
-    """None: every open needs ``open``."""
+
+    @property
+    def cached_opens(self) -> "UnsettledOpens | None":
+        """None: every open needs ``open``."""
+        ...
 
     def lookup(self, parent: int, name: bytes) -> MaybeAwaitable[Known]: ...
     def lookup_pinned(
@@ -197,13 +200,13 @@ class FileSystem(Protocol):
     ) -> MaybeAwaitable[None]: ...
     def open(
         self, inode: int, flags: int, *, kill_privileges: bool = False
-    ) -> MaybeAwaitable[Opened]: ...
+    ) -> MaybeAwaitable[OpenedFile]: ...
     def create(
         self, parent: int, name: bytes, mode: int, flags: int, caller: Caller
-    ) -> MaybeAwaitable[tuple[Known, Opened]]: ...
+    ) -> MaybeAwaitable[tuple[Known, OpenedFile]]: ...
     def tmpfile(
         self, parent: int, mode: int, flags: int, caller: Caller
-    ) -> MaybeAwaitable[tuple[Known, Opened]]: ...
+    ) -> MaybeAwaitable[tuple[Known, OpenedFile]]: ...
     def begin_read(self, handle: int) -> MaybeAwaitable[PagedRead]: ...
     def read(self, handle: int, offset: int, length: int) -> MaybeAwaitable[Buffer]: ...
     def write(
@@ -376,7 +379,7 @@ class UnsettledOpens(Protocol):
     handles: dict[int, tuple[Attributes, int]]
     """The driver closes such a file by removing its handle."""
 
-    def open(self, inode: int, flags: int) -> Opened | None:
+    def open(self, inode: int, flags: int) -> OpenedFile | None:
         """Open a file for reading. Returns None if that needs ``FileSystem.open``."""
         ...
 

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Iterable
 from ...fs.attributes import Attributes
 from ..file_io.file import File
 from ..servers.maybe_awaitable import MaybeAwaitable
-from .interface import KernelCaches, LeasedCaches, Opened
+from .interface import KernelCaches, LeasedCaches, OpenedFile
 
 GROWN_MAX = 4_096
 
@@ -121,14 +121,14 @@ class Kernel:
         if self.leased is not None and self.leased.pages_version(file.inode) is not None:
             self.leased.invalidate_pages(file.inode)
 
-    def without_old_pages(self, file: File, opened: Opened) -> MaybeAwaitable[Opened]:
+    def without_old_pages(self, file: File, opened: OpenedFile) -> MaybeAwaitable[OpenedFile]:
         """The reply to an open(2), once the kernel has no pages of another version for splice(2) to
         read."""
         if opened.direct_io or not self.invalidate_old_pages(file):
             return opened
         return self._when_invalidated(file, opened)
 
-    async def _when_invalidated(self, file: File, opened: Opened) -> Opened:
+    async def _when_invalidated(self, file: File, opened: OpenedFile) -> OpenedFile:
         if self.leased is not None:
             await self.leased.wait_pages_invalidated(file.inode)
         return opened

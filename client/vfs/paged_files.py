@@ -21,13 +21,13 @@ from ...fs.limits import CHUNK_BYTES, MIB, SESSION_KEEPALIVE_MS
 from ...fs.messages.locks import LockAnswer
 from ...fs.messages.meta import GetSpace, SetAttributes, Space
 from ..file_io.file import File
-from ..file_io.push import Synced, start_synced_push
+from ..file_io.push import SyncedParts, start_synced_push
 from ..salvage import is_volume_closed
 from ..servers.future import finally_, settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
 from .coherent_reads import CoherentReads
 from .core import Core
-from .interface import Known, NewAttributes, Opened, PagedRead
+from .interface import Known, NewAttributes, OpenedFile, PagedRead
 from .open_files import InProgress, OpenFile
 
 if TYPE_CHECKING:
@@ -84,7 +84,7 @@ class PagedFiles:
 
     def open(
         self, file: File, flags: int, *, kill_privileges: bool = False
-    ) -> MaybeAwaitable[Opened]:
+    ) -> MaybeAwaitable[OpenedFile]:
         """Open a file, truncating it for O_TRUNC. The truncation updates the times even of an empty
         file (open(3p)), which ninja(1) relies on."""
         opened, paged = self.add_handle(file, flags)
@@ -102,11 +102,11 @@ class PagedFiles:
             return opened
         return self._kernel.without_old_pages(file, opened)
 
-    async def _extended(self, file: File, opened: Opened) -> Opened:
+    async def _extended(self, file: File, opened: OpenedFile) -> OpenedFile:
         await self._kernel.extend(file)
         return opened
 
-    async def _truncate(self, file: File, opened: Opened, *, kills: bool) -> Opened:
+    async def _truncate(self, file: File, opened: OpenedFile, *, kills: bool) -> OpenedFile:
         request = SetAttributes(file.inode, size=0, kill_privileges=kills)
         try:
             reply = await self._appender.set_attributes(file, request)
@@ -120,7 +120,7 @@ class PagedFiles:
             self._metadata.forget_xattr(file.inode, CAPABILITY)
         return opened
 
-    def add_handle(self, file: File, flags: int, reserved: int = 0) -> tuple[Opened, bool]:
+    def add_handle(self, file: File, flags: int, reserved: int = 0) -> tuple[OpenedFile, bool]:
         """The reply to an open, and ``OpenFile.paged``. ``reserved``: see ``Handles.add``."""
         mode = self._mode
         keep_cache = mode.keep_kernel_cache and file.kernel_version == file.version
@@ -146,7 +146,7 @@ class PagedFiles:
             paged=paged,
             writable=bool(flags & os.O_ACCMODE),
         )
-        return Opened(self._open_files.handles.add(opened, reserved), keep_cache, direct), paged
+        return OpenedFile(self._open_files.handles.add(opened, reserved), keep_cache, direct), paged
 
     # --- read and write
 
@@ -300,14 +300,16 @@ class PagedFiles:
         return self._flush(opened, sync=True)
 
     def _after_push(
-        self, opened: OpenFile, data_only: bool, synced: Synced
+        self, opened: OpenFile, data_only: bool, synced: SyncedParts
     ) -> MaybeAwaitable[None]:
         """Continue an fsync after a synced push. If the data is on stable storage, at most its
         Commit remains."""
         file, write_back = opened.file, self._write_back
-        if synced is Synced.NOT_ALL or opened.lost:
+        if synced is SyncedParts.NOT_ALL or opened.lost:
             return self._flush(opened, sync=True)
-        if synced is Synced.DATA_AND_SIZE or (data_only and write_back.is_prepared(file.inode)):
+        if synced is SyncedParts.DATA_AND_SIZE or (
+            data_only and write_back.is_prepared(file.inode)
+        ):
             return None
         if not write_back.is_any:
             return self._after_batch(opened, True)

@@ -24,7 +24,7 @@ from ..file_io.writer import Writer
 from ..leases import LeaseState
 from ..locks.manager import LockManager
 from ..modlog.write_back import WriteBack
-from ..recall_phases import Action, Phase, RecallState
+from ..recall_phases import RecallAction, RecallPhase, RecallState
 from .kernel import Kernel
 from .leases import Leases
 from .local_changes import WriteLeases
@@ -87,13 +87,13 @@ class Recalls:
         self._locks = locks
         self._draining: dict[int, _Recall] = {}
         """By inode, the recalls in DRAINING_READS."""
-        self._work_of: dict[Phase, Callable[[_Recall], Work | None]] = {
-            Phase.DEFERRED: lambda recall: partial(self._wait_turn, recall),
-            Phase.WRITING_PAGES: self._pages_to_write,
-            Phase.DRAINING_READS: self._reads_to_drain,
-            Phase.SENDING: self._changes_to_send,
-            Phase.FINISHING_READS: self._reads_to_finish,
-            Phase.INVALIDATING: self._caches_to_invalidate,
+        self._work_of: dict[RecallPhase, Callable[[_Recall], Work | None]] = {
+            RecallPhase.DEFERRED: lambda recall: partial(self._wait_turn, recall),
+            RecallPhase.WRITING_PAGES: self._pages_to_write,
+            RecallPhase.DRAINING_READS: self._reads_to_drain,
+            RecallPhase.SENDING: self._changes_to_send,
+            RecallPhase.FINISHING_READS: self._reads_to_finish,
+            RecallPhase.INVALIDATING: self._caches_to_invalidate,
         }
 
     def recalled(self, inodes: list[int], generation: int) -> Awaitable[None] | None:
@@ -120,21 +120,21 @@ class Recalls:
 
     # --- running the table
 
-    def _next_work(self, recall: _Recall, action: Action | None) -> Work | None:
+    def _next_work(self, recall: _Recall, action: RecallAction | None) -> Work | None:
         """Take the action, and pass the phases that have no work. None: all have ended."""
         while True:
-            if action is Action.END_LEASES:
+            if action is RecallAction.END_LEASES:
                 self._end_leases(recall)
-            elif action is Action.REVOKE_READS:
+            elif action is RecallAction.REVOKE_READS:
                 for file in recall.busy:
                     file.data.revoke_reads()
-            if recall.state.phase is Phase.ANSWERED:
+            if recall.state.phase is RecallPhase.ANSWERED:
                 return None
             if (work := self._work_of[recall.state.phase](recall)) is not None:
                 return work
             action = self._step(recall)
 
-    def _step(self, recall: _Recall) -> Action | None:
+    def _step(self, recall: _Recall) -> RecallAction | None:
         patience_ms = max((file.data.patience_ms for file in recall.busy), default=0)
         recall.state, action = recall_phases.step(
             recall.state, self._table.connection, self._clock.monotonic_ns(), patience_ms
@@ -150,7 +150,7 @@ class Recalls:
                     scope.deadline = trio.current_time() + left_ns / 1e9
                 with scope:
                     await work()
-                if scope.cancelled_caught and recall.state.phase is Phase.INVALIDATING:
+                if scope.cancelled_caught and recall.state.phase is RecallPhase.INVALIDATING:
                     log.warning("the kernel has not dropped its pages of %s yet", recall.inodes)
                 work = self._next_work(recall, self._step(recall))
         finally:

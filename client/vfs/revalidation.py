@@ -16,7 +16,7 @@ from .metadata import Metadata
 from .names import Names
 
 
-class Revalidation:
+class TimedRevalidation:
     """Implements ``Revalidating``."""
 
     def __init__(

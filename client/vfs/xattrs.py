@@ -45,7 +45,7 @@ EXPIRE_TIMEOUT_S = 1.0
 directory."""
 
 
-class DirectoryModes:
+class ModeAttributes:
     """Sets and removes the consistency mode of directories."""
 
     def __init__(
@@ -125,7 +125,7 @@ class ExtendedAttributes:
         exclusive: ExclusiveView,
         inodes: InodeAttributes,
         mount_xattrs: MountXattrs,
-        directory_modes: DirectoryModes,
+        directory_modes: ModeAttributes,
         snapshots: SnapshotXattrs,
         feed: FeedLink | None,
         clones: CloneRelay | None,

@@ -27,7 +27,7 @@ from ..file_io.layout import PLACEMENT_ERRORS
 from ..vfs.core import Core
 from .container import Container, checksum_read, exactly, pieces
 from .delta.bases import MountBases
-from .delta.matching import PROBE_BYTES, LocalFile, RemoteFile, find_remote
+from .delta.matching import PROBE_BYTES, ContainerFile, RemoteFile, find_remote
 from .delta.receive import DeltaReceiver
 from .store import Containers
 from .transfer import Transfers
@@ -65,7 +65,7 @@ class CatchUp:
         if not previous.data:  # evicted meanwhile
             return
         try:
-            with LocalFile(previous) as local:
+            with ContainerFile(previous) as local:
                 ranges = list(previous.data)
                 if probe == await local.read(last, PROBE_BYTES):
                     for start, end in pieces(ranges):

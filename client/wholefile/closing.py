@@ -14,7 +14,7 @@ from ..vfs.core import Core
 from .container import Container
 from .publish import FULL, Publisher, reporting
 from .recovery import Recovery
-from .session import Session
+from .session import OpenContainer
 from .store import Containers
 
 log = logging.getLogger(__name__)
@@ -33,7 +33,9 @@ class Closing:
         self._metadata = core.metadata
         self._open_files = core.open_files
 
-    def flush(self, opened: Session, owner: int | None, *, inherited: bool) -> MaybeAwaitable[None]:
+    def flush(
+        self, opened: OpenContainer, owner: int | None, *, inherited: bool
+    ) -> MaybeAwaitable[None]:
         """Publish at the close(2) of a process that has written. The kernel does not report whether
         this is the last close. A shell opens a file and closes a second descriptor of it before it
         starts the program that writes. So the writes of other processes are published by
@@ -47,17 +49,17 @@ class Closing:
             return None
         return self._publish_and_report(opened)
 
-    async def _publish_and_report(self, opened: Session) -> None:
+    async def _publish_and_report(self, opened: OpenContainer) -> None:
         with reporting(opened):
             await self._publisher.publish(opened.file, opened.container)
 
-    def release(self, opened: Session) -> Awaitable[None] | None:
+    def release(self, opened: OpenContainer) -> Awaitable[None] | None:
         """Leave the container, and publish it if no close(2) has."""
         if opened.container.write_lock.locked():
             return self._release_when_free(opened)
         return self._release(opened)
 
-    def _release(self, opened: Session) -> Awaitable[None] | None:
+    def _release(self, opened: OpenContainer) -> Awaitable[None] | None:
         file, container = opened.file, opened.container
         is_last = container.openings == 1
         if container.changed and (is_last or opened.emptied or opened.writers):
@@ -68,14 +70,14 @@ class Closing:
         self._containers.leave(container)
         return None
 
-    async def _release_when_free(self, opened: Session) -> None:
+    async def _release_when_free(self, opened: OpenContainer) -> None:
         """Release a file after its tail has been sent. Until then the tail counts as paged
         writes. The lock is fair, so it may belong to the next waiter at once."""
         async with opened.container.write_lock:
             pass
         await settled(self._release(opened))
 
-    async def _release_changed(self, opened: Session) -> None:
+    async def _release_changed(self, opened: OpenContainer) -> None:
         """Publish the writes that no close(2) has published (see ``flush``), and later changes
         through a mapping."""
         file, container = opened.file, opened.container

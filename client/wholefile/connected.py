@@ -26,7 +26,7 @@ from . import durability
 from .container import Container, checksum_of_all
 from .delta.bases import MountBases
 from .publish import Publisher, reporting
-from .session import Session, has_copy
+from .session import OpenContainer, has_copy
 from .store import Containers
 from .upload import Uploader
 
@@ -186,12 +186,12 @@ class ConnectedPublisher:
             return self._pages.sync(opened, data_only=data_only)
         return self.sync_published(opened, data_only=data_only)
 
-    async def _sync_changed(self, opened: Session) -> None:
+    async def _sync_changed(self, opened: OpenContainer) -> None:
         await self.secure(opened, self)
         if not opened.container.kept:
             await self.sync_published(opened, data_only=False)
 
-    async def secure(self, opened: Session, publisher: Publisher) -> None:
+    async def secure(self, opened: OpenContainer, publisher: Publisher) -> None:
         """Sync the changes of a handle to the local disk, or have them published. Unless the
         container is then ``kept``, another task may have published it first, without a sync."""
         # A restart recovers no copy of a file without a name, and linkat(2) may follow at once.
@@ -208,7 +208,7 @@ class ConnectedPublisher:
     def awaits_name(self, file: File) -> bool:
         return file.is_linkable and self._metadata.is_unlinked(file.inode)
 
-    async def _keep(self, opened: Session) -> None:
+    async def _keep(self, opened: OpenContainer) -> None:
         container = opened.container
         is_unlinked = self._metadata.is_unlinked(opened.file.inode)
         async with container.write_lock:

@@ -18,7 +18,7 @@ from ..vfs.open_files import InProgress, OpenFile
 from .container import Container
 from .delta.bases import MountBases
 from .fetch import Fetcher
-from .session import Session, has_copy
+from .session import OpenContainer, has_copy
 from .store import Containers
 from .transfer import Transfers
 
@@ -50,7 +50,7 @@ class Copies:
         finally:
             self.opening.ends(file.inode)
 
-    def move(self, opened: Session, container: Container | None) -> None:
+    def move(self, opened: OpenContainer, container: Container | None) -> None:
         """Make a handle use another container, or none."""
         before, opened.copy = opened.copy, container
         if container is not None:
@@ -61,7 +61,7 @@ class Copies:
 
     def follow(self, opened: OpenFile) -> None:
         """Move an appender to the current container, or let it bypass an unused one."""
-        assert isinstance(opened, Session)
+        assert isinstance(opened, OpenContainer)
         own = opened.copy
         if own is None or (opened.is_appender and not own.changed and not own.write_lock.locked()):
             shared = self.fetcher.shared(opened.file)
@@ -83,12 +83,12 @@ class Copies:
 
     async def fetch_for(self, opened: OpenFile) -> None:
         """Move a handle to the current container."""
-        assert isinstance(opened, Session)
+        assert isinstance(opened, OpenContainer)
         container = await self.container_for(opened.file)
         self.move(opened, container)
         self.containers.leave(container)
 
-    def movable(self, container: Container) -> list[Session]:
+    def movable(self, container: Container) -> list[OpenContainer]:
         """The handles of a container that the kernel does not read directly."""
         sessions = filter(has_copy, self._open_files.handles.all())
         return [

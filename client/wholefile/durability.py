@@ -31,7 +31,7 @@ SYNCED_AT_ONCE = 8
 
 
 class LogContents(NamedTuple):
-    """Implements ``Contents`` for the journal of the offline log."""
+    """Implements ``ExternalContents`` for the journal of the offline log."""
 
     cache: Containers
 
@@ -100,7 +100,7 @@ def sync_with_log(cache: Containers, inode: int) -> None:
 
 
 async def sync(cache: Containers) -> Callable[[], None]:
-    """See ``Contents.sync`` of the journal."""
+    """See ``ExternalContents.sync`` of the journal."""
     await cache.files.sync_quarantine()
     # Copies, because later entries belong to log records that this sync may not cover.
     named, named_later = _still_named(cache), list(cache.files.named_later)

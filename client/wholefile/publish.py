@@ -18,7 +18,7 @@ from ..file_io.file import File
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..vfs.open_files import OpenFile
 from .container import Container
-from .session import Session
+from .session import OpenContainer
 
 FULL = frozenset({Code.NO_SPACE, Code.OVER_QUOTA})
 NO_SERVERS = frozenset({Code.NOT_CACHED, Code.TIMED_OUT, Code.UNAVAILABLE})
@@ -91,7 +91,7 @@ class Publisher(Protocol):
 
 
 @contextmanager
-def reporting(opened: Session, *, sync: bool = False) -> Iterator[None]:
+def reporting(opened: OpenContainer, *, sync: bool = False) -> Iterator[None]:
     """Enclose a publication whose error the writer receives."""
     opened.is_published()
     try:

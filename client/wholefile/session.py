@@ -9,7 +9,7 @@ from ..vfs.open_files import OpenFile
 from .container import Container
 
 
-class Session(OpenFile):
+class OpenContainer(OpenFile):
     """An open file that reads and writes a container.
 
     ``emptied``: the open has truncated the file, and that is not published yet. ``writers``: the
@@ -87,6 +87,6 @@ class Session(OpenFile):
         return owner in self.writers or (None in self.writers and not inherited)
 
 
-def has_copy(opened: OpenFile | None) -> TypeGuard[Session]:
+def has_copy(opened: OpenFile | None) -> TypeGuard[OpenContainer]:
     """Whether an open file uses a container."""
-    return isinstance(opened, Session) and opened.copy is not None
+    return isinstance(opened, OpenContainer) and opened.copy is not None

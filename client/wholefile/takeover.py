@@ -11,11 +11,11 @@ from ..vfs.core import Core
 from ..vfs.open_files import OpenFile
 from ..vfs.takeover import Reopen
 from . import adoption
-from .session import Session, has_copy
+from .session import OpenContainer, has_copy
 from .whole_files import WholeFiles
 
 
-def sessions_of(core: Core) -> dict[int, Session]:
+def sessions_of(core: Core) -> dict[int, OpenContainer]:
     """The handles that cannot do without their containers."""
     handles = core.open_files.handles.by_handle()
     return {
@@ -70,7 +70,7 @@ def inherit(contents: WholeFiles, record: WholeFilesRecord) -> Reopen:
 
     def reopen(file: File, opened: OpenFileRecord) -> OpenFile:
         use = record.uses.get(opened.handle)
-        session = Session(
+        session = OpenContainer(
             file,
             None if use is None else containers[use.path],
             emptied=use is not None and use.emptied,

@@ -35,7 +35,7 @@ from ..file_io.file import File
 from ..servers.future import settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..vfs.core import Core
-from ..vfs.interface import Known, NewAttributes, Opened, PagedRead
+from ..vfs.interface import Known, NewAttributes, OpenedFile, PagedRead
 from ..vfs.open_files import OpenFile
 from ..vfs.paged_files import PagedFiles
 from .appends import Appends
@@ -45,7 +45,7 @@ from .copies import Copies
 from .named_copies import is_at_risk, preserve
 from .publish import Publisher
 from .recovery import Recovery
-from .session import Session, has_copy
+from .session import OpenContainer, has_copy
 
 T = TypeVar("T")
 
@@ -123,7 +123,7 @@ class WholeFiles:
 
         return then(known, lambda known: known, instead)
 
-    def _session_of(self, inode: int) -> Session | None:
+    def _session_of(self, inode: int) -> OpenContainer | None:
         for opened in self._open_files.handles.all():
             if has_copy(opened) and opened.file.inode == inode:
                 return opened
@@ -144,11 +144,11 @@ class WholeFiles:
         truncated = self._change(opened, new.size, partial(self._truncate, opened, new.size))
         return then(truncated, lambda _: self._set_rest(inode, new, handle))
 
-    def _truncate(self, opened: Session, size: int) -> None:
+    def _truncate(self, opened: OpenContainer, size: int) -> None:
         opened.container.truncate(size, self._clock.wall_ns())
         opened.written_by(None)
 
-    async def _truncate_log(self, opened: Session, new: NewAttributes, size: int) -> Known:
+    async def _truncate_log(self, opened: OpenContainer, new: NewAttributes, size: int) -> Known:
         """Publish an appender's truncation at once, so that its later writes remain appends."""
         opened.written_by(None)
         known = await self._truncate_by_name(opened.file.inode, new, size)
@@ -230,7 +230,7 @@ class WholeFiles:
 
     def open(
         self, file: File, flags: int, *, kill_privileges: bool = False
-    ) -> MaybeAwaitable[Opened]:
+    ) -> MaybeAwaitable[OpenedFile]:
         empties = bool(flags & os.O_TRUNC)
         kills = empties and kill_privileges and self._privileges.may_exist(file.inode)
         if (
@@ -247,7 +247,7 @@ class WholeFiles:
             return self._begin(file, None, flags)
         return self._open_current(file, flags)
 
-    def _open_current(self, file: File, flags: int) -> MaybeAwaitable[Opened]:
+    def _open_current(self, file: File, flags: int) -> MaybeAwaitable[OpenedFile]:
         container = self._fetcher.find(file)
         if self._needs_servers(file, container):
             return self._open_later(file, flags)
@@ -269,7 +269,7 @@ class WholeFiles:
             return bool(file.size or file.modified)
         return self._tails.of(found) is not None and self.publisher.sends_tails
 
-    async def _open_later(self, file: File, flags: int, *, kills: bool = False) -> Opened:
+    async def _open_later(self, file: File, flags: int, *, kills: bool = False) -> OpenedFile:
         container, empties = None, bool(flags & os.O_TRUNC)
         try:
             await self._recovery.ended(file.inode)
@@ -297,7 +297,7 @@ class WholeFiles:
             self._containers.leave(container)
         self._open_files.released(file)
 
-    def _begin(self, file: File, container: Container | None, flags: int) -> Opened:
+    def _begin(self, file: File, container: Container | None, flags: int) -> OpenedFile:
         """Create the handle for a container that already counts as open. With O_TRUNC, the times
         change even if the file was empty (open(3p))."""
         emptied, no_atime = bool(flags & os.O_TRUNC), bool(flags & os.O_NOATIME)
@@ -312,7 +312,7 @@ class WholeFiles:
             if known is not None and is_known and not container.changed:
                 container.mtime_ns = known.attributes.mtime_ns
         append, writable = bool(flags & os.O_APPEND), bool(flags & os.O_ACCMODE)
-        session = Session(
+        session = OpenContainer(
             file, container, emptied=emptied, no_atime=no_atime, append=append, writable=writable
         )
         session.is_appender = bool(flags & self.appender_flag)
@@ -321,10 +321,10 @@ class WholeFiles:
         handle = self._open_files.handles.add(session)
         file.is_cached_whole = True
         if flags & (os.O_ACCMODE | os.O_DIRECT | os.O_TRUNC):
-            return Opened(handle, keep_cache=False, direct_io=True)
+            return OpenedFile(handle, keep_cache=False, direct_io=True)
         if not no_atime and self._kernel.reads_files:
             self._will_be_read(file, session.container)
-        return Opened(handle, keep_cache=False, direct_io=True, local=session)
+        return OpenedFile(handle, keep_cache=False, direct_io=True, local=session)
 
     def _empty(self, file: File, container: Container) -> None:
         container.is_rewrite = bool(container.size or file.size)
@@ -369,7 +369,9 @@ class WholeFiles:
             async with container.write_lock:
                 await self._store_copies(container, size, empties=not size)
 
-    def _change(self, opened: Session, start: int, change: Callable[[], T]) -> MaybeAwaitable[T]:
+    def _change(
+        self, opened: OpenContainer, start: int, change: Callable[[], T]
+    ) -> MaybeAwaitable[T]:
         """Apply an application's change to the container of a handle. ``start``: no byte before
         this offset changes."""
         if self._is_changeable(opened.container, start):
@@ -383,7 +385,7 @@ class WholeFiles:
                     raise
         return self._change_later(opened, start, change)
 
-    async def _change_later(self, opened: Session, start: int, change: Callable[[], T]) -> T:
+    async def _change_later(self, opened: OpenContainer, start: int, change: Callable[[], T]) -> T:
         """On a full disk, first reclaim the space of removed files."""
         while True:
             container = opened.container
@@ -400,7 +402,7 @@ class WholeFiles:
                         raise
                 return self._changed(opened, change())
 
-    def _changed(self, opened: Session, result: T) -> T:
+    def _changed(self, opened: OpenContainer, result: T) -> T:
         opened.file.writes.set_reported(is_reported=False)
         self._containers.prefer(opened.container)
         return result
@@ -447,7 +449,7 @@ class WholeFiles:
         )
         return then(ready, lambda _: self.write(opened, offset, data, append=append))
 
-    def _write(self, opened: Session, offset: int, data: Buffer, append: bool) -> int:
+    def _write(self, opened: OpenContainer, offset: int, data: Buffer, append: bool) -> int:
         """Return the offset of the data."""
         container = opened.container
         if append:
@@ -506,7 +508,7 @@ class WholeFiles:
         assert has_copy(opened)
         await settled(self._change(opened, start, partial(self._zero, opened, start, end, size)))
 
-    def _zero(self, opened: Session, start: int, end: int, size: int) -> None:
+    def _zero(self, opened: OpenContainer, start: int, end: int, size: int) -> None:
         container = opened.container
         container.zero(start, min(end, container.size), self._clock.wall_ns())
         self._truncate(opened, max(size, container.size))

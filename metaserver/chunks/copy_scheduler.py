@@ -28,7 +28,7 @@ PLANS_PER_CALL = 100
 """The number of chunks to examine before the caller yields to other tasks."""
 
 
-class Plan(NamedTuple):
+class CopyPlan(NamedTuple):
     """The servers that can give a chunk its next replica."""
 
     handle: int
@@ -42,7 +42,7 @@ class Plan(NamedTuple):
 class CopyOrder(NamedTuple):
     """A copy to ``target``. The first of ``sources`` is to send the data."""
 
-    plan: Plan
+    plan: CopyPlan
     sources: list[int]
     target: int
 
@@ -79,7 +79,7 @@ class CopyScheduler:
     def __init__(
         self,
         queue: UnderReplicatedChunks,
-        plan_of: Callable[[int], Plan | None],
+        plan_of: Callable[[int], CopyPlan | None],
         disks_of: Callable[[int], int],
         below: Callable[[int], int],
     ) -> None:
@@ -100,7 +100,7 @@ class CopyScheduler:
             lambda server: min(disks(server) * SMALL_COPIES_PER_DISK, COPIES_PER_SERVER_MAX)
         )
         self._sending, self._receiving = Budget(bytes_limit), Budget(bytes_limit)
-        self._blocked: dict[int, dict[int, Plan]] = {}
+        self._blocked: dict[int, dict[int, CopyPlan]] = {}
         """By rank and handle. These plans may be outdated: they only show when to plan again."""
 
     def next_copies(self, servers_up: int) -> tuple[list[CopyOrder], bool]:
@@ -142,7 +142,7 @@ class CopyScheduler:
             remaining += sampled + sampled * self._queue.untried(rank) // max(1, len(blocked))
         return remaining
 
-    def _can_start(self, plan: Plan, reserved: set[int]) -> bool:
+    def _can_start(self, plan: CopyPlan, reserved: set[int]) -> bool:
         return (
             plan.sources.isdisjoint(self._copies.exhausted)
             and plan.sources.isdisjoint(reserved)
@@ -150,15 +150,15 @@ class CopyScheduler:
             and bool(self._free_targets(plan, reserved))
         )
 
-    def _free_targets(self, plan: Plan, reserved: set[int]) -> set[int]:
+    def _free_targets(self, plan: CopyPlan, reserved: set[int]) -> set[int]:
         return plan.targets.keys() - self._copies.exhausted - self._receiving.exhausted - reserved
 
-    def _awaited(self, plan: Plan, reserved: set[int]) -> Collection[int]:
+    def _awaited(self, plan: CopyPlan, reserved: set[int]) -> Collection[int]:
         """The servers that less urgent chunks must leave to a blocked chunk."""
         is_target_free = bool(self._free_targets(plan, reserved))
         return plan.sources if is_target_free else plan.sources.union(plan.targets)
 
-    def _start(self, plan: Plan, reserved: set[int]) -> CopyOrder:
+    def _start(self, plan: CopyPlan, reserved: set[int]) -> CopyOrder:
         loads = {
             server: self._receiving.load(server) for server in self._free_targets(plan, reserved)
         }

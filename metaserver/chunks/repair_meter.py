@@ -9,7 +9,7 @@ from ...fs.messages.health import RepairProgress
 WINDOW_MS = 60_000
 
 
-class Totals(NamedTuple):
+class CopyTotals(NamedTuple):
     """The copies that had succeeded at some time."""
 
     time_ns: int
@@ -23,7 +23,7 @@ class RepairMeter:
     def __init__(self) -> None:
         self._copies = 0
         self._copied_bytes = 0
-        self._samples = deque([Totals(0, 0, 0)])
+        self._samples = deque([CopyTotals(0, 0, 0)])
 
     def copied(self, length: int) -> None:
         """Count a new replica."""
@@ -34,7 +34,7 @@ class RepairMeter:
         """Advance the window. Call this periodically, and just before a repair begins."""
         if not is_repairing:
             self._samples.clear()
-        self._samples.append(Totals(now_ns, self._copies, self._copied_bytes))
+        self._samples.append(CopyTotals(now_ns, self._copies, self._copied_bytes))
         while now_ns - self._samples[0].time_ns > WINDOW_MS * 10**6:
             self._samples.popleft()
 

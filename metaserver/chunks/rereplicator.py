@@ -11,7 +11,7 @@ from ...fs.ports.randomness import Randomness
 from ..replication.pause_aware_clock import PauseAwareClock
 from ..state.machine import State
 from .chunk_manager import ChunkManager
-from .copy_scheduler import CopyOrder, CopyScheduler, Plan
+from .copy_scheduler import CopyOrder, CopyPlan, CopyScheduler
 from .locations import Chunkserver
 from .repair_meter import RepairMeter
 from .rereplication import UnderReplicatedChunks, best_targets, due_need, possible_targets
@@ -114,7 +114,7 @@ class Rereplicator:
         self._meter.sample(now_ns, is_repairing=bool(self._scheduler.remaining_copies()))
         self._work.set()
 
-    def _plan(self, handle: int) -> Plan | None:
+    def _plan(self, handle: int) -> CopyPlan | None:
         """The next copy of a chunk that lacks replicas even if all expected servers return."""
         chunk, servers = self._state.chunk(handle), self._chunks.servers
         if chunk is None:
@@ -129,7 +129,7 @@ class Rereplicator:
         if not possible:
             return None
         targets = best_targets(need, possible, candidates, self._avoided_until_ns)
-        return Plan(
+        return CopyPlan(
             handle,
             self._state.length_of_chunk(handle),
             min(need.missing, len(possible)),
@@ -160,7 +160,7 @@ class Rereplicator:
             self._retry_later(order.plan)
         self._work.set()
 
-    def _retry_later(self, plan: Plan) -> None:
+    def _retry_later(self, plan: CopyPlan) -> None:
         if self._lacks_intact_replica(plan.handle):
             self._damaged.append((self._clock.now_ns() + RETRY_DAMAGED_MS * 10**6, plan.handle))
         else:

@@ -16,7 +16,7 @@ from .log import RaftLog
 from .membership import Membership
 from .outbox import Outbox
 from .read_index import LeaderReads, Reader
-from .reconfiguration import Reconfiguration
+from .reconfiguration import ConfigurationChanges
 from .replication import Follower
 from .transfer import Transfer
 
@@ -47,7 +47,7 @@ class Leadership:
         """All other members, and removed members until they have learnt of their removal."""
         self._heartbeats = Heartbeats(server, followers, membership, timing, now_ns)
         self._reads = LeaderReads()
-        self._reconfiguration = Reconfiguration(
+        self._reconfiguration = ConfigurationChanges(
             term, log, membership, followers, self._heartbeats, timing
         )
         self._transfer = Transfer(term, log, membership, followers, timing, outbox)

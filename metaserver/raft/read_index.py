@@ -19,7 +19,7 @@ class Reader(NamedTuple):
     token: int
 
 
-class Answer(NamedTuple):
+class ReadAnswer(NamedTuple):
     """The read may be served once ``read_index`` is applied."""
 
     reader: Reader
@@ -52,13 +52,13 @@ class LeaderReads:
         self._waiting.extend((number, commit_index, reader) for reader in self._new)
         self._new.clear()
 
-    def confirmed(self, number: int) -> list[Answer]:
+    def confirmed(self, number: int) -> list[ReadAnswer]:
         """Remove and return the reads that waited for this round, which a majority has
         confirmed."""
         answers = []
         while self._waiting and self._waiting[0][0] <= number:
             _, index, reader = self._waiting.popleft()
-            answers.append(Answer(reader, index))
+            answers.append(ReadAnswer(reader, index))
         return answers
 
     def take_all(self) -> list[Reader]:

@@ -17,7 +17,7 @@ from .membership import Membership
 from .replication import Follower
 
 
-class Reconfiguration:
+class ConfigurationChanges:
     """Appends configurations, and keeps the leader's followers in line with them."""
 
     def __init__(

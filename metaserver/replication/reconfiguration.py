@@ -14,7 +14,7 @@ from ...fs.ports.clock import Clock, elapsed_ns
 from ...fs.rpc.peer import Peer
 from ..raft.contract import FollowerProgress
 from .driver import Driver
-from .reconfiguration_plan import Plan, check_majority, name_of, names_of, plan_change
+from .reconfiguration_plan import MembershipPlan, check_majority, name_of, names_of, plan_change
 
 ACTIVE_WITHIN_MS = 2_000
 """A member counts as up if a message from it has arrived within this time."""
@@ -60,7 +60,7 @@ class Reconfiguration:
             log.info("the group will be %s", names_of(plan.voters))
             await self._switch_to(plan)
 
-    async def _plan(self, request: ChangeMembers) -> Plan | None:
+    async def _plan(self, request: ChangeMembers) -> MembershipPlan | None:
         # A change that an earlier leader began is completed first.
         await self._driver.until(lambda: not self._configuration.voters_before)
         return plan_change(self._configuration, request.add, request.remove)
@@ -77,7 +77,7 @@ class Reconfiguration:
                 log.info("%s receives the log, and has no vote yet", names_of(plan.new))
                 await self._switch_to(step)
 
-    async def _switch_to(self, plan: Plan) -> None:
+    async def _switch_to(self, plan: MembershipPlan) -> None:
         await self._driver.change_members(plan.voters, plan.learners, plan.places)
 
     async def _wait_caught_up(self, new: list[int], caller: Peer) -> None:

@@ -12,7 +12,7 @@ from ...fs.messages.raft import Configuration
 SERVER_END = 1 << 63
 
 
-class Plan(NamedTuple):
+class MembershipPlan(NamedTuple):
     """The membership after a change."""
 
     voters: list[int]
@@ -20,18 +20,18 @@ class Plan(NamedTuple):
     places: list[ServerAddress]  # of all voters and learners
     new: list[int]  # future voters, which must catch up first
 
-    def as_learners(self, now: Configuration) -> "Plan":
+    def as_learners(self, now: Configuration) -> "MembershipPlan":
         """The preparatory step: no member is removed, and the new members join as learners."""
         learners = [*now.learners, *(server for server in self.new if server not in now.learners)]
         places = {member.server: member for member in [*now.places, *self.places]}
-        return Plan(
+        return MembershipPlan(
             now.voters, learners, [places[server] for server in [*now.voters, *learners]], self.new
         )
 
 
 def plan_change(
     now: Configuration, add: Sequence[ServerAddress], remove: Sequence[int]
-) -> Plan | None:
+) -> MembershipPlan | None:
     """The membership after changing ``now``, which must not be joint; None if nothing changes.
 
     Raises INVALID with the reason.
@@ -52,7 +52,7 @@ def plan_change(
         )
     if sorted(voters) != sorted(now.voters):
         _check_size(len(now.voters), len(voters))
-    plan = Plan(
+    plan = MembershipPlan(
         voters,
         learners,
         [places[server] for server in [*voters, *learners]],
@@ -132,7 +132,7 @@ def _check_size(before: int, after: int) -> None:
         )
 
 
-def _is_current(plan: Plan, now: Configuration) -> bool:
+def _is_current(plan: MembershipPlan, now: Configuration) -> bool:
     by_server = {member.server: member for member in now.places}
     return (
         sorted(plan.voters) == sorted(now.voters)

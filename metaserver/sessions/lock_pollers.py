@@ -13,7 +13,7 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import BUSY_DELAY_MS, LOCK_RESERVATION_MAX_MS, LOCK_STARVATION_MS
 from ...fs.messages.locks import LockKind, SetLock
 from ..state.locks.ranges import LockRecord, conflict, requested
-from ..state.locks.wait_queue import Arbiter
+from ..state.locks.wait_queue import LockArbiter
 from ..state.machine import State
 
 POLLS_PER_FILE_MAX = 64
@@ -64,7 +64,7 @@ class LockPollers:
         if request.inode not in self._polls or not _is_poll(request):
             return
         wanted, now_ns = requested(request, session), self._now_ns()
-        arbiter, is_reserved = Arbiter(self._state.tables.locks), False
+        arbiter, is_reserved = LockArbiter(self._state.tables.locks), False
         for poll in self._current(request.inode):
             if poll.is_for(wanted):
                 break

@@ -13,7 +13,7 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import LOCK_ORDER_MS
 from ..replication.driver import Driver
 from ..state.entries import GrantOutOfOrder
-from ..state.locks.wait_queue import Arbiter
+from ..state.locks.wait_queue import LockArbiter
 from ..state.machine import State
 from ..state.versions import LOCKS_OUT_OF_ORDER
 
@@ -44,5 +44,5 @@ def _free_waits(state: State) -> set[tuple[int, int]]:
     if state.totals.version < LOCKS_OUT_OF_ORDER or not state.totals.locks_held:
         return set()
     locks = state.tables.locks
-    arbiter = Arbiter(locks)
+    arbiter = LockArbiter(locks)
     return {(lock.ticket, lock.inode) for lock in locks.all_waiting() if arbiter.is_free(lock)}

@@ -25,7 +25,7 @@ from .kv import KeyValue
 from .records import Totals
 from .snapshots.held_space import HeldSpace
 from .snapshots.preserved import SnapshotList, SnapshotRecord, Version, Versions, newest_of
-from .snapshots.reach import Reach
+from .snapshots.reach import SnapshotReach
 
 __all__ = ["History", "Past", "SnapshotRecord"]
 
@@ -53,7 +53,7 @@ class History:
         self.list = SnapshotList(kv)
         """Only ``begin``, ``end`` and ``sweep`` change it."""
         self.versions = Versions(kv, self.list, totals)
-        self.reach = Reach(kv, self.list, self.versions, totals)
+        self.reach = SnapshotReach(kv, self.list, self.versions, totals)
         self.space = HeldSpace(kv, self.reach)
         self._snapshots_changed()
 

@@ -5,15 +5,15 @@ from typing import NamedTuple
 
 from tidefs.client import leases, recall_phases
 from tidefs.client.locks.cached import CachedLocks
-from tidefs.client.locks.table import Holder, LockTable, Piece
-from tidefs.client.recall_phases import Action, Phase, RecallState
+from tidefs.client.locks.table import Holder, LockedRange, LockTable
+from tidefs.client.recall_phases import RecallAction, RecallPhase, RecallState
 from tidefs.fs.limits import LOCK_END
 from tidefs.fs.messages.leases import Recall
 from tidefs.fs.messages.locks import LockKind
 
 from .messages import ASKS_FOR_LOCK, CHANGES, NEXT_SESSION, Call, Process
 
-WHOLE = Piece(0, LOCK_END, True)
+WHOLE = LockedRange(0, LOCK_END, True)
 
 
 def holder(inode):
@@ -227,7 +227,7 @@ class Client(Process):
 
     def end_phase(self, identity):
         recall = self.recalls[identity]
-        for inode in recall.inodes if recall.state.phase is Phase.SENDING else ():
+        for inode in recall.inodes if recall.state.phase is RecallPhase.SENDING else ():
             self.table.returned(inode, recall.state.generation, recall.state.connection)
         self._step(identity, recall)
 
@@ -239,25 +239,28 @@ class Client(Process):
         """SENDING always stays for an event, so that each answer can take any time."""
         phase, generation = recall.state.phase, recall.state.generation
         for inode in recall.inodes:
-            if action is Action.END_LEASES:
+            if action is RecallAction.END_LEASES:
                 self.table.recalled(inode, generation)
-            elif action is Action.REVOKE_READS:
+            elif action is RecallAction.REVOKE_READS:
                 self.fetches.pop(inode, None)
-            if phase is Phase.DRAINING_READS and generation and inode in self.fetches:
+            if phase is RecallPhase.DRAINING_READS and generation and inode in self.fetches:
                 self.table.recalled(inode, generation)
         self.recalls[identity] = recall
-        if phase is Phase.ANSWERED:
+        if phase is RecallPhase.ANSWERED:
             for asked in self.recalls.pop(identity).waiting:
                 self.send("returned", asked)
-        elif phase not in (Phase.DEFERRED, Phase.SENDING) and not self._waits(recall):
+        elif phase not in (RecallPhase.DEFERRED, RecallPhase.SENDING) and not self._waits(recall):
             self._step(identity, recall)
 
     def _waits(self, recall):
         """Whether the work of a phase is not done. The model has no kernel."""
-        if recall.state.phase is Phase.SENDING:
+        if recall.state.phase is RecallPhase.SENDING:
             return any(map(self.is_in_use, filter(self.table.is_returning, recall.inodes)))
         is_reading = not self.fetches.keys().isdisjoint(recall.inodes)
-        return is_reading and recall.state.phase in (Phase.DRAINING_READS, Phase.FINISHING_READS)
+        return is_reading and recall.state.phase in (
+            RecallPhase.DRAINING_READS,
+            RecallPhase.FINISHING_READS,
+        )
 
     def answer_busy(self, identity):
         recall = self.recalls[identity]

@@ -5,7 +5,7 @@ from itertools import combinations
 import pytest
 from tidefs.client import leases, recall_phases
 from tidefs.client.leases import Generations, LeaseTable
-from tidefs.client.recall_phases import Phase
+from tidefs.client.recall_phases import RecallPhase
 from tidefs.metaserver.sessions.arbiter import Arbiter, GracePeriod
 from tidefs.metaserver.sessions.leases import NO_SESSION, CountedMarks
 from tidefs.metaserver.sessions.session_manager import SessionConnections
@@ -129,22 +129,22 @@ DEFECTS = {
         "a stale read",
     ),
     "answers a recall before the turn ends": (
-        _with_row(Phase.DEFERRED, following=Phase.ANSWERED),
+        _with_row(RecallPhase.DEFERRED, following=RecallPhase.ANSWERED),
         Bounds((READER, CHANGER), has_turns=True),
         "a stale read",
     ),
     "waits for a read without a deadline": (
-        _with_row(Phase.FINISHING_READS, limit_ms=None),
+        _with_row(RecallPhase.FINISHING_READS, limit_ms=None),
         Bounds((FETCHER, CHANGER)),
         "deadlock",
     ),
     "revokes no read": (
-        _with_row(Phase.FINISHING_READS, action=None),
+        _with_row(RecallPhase.FINISHING_READS, action=None),
         Bounds((FETCHER, CHANGER)),
         "a stale read",
     ),
     "stops sending at a deadline": (
-        _with_row(Phase.SENDING, limit_ms=1),
+        _with_row(RecallPhase.SENDING, limit_ms=1),
         Bounds((WRITER, READER)),
         "a request misses a buffered change",
     ),

@@ -13,8 +13,8 @@ from tidefs.client.vfs.interface import (
     LockRange,
     MaybeAwaitable,
     NewAttributes,
-    Opened,
     OpenedDirectory,
+    OpenedFile,
     PagedRead,
 )
 from tidefs.fs.attributes import Attributes, Kind
@@ -209,24 +209,26 @@ class MemoryFileSystem:
         self.handles[self.counter] = node
         return self.counter
 
-    def open(self, inode: int, flags: int, *, kill_privileges: bool = False) -> Opened:
+    def open(self, inode: int, flags: int, *, kill_privileges: bool = False) -> OpenedFile:
         node = self.nodes[inode]
         if kill_privileges:
             node.kill_privileges()
         if flags & os.O_TRUNC:
             node.data.clear()
-        return Opened(self.handle_of(self.nodes[inode]), False, self.direct_io)
+        return OpenedFile(self.handle_of(self.nodes[inode]), False, self.direct_io)
 
     def create(
         self, parent: int, name: bytes, mode: int, flags: int, caller: Caller
-    ) -> tuple[Known, Opened]:
+    ) -> tuple[Known, OpenedFile]:
         if name in self.nodes[parent].names:  # another caller won the race
             known = self.lookup(parent, name)
         else:
             known = self.mknod(parent, name, Kind.FILE, mode, 0, caller)
         return known, self.open(known.attributes.inode, flags)
 
-    def tmpfile(self, parent: int, mode: int, flags: int, caller: Caller) -> tuple[Known, Opened]:
+    def tmpfile(
+        self, parent: int, mode: int, flags: int, caller: Caller
+    ) -> tuple[Known, OpenedFile]:
         node = self.new(Kind.FILE, mode & ~caller.umask, caller)
         node.links = 0
         return self.entry(node), self.open(node.inode, flags)

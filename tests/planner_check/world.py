@@ -13,7 +13,7 @@ from tidefs.client.coda.disconnected.emulator import Emulator
 from tidefs.client.coda.disconnected.inode_numbers import InodeNumbers
 from tidefs.client.coda.disconnected.local import Local
 from tidefs.client.coda.disconnected.offline_log import OfflineLog
-from tidefs.client.coda.disconnected.replies import Replies
+from tidefs.client.coda.disconnected.replies import TreeUpdater
 from tidefs.client.coda.planner.plan import Setting
 from tidefs.client.coda.reintegration.channel import Channel, Ledger
 from tidefs.client.coda.reintegration.pauses import Pauses
@@ -237,7 +237,7 @@ def walk(tables, path="", chain=None):
 def hoarded(servers):
     """The journal of a cache that has the whole tree."""
     journal = Journal()
-    replies = Replies(OfflineLog(journal).tree)
+    replies = TreeUpdater(OfflineLog(journal).tree)
     for inode in (
         ROOT,
         *(one.number for _, (*_, one) in walk(servers.tables) if one.kind is Kind.DIRECTORY),

@@ -29,10 +29,10 @@ from ...wholefile.connected import ConnectedPublisher, run_locked
 from ...wholefile.container import Container, checksum_read, copy_into
 from ...wholefile.copies import Copies
 from ...wholefile.publish import NO_SERVERS, reporting
-from ...wholefile.session import Session, has_copy
+from ...wholefile.session import OpenContainer, has_copy
 from ...wholefile.upload import Replaced, Upload, Uploader
 from ...wholefile.whole_files import FOR_HOARD
-from ..disconnected.phases import Phase
+from ..disconnected.phases import ConnectionPhase
 from ..disconnected.servers import DisconnectableServers
 from .attempts import RecordedAttempts
 from .base_versions import BaseVersions
@@ -193,7 +193,7 @@ class SwitchingPublisher:
             return None
         return self._sync_where_possible(opened, syncing)
 
-    async def _sync_changed(self, opened: Session) -> None:
+    async def _sync_changed(self, opened: OpenContainer) -> None:
         await self._connected.secure(opened, self)
         if not opened.container.kept and not self._servers.emulates:
             await self._sync_published(opened, data_only=False)
@@ -250,7 +250,7 @@ class SwitchingPublisher:
     def is_tail_due(self, container: Container) -> bool:
         """A tail is logged in the phases that last although the servers answer, if reintegration
         can merge it with the appends of other clients."""
-        if self._servers.connectivity.phase in (Phase.WEAK, Phase.BACKGROUND):
+        if self._servers.connectivity.phase in (ConnectionPhase.WEAK, ConnectionPhase.BACKGROUND):
             return container.size <= LOGGED_TAIL_MAX_BYTES
         return self.sends_tails
 

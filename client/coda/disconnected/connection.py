@@ -14,7 +14,7 @@ from ....fs.ports.clock import Clock
 from ...servers.metaserver import MetaClient
 from .connectivity import NS_PER_MS, PROBE_MS, SILENT_WEAK_MS, Connectivity
 from .offline_log import Barrier, OfflineLog
-from .phases import Detour, Left, Link, Phase, after_detour, next_phase
+from .phases import ConnectionPhase, Detour, Left, LinkQuality, after_detour, next_phase
 
 log = logging.getLogger(__name__)
 
@@ -28,7 +28,7 @@ ROUND_TRIPS = 20
 """Enough for two transactions, and for the transfer of the locks."""
 
 
-class Owner(Protocol):
+class ConnectionOwner(Protocol):
     """The mount whose connection this is."""
 
     def held_changes(self) -> Collection[int]:
@@ -41,7 +41,7 @@ class Owner(Protocol):
 
     def must_stay_offline(self) -> bool: ...
 
-    def switch(self, after: Phase, enter: Callable[[], None]) -> None:
+    def switch(self, after: ConnectionPhase, enter: Callable[[], None]) -> None:
         """Perform a transition. ``enter`` changes the phase."""
         ...
 
@@ -55,7 +55,7 @@ class Connection:
         remote: MetaClient,
         changes: OfflineLog,
         clock: Clock,
-        owner: Callable[[], Owner],
+        owner: Callable[[], ConnectionOwner],
     ) -> None:
         """``owner`` is a function, because the owner is built on the connection."""
         self._connectivity = connectivity
@@ -121,7 +121,11 @@ class Connection:
         left = self._left(first)
         if left is Left.HELD:  # the held changes are old when they are released
             self._old_until = self._log.end
-        link = Link.DOWN if self._owner().must_stay_offline() else self._connectivity.link(now_ns)
+        link = (
+            LinkQuality.DOWN
+            if self._owner().must_stay_offline()
+            else self._connectivity.link(now_ns)
+        )
         self._enter(next_phase(phase, link, left))
         self._waiters.unpark_all()
 
@@ -154,7 +158,7 @@ class Connection:
     def _allowance_ns(self, fixed_ms: int) -> int:
         return round(fixed_ms + ROUND_TRIPS * self._connectivity.round_trip_ms) * NS_PER_MS
 
-    def _enter(self, after: Phase) -> None:
+    def _enter(self, after: ConnectionPhase) -> None:
         before, now_ns = self._connectivity.phase, self._clock.monotonic_ns()
         if after is before:
             return
@@ -206,7 +210,9 @@ class Connection:
         """Wait until a change is sent or held, or the mount is disconnected. As in ``wait_sent``,
         the sender must make progress. A backlog can take hours, so there the wait has a limit."""
         due_ns = self._clock.monotonic_ns() + self._allowance_ns(STALLED_MS)
-        while self.is_unsent(number) and self._connectivity.phase is not Phase.DISCONNECTED:
+        while (
+            self.is_unsent(number) and self._connectivity.phase is not ConnectionPhase.DISCONNECTED
+        ):
             is_late = self._clock.monotonic_ns() > due_ns
             if is_late if self._connectivity.phase.may_be_stale else self._is_stalled():
                 return

@@ -16,7 +16,7 @@ All times come from a clock that stops while the machine is suspended.
 
 from enum import Enum
 
-from .phases import Link, Phase, State, first_phase
+from .phases import ConnectionPhase, LinkQuality, State, first_phase
 
 PROBE_MS = 1_000
 """The pause between two probes, and their shortest timeout."""
@@ -135,15 +135,19 @@ class Connectivity:
         """When the next probe counts as missed."""
         return round(max(PROBE_MS, 2 * self._last_round_trip_ms))
 
-    def link(self, now_ns: int) -> Link:
+    def link(self, now_ns: int) -> LinkQuality:
         """The quality of the link."""
         if self.order is Order.DISCONNECT or self._is_silent(now_ns):
-            return Link.DOWN
+            return LinkQuality.DOWN
         if self.state is State.DISCONNECTED and not self._is_steady(now_ns):
-            return Link.DOWN
-        return Link.SLOW if self.order is Order.WEAK or self._is_slow(now_ns) else Link.GOOD
+            return LinkQuality.DOWN
+        return (
+            LinkQuality.SLOW
+            if self.order is Order.WEAK or self._is_slow(now_ns)
+            else LinkQuality.GOOD
+        )
 
-    def enter(self, phase: Phase, now_ns: int) -> None:
+    def enter(self, phase: ConnectionPhase, now_ns: int) -> None:
         """Switch to a phase."""
         self.phase, state = phase, phase.state
         if state is self.state:

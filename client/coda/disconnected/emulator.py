@@ -89,7 +89,7 @@ class Storage(KeyValue, Protocol):
         ...
 
     def unlogged(self) -> list[int]:
-        """See ``Contents.unlogged``."""
+        """See ``ExternalContents.unlogged``."""
         ...
 
     def commit(self) -> None:

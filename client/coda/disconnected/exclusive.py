@@ -41,7 +41,7 @@ from .emulator import Emulator
 from .inode_numbers import InodeNumbers
 from .mount_parts import MountParts
 from .orphans import Orphans
-from .phases import Phase
+from .phases import ConnectionPhase
 from .records import EntryKey, entries_of
 
 log = logging.getLogger(__name__)
@@ -101,7 +101,7 @@ class ExclusiveCreations:
     def concern(self, request: Request[Any]) -> bool:
         """Whether a program's request may have to wait, and so belongs to ``create``."""
         phase = self._connectivity.phase
-        if phase is Phase.DISCONNECTED or not isinstance(request, Change):
+        if phase is ConnectionPhase.DISCONNECTED or not isinstance(request, Change):
             return False
         if not (directory := excludes_in(request)):
             return False
@@ -123,7 +123,7 @@ class ExclusiveCreations:
         reply = await self._call(request)
         # No checkpoint lies between the logging and this line, so the change is not planned yet.
         numbers = self._log.trails.at(entries_of(request)[-1])
-        if not numbers or self._connectivity.phase is Phase.CONNECTED:
+        if not numbers or self._connectivity.phase is ConnectionPhase.CONNECTED:
             return reply
         if self._must_wait(excludes_in(request)):
             creation = _Creation(request, self._log.end)
@@ -140,7 +140,7 @@ class ExclusiveCreations:
 
     def _must_wait(self, directory: int) -> bool:
         phase = self._connectivity.phase
-        if phase is Phase.DISCONNECTED or self._numbers.is_local_only(directory):
+        if phase is ConnectionPhase.DISCONNECTED or self._numbers.is_local_only(directory):
             return False
         if self._connection.is_unsent(self._overdue):
             return False
@@ -174,7 +174,7 @@ class ExclusiveCreations:
         plans no held change, so such a change is not in flight."""
         connection, connectivity = self._connection, self._connectivity
         while number in self.awaited and self._log.has(number):
-            if connectivity.phase is Phase.DISCONNECTED:
+            if connectivity.phase is ConnectionPhase.DISCONNECTED:
                 return
             if connection.is_held(number) and (error := self._mount().lack_of_space(number)):
                 detail = "the name cannot reach the servers while changes wait for space"
@@ -184,7 +184,7 @@ class ExclusiveCreations:
 
     async def _updated(self, request: Request[Any], reply: Message) -> Message:
         """The reply after a transaction, which has replaced the local versions of its inodes."""
-        is_connected = self._connectivity.phase is Phase.CONNECTED
+        is_connected = self._connectivity.phase is ConnectionPhase.CONNECTED
         if is_connected and opens(request) and isinstance(reply, EntryReply):
             with suppress(TideError):  # the file is then an orphan, or is announced later
                 await self._call(Open(reply.attributes.inode, 0))

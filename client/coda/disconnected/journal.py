@@ -7,9 +7,9 @@
 | file damage   | everything before the damage; the whole file is quarantined in ``aside/``   |
 |               | if logged changes follow the damage                                         |
 
-The store refers to external data (``Contents``), which reaches stable storage before the writes
-that refer to it count as synced. After a machine crash, writes after the last ``Mark`` are replayed
-only as long as the caller can verify that data.
+The store refers to external data (``ExternalContents``), which reaches stable storage before the
+writes that refer to it count as synced. After a machine crash, writes after the last ``Mark`` are
+replayed only as long as the caller can verify that data.
 
 When most of the file is obsolete, it is rewritten incrementally, and commits go to both files
 meanwhile.
@@ -68,7 +68,7 @@ class Damage(NamedTuple):
     kept: str = ""
 
 
-class Contents(Protocol):
+class ExternalContents(Protocol):
     """External data to which the store refers."""
 
     def unlogged(self) -> list[int]:
@@ -101,7 +101,9 @@ async def always(writes: Writes, before: Writes) -> bool:
 class Journal:
     """Implements ``KeyValue``. Call ``load``, then ``begin``."""
 
-    def __init__(self, disk: Disk, path: str, contents: Callable[[], Contents | None]) -> None:
+    def __init__(
+        self, disk: Disk, path: str, contents: Callable[[], ExternalContents | None]
+    ) -> None:
         """``contents`` returns None until the data is opened, which needs the journal."""
         self.damage: Damage | None = None
         self.recent: dict[bytes, bytes | None] = {}
@@ -185,7 +187,7 @@ class Journal:
                 return
 
     def unlogged(self) -> list[int]:
-        """See ``Contents.unlogged``."""
+        """See ``ExternalContents.unlogged``."""
         contents = self._contents()
         return [] if contents is None else contents.unlogged()
 

@@ -26,7 +26,7 @@ from .connectivity import Connectivity, Order
 from .forked_sets import ForkedSets
 from .frames import Writes
 from .inode_numbers import InodeNumbers
-from .journal import Contents, Journal, Verifier, always
+from .journal import ExternalContents, Journal, Verifier, always
 from .mount_parts import MountParts
 from .offline_log import OfflineLog
 from .phases import State
@@ -129,7 +129,7 @@ class Local(NamedTuple):
 
 
 async def load_local(
-    disk: Disk, contents: Callable[[], Contents | None], verifier: Verifier = always
+    disk: Disk, contents: Callable[[], ExternalContents | None], verifier: Verifier = always
 ) -> Local:
     """Read the journal and its tables. Nothing is committed before ``Journal.begin``."""
     journal = Journal(disk, JOURNAL, contents)
@@ -139,7 +139,7 @@ async def load_local(
 
 
 async def open_local(
-    ports: Ports, contents: Callable[[], Contents | None], verifier: Verifier = always
+    ports: Ports, contents: Callable[[], ExternalContents | None], verifier: Verifier = always
 ) -> Local:
     """Open the journal and its tables. ``contents`` and ``verifier``: see ``Journal``. After a
     machine crash, the caller must still complete recovery."""

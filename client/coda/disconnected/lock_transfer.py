@@ -28,7 +28,7 @@ from ....fs.messages.locks import (
     Unlock,
     Withdraw,
 )
-from ...locks.table import Holder, LockTable, Piece
+from ...locks.table import Holder, LockedRange, LockTable
 from ...salvage import is_volume_closed
 from ...servers.interface import HeldLocks, MetaServers
 from .connection import Connection
@@ -476,12 +476,16 @@ def _table(requests: Iterable[SetLock]) -> LockTable:
     """Each range in the strongest mode that is requested for it."""
     table = LockTable()
     for request in sorted(requests, key=lambda request: request.exclusive):
-        table.granted(_holder(request), Piece(request.start, request.end, request.exclusive), 0, 0)
+        table.granted(
+            _holder(request), LockedRange(request.start, request.end, request.exclusive), 0, 0
+        )
     return table
 
 
 def _covers(table: LockTable, request: SetLock) -> bool:
-    return table.covers(_holder(request), Piece(request.start, request.end, request.exclusive))
+    return table.covers(
+        _holder(request), LockedRange(request.start, request.end, request.exclusive)
+    )
 
 
 def _conflict(lock: SetLock, other: SetLock) -> bool:

@@ -16,7 +16,7 @@ from .doubts import Doubts
 from .emulator import Emulator, Storage
 from .inode_numbers import InodeNumbers
 from .mount_parts import MountParts
-from .phases import Detour, Phase
+from .phases import ConnectionPhase, Detour
 from .records import Doubt, Origin
 
 log = logging.getLogger(__name__)
@@ -122,7 +122,7 @@ class LogWriter:
     def delays_writers(self) -> bool:
         """Whether a publication may have to wait in ``Connection.admit`` or ``delivered``."""
         phase = self._connectivity.phase
-        return phase.delays_writers or phase is Phase.BACKGROUND
+        return phase.delays_writers or phase is ConnectionPhase.BACKGROUND
 
     async def delivered(self, inode: int, *, sync: bool) -> None:
         """Wait for the logged data of a file, if other clients expect it at its close or fsync.

@@ -1,6 +1,7 @@
 """The connection states of a mount, and all their transitions. Pure.
 
-A ``Phase`` is a state as the mount sees it. Users see four of the phases as ``reintegrating``.
+A ``ConnectionPhase`` is a state as the mount sees it. Users see four of the phases as
+``reintegrating``.
 
 | phase        | changes | locks   | may be stale | writers |
 |--------------|---------|---------|--------------|---------|
@@ -41,7 +42,7 @@ class State(Enum):
         return self is not State.CONNECTED
 
 
-class Phase(Enum):
+class ConnectionPhase(Enum):
     """A row of the first table."""
 
     CONNECTED = auto()
@@ -69,10 +70,10 @@ class Phase(Enum):
     @property
     def delays_writers(self) -> bool:
         """Whether new changes and locks wait, so that the log becomes empty."""
-        return self in (Phase.DRAINING, Phase.FINISHING)
+        return self in (ConnectionPhase.DRAINING, ConnectionPhase.FINISHING)
 
 
-class Link(Enum):
+class LinkQuality(Enum):
     """The quality of the link, as measured or as ordered by the user."""
 
     DOWN = auto()
@@ -95,48 +96,62 @@ class Left(Enum):
 class Detour(Enum):
     """Why a connected mount needs its log. The value is the next phase."""
 
-    SESSION = Phase.SENDING
+    SESSION = ConnectionPhase.SENDING
     """The session has ended with locks, or with a change in doubt."""
-    FILE = Phase.BACKGROUND
+    FILE = ConnectionPhase.BACKGROUND
     """The servers cannot take one file now, as for lack of space or bandwidth."""
 
 
 _SHOWN = {
-    Phase.CONNECTED: State.CONNECTED,
-    Phase.DISCONNECTED: State.DISCONNECTED,
-    Phase.WEAK: State.WEAK,
+    ConnectionPhase.CONNECTED: State.CONNECTED,
+    ConnectionPhase.DISCONNECTED: State.DISCONNECTED,
+    ConnectionPhase.WEAK: State.WEAK,
 }
-_COHERENT = (Phase.CONNECTED, Phase.BACKGROUND, Phase.FINISHING)
+_COHERENT = (ConnectionPhase.CONNECTED, ConnectionPhase.BACKGROUND, ConnectionPhase.FINISHING)
 
-_RETURNING = {Left.OLD: Phase.SENDING, Left.HELD: Phase.SENDING, Left.RECENT: Phase.SENDING}
-_CATCHING_UP = {Left.OLD: Phase.SENDING, Left.HELD: Phase.BACKGROUND, Left.RECENT: Phase.DRAINING}
-_CAUGHT_UP = {Left.OLD: Phase.BACKGROUND, Left.HELD: Phase.BACKGROUND, Left.RECENT: Phase.FINISHING}
+_RETURNING = {
+    Left.OLD: ConnectionPhase.SENDING,
+    Left.HELD: ConnectionPhase.SENDING,
+    Left.RECENT: ConnectionPhase.SENDING,
+}
+_CATCHING_UP = {
+    Left.OLD: ConnectionPhase.SENDING,
+    Left.HELD: ConnectionPhase.BACKGROUND,
+    Left.RECENT: ConnectionPhase.DRAINING,
+}
+_CAUGHT_UP = {
+    Left.OLD: ConnectionPhase.BACKGROUND,
+    Left.HELD: ConnectionPhase.BACKGROUND,
+    Left.RECENT: ConnectionPhase.FINISHING,
+}
 _ON_A_GOOD_LINK = {
-    Phase.DISCONNECTED: _RETURNING,
-    Phase.WEAK: _RETURNING,
-    Phase.SENDING: _CATCHING_UP,
-    Phase.DRAINING: _CATCHING_UP,
-    Phase.BACKGROUND: _CAUGHT_UP,
-    Phase.FINISHING: _CAUGHT_UP,
+    ConnectionPhase.DISCONNECTED: _RETURNING,
+    ConnectionPhase.WEAK: _RETURNING,
+    ConnectionPhase.SENDING: _CATCHING_UP,
+    ConnectionPhase.DRAINING: _CATCHING_UP,
+    ConnectionPhase.BACKGROUND: _CAUGHT_UP,
+    ConnectionPhase.FINISHING: _CAUGHT_UP,
 }
 
 
-def first_phase(state: State) -> Phase:
+def first_phase(state: State) -> ConnectionPhase:
     """The phase of a mount that starts in a state."""
-    return next((phase for phase, shown in _SHOWN.items() if shown is state), Phase.SENDING)
+    return next(
+        (phase for phase, shown in _SHOWN.items() if shown is state), ConnectionPhase.SENDING
+    )
 
 
-def next_phase(phase: Phase, link: Link, left: Left) -> Phase:
+def next_phase(phase: ConnectionPhase, link: LinkQuality, left: Left) -> ConnectionPhase:
     """The second table."""
-    if link is Link.DOWN:
-        return Phase.DISCONNECTED
-    if link is Link.SLOW:
-        return Phase.WEAK
-    if phase is Phase.CONNECTED or left is Left.NOTHING:
-        return Phase.CONNECTED
+    if link is LinkQuality.DOWN:
+        return ConnectionPhase.DISCONNECTED
+    if link is LinkQuality.SLOW:
+        return ConnectionPhase.WEAK
+    if phase is ConnectionPhase.CONNECTED or left is Left.NOTHING:
+        return ConnectionPhase.CONNECTED
     return _ON_A_GOOD_LINK[phase][left]
 
 
-def after_detour(phase: Phase, detour: Detour) -> Phase:
+def after_detour(phase: ConnectionPhase, detour: Detour) -> ConnectionPhase:
     """The phase in which a change that the servers cannot take is logged."""
-    return detour.value if phase is Phase.CONNECTED else phase
+    return detour.value if phase is ConnectionPhase.CONNECTED else phase

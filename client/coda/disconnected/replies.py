@@ -54,7 +54,7 @@ class _Part:
         self.attributes: list[Attributes] = []
 
 
-class Replies:
+class TreeUpdater:
     """Applies replies to a tree."""
 
     def __init__(self, tree: Tree) -> None:

@@ -18,13 +18,13 @@ from .lock_transfer import LockTransfer
 from .mount_parts import MountParts
 from .mount_session import MountSession
 from .open_counts import OpenCounts
-from .phases import Phase, State
+from .phases import ConnectionPhase, State
 from .revalidation import Revalidation
 from .server_work import ServerWork
 
 
 class Transitions:
-    """Implements ``Owner`` for the connection."""
+    """Implements ``ConnectionOwner`` for the connection."""
 
     def __init__(
         self,
@@ -59,15 +59,15 @@ class Transitions:
     def must_stay_offline(self) -> bool:
         return self._mount().must_stay_offline()
 
-    def switch(self, after: Phase, enter: Callable[[], None]) -> None:
+    def switch(self, after: ConnectionPhase, enter: Callable[[], None]) -> None:
         before = self._connectivity.phase
         if before.locks_are_local:
             self._emulator.log.offline_until = self._emulator.log.end
-        if after in (Phase.CONNECTED, Phase.DISCONNECTED):
+        if after in (ConnectionPhase.CONNECTED, ConnectionPhase.DISCONNECTED):
             self._revalidation.reset()
         if after.state.emulates is not before.state.emulates:
             self._switch_emulation(after.state, enter)
-        elif after is Phase.DISCONNECTED:
+        elif after is ConnectionPhase.DISCONNECTED:
             self._mount().cut_off(is_disconnected=True)
             enter()
         else:
@@ -78,8 +78,8 @@ class Transitions:
                 self._session.invalidate_all()
         if after.state is before.state:
             return
-        self._remote.set_offline(after is Phase.DISCONNECTED)
-        if after is Phase.DISCONNECTED:
+        self._remote.set_offline(after is ConnectionPhase.DISCONNECTED)
+        if after is ConnectionPhase.DISCONNECTED:
             self._work.cancel_all()
         self.changed.set()
         self.changed = trio.Event()

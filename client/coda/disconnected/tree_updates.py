@@ -18,7 +18,7 @@ from .connectivity import Connectivity
 from .emulator import Emulator, Storage
 from .inode_numbers import InodeNumbers
 from .records import is_metadata_change
-from .replies import Replies
+from .replies import TreeUpdater
 
 log = logging.getLogger(__name__)
 
@@ -47,7 +47,7 @@ class TreeUpdates:
         self._numbers = numbers
         self._storage = storage
         self._named = named
-        self._rules = Replies(emulator.tree)
+        self._rules = TreeUpdater(emulator.tree)
 
     async def run(self) -> None:
         """Commit the tree periodically, forever."""

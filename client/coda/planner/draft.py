@@ -1,7 +1,7 @@
 """The planner's working copy: the remote state and the bases, as the steps so far leave them.
 
-``Draft`` reads ``Facts``, and produces an ``Outcome`` for each change. Its arguments are local
-inode numbers and entries. Remote inodes are passed as their attributes.
+``Draft`` reads ``Facts``, and produces a ``PlannedOutcome`` for each change. Its arguments are
+local inode numbers and entries. Remote inodes are passed as their attributes.
 
 The planner does no I/O. If it needs a fact that is missing, it notes the question and continues
 with an assumption. A plan is valid only if no question is open; `reintegration/survey.py` answers
@@ -76,7 +76,7 @@ class Effects(msgspec.Struct, array_like=True):
     """See ``Tree.set_former_entry``."""
 
 
-class Outcome(NamedTuple):
+class PlannedOutcome(NamedTuple):
     """What becomes of one logged change. ``unit``: the position of its unit in the plan."""
 
     unit: int
@@ -199,7 +199,7 @@ class Draft:
         self.facts = facts
         self.progress = progress
         self.to_local = numbers.to_local
-        self.outcomes: list[Outcome] = []
+        self.outcomes: list[PlannedOutcome] = []
         self.effects = Effects()
         self.watched: dict[int, list[Guard]] = {}
         """See ``Plan.watched``."""
@@ -222,7 +222,7 @@ class Draft:
             parent, name = self.entry(inode) or (base.parent, base.name)
             is_same = now is not None and self.permissions(now) == self.base_permissions(inode)
             self.effects.bases.append((replace(base, parent=parent, name=name), is_same))
-        self.outcomes.append(Outcome(self.unit, self._steps, self.effects))
+        self.outcomes.append(PlannedOutcome(self.unit, self._steps, self.effects))
         self._steps, self.effects, self._rebased = [], Effects(), {}
 
     # --- the local state before the changes that are not planned yet

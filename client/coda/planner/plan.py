@@ -18,7 +18,7 @@ from ..disconnected.records import EntryKey, entries_of
 from .attribute_rules import change_attributes
 from .cache_rules import RewrittenCache, give_way
 from .content_rules import ContentRules
-from .draft import Contents, Draft, Facts, Outcome, PlannedEffects, Step
+from .draft import Contents, Draft, Facts, PlannedEffects, PlannedOutcome, Step
 from .moved_volumes import is_stranded
 from .name_rules import NameRules
 from .placement import Placement
@@ -49,7 +49,7 @@ class Plan(NamedTuple):
     """One transaction. It is valid only if ``Facts.open`` is empty."""
 
     guards: list[Guard]
-    outcomes: list[Outcome]
+    outcomes: list[PlannedOutcome]
     progress: PlannedEffects
     watched: dict[int, list[Guard]]
     """By change, the guards that leases must stand in for, because they are too many."""

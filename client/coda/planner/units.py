@@ -69,7 +69,7 @@ class Item(NamedTuple):
 Unit = list[Item]
 
 
-class Cache(Protocol):
+class LocalFacts(Protocol):
     """The parts of ``Local`` that the planner reads."""
 
     @property
@@ -85,7 +85,7 @@ class Cache(Protocol):
 class LocalState:
     """Queries of the log and the local tree, valid until either changes."""
 
-    def __init__(self, local: Cache) -> None:
+    def __init__(self, local: LocalFacts) -> None:
         self.log, self.tree = local.log, local.tree
         self.controls = ControlDirectories(local.log)
         self._conflicts = local.conflicts

@@ -15,7 +15,7 @@ from ....fs.messages.meta import Publish
 from ..disconnected.connection import LARGE_BYTES
 from ..planner.plan import Plan
 from ..planner.units import Item
-from .resuming import Uploader
+from .resuming import ResumingUploader
 from .rounds import Round
 
 JOBS_MAX = 3
@@ -42,7 +42,7 @@ class Job:
 class Background:
     """The jobs of one session. It is false if it has none."""
 
-    def __init__(self, uploader: Uploader, nursery: trio.Nursery) -> None:
+    def __init__(self, uploader: ResumingUploader, nursery: trio.Nursery) -> None:
         self._uploader = uploader
         self._nursery = nursery
         self._jobs: list[Job] = []

@@ -16,7 +16,7 @@ from ....fs.attributes import Kind
 from ....fs.messages.meta import Publish, RemoveDirectory, Rename, SetAttributes, Unlink
 from ..disconnected.records import directories_of
 from ..disconnected.volumes import volume_root
-from ..planner.units import Cache, Item, LocalState, Unit
+from ..planner.units import Item, LocalFacts, LocalState, Unit
 from .transients import Transients
 
 UNCLASSIFIED_MAX = 256
@@ -44,7 +44,7 @@ class Holds:
     """The held changes for fixed ``obstacles``. Changes are classified once, in the order of the
     log, and a held change stays held."""
 
-    def __init__(self, local: Cache, obstacles: Obstacles, transients: Transients) -> None:
+    def __init__(self, local: LocalFacts, obstacles: Obstacles, transients: Transients) -> None:
         """``transients`` outlasts this object, because it remembers changes that have been sent."""
         self.obstacles = obstacles
         self.held: set[int] = set()

@@ -25,7 +25,7 @@ LATER_MAX = 16
 """The number of later changes of an inode that are searched for a rename."""
 
 
-class Prediction:
+class ConflictForecast:
     """Runs the planner over the log, as the sender would, and retains only the conflicts."""
 
     def __init__(self, local: Local, setting: Setting) -> None:

@@ -43,10 +43,10 @@ from .causes import RETRY_MIN_S
 from .channel import Channel, Ledger
 from .open_files import OpenFileReview
 from .pauses import Pauses
-from .prediction import Prediction
+from .prediction import ConflictForecast
 from .queries import Queries
 from .repositories import Repositories
-from .resuming import Uploader
+from .resuming import ResumingUploader
 from .sender import Sender
 from .survey import Survey
 from .upload import Uploads
@@ -83,10 +83,10 @@ class Reintegration:
         self._metadata = mount.metadata
         self._host = host
         self._open_session = open_session
-        self._uploader = Uploader(local, servers, containers)
+        self._uploader = ResumingUploader(local, servers, containers)
         self._sent = 0
         self.pauses = Pauses(local)
-        self._prediction: Prediction | None = None
+        self._prediction: ConflictForecast | None = None
         self._has_warned = False
         self._ageing: tuple[Barrier, float] | None = None
         self.is_suspended = False
@@ -110,7 +110,7 @@ class Reintegration:
             async with self._open_session() as core:
                 local, numbers, prediction = self._local, self._servers.numbers, self._prediction
                 if prediction is None or not after:
-                    prediction = Prediction(local, self._setting(core))
+                    prediction = ConflictForecast(local, self._setting(core))
                 self._prediction = prediction if after + count < len(local.log) else None
                 survey = Survey(Queries(core.meta), Uploads(core, self._uploader), local, numbers)
                 return await prediction.describe(survey, after, count)

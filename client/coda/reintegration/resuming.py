@@ -307,7 +307,7 @@ RENEWAL_MS = 30_000
 """The interval of ``KeepUpload``, which a new leader needs again."""
 
 
-class Uploader:
+class ResumingUploader:
     """The upload state of one mount, which outlives its reintegration sessions."""
 
     def __init__(
@@ -387,9 +387,9 @@ async def _save_all(views: list[Frozen]) -> None:
 
 
 class ResumingTransfers(Transfers):
-    """The transfers of one session of an ``Uploader``. ``core``: its client."""
+    """The transfers of one session of a ``ResumingUploader``. ``core``: its client."""
 
-    def __init__(self, core: Core, uploader: Uploader) -> None:
+    def __init__(self, core: Core, uploader: ResumingUploader) -> None:
         super().__init__(
             core, LoggedBases(uploader.local, uploader.servers.numbers, uploader.containers)
         )

@@ -13,7 +13,7 @@ from ...append_merges import Shape
 from ..disconnected.inode_numbers import InodeNumbers
 from ..planner.draft import Ask, Facts, Question
 from ..planner.plan import Plan
-from ..planner.units import Cache
+from ..planner.units import LocalFacts
 from .queries import AT_ONCE, UNREACHABLE, Queries
 from .upload import Uploads
 
@@ -34,7 +34,7 @@ class Survey:
     these plans change its version."""
 
     def __init__(
-        self, queries: Queries, uploads: Uploads, local: Cache, numbers: InodeNumbers
+        self, queries: Queries, uploads: Uploads, local: LocalFacts, numbers: InodeNumbers
     ) -> None:
         self.facts = Facts()
         self.lost_race: TideError | None = None

@@ -26,7 +26,7 @@ from ..planner.draft import Step
 from ..planner.plan import Plan
 from .background import Background, DeferredError, Job
 from .queries import UNREACHABLE
-from .resuming import ResumingTransfers, Uploader
+from .resuming import ResumingTransfers, ResumingUploader
 from .rounds import Round
 
 UPLOADS_AT_ONCE = 8
@@ -103,7 +103,7 @@ class _PlanData:
 class Uploads:
     """Sends containers through a separate client, ``core``."""
 
-    def __init__(self, core: Core, uploader: Uploader) -> None:
+    def __init__(self, core: Core, uploader: ResumingUploader) -> None:
         self._core = core
         self._uploader = uploader
         self.containers = uploader.containers

@@ -37,7 +37,7 @@ TIMEOUT_MS = 500
 """The longest time for which a recall waits while the session checks its inodes."""
 
 
-class WriteLeases:
+class ReintegrationLeases:
     """The write leases of one session, which must accept leases. Implements ``SessionEvents``, and
     forwards the events to the previous listener."""
 

@@ -34,7 +34,7 @@ from ..disconnected.tree import Tree
 from ..reintegration.owners import create_inode
 from ..reintegration.queries import AT_ONCE
 from ..reintegration.reintegration import OpenReintegrationSession
-from ..reintegration.write_leases import WriteLeases
+from ..reintegration.write_leases import ReintegrationLeases
 from .digests import lookup
 from .inspection import shown
 
@@ -87,7 +87,7 @@ class Guarded:
                     now = await lookup(core.meta, to_remote(name.directory), name.name)
                     self._check(name, to_remote(name.inode), now)
 
-                write_leases = WriteLeases(core.meta)
+                write_leases = ReintegrationLeases(core.meta)
                 async with write_leases.on(inodes):
                     await each(check, names, AT_ONCE)
                     for change in changes:

@@ -153,7 +153,7 @@ THEIRS, OURS = "the remote version", "the local version"
 UNVERIFIED = "the record has only a path, so {} may not be the file that was in conflict"
 
 
-class Versions(NamedTuple):
+class ConflictVersions(NamedTuple):
     """The entry in conflict, and the entry of the local version if that is on the servers."""
 
     name: Found
@@ -173,31 +173,33 @@ class Inspector:
         self._in_mount = in_mount
         self._digests = Digests(servers, servers.numbers.to_remote)
 
-    async def versions(self, conflict: Conflict) -> Versions:
+    async def versions(self, conflict: Conflict) -> ConflictVersions:
         """Locate both versions."""
         locator = self._locator
         if conflict.entry is None:
             name = await locator.by_display_path(self._in_mount(conflict.path))
             if not conflict.ours or conflict.kept:
-                return Versions(name, None)
-            return Versions(name, await locator.by_display_path(self._in_mount(conflict.ours)))
+                return ConflictVersions(name, None)
+            return ConflictVersions(
+                name, await locator.by_display_path(self._in_mount(conflict.ours))
+            )
         if conflict.our_entry == conflict.entry:
             name = await locator.find(conflict.entry, conflict.our_version)
-            return Versions(name, name)
+            return ConflictVersions(name, name)
         # An interrupted ``local`` can leave a remote repository under a temporary name.
         theirs = None if conflict.is_repository else conflict.their_version
         name = await locator.find(conflict.entry, theirs)
         if conflict.our_entry is None:
-            return Versions(name, None)
+            return ConflictVersions(name, None)
         if self._is(name, conflict.our_version):  # its companions may not have followed it yet
-            return Versions(name, await locator.find(conflict.our_entry, None))
+            return ConflictVersions(name, await locator.find(conflict.our_entry, None))
         copy = await locator.find(conflict.our_entry, conflict.our_version)
         if copy == name:  # the remote version was moved over the local one
             name = await locator.find(conflict.entry, None)
-        return Versions(name, copy)
+        return ConflictVersions(name, copy)
 
     async def state(
-        self, conflict: Conflict, versions: Versions, entry: ConflictEntry, cache: str
+        self, conflict: Conflict, versions: ConflictVersions, entry: ConflictEntry, cache: str
     ) -> ConflictState:
         """Collect the state that ``resolve`` needs."""
         name, copy = versions
@@ -260,14 +262,16 @@ class Inspector:
             return False
         return await self._digests.of_repository(theirs.inode, name.name) != conflict.their_digest
 
-    async def _companions(self, versions: Versions, suffixes: Iterable[bytes]) -> list[Companion]:
+    async def _companions(
+        self, versions: ConflictVersions, suffixes: Iterable[bytes]
+    ) -> list[Companion]:
         name, copy = versions
         return [
             Companion(await self._beside(name, suffix), await self._beside(copy, suffix))
             for suffix in suffixes
         ]
 
-    async def _new_companions(self, versions: Versions) -> list[Companion]:
+    async def _new_companions(self, versions: ConflictVersions) -> list[Companion]:
         """A database that was closed at the time of the conflict may be in use now."""
         with suppress(TideError):  # offline, only cached entries are available
             found = await self._companions(versions, SUFFIXES)
@@ -275,7 +279,7 @@ class Inspector:
                 return found
         return []
 
-    async def _changes_of_sets(self, conflict: Conflict, versions: Versions) -> list[str]:
+    async def _changes_of_sets(self, conflict: Conflict, versions: ConflictVersions) -> list[str]:
         (name, copy), changes = versions, []
         sides = [] if copy is None else [(OURS, copy, conflict.our_digest)]
         if copy != name:
@@ -292,7 +296,7 @@ class Inspector:
             return Located()
         return (await self._locator.below(main.directory, main.name + suffix)).located()
 
-    async def _changes_of_both(self, conflict: Conflict, versions: Versions) -> list[str]:
+    async def _changes_of_both(self, conflict: Conflict, versions: ConflictVersions) -> list[str]:
         (name, copy), theirs = versions, conflict.their_version
         action = None if conflict.redo is None else conflict.redo.action
         if copy is None and theirs is None and action is None and not conflict.kept:
@@ -342,7 +346,7 @@ def _is_empty_file(found: Found) -> bool:
     return now is not None and now.kind is Kind.FILE and not now.size
 
 
-def _changes_by_times(conflict: Conflict, versions: Versions) -> list[str]:
+def _changes_by_times(conflict: Conflict, versions: ConflictVersions) -> list[str]:
     """Check a record that has no versions, by timestamps.
 
     The name of a conflict copy is unique, so a copy at its path confirms the directory. The copy's

@@ -15,7 +15,7 @@ from ....fs.flight_recorder import recorder
 from ....fs.limits import LOCK_END
 from ...servers.future import settled
 from ...servers.maybe_awaitable import MaybeAwaitable
-from ...vfs.interface import Caller, Known, LockRange, NewAttributes, Opened
+from ...vfs.interface import Caller, Known, LockRange, NewAttributes, OpenedFile
 from ..callers import has_inherited, is_exiting
 from ..dispatch import WaitQueued
 from ..protocol import opcodes as o
@@ -47,7 +47,7 @@ class FileHandlers:
 
     # --- open
 
-    def open(self, header: Header, arguments: Arguments) -> MaybeAwaitable[Opened]:
+    def open(self, header: Header, arguments: Arguments) -> MaybeAwaitable[OpenedFile]:
         flags, more_flags = arguments
         if self._cached_opens is not None and self._postponed.is_allowed:
             opened = self._cached_opens.open(header[NODEID], flags)
@@ -62,7 +62,7 @@ class FileHandlers:
         opening = self._vfs.open(header[NODEID], flags, kill_privileges=kills)
         return after(opening, self._opened, header, flags)
 
-    def _opened(self, header: Header, flags: int, opened: Opened) -> MaybeAwaitable[Opened]:
+    def _opened(self, header: Header, flags: int, opened: OpenedFile) -> MaybeAwaitable[OpenedFile]:
         if self._passthrough is not None:
             try:
                 opened = self._passthrough.opened(header, opened)
@@ -71,7 +71,9 @@ class FileHandlers:
         self._served.openers.opened(opened.handle, header[NODEID], header[PID])
         return self._mappings.opened(header[NODEID], opened, flags, header[PID])
 
-    def create(self, header: Header, arguments: Arguments) -> MaybeAwaitable[tuple[Known, Opened]]:
+    def create(
+        self, header: Header, arguments: Arguments
+    ) -> MaybeAwaitable[tuple[Known, OpenedFile]]:
         flags, mode, umask, more_flags, name = arguments
         caller = Caller(header[UID], header[GID], header[PID], umask)
         what = header[NODEID], name, stat.S_IMODE(mode), flags, caller
@@ -83,15 +85,17 @@ class FileHandlers:
             creating = after(creating, self._without_privileges, mode, caller)
         return after(creating, self._created, header, arguments)
 
-    def tmpfile(self, header: Header, arguments: Arguments) -> MaybeAwaitable[tuple[Known, Opened]]:
+    def tmpfile(
+        self, header: Header, arguments: Arguments
+    ) -> MaybeAwaitable[tuple[Known, OpenedFile]]:
         flags, mode, umask, _, _ = arguments
         caller = Caller(header[UID], header[GID], header[PID], umask)
         creating = self._vfs.tmpfile(header[NODEID], stat.S_IMODE(mode), flags, caller)
         return after(creating, self._created, header, arguments)
 
     def _created(
-        self, header: Header, arguments: Arguments, both: tuple[Known, Opened]
-    ) -> tuple[Known, Opened]:
+        self, header: Header, arguments: Arguments, both: tuple[Known, OpenedFile]
+    ) -> tuple[Known, OpenedFile]:
         flags, name, thread = arguments[0], arguments[4], header[PID]
         known, opened = both if self._passthrough is None else self._passthrough.created(both)
         self._served.openers.opened(opened.handle, known.attributes.inode, thread)
@@ -103,20 +107,20 @@ class FileHandlers:
         opened = self._mappings.opened(known.attributes.inode, opened, flags, thread)
         return self._served.with_node(known) if self._served.number else known, opened
 
-    def undo_create(self, both: tuple[Known, Opened]) -> None:
+    def undo_create(self, both: tuple[Known, OpenedFile]) -> None:
         """Undo the lookup of a create whose reply the kernel did not accept."""
         self._served.undo_lookup(both[0])
 
     def _without_privileges(
-        self, mode: int, caller: Caller, both: tuple[Known, Opened]
-    ) -> MaybeAwaitable[tuple[Known, Opened]]:
+        self, mode: int, caller: Caller, both: tuple[Known, OpenedFile]
+    ) -> MaybeAwaitable[tuple[Known, OpenedFile]]:
         """Clear the set-user-id and set-group-id bits if an unprivileged caller's create has
         truncated an existing file."""
         attributes = both[0].attributes
         is_own = attributes.uid == caller.uid and not attributes.mode & _PRIVILEGES & ~mode
         return both if is_own or not attributes.mode & _PRIVILEGES else self._kill(*both)
 
-    async def _kill(self, known: Known, opened: Opened) -> tuple[Known, Opened]:
+    async def _kill(self, known: Known, opened: OpenedFile) -> tuple[Known, OpenedFile]:
         new = NewAttributes(kill_privileges=True)
         try:
             changed = await settled(self._vfs.setattr(known.attributes.inode, new, opened.handle))
@@ -271,7 +275,7 @@ class FileHandlers:
         return partial(self._vfs.wait_lock_queued, handle, owner, start)
 
 
-def _raise(error: TideError, _: None) -> Opened:
+def _raise(error: TideError, _: None) -> OpenedFile:
     raise error
 
 

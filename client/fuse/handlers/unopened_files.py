@@ -16,7 +16,7 @@ import msgspec
 
 from ...servers.future import settled
 from ...servers.maybe_awaitable import MaybeAwaitable
-from ...vfs.interface import FileSystem, Opened
+from ...vfs.interface import FileSystem, OpenedFile
 from ..protocol.requests import NODEID, Arguments, Header
 from . import after
 
@@ -57,7 +57,7 @@ class UnopenedFiles:
         return _wait(file, answer)
 
     def _opened(
-        self, inode: int, again: Callable[[], MaybeAwaitable[Any]], opened: Opened
+        self, inode: int, again: Callable[[], MaybeAwaitable[Any]], opened: OpenedFile
     ) -> MaybeAwaitable[Any]:
         spare: int | None = opened.handle  # if another request has opened the file meanwhile
         if inode not in self._files:

@@ -8,7 +8,7 @@ from ....fs.attributes import SECTOR_BYTES, Attributes
 from ....fs.codec import Buffer
 from ....fs.limits import CACHE_BLOCK_BYTES, NAME_MAX_BYTES
 from ....fs.messages.meta import Space
-from ...vfs.interface import Known, LockRange, Opened, OpenedDirectory
+from ...vfs.interface import Known, LockRange, OpenedDirectory, OpenedFile
 from ..st_ino import LIVE_END, Numbering, st_ino_of
 from ..translation import FORMAT_BITS, STATFS_UNIT_BYTES, statfs_figures
 from . import structures as s
@@ -127,7 +127,7 @@ def attr(unique: int, known: Known, numbering: Numbering = st_ino_of) -> bytes:
     )
 
 
-def opened(unique: int, answer: Opened) -> bytes:
+def opened(unique: int, answer: OpenedFile) -> bytes:
     """OPEN: struct fuse_open_out."""
     flags = _open_flags(answer) | (_PASSTHROUGH if answer.backing_id else 0)
     return s.OPEN_REPLY.pack(OPEN_BYTES, 0, unique, answer.handle, flags, answer.backing_id)
@@ -147,7 +147,9 @@ def directory_opened(unique: int, answer: OpenedDirectory) -> bytes:
     return s.OPEN_REPLY.pack(OPEN_BYTES, 0, unique, answer.handle, keep | cache, 0)
 
 
-def created(unique: int, answer: tuple[Known, Opened], numbering: Numbering = st_ino_of) -> bytes:
+def created(
+    unique: int, answer: tuple[Known, OpenedFile], numbering: Numbering = st_ino_of
+) -> bytes:
     """CREATE, TMPFILE: struct fuse_entry_out and struct fuse_open_out."""
     known, file = answer
     return s.CREATE_REPLY.pack(
@@ -155,7 +157,7 @@ def created(unique: int, answer: tuple[Known, Opened], numbering: Numbering = st
     )
 
 
-def _open_flags(answer: Opened) -> int:
+def _open_flags(answer: OpenedFile) -> int:
     return (_KEEP_CACHE if answer.keep_cache else 0) | (_DIRECT_IO if answer.direct_io else 0)
 
 

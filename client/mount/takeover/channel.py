@@ -99,7 +99,7 @@ class ClosedError(Exception):
     """The other process has closed the channel, or does not read it."""
 
 
-class Channel:
+class TakeoverChannel:
     """One end of a connection. The methods without ``async`` block all tasks."""
 
     def __init__(self, connected: socket.socket) -> None:

@@ -47,12 +47,12 @@ from .channel import (
     PROCESS,
     PROCESSES,
     TOKEN,
-    Channel,
     ClosedError,
     Offer,
     Paused,
     Proceed,
     Refusal,
+    TakeoverChannel,
     new_token,
     take_token,
 )
@@ -122,12 +122,12 @@ class Predecessor:
             while True:
                 await trio.lowlevel.wait_readable(listener)
                 try:
-                    nursery.start_soon(self._answer, Channel(listener.accept()[0]))
+                    nursery.start_soon(self._answer, TakeoverChannel(listener.accept()[0]))
                 except OSError as error:
                     log.warning("a takeover cannot be accepted: %s", error)
                     await trio.sleep(1)
 
-    async def _answer(self, channel: Channel) -> None:
+    async def _answer(self, channel: TakeoverChannel) -> None:
         with channel:
             try:
                 await self._converse(channel)
@@ -139,7 +139,7 @@ class Predecessor:
                 with suppress(ClosedError):
                     channel.send(refusal, {}, trio.current_time())
 
-    async def _converse(self, channel: Channel) -> None:
+    async def _converse(self, channel: TakeoverChannel) -> None:
         if channel.peer.uid not in (0, os.geteuid()):
             raise TideError(
                 Code.NOT_PERMITTED, f"user {channel.peer.uid} may not take over this mount"
@@ -161,7 +161,7 @@ class Predecessor:
         finally:
             self._is_busy = False
 
-    def _offer(self, channel: Channel) -> None:
+    def _offer(self, channel: TakeoverChannel) -> None:
         served, clients = self._served, self._clients
         request, own = served.request, clients.own
         locks = {mode: os.fstat(lock) for mode, lock in clients.cache_locks.items()}
@@ -192,7 +192,7 @@ class Predecessor:
             closing.callback(os.close, processes)
             channel.send(offer, {PROCESS: process, PROCESSES: processes}, trio.current_time())
 
-    def _check_wanted(self, channel: Channel) -> None:
+    def _check_wanted(self, channel: TakeoverChannel) -> None:
         if self._served.is_ending():
             raise TideError(Code.BUSY, "the mount is being unmounted: mount it again afterwards")
         if channel.is_closed_by(trio.current_time()):
@@ -249,10 +249,10 @@ class Predecessor:
 
     # --- the pause
 
-    async def _pause_and_pass(self, channel: Channel, proceed: Proceed) -> NoReturn:
+    async def _pause_and_pass(self, channel: TakeoverChannel, proceed: Proceed) -> NoReturn:
         """Exit if the successor commits. Otherwise resume, and raise the reason."""
         driver, paused_ns = self._served.driver, self._served.clock.wall_ns()
-        pause = driver_takeover.Pause(driver, self._lock_waits)
+        pause = driver_takeover.DriverPause(driver, self._lock_waits)
         failure: Exception | None = None
         try:
             await driver.loop.pause()
@@ -276,7 +276,7 @@ class Predecessor:
     def _lock_waits(self) -> int:
         return sum(client.vfs.core.locks.manager.queued_count for client in self._clients.all)
 
-    def _obstacle(self, pause: driver_takeover.Pause) -> str:
+    def _obstacle(self, pause: driver_takeover.DriverPause) -> str:
         if any(store.is_saving for store in self._clients.salvage.values()):
             return "lost changes are being saved on the local disk"
         of_clients = chain(
@@ -285,7 +285,7 @@ class Predecessor:
         )
         return pause.obstacle() or next(filter(None, of_clients), "")
 
-    async def _wait_idle(self, pause: driver_takeover.Pause) -> None:
+    async def _wait_idle(self, pause: driver_takeover.DriverPause) -> None:
         """Return without obstacles. No other task runs between the last check and the return."""
         with trio.move_on_after(TAKEOVER_DRAIN_MS / 1000):
             while True:
@@ -297,7 +297,7 @@ class Predecessor:
         if obstacle := self._obstacle(pause):
             raise self._not_idle(obstacle, TAKEOVER_DRAIN_MS)
 
-    def _pass(self, channel: Channel, proceed: Proceed, paused_ns: int) -> None:
+    def _pass(self, channel: TakeoverChannel, proceed: Proceed, paused_ns: int) -> None:
         """Send the record. Returns only if this process has the token."""
         served, token = self._served, new_token()
         with ExitStack() as stack:
@@ -336,7 +336,7 @@ class Predecessor:
             clients_takeover.export_members(clients),
         )
 
-    def _exit(self, channel: Channel, proceed: Proceed) -> NoReturn:
+    def _exit(self, channel: TakeoverChannel, proceed: Proceed) -> NoReturn:
         """Exit at once: a clean shutdown would close the sessions and unmount."""
         try:
             if proceed.is_detached and channel.peer.pid:

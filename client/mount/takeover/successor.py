@@ -44,11 +44,11 @@ from .channel import (
     PROCESS,
     PROCESSES,
     TOKEN,
-    Channel,
     ClosedError,
     Offer,
     Paused,
     Proceed,
+    TakeoverChannel,
     take_token,
 )
 from .options import inherit_options, inherit_words
@@ -70,7 +70,7 @@ class Successor:
         takeover: Takeover,
         mount: mountinfo.Mount,
         sockets: list[Path],
-        channel: Channel,
+        channel: TakeoverChannel,
         offer: Offer,
         descriptors: dict[str, int],
     ) -> None:
@@ -231,7 +231,7 @@ async def contact(request: MountRequest, takeover: Takeover, closing: ExitStack)
     mount = own_mount_on(request.point)
     sockets = _sockets_of(mount)
     connected = closing.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
-    channel = Channel(connected)
+    channel = TakeoverChannel(connected)
     if failed := connected.connect_ex(str(sockets[0])):
         raise TideError(
             Code.BUSY,

@@ -20,7 +20,7 @@ from ..container import Container
 from ..container_files import is_local_only
 from ..store import Containers
 from .by_size import is_large, is_similar
-from .matching import LocalFile
+from .matching import ContainerFile
 
 CACHED_MAX = 4
 SIBLINGS_MAX = 2
@@ -51,10 +51,10 @@ def lookalike(container: Container, candidates: list[Container]) -> Container | 
     ]
     if not others:
         return None
-    with suppress(TideError), LocalFile(container) as local:
+    with suppress(TideError), ContainerFile(container) as local:
         sample = local.sample_nowait()
         for other in others[:CACHED_MAX]:
-            with LocalFile(other) as candidate:
+            with ContainerFile(other) as candidate:
                 if candidate.resembles_nowait(sample):
                     return other
     return None

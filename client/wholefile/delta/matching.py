@@ -205,7 +205,7 @@ class Sample:
                     yield probe, start, end - start
 
 
-class LocalFile:
+class ContainerFile:
     """A container opened through a separate descriptor, so it may be renamed or evicted meanwhile,
     and does not count as used. Its data may change too: the caller must check the fingerprints."""
 
@@ -214,7 +214,7 @@ class LocalFile:
         self._data = IntervalSet(container.data)
         self._file = container.open_again()
 
-    def __enter__(self) -> LocalFile:
+    def __enter__(self) -> ContainerFile:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -258,7 +258,7 @@ SEGMENTS_PER_TURN = 4096
 """Matching yields to other tasks after this many segments."""
 
 
-Segmented = LocalFile | RemoteFile
+Segmented = ContainerFile | RemoteFile
 
 
 class Comparison(NamedTuple):

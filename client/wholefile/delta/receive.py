@@ -16,7 +16,7 @@ from ...file_io.file import File
 from ..container import Container, aligned
 from .bases import Bases
 from .by_size import is_large
-from .matching import LocalFile, RemoteFile, Sample, compare, find_remote
+from .matching import ContainerFile, RemoteFile, Sample, compare, find_remote
 
 log = logging.getLogger(__name__)
 
@@ -72,14 +72,14 @@ class DeltaReceiver:
             ]
             basis = await _choose(file, await remote.sample(stored), candidates)
             if basis is not None and basis.data:  # else it was evicted meanwhile
-                with LocalFile(basis) as local:
+                with ContainerFile(basis) as local:
                     await self._copy(remote, local, container, remaining)
         except TideError as error:
             log.info("inode %d is fetched without a basis: %s", file.inode, error)
         return list(remaining)
 
     async def _copy(
-        self, remote: RemoteFile, basis: LocalFile, container: Container, remaining: IntervalSet
+        self, remote: RemoteFile, basis: ContainerFile, container: Container, remaining: IntervalSet
     ) -> None:
         seed = self._backend.clock.wall_ns() % SEED_END
         found, zeros = await compare(remote, basis, seed)
@@ -101,7 +101,7 @@ async def _choose(file: File, sample: Sample, candidates: list[Container]) -> Co
     for candidate in candidates:
         if not candidate.data:  # evicted meanwhile
             continue
-        with LocalFile(candidate) as local:
+        with ContainerFile(candidate) as local:
             if await local.resembles(sample) if sample else candidate.inode == file.inode:
                 return candidate
     return None

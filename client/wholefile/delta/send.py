@@ -31,7 +31,7 @@ from ...vfs.core import Core
 from ..container import Container, exactly, pieces
 from .bases import Bases
 from .by_size import is_large
-from .matching import LocalFile, RemoteFile, compare, find_remote
+from .matching import ContainerFile, RemoteFile, compare, find_remote
 
 log = logging.getLogger(__name__)
 
@@ -120,14 +120,14 @@ class DeltaSender:
         if not candidates:
             return None
         seed = self._backend.clock.wall_ns() % SEED_END
-        with LocalFile(container) as local:
+        with ContainerFile(container) as local:
             basis = await self._choose(local, candidates)
             if basis is None:
                 return None
             found, zeros = await compare(local, basis, seed)
         return _Plan(basis, seed, await _by_chunk(found), zeros)
 
-    async def _choose(self, local: LocalFile, candidates: Iterable[int]) -> RemoteFile | None:
+    async def _choose(self, local: ContainerFile, candidates: Iterable[int]) -> RemoteFile | None:
         """The first candidate that resembles the file; otherwise one without usable probes."""
         undecided = None
         for inode in candidates:

@@ -18,7 +18,7 @@ from ....client.coda.disconnected.inode_numbers import InodeNumbers
 from ....client.coda.disconnected.records import LoggedChange, request_of
 from ....client.coda.disconnected.tree import DEPTH_MAX
 from ....client.coda.disconnected.wording import in_full
-from ....client.mount.cache_contents import CacheContents, Origin, UnsentFile
+from ....client.mount.cache_contents import CacheContents, UnsentFile, UnsentReason
 from ....client.mount.remembered import remembered_in
 from ....client.salvage_format import SavedChange
 from ....fs.ids import ROOT
@@ -181,7 +181,7 @@ class Export:
                 if conflict.redo.action == Action.MKDIR:
                     self._directory.make_directory(names)
                 elif conflict.redo.action == Action.WRITE:
-                    self._copy_one(UnsentFile(0, "", Origin.CLOSED), names)
+                    self._copy_one(UnsentFile(0, "", UnsentReason.CLOSED), names)
             except OSError as error:
                 self.problems.append(f"{_shown(names)} cannot be created: {error.strerror}")
 
@@ -277,7 +277,7 @@ class Export:
                     open(target, "wb", closefd=False) as new,
                 ):
                     write_pieces(new, sparse_pieces(old), lambda _: None)
-                is_logged = known is not None and file.origin is Origin.CLOSED
+                is_logged = known is not None and file.origin is UnsentReason.CLOSED
                 mtime_ns = known.mtime_ns if known and is_logged else os.fstat(source).st_mtime_ns
                 if redo is not None and redo.mtime_ns is not None:
                     mtime_ns = redo.mtime_ns
@@ -290,7 +290,7 @@ class Export:
 
     def _names_of(self, file: UnsentFile) -> list[bytes]:
         """Return the path components of a file in the destination."""
-        if file.origin is not Origin.ASIDE:
+        if file.origin is not UnsentReason.ASIDE:
             return self._names(file.inode)
         if (saved := self._containers.get(file.source)) is not None and saved.names:
             return _saved_names(saved)
@@ -310,7 +310,7 @@ class Export:
 
     def _conflict_of(self, file: UnsentFile) -> Conflict | None:
         """Return the conflict whose local version is stored in a quarantined file."""
-        conflicts = self._contents.journal.conflicts if file.origin is Origin.ASIDE else []
+        conflicts = self._contents.journal.conflicts if file.origin is UnsentReason.ASIDE else []
         return next((conflict for conflict in conflicts if conflict.ours == file.source), None)
 
     def _names(self, inode: int) -> list[bytes]:

@@ -36,7 +36,7 @@ class Files:
         self._kv = tables.kv
         self._counted = names
         self._usage = usage
-        self._reach = Reach(tables)
+        self._reach = ParentChain(tables)
         self._names = TableCursor(self._kv, keys.DENTRY)
         self._lines = TableCursor(self._kv, keys.LISTING)
         self._inline = TableCursor(self._kv, keys.INLINE)
@@ -283,7 +283,7 @@ CACHED_MAX = 100_000
 """The size of the cache of reachable directories. Most others are children of a cached one."""
 
 
-class Reach:
+class ParentChain:
     """Follows the parents of directories upwards."""
 
     def __init__(self, tables: Tables) -> None:

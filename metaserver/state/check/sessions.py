@@ -10,7 +10,7 @@ from itertools import combinations
 from ....fs.limits import LOCK_END
 from .. import keys
 from ..locks.ranges import LockRecord, Owner, conflict, overlap
-from ..locks.wait_queue import Arbiter, Resource, resource_of
+from ..locks.wait_queue import LockArbiter, Resource, resource_of
 from ..tables.catalog import Tables
 from .finding import Finding, found
 
@@ -65,7 +65,7 @@ def lock_findings(tables: Tables) -> Iterator[str]:
         resources.setdefault(resource_of(lock), []).append(lock)
     for locks in resources.values():
         yield from _check_conflicts(locks)
-    arbiter, silent = Arbiter(tables.locks), tables.sessions.silent
+    arbiter, silent = LockArbiter(tables.locks), tables.sessions.silent
     for lock in waiting:
         if arbiter.may_be_granted(lock):
             yield f"{_describe(lock)}: nothing blocks it, but it still waits"

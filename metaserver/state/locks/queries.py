@@ -11,7 +11,7 @@ from ..operations.checks import check_lock
 from ..tables.catalog import Tables
 from .ranges import LockRecord, by_start, extent
 from .session_end import can_be_protected, silent_blockers
-from .wait_queue import Arbiter, resource_of
+from .wait_queue import LockArbiter, resource_of
 
 
 def session_locks(tables: Tables, session: int) -> SessionLocks:
@@ -58,7 +58,7 @@ def blocking_lock(tables: Tables, request: TestLock) -> LockList:
     (``unixLockSharedMemory`` in os_unix.c). After "shared" it would trust an index that lacks the
     silent holder's commits. After "exclusive" it leaves the index alone, and asks again.
     """
-    blockers = [*Arbiter(tables.locks).blockers(_tested(tables, request))]
+    blockers = [*LockArbiter(tables.locks).blockers(_tested(tables, request))]
     first = min(blockers, key=by_start, default=None)
     if first is None:
         return LockList([], end=True)

@@ -13,14 +13,14 @@ from ..effects import Effect, LocksRevoked
 from ..tables.silent_sessions import SilentSessions
 from .ranges import LockRecord, overlap
 from .table import Locks
-from .wait_queue import Arbiter, Resource, resource_of
+from .wait_queue import LockArbiter, Resource, resource_of
 
 _OF_APPLICATIONS = (LockKind.RANGE, LockKind.WHOLE)
 
 
 def end_locks(locks: Locks, session: int, *, expired: bool, token: int) -> list[Effect]:
     """Remove all held and waiting locks of a session, and return the effects for other sessions."""
-    arbiter = Arbiter(locks)
+    arbiter = LockArbiter(locks)
     freed = _drop_waits(locks, arbiter, session)
     for inode in locks.inodes_of(session):
         freed |= _release(locks, arbiter, session, inode, LockKind, expired=expired)
@@ -31,7 +31,7 @@ def end_locks(locks: Locks, session: int, *, expired: bool, token: int) -> list[
 def silence_locks(locks: Locks, session: int, token: int, *, is_protected: bool) -> list[Effect]:
     """Remove the waits and append locks of a session, and the locks that must yield to waiting
     ones."""
-    arbiter = Arbiter(locks)
+    arbiter = LockArbiter(locks)
     freed = _drop_waits(locks, arbiter, session)
     revoked: list[Effect] = []
     for inode in locks.inodes_of(session):
@@ -72,7 +72,7 @@ def _is_of_reader(locks: Locks, wanted: LockRecord, *, waits: bool) -> bool:
         return True
     if waits or wanted.kind is not LockKind.RANGE:
         return False
-    return any(not own.exclusive and overlap(own, wanted) for own in Arbiter(locks).own(wanted))
+    return any(not own.exclusive and overlap(own, wanted) for own in LockArbiter(locks).own(wanted))
 
 
 def silent_blockers(
@@ -84,12 +84,12 @@ def silent_blockers(
         return []
     spares = is_test or _is_of_reader(locks, wanted, waits=waits)
     yielding, staying = set[int](), set[int]()
-    for blocker in Arbiter(locks).blockers(wanted):
+    for blocker in LockArbiter(locks).blockers(wanted):
         is_spared = spares and can_be_protected(blocker) and silent.is_protected(blocker.session)
         (yielding if blocker.session in silent and not is_spared else staying).add(blocker.session)
     if not waits:
         return [] if staying else sorted(yielding)
-    if yielding and wanted.kind is LockKind.RANGE and Arbiter(locks).would_deadlock(wanted):
+    if yielding and wanted.kind is LockKind.RANGE and LockArbiter(locks).would_deadlock(wanted):
         return []
     return sorted(yielding)
 
@@ -98,14 +98,14 @@ def revoke_locks(locks: Locks, sessions: Iterable[int], inode: int) -> list[Effe
     """Remove the locks of silent sessions on a file. ``grant_after_revocation`` must follow."""
     revoked: list[Effect] = []
     for session in sessions:
-        if _release(locks, Arbiter(locks), session, inode, _OF_APPLICATIONS, expired=True):
+        if _release(locks, LockArbiter(locks), session, inode, _OF_APPLICATIONS, expired=True):
             revoked.append(LocksRevoked(session, inode))
     return revoked
 
 
 def grant_after_revocation(locks: Locks, inodes: Iterable[int], token: int) -> list[Effect]:
     """Grant the locks that have waited for a protected session on these files."""
-    arbiter = Arbiter(locks)
+    arbiter = LockArbiter(locks)
     arbiter.grant_waiting(
         (Resource(inode, kind) for inode in inodes for kind in _OF_APPLICATIONS), token
     )
@@ -114,14 +114,14 @@ def grant_after_revocation(locks: Locks, inodes: Iterable[int], token: int) -> l
 
 def move_locks(locks: Locks, silent: int, session: int) -> None:
     """Give the locks of a silent session to one without locks, with their tokens and tickets."""
-    arbiter = Arbiter(locks)
+    arbiter = LockArbiter(locks)
     for inode in locks.inodes_of(silent):
         for kind in _OF_APPLICATIONS:
             for lock in arbiter.release_all(Resource(inode, kind), silent):
                 locks.change([], [lock._replace(session=session)])
 
 
-def _drop_waits(locks: Locks, arbiter: Arbiter, session: int) -> set[Resource]:
+def _drop_waits(locks: Locks, arbiter: LockArbiter, session: int) -> set[Resource]:
     waits = locks.waits_in(session)
     for lock in waits:
         arbiter.drop_wait(lock)
@@ -130,7 +130,7 @@ def _drop_waits(locks: Locks, arbiter: Arbiter, session: int) -> set[Resource]:
 
 def _release(
     locks: Locks,
-    arbiter: Arbiter,
+    arbiter: LockArbiter,
     session: int,
     inode: int,
     kinds: Iterable[LockKind],

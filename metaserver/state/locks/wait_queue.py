@@ -30,7 +30,7 @@ class Resource(NamedTuple):
     kind: LockKind
 
 
-class Arbiter:
+class LockArbiter:
     """Grants, queues and releases locks while one entry is applied. Reads are cached, writes are
     not."""
 

@@ -17,7 +17,7 @@ from ..effects import Context
 from ..entries import GrantOutOfOrder
 from ..locks.ranges import LockRecord, carve, cover, replace, requested
 from ..locks.session_end import grant_after_revocation, revoke_locks, silent_blockers
-from ..locks.wait_queue import Arbiter, resource_of
+from ..locks.wait_queue import LockArbiter, resource_of
 from ..tables.catalog import Tables
 from ..tables.inode import Inode
 from .checks import check_lock
@@ -82,7 +82,7 @@ def _after_revoking(
 
 
 def _decide(tables: Tables, inode: Inode, wanted: LockRecord, *, wait: bool) -> Perform:
-    arbiter = Arbiter(tables.locks)
+    arbiter = LockArbiter(tables.locks)
     own = arbiter.own(wanted)
     held = cover(own, wanted)
     if held is not None:
@@ -113,7 +113,7 @@ def unlock(tables: Tables, request: Unlock, session: int) -> Perform:
 
 
 def _decide_unlock(tables: Tables, given: LockRecord) -> Perform:
-    arbiter = Arbiter(tables.locks)
+    arbiter = LockArbiter(tables.locks)
     own = arbiter.own(given)
     left = carve(own, given.start, given.end)
     _check_limits(tables, arbiter, given, held=len(left) - len(own))
@@ -131,7 +131,7 @@ def _decide_unlock(tables: Tables, given: LockRecord) -> Perform:
 def withdraw(tables: Tables, request: Withdraw, session: int) -> Perform:
     """Cancel a waiting lock. STALE_HANDLE if the inode was deleted."""
     inode = tables.inodes.require(request.inode)
-    arbiter = Arbiter(tables.locks)
+    arbiter = LockArbiter(tables.locks)
     lock = tables.locks.wait_of(request.inode, request.ticket)
 
     def perform(context: Context) -> Message:
@@ -147,14 +147,14 @@ def withdraw(tables: Tables, request: Withdraw, session: int) -> Perform:
 @unconditional(GrantOutOfOrder)
 def grant_out_of_order(tables: Tables, request: GrantOutOfOrder, context: Context) -> None:
     """Grant the waiting locks that the leader has chosen."""
-    arbiter = Arbiter(tables.locks)
+    arbiter = LockArbiter(tables.locks)
     for ticket, inode in request.waits:
         if tables.inodes.get(inode) is not None and (lock := tables.locks.wait_of(inode, ticket)):
             arbiter.grant_out_of_order(lock, context.log_index)
     context.effects.extend(arbiter.effects())
 
 
-def _with_effects(arbiter: Arbiter, perform: Perform) -> Perform:
+def _with_effects(arbiter: LockArbiter, perform: Perform) -> Perform:
     """Wrap ``perform`` to add the effects for the locks that it grants."""
 
     def perform_with_effects(context: Context) -> Message | TideError:
@@ -165,18 +165,18 @@ def _with_effects(arbiter: Arbiter, perform: Perform) -> Perform:
     return perform_with_effects
 
 
-def _grant(arbiter: Arbiter, inode: Inode, wanted: LockRecord, context: Context) -> Message:
+def _grant(arbiter: LockArbiter, inode: Inode, wanted: LockRecord, context: Context) -> Message:
     return _answer(inode, arbiter.take(wanted._replace(ticket=0), context.log_index))
 
 
-def _wait(arbiter: Arbiter, inode: Inode, wanted: LockRecord, context: Context) -> Message:
+def _wait(arbiter: LockArbiter, inode: Inode, wanted: LockRecord, context: Context) -> Message:
     waiting = wanted._replace(ticket=context.log_index)
     arbiter.add_wait(waiting, context.log_index)
     return _answer(inode, waiting)
 
 
 def _convert(
-    arbiter: Arbiter, inode: Inode, wanted: LockRecord, context: Context, *, wait: bool
+    arbiter: LockArbiter, inode: Inode, wanted: LockRecord, context: Context, *, wait: bool
 ) -> Message | TideError:
     """Convert a flock(2) lock. The old lock is released first, so waiting locks may be granted, and
     a request that does not wait may end without any lock. So concurrent conversions cannot
@@ -207,7 +207,7 @@ def _answer(inode: Inode, lock: LockRecord | None) -> LockAnswer:
 
 
 def _check_limits(
-    tables: Tables, arbiter: Arbiter, lock: LockRecord, *, held: int = 0, waiting: int = 0
+    tables: Tables, arbiter: LockArbiter, lock: LockRecord, *, held: int = 0, waiting: int = 0
 ) -> None:
     """Raise NO_LOCKS if the additional locks would exceed the limit of the inode or the session."""
     resource, what = resource_of(lock), f"inode {lock.inode}"
@@ -223,7 +223,7 @@ def _check_limits(
             raise error(Code.NO_LOCKS, f"{count} {where}, and {most} can be; give some back first")
 
 
-def _would_block(arbiter: Arbiter, wanted: LockRecord) -> TideError:
+def _would_block(arbiter: LockArbiter, wanted: LockRecord) -> TideError:
     other = next(arbiter.blockers(wanted))
     return TideError(
         Code.WOULD_BLOCK,

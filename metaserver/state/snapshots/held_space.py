@@ -13,7 +13,7 @@ from ..kv import KeyValue
 from ..tables.chunk_map import END
 from ..tables.counters import Counters
 from .preserved import Version
-from .reach import Reach
+from .reach import SnapshotReach
 
 TOTAL = 0
 """In place of an epoch: all snapshots."""
@@ -22,7 +22,7 @@ TOTAL = 0
 class HeldSpace:
     """The charges and their sums, from the end of the migration to cluster version 3 on."""
 
-    def __init__(self, kv: KeyValue, reach: Reach) -> None:
+    def __init__(self, kv: KeyValue, reach: SnapshotReach) -> None:
         self._kv = kv
         self._reach = reach
         self.counters = Counters(kv, 1)

@@ -33,7 +33,7 @@ class _Containment(NamedTuple):
     last: int
 
 
-class Reach:
+class SnapshotReach:
     """Computes reachability from the records alone; its caches only save time."""
 
     def __init__(

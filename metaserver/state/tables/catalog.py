@@ -19,7 +19,7 @@ from .feeds import Feeds
 from .inline_data import InlineData
 from .inodes import Inodes
 from .quotas import Quotas
-from .recovery import BackupPins, Recoveries, Terms
+from .recovery import BackupPins, NamedTerms, Recoveries
 from .referrals import MoveRecords, VolumeStates
 from .roles import VolumeRoles
 from .servers import Servers
@@ -66,7 +66,7 @@ class Tables:
         bins = Bins(kv, self.inodes, self.names, self.xattrs)
         self.trash = Trash(kv, self.totals, self.volumes, self.inodes, tree, bins)
         self.sessions = Sessions(kv)
-        self.terms = Terms(kv, self.totals)
+        self.terms = NamedTerms(kv, self.totals)
         self.servers = Servers(kv)
         self.accesses = Accesses(kv)
         self.recoveries = Recoveries(kv)

@@ -93,7 +93,7 @@ class Recoveries:
         self._kv.put(keys.LAST_BACKUP, pack(wall_ns))
 
 
-class Terms:
+class NamedTerms:
     """The name and the last index of each named term."""
 
     def __init__(self, kv: KeyValue, totals: Totals) -> None:

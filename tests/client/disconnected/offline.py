@@ -3,7 +3,7 @@
 from tidefs.client.coda.disconnected.emulator import Emulator
 from tidefs.client.coda.disconnected.offline_log import OfflineLog
 from tidefs.client.coda.disconnected.records import request_of
-from tidefs.client.coda.disconnected.replies import Replies
+from tidefs.client.coda.disconnected.replies import TreeUpdater
 from tidefs.fs.attributes import Kind
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import TideError
@@ -56,7 +56,7 @@ class Offline:
     def learn(self, state, directory):
         request = meta.ReadDirectory(directory, 0, 1_000)
         listing = state.listing(directory, 0, 1_000)
-        Replies(self.tree).learn(request, listing)
+        TreeUpdater(self.tree).learn(request, listing)
         for entry in listing.entries:
             if entry.attributes.kind is Kind.DIRECTORY:
                 self.learn(state, entry.attributes.inode)

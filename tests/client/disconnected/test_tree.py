@@ -3,7 +3,7 @@
 import random
 
 import pytest
-from tidefs.client.coda.disconnected.replies import Replies
+from tidefs.client.coda.disconnected.replies import TreeUpdater
 from tidefs.client.coda.disconnected.tree import Tree
 from tidefs.fs.attributes import Kind
 from tidefs.fs.codec import pack, unpack
@@ -56,7 +56,7 @@ class Client:
     def __init__(self, servers, late=0, seed=0, changed=()):
         self.servers = servers
         self.tree = Tree(MemoryKeyValue(), changed)
-        self.replies = Replies(self.tree)
+        self.replies = TreeUpdater(self.tree)
         self.random = random.Random(seed)
         self.late = late
         self.queue = []

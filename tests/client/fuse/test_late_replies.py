@@ -8,8 +8,8 @@ from tidefs.client.fuse.late_replies import (
     CREATE_TTL_MS,
     LOOKUPS_MAX,
     CreatedFiles,
+    KernelReplies,
     RepeatedLookups,
-    Replies,
 )
 from tidefs.fs.limits import KERNEL_LEASE_MARGIN_MS
 
@@ -18,7 +18,7 @@ THREAD = 1 << 23
 
 
 def replies(is_idle=lambda thread: False):
-    return Replies(SimpleNamespace(is_idle=is_idle), {})
+    return KernelReplies(SimpleNamespace(is_idle=is_idle), {})
 
 
 @pytest.mark.parametrize("proof", ["sleep", "request", None])

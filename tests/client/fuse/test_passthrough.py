@@ -6,7 +6,7 @@ import pytest
 from tidefs.client.fuse.device import Device
 from tidefs.client.fuse.nodeids import Nodes, node_of, with_inode
 from tidefs.client.fuse.passthrough import Passthrough
-from tidefs.client.vfs.interface import Opened
+from tidefs.client.vfs.interface import OpenedFile
 from tidefs.fs.errors import TideError
 from tidefs.tests.client.fuse.idle import idle_mode
 
@@ -40,7 +40,7 @@ def passthrough(tmp_path):
 
 def test_passthrough_is_disabled_after_the_first_refusal(passthrough):
     for handle in (1, 2):
-        opened = Opened(handle, keep_cache=False, direct_io=True, local=Local())
+        opened = OpenedFile(handle, keep_cache=False, direct_io=True, local=Local())
         assert passthrough.opened(HEADER, opened) == opened
         assert not passthrough.enabled
         assert not opened.local.is_passthrough

@@ -13,7 +13,7 @@ from tidefs.client.fuse.protocol.negotiation import (
     negotiate,
 )
 from tidefs.client.fuse.protocol.opcodes import InitFlag
-from tidefs.client.vfs.interface import Known, LockRange, Opened, OpenedDirectory
+from tidefs.client.vfs.interface import Known, LockRange, OpenedDirectory, OpenedFile
 from tidefs.fs.attributes import Attributes, Kind
 from tidefs.fs.limits import LOCK_END
 from tidefs.fs.messages.meta import DirectoryEntry, Space
@@ -55,9 +55,9 @@ def test_an_entry_reply_encodes_attributes_and_timeouts():
 
 def test_errors_and_flags():
     assert struct.unpack("=IiQ", replies.failed(5, 2)) == (16, -2, 5)
-    flags = struct.unpack_from("=QI", replies.opened(5, Opened(3, True, False)), 16)
+    flags = struct.unpack_from("=QI", replies.opened(5, OpenedFile(3, True, False)), 16)
     assert flags == (3, 1 << 1)
-    flags = struct.unpack_from("=QI", replies.opened(5, Opened(3, False, True)), 16)
+    flags = struct.unpack_from("=QI", replies.opened(5, OpenedFile(3, False, True)), 16)
     assert flags == (3, 1 << 0 | 1 << 6)
 
 

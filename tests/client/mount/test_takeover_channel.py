@@ -10,12 +10,12 @@ import msgspec
 import pytest
 import trio
 from tidefs.client.mount.takeover.channel import (
-    Channel,
     ClosedError,
     Offer,
     Paused,
     Proceed,
     Refusal,
+    TakeoverChannel,
     new_token,
     take_token,
 )
@@ -35,7 +35,7 @@ from tidefs.fs.errors import Code, TideError
 def ends():
     """A socket, and the channel at its other end."""
     raw, other = socket.socketpair()
-    with raw, Channel(other) as channel:
+    with raw, TakeoverChannel(other) as channel:
         yield raw, channel
 
 
@@ -92,7 +92,7 @@ async def test_sending_ends_at_the_deadline_if_nobody_reads(ends):
 
 async def test_exactly_one_holder_gets_a_passed_token(ends):
     token = new_token()
-    Channel(ends[0]).send(Proceed(False), {"token": token}, trio.current_time())
+    TakeoverChannel(ends[0]).send(Proceed(False), {"token": token}, trio.current_time())
     passed = (await ends[1].receive(Proceed))[1]["token"]
     assert not os.get_inheritable(passed)
     assert [take_token(passed), take_token(token), take_token(passed)] == [True, False, False]
@@ -101,10 +101,10 @@ async def test_exactly_one_holder_gets_a_passed_token(ends):
 
 
 async def test_another_user_gets_no_offer(ends, monkeypatch):
-    monkeypatch.setattr(Channel, "peer", SimpleNamespace(pid=1, uid=os.geteuid() + 1))
+    monkeypatch.setattr(TakeoverChannel, "peer", SimpleNamespace(pid=1, uid=os.geteuid() + 1))
     await Predecessor(SimpleNamespace(clients=None))._answer(ends[1])
     with pytest.raises(TideError, match="may not take over"):
-        await Channel(ends[0]).receive(Offer)
+        await TakeoverChannel(ends[0]).receive(Offer)
 
 
 # --- options

@@ -2,7 +2,7 @@
 
 from tidefs.client.fuse.nodeids import OTHER_MODES, node_in
 from tidefs.client.fuse.protocol.opcodes import ROOT_NODE
-from tidefs.client.notify.backlog import Backlog, Change, names_of
+from tidefs.client.notify.backlog import Change, ReplayBacklog, names_of
 from tidefs.fs.attributes import Kind
 from tidefs.fs.limits import INOTIFY_NEW_DIRECTORY_MS, INOTIFY_QUEUE_MAX, INOTIFY_WATCH_LINGER_MS
 from tidefs.fs.messages.feed import Event, EventKind
@@ -16,7 +16,7 @@ def change(directory, inode=100, at_s=0.0, path=b"d/f", kind=EventKind.CREATE, o
 
 
 def watching(*nodes):
-    backlog = Backlog(ROOT, [])
+    backlog = ReplayBacklog(ROOT, [])
     backlog.scanned(set(nodes), 0)
     return backlog
 
@@ -55,7 +55,7 @@ def test_a_new_directory_counts_as_watched_for_a_while():
 
 
 def test_a_named_subtree_is_watched_without_a_watch():
-    backlog = Backlog(ROOT, [(b"src",)])
+    backlog = ReplayBacklog(ROOT, [(b"src",)])
     for path in (b"src/a/b", b"srcs/a", b"other/src/a"):
         backlog.offer(change(DIRECTORY, path=path))
     assert [one.path for one in backlog.queue] == [(b"src", b"a", b"b")]

@@ -5,7 +5,7 @@ import itertools
 import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order
-from tidefs.client.coda.disconnected.phases import Phase, State
+from tidefs.client.coda.disconnected.phases import ConnectionPhase, State
 from tidefs.client.coda.reintegration.repositories import Repositories
 from tidefs.fs.messages.meta import Lookup, ReadDirectory
 from tidefs.tests.client.reintegration.conftest import TIMEOUT_S, set_quota
@@ -385,7 +385,7 @@ async def test_a_well_connected_mount_does_not_compare(autojump_clock, two, monk
         await anna.leave()
         await anna.put("/large", LARGE)
         await anna.come_back_paused()
-        await until(lambda: anna.servers.connectivity.phase is Phase.BACKGROUND)
+        await until(lambda: anna.servers.connectivity.phase is ConnectionPhase.BACKGROUND)
         await anna.put(f"{GIT}/objects/held", LARGE)
         await bert.put(f"{GIT}/refs/topic", b"bert")
         set_quota(anna)

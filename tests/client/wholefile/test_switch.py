@@ -3,7 +3,7 @@
 import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order
-from tidefs.client.coda.disconnected.phases import Phase
+from tidefs.client.coda.disconnected.phases import ConnectionPhase
 from tidefs.tests.client.reintegration.conftest import laptops
 from tidefs.tests.client.reintegration.interference import LARGE, leave
 
@@ -23,10 +23,13 @@ async def test_a_writer_waits_for_the_drain_and_its_data_survives(autojump_clock
         file = await anna.user.open((b"file",))
         await file.write(0, b"new")
         anna.reintegration.is_suspended = True  # so the open file is not reviewed
-        await reach(anna, Phase.DRAINING)
+        await reach(anna, ConnectionPhase.DRAINING)
         anna.reintegration.is_suspended, end = False, anna.local.log.end
         await getattr(file, call)()
-        assert (anna.servers.connectivity.phase, anna.local.log.end) == (Phase.CONNECTED, end)
+        assert (anna.servers.connectivity.phase, anna.local.log.end) == (
+            ConnectionPhase.CONNECTED,
+            end,
+        )
         assert anna.cluster.content(file.inode) == (b"new" if call == "close" else b"old")
         assert anna.containers.newest(file.inode).kept == (call == "fsync")
         anna.kill()
@@ -37,7 +40,7 @@ async def test_a_writer_waits_for_the_drain_and_its_data_survives(autojump_clock
 async def hold_a_change(anna):
     await leave(anna)
     await anna.put("/full/large", LARGE)
-    await reach(anna, Phase.BACKGROUND)
+    await reach(anna, ConnectionPhase.BACKGROUND)
 
 
 @pytest.mark.parametrize("call", ["close", "fsync"])

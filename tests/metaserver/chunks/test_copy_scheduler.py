@@ -11,7 +11,7 @@ from tidefs.fs.limits import (
     SMALL_COPIES_PER_DISK,
 )
 from tidefs.fs.messages.health import RepairProgress
-from tidefs.metaserver.chunks.copy_scheduler import LOOK_AHEAD, CopyScheduler, Plan
+from tidefs.metaserver.chunks.copy_scheduler import LOOK_AHEAD, CopyPlan, CopyScheduler
 from tidefs.metaserver.chunks.placement import Candidate
 from tidefs.metaserver.chunks.repair_meter import RepairMeter
 from tidefs.metaserver.chunks.rereplication import UnderReplicated, UnderReplicatedChunks
@@ -41,7 +41,7 @@ class Repair:
         candidates = {server: Candidate(server, f"h{server}", GIB, GIB) for server in targets}
         missing = 3 - len(sources)
         for handle in handles:
-            self.plans[handle] = Plan(
+            self.plans[handle] = CopyPlan(
                 handle, length, missing, frozenset(sources), candidates, False
             )
             self.queue.put(UnderReplicated(len(sources), handle, missing, (), tuple(sources)))

@@ -36,7 +36,7 @@ from tidefs.client.fuse.protocol.opcodes import (
     WRITE_LOCKOWNER,
     Opcode,
 )
-from tidefs.client.vfs.interface import FileSystem, LeasedCaches, Opened
+from tidefs.client.vfs.interface import FileSystem, LeasedCaches, OpenedFile
 from tidefs.client.vfs.vfs import Vfs
 from tidefs.fs.errors import TideError
 from tidefs.tests.client.fuse.idle import idle_mode
@@ -247,7 +247,7 @@ class Kernel:
 class Descriptor:
     """An open file of a process."""
 
-    def __init__(self, kernel: Kernel, inode: int, opened: Opened, process: int) -> None:
+    def __init__(self, kernel: Kernel, inode: int, opened: OpenedFile, process: int) -> None:
         self.inode = inode
         self.reports = Reports(kernel.vfs, inode, f"#{inode}")
         self._kernel = kernel

@@ -13,7 +13,7 @@ from tidefs.client.vfs.session_locks import SessionLocks
 from tidefs.metaserver.chunks.write_grants import Grants
 from tidefs.metaserver.sessions.failed_writers import FailedWriters
 from tidefs.metaserver.sessions.session_leases import SessionLeases
-from tidefs.metaserver.state.locks.wait_queue import Arbiter
+from tidefs.metaserver.state.locks.wait_queue import LockArbiter
 from tidefs.metaserver.state.operations import sessions
 
 from ..harness import nemesis_locks
@@ -105,15 +105,15 @@ BROKEN_LOCKS: dict[str, Mutation] = {
         options={**LOCKING, "faults": ("kill_client",)},
     ),
     "forgets-waiters": Mutation(
-        patched=patching(Arbiter, "waiting", _forgets_the_first), options=LOCKING
+        patched=patching(LockArbiter, "waiting", _forgets_the_first), options=LOCKING
     ),
     "serves-anybody": Mutation(
-        patched=patching(Arbiter, "may_be_granted", _serves_anybody), options=LOCKING
+        patched=patching(LockArbiter, "may_be_granted", _serves_anybody), options=LOCKING
     ),
     "sees-no-circle": Mutation(
-        patched=patching(Arbiter, "would_deadlock", _sees_no_circle), options=LOCKING
+        patched=patching(LockArbiter, "would_deadlock", _sees_no_circle), options=LOCKING
     ),
-    "old-tokens": Mutation(patched=patching(Arbiter, "take", _old_tokens), options=LOCKING),
+    "old-tokens": Mutation(patched=patching(LockArbiter, "take", _old_tokens), options=LOCKING),
     "short-leases": Mutation(
         patched=patching(SessionLeases, "__init__", _short_leases),
         options={**LOCKING, "faults": ("freeze_client", "strand_client")},

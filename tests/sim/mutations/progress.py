@@ -29,7 +29,7 @@ def _within_a_second(connect: Any) -> Any:
 
 
 def _without_deadline_for_reads(rows: Any) -> Any:
-    phase = recall_phases.Phase.FINISHING_READS
+    phase = recall_phases.RecallPhase.FINISHING_READS
     return rows | {phase: rows[phase]._replace(limit_ms=None)}
 
 

@@ -7,7 +7,7 @@ from tidefs.client.vfs.open_files import OpenFile
 from tidefs.client.wholefile.connected import ConnectedPublisher
 from tidefs.client.wholefile.container import Container
 from tidefs.client.wholefile.fetch import Fetcher
-from tidefs.client.wholefile.session import Session
+from tidefs.client.wholefile.session import OpenContainer
 from tidefs.client.wholefile.transfer import Transfers
 from tidefs.client.wholefile.whole_files import WholeFiles
 from tidefs.fs.messages.meta import SetAttributes
@@ -40,7 +40,7 @@ def _reads_the_newest(_read_bytes: Any) -> Any:
     """Change an open file's contents when another local open fetches a newer version."""
 
     def read(self: WholeFiles, opened: OpenFile, offset: int, length: int) -> Any:
-        assert isinstance(opened, Session)
+        assert isinstance(opened, OpenContainer)
         newest = self._containers.newest(opened.file.inode) or opened.container
         return newest.read(offset, length)
 

@@ -6,7 +6,7 @@ from typing import Any
 import trio
 from tidefs.client.file_io.file import File
 from tidefs.client.modlog import flusher
-from tidefs.client.modlog.decisions import Drop, Facts, Send, Write
+from tidefs.client.modlog.decisions import DecisionFacts, Drop, Send, Write
 from tidefs.client.modlog.flusher import Flusher
 from tidefs.client.modlog.log import Record
 from tidefs.client.modlog.replay import Replay
@@ -73,7 +73,7 @@ def _saves_no_data(add: Any) -> Any:
 
 
 def _leaves_copies_empty(change_contents: Any) -> Any:
-    def change(self: Rule, record: Record, facts: Facts) -> Any:
+    def change(self: Rule, record: Record, facts: DecisionFacts) -> Any:
         decision = change_contents(self, record, facts)
         return Drop() if isinstance(decision, Send | Write) else decision
 

@@ -7,7 +7,7 @@ import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import AGEING_MS, Order
 from tidefs.client.coda.disconnected.exclusive import NEW_DIRECTORY_MS
-from tidefs.client.coda.disconnected.phases import Phase
+from tidefs.client.coda.disconnected.phases import ConnectionPhase
 from tidefs.client.coda.disconnected.revalidation import INTERVAL_S
 from tidefs.client.coda.reintegration.sender import Sender
 from tidefs.fs.errors import Code, TideError
@@ -24,7 +24,7 @@ from .moving import with_volume
 OURS, THEIRS = (*JOBS, b"ours"), (*JOBS, b"theirs")
 SMALL = (b"small",)
 each_phase = pytest.mark.parametrize(
-    "phase", [Phase.BACKGROUND, Phase.WEAK], ids=lambda one: one.name
+    "phase", [ConnectionPhase.BACKGROUND, ConnectionPhase.WEAK], ids=lambda one: one.name
 )
 
 
@@ -48,11 +48,11 @@ class Site:
             await self.laptop.entries(path)
         await trio.sleep(3)
         self.parts.order(Order.DISCONNECT)
-        if phase is Phase.BACKGROUND:
+        if phase is ConnectionPhase.BACKGROUND:
             file = await self.laptop.create((*small, b"large"), 0o644)
             await file.write(0, b"x" * 20 * KIB)
             await file.close()
-        self.parts.order(Order.WEAK if phase is Phase.WEAK else Order.NONE)
+        self.parts.order(Order.WEAK if phase is ConnectionPhase.WEAK else Order.NONE)
         await self.reaches(phase)
 
     async def reaches(self, phase):
@@ -62,7 +62,7 @@ class Site:
     async def connect(self):
         await self._administer(SetVolume(self._small.root, Settings(bytes_max=100 * KIB)))
         self.parts.order(Order.NONE)
-        await self.reaches(Phase.CONNECTED)
+        await self.reaches(ConnectionPhase.CONNECTED)
 
     async def waits(self, call):
         """Whether a call returns only after a change has been sent."""
@@ -120,7 +120,7 @@ def test_a_lock_has_one_owner(phase, way):
         assert (await laptop.look(OURS)).links == 1
         assert (await laptop.look(LOCK)).inode == (await office.look(LOCK)).inode
         await office.rmdir(LOCK)
-        await trio.sleep(INTERVAL_S if phase is Phase.WEAK else 0)
+        await trio.sleep(INTERVAL_S if phase is ConnectionPhase.WEAK else 0)
         await TAKING[way](laptop, OURS)
         assert not await succeeds(TAKING[way](office, THEIRS))
         assert await names(office) | {b"ours"} == {b"ours", b"theirs", b"lock"}
@@ -159,7 +159,7 @@ def test_a_weak_mount_sends_the_removal_of_a_lock_at_once():
         await trio.sleep(AGEING_MS / 4_000)
         assert b"lock" not in await names(site.office)
 
-    run(Phase.WEAK, scene)
+    run(ConnectionPhase.WEAK, scene)
 
 
 def test_a_failed_rename_leaves_the_rename_before_it():
@@ -169,7 +169,7 @@ def test_a_failed_rename_leaves_the_rename_before_it():
         await site.connect()
         assert await names(site.office) == {b"moved", b"theirs", b"lock"}
 
-    run(Phase.WEAK, scene)
+    run(ConnectionPhase.WEAK, scene)
 
 
 def test_an_unnamed_file_can_get_another_name_after_a_failed_link():
@@ -185,7 +185,7 @@ def test_an_unnamed_file_can_get_another_name_after_a_failed_link():
         await site.connect()
         assert (await site.office.read_all(other))[1] == b"data"
 
-    run(Phase.BACKGROUND, scene)
+    run(ConnectionPhase.BACKGROUND, scene)
 
 
 def test_a_new_tree_needs_no_wait_until_it_is_old():
@@ -197,7 +197,7 @@ def test_a_new_tree_needs_no_wait_until_it_is_old():
         await trio.sleep(NEW_DIRECTORY_MS / 1000 + 1)
         assert await site.waits(laptop.mkdir((*tree, b"later"), 0o755))
 
-    run(Phase.BACKGROUND, scene)
+    run(ConnectionPhase.BACKGROUND, scene)
 
 
 def test_a_weak_mount_waits_in_its_own_directory_only_once_another_client_changes_it():
@@ -212,7 +212,7 @@ def test_a_weak_mount_waits_in_its_own_directory_only_once_another_client_change
         await trio.sleep(INTERVAL_S)
         assert await site.waits(laptop.mkdir((*own, b"lock"), 0o755))
 
-    run(Phase.WEAK, scene)
+    run(ConnectionPhase.WEAK, scene)
 
 
 def test_a_held_creation_returns_in_a_directory_that_is_not_shared():
@@ -220,13 +220,13 @@ def test_a_held_creation_returns_in_a_directory_that_is_not_shared():
         await site.laptop.mkdir((*SMALL, b"lock"), 0o755)
         assert await site.office.entries(SMALL) == []
 
-    run(Phase.BACKGROUND, scene)
+    run(ConnectionPhase.BACKGROUND, scene)
 
 
 @pytest.mark.parametrize("way", TAKING)
 def test_a_lock_in_a_full_volume_is_refused(way):
     async def scene(stage):
-        await (site := Site()).start(stage, Phase.BACKGROUND, jobs_are_full=True)
+        await (site := Site()).start(stage, ConnectionPhase.BACKGROUND, jobs_are_full=True)
         with pytest.raises(TideError) as caught:
             await TAKING[way](site.laptop, OURS)
         assert caught.value.code is Code.OVER_QUOTA
@@ -246,7 +246,7 @@ def test_a_lock_behind_a_removal_that_waits_for_another_volume_is_refused():
             await site.laptop.mkdir(THEIRS, 0o755)
         assert caught.value.code is Code.OVER_QUOTA
 
-    run(Phase.BACKGROUND, scene)
+    run(ConnectionPhase.BACKGROUND, scene)
 
 
 async def upload_in_repository(site):
@@ -279,7 +279,7 @@ def test_a_lock_behind_a_large_upload_waits_for_it(meanwhile):
             assert await succeeds(site.laptop.mkdir(LOCK, 0o755)) == (meanwhile != "taken")
             assert (b"lock" in await names(site.office)) == (meanwhile != "offline")
 
-    run(Phase.WEAK, scene)
+    run(ConnectionPhase.WEAK, scene)
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ import trio
 from tidefs.client.fuse import invalidation, notifications
 from tidefs.client.fuse.file_sizes import FileSizes
 from tidefs.client.fuse.invalidation import KernelCoherence
-from tidefs.client.fuse.late_replies import Replies
+from tidefs.client.fuse.late_replies import KernelReplies
 from tidefs.client.fuse.protocol.notify import invalidate_pages
 from tidefs.tests.depth import deep
 from tidefs.tests.sim.harness import linux_connection
@@ -195,7 +195,7 @@ MUTATIONS = {
         ("sizes", Sight.STACKS, "after (stat|open), the last page"),
     ),
     "a reply counts as processed": (
-        patching(Replies, "wait_processed", nothing_soon),
+        patching(KernelReplies, "wait_processed", nothing_soon),
         ("names", Sight.STACKS, "a name is stale"),
     ),
 }

@@ -5,7 +5,7 @@ import os
 import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import AGEING_MS, Order
-from tidefs.client.coda.disconnected.phases import Phase
+from tidefs.client.coda.disconnected.phases import ConnectionPhase
 from tidefs.client.coda.disconnected.revalidation import INTERVAL_S
 from tidefs.client.vfs.interface import LockRange
 from tidefs.fs.errors import Code, TideError
@@ -90,13 +90,13 @@ class Site:
         self.parts.order(Order.DISCONNECT)
         await put(self.laptop, "small/large", LARGE)
         self.parts.order(Order.NONE)
-        await self.reaches(Phase.BACKGROUND)
+        await self.reaches(ConnectionPhase.BACKGROUND)
 
     async def make_space(self):
         await administer(
             self.stage, SetVolume(self.small.root, Settings(bytes_max=10 * len(LARGE)))
         )
-        await self.reaches(Phase.CONNECTED)
+        await self.reaches(ConnectionPhase.CONNECTED)
         assert await get(self.office, "small/large") == LARGE
         assert self.parts.local.conflicts.is_empty
 
@@ -143,7 +143,7 @@ def test_a_mount_connects_beside_a_logger_and_a_database(round_trip_s):
             nursery.start_soon(transact)
             await trio.sleep(2)
             site.parts.order(Order.NONE)
-            await site.reaches(Phase.CONNECTED, 15)
+            await site.reaches(ConnectionPhase.CONNECTED, 15)
             is_over = True
         assert await get(site.office, "d/log") == b"0" + b"x" * lines
         assert await listed(site.office, "d") == {"n", "lock", "log"}
@@ -162,7 +162,7 @@ def test_writes_under_a_lock_that_is_lost_while_draining_are_preserved():
         site.parts.order(Order.NONE)
         await site.stage.seen("laptop>", "SetLock")
         await ours.write(0, b"later")
-        await site.reaches(Phase.CONNECTED)
+        await site.reaches(ConnectionPhase.CONNECTED)
         assert await get(site.office, "d/n") == b"later"
 
     run(scene)
@@ -208,7 +208,7 @@ def test_staleness_is_bounded_after_an_outage(write, is_busy):
         assert await get(site.laptop, "d/n") == b"22"
         await write(site.laptop, "d/n", b"333")
         site.parts.order(Order.NONE)
-        await site.reaches(Phase.CONNECTED)
+        await site.reaches(ConnectionPhase.CONNECTED)
         assert await listed(site.office, "d") == {"n", "lock", "log.1", *own}
         assert await get(site.office, "d/n") == b"333"
 
@@ -231,7 +231,7 @@ def test_a_remote_removal_does_not_take_unsent_data(stays_open):
             await file.close()
         assert await get(site.laptop, "d/n") == b"mine"
         site.parts.order(Order.NONE)
-        await site.reaches(Phase.CONNECTED)
+        await site.reaches(ConnectionPhase.CONNECTED)
         assert await get(site.office, "d/n") == b"mine"
 
     run(scene)

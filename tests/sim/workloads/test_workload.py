@@ -12,8 +12,8 @@ from tidefs.client.vfs.interface import (
     FileSystem,
     Known,
     NewAttributes,
-    Opened,
     OpenedDirectory,
+    OpenedFile,
 )
 from tidefs.fs import linux
 from tidefs.fs.attributes import Attributes, Kind
@@ -152,12 +152,12 @@ class LocalFileSystem:
 
     @translated
     def open(self, inode, flags):
-        return Opened(os.open(self._path(inode), flags), False, False)
+        return OpenedFile(os.open(self._path(inode), flags), False, False)
 
     @translated
     def create(self, parent, name, mode, flags, caller: Caller):
         handle = os.open(name, flags, mode, dir_fd=self._held[parent])
-        return self._known(parent, name), Opened(handle, False, False)
+        return self._known(parent, name), OpenedFile(handle, False, False)
 
     @translated
     def read(self, handle, offset, length):

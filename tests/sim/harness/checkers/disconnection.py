@@ -7,7 +7,7 @@ from contextlib import suppress
 import trio
 from tidefs.client.client import Disconnection
 from tidefs.client.coda.disconnected.conflicts import Conflict
-from tidefs.client.coda.disconnected.phases import Phase, State
+from tidefs.client.coda.disconnected.phases import ConnectionPhase, State
 from tidefs.client.vfs.interface import FileSystem
 from tidefs.fs.errors import Code, TideError
 
@@ -34,7 +34,7 @@ def note_states(cluster: Cluster, host: str, disconnection: Disconnection) -> No
     connectivity = disconnection.servers.connectivity
     enter = connectivity.enter
 
-    def noted(phase: Phase, now_ns: int) -> None:
+    def noted(phase: ConnectionPhase, now_ns: int) -> None:
         if phase.state is not connectivity.state:
             cluster.states.append((trio.current_time(), host, phase.state))
         enter(phase, now_ns)
