@@ -70,9 +70,18 @@ def fill(cluster: LiveCluster, chunks: int) -> list[str]:
 
     in_session(Target(str(cluster.directory)), create)
     cluster.down()
+    os.sync()  # only clean pages can be evicted
     for directory in data.values():
         (directory / INDEX).unlink()
+        evict_files(directory)
     return names
+
+
+def evict_files(directory: Path) -> None:
+    """Otherwise only a small cluster would find its headers in the page cache."""
+    for path in filter(Path.is_file, directory.rglob("*")):
+        with path.open("rb") as file:
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 def wait_for_replicas(cluster: LiveCluster, wanted: int) -> None:
