@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import trio
 
-from ..fs.access.guard import Guard
+from ..fs.access.guard import AccessGuard
 from ..fs.access.identity_network import IdentityNetwork
 from ..fs.access.renewer import Renewer
 from ..fs.errors import TideError, first_error
@@ -139,7 +139,7 @@ async def _serve(
             handler: Handler = service.handle
             opened: Callable[[Peer], None] | None = None
             if capabilities is not None:
-                guard = Guard(config.cluster, ports.clock, capabilities.access)
+                guard = AccessGuard(config.cluster, ports.clock, capabilities.access)
                 handler = guard.wrap_handler(capabilities.wrap_handler(service.handle))
                 opened = guard.wrap_on_open()
                 tasks.start_soon(guard.run)

@@ -30,7 +30,7 @@ _BLOCK_BYTES = 16 << 10
 Detail: TypeAlias = bool | int | str
 
 
-class Event(NamedTuple):
+class RecordedEvent(NamedTuple):
     """One event. ``at_ns``: the monotonic clock, which the processes of a machine share."""
 
     at_ns: int
@@ -75,15 +75,15 @@ def name_as_text(name: bytes) -> str:
     return repr(name)[2:-1]
 
 
-def events_in(ring: bytes) -> Iterator[Event]:
+def events_in(ring: bytes) -> Iterator[RecordedEvent]:
     """The events in the contents of a ring, unsorted, without those that are partly overwritten."""
-    decoder = msgspec.json.Decoder(Event)
+    decoder = msgspec.json.Decoder(RecordedEvent)
     for line in ring.partition(b"\0")[0].split(b"\n"):
         with suppress(msgspec.DecodeError):
             yield decoder.decode(line)
 
 
-def events_since(ring: mmap, since_ns: int) -> list[Event]:
+def events_since(ring: mmap, since_ns: int) -> list[RecordedEvent]:
     """The events from a time on, unsorted. Only the blocks that contain them are decoded.
 
     Threads can record slightly out of order, so the search ends only at a whole block of earlier
@@ -96,7 +96,7 @@ def events_since(ring: mmap, since_ns: int) -> list[Event]:
     starts = range(0, len(ring), _BLOCK_BYTES)
     lap_began_ns = max(first_ns(0), 0)
     written = bisect_left(starts, True, key=lambda start: first_ns(start) < lap_began_ns)
-    found: list[Event] = []
+    found: list[RecordedEvent] = []
     for start in reversed([*starts[written:], *starts[:written]]):
         recent = [event for event in _events_of_block(ring, start) if event.at_ns >= since_ns]
         if not recent:
@@ -105,7 +105,7 @@ def events_since(ring: mmap, since_ns: int) -> list[Event]:
     return found
 
 
-def _events_of_block(ring: mmap, start: int) -> Iterator[Event]:
+def _events_of_block(ring: mmap, start: int) -> Iterator[RecordedEvent]:
     """The events that begin in a block."""
     end = start + _BLOCK_BYTES
     return events_in(ring[start : max(end, ring.find(b"\n", end - 1, end + _BLOCK_BYTES))])

@@ -18,7 +18,7 @@ class Check(NamedTuple):
     remedy: str
 
 
-class Group(NamedTuple):
+class CheckGroup(NamedTuple):
     """The checks of one subject."""
 
     title: str
@@ -27,7 +27,7 @@ class Group(NamedTuple):
 
 
 GROUPS = (
-    Group(
+    CheckGroup(
         "Servers and data",
         "",
         (
@@ -249,7 +249,7 @@ GROUPS = (
             ),
         ),
     ),
-    Group(
+    CheckGroup(
         "Disks",
         "These checks apply to chunkservers that have, or had, several disks. Each"
         " finding names the host and the path.",
@@ -283,7 +283,7 @@ GROUPS = (
             ),
         ),
     ),
-    Group(
+    CheckGroup(
         "Backups and recovery",
         "",
         (
@@ -373,7 +373,7 @@ GROUPS = (
             ),
         ),
     ),
-    Group(
+    CheckGroup(
         "Several clusters",
         "`tidefs status` and the dashboard ask the member clusters themselves, with the access of"
         " the user. So only the first three checks appear in the metrics.",
@@ -441,7 +441,7 @@ GROUPS = (
             ),
         ),
     ),
-    Group(
+    CheckGroup(
         "The certificate authority",
         "",
         (
@@ -479,7 +479,7 @@ GROUPS = (
             ),
         ),
     ),
-    Group(
+    CheckGroup(
         "Checks that need no leader",
         "`tidefs status` runs these checks itself. It checks the servers of the local machine"
         " only if its argument SOURCE is a cluster directory, which is called DIR below.",

@@ -10,7 +10,7 @@ from functools import partial
 
 import trio
 
-from ..fs.access.guard import Guard
+from ..fs.access.guard import AccessGuard
 from ..fs.access.identity_files import AuthorityFiles
 from ..fs.discovery.members_file import MembersFile
 from ..fs.errors import Code, TideError
@@ -187,7 +187,7 @@ class _Node:
         self._admission, self._guard = None, None
         if access is not None:
             self._admission = Admission(config, driver, self._transport, access, ports)
-            self._guard = Guard(config.cluster, ports.clock, self._admission.access)
+            self._guard = AccessGuard(config.cluster, ports.clock, self._admission.access)
         self._monitor = Monitor(config, ports, driver, self._view)
         self._router = Router(
             driver,

@@ -18,7 +18,7 @@ from ..fstest.bench import report
 from ..fstest.bench.caches import Caches
 from ..fstest.bench.cases import CASES
 from ..fstest.bench.place import BenchDirectory
-from ..fstest.bench.rounds import Plan, run_rounds
+from ..fstest.bench.rounds import BenchPlan, run_rounds
 from ..fstest.bench.sizes import LONG, QUICK, STANDARD
 from ..fstest.command_line import SEVERAL, selected
 from ..interruption import interruption
@@ -134,7 +134,7 @@ def bench(
 
 def _plan(
     only: Sequence[str], duration: str | None, rounds: int | None, *, quick: bool, long: bool
-) -> Plan:
+) -> BenchPlan:
     if quick and long:
         raise Failure(Exit.USAGE, "give either --quick or --long")
     cases = selected("--only", "case", only, CASES)
@@ -147,10 +147,10 @@ def _plan(
     elif rounds is None and (quick or long):
         rounds = 1 if quick else LONG_ROUNDS
     sizes = QUICK if quick else LONG if long else STANDARD
-    return Plan(cases, sizes, duration_s, rounds)
+    return BenchPlan(cases, sizes, duration_s, rounds)
 
 
-def _fitted(plan: Plan, places: Sequence[BenchDirectory]) -> Plan:
+def _fitted(plan: BenchPlan, places: Sequence[BenchDirectory]) -> BenchPlan:
     """Check the places, and shrink the stream to the free space of the fullest."""
     stream_mib = min(place.check(plan.sizes) for place in places)
     if stream_mib >= plan.sizes.stream_mib or "stream" not in plan.cases:

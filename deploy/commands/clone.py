@@ -20,7 +20,7 @@ from ...fs.snapshot_inodes import NAME
 from ..admin import volumes
 from ..admin.clones import relay
 from ..admin.clones.cloning import Cloning, Reports, acting_user
-from ..admin.clones.rules import Order
+from ..admin.clones.rules import CloneOrder
 from ..admin.leader.batching import RequestSender, call_each
 from ..admin.leader.session import open_session
 from ..admin.mounts.call import check_connected, stats_of
@@ -63,7 +63,7 @@ def clone(source: str, target: str, volume: str | None) -> None:
     subject = _live_directory(Path(path))
     check_connected(subject.path)
     target = str(Path(target)) if volume is None else plain_path("TARGET", target)
-    order = Order(path, snapshot, target)
+    order = CloneOrder(path, snapshot, target)
     if Path(target).name in ("", ".."):
         raise order.exists()
     parent = _parent(order, subject) if volume is None else None
@@ -112,7 +112,7 @@ def _live_directory(path: Path) -> SnapshotDirectory:
         raise Failure(Exit.FAILURE, f"{path} is a snapshot: name it as {meant}") from None
 
 
-def _parent(order: Order, source: SnapshotDirectory) -> SnapshotDirectory:
+def _parent(order: CloneOrder, source: SnapshotDirectory) -> SnapshotDirectory:
     """The directory that receives the clone."""
     parent = mounted.directory_at(Path(order.target).parent)
     check_connected(parent.path)
@@ -133,7 +133,7 @@ def _parent(order: Order, source: SnapshotDirectory) -> SnapshotDirectory:
     return parent
 
 
-def _send_changes(order: Order, source: SnapshotDirectory, parent: SnapshotDirectory) -> None:
+def _send_changes(order: CloneOrder, source: SnapshotDirectory, parent: SnapshotDirectory) -> None:
     """The servers must have all that the mounts show of the source and of the target's parent."""
     needed = [parent, source] if order.snapshot is None else [parent]
     own: dict[str, SnapshotDirectory] = {}
@@ -164,7 +164,7 @@ async def _await_reintegration(path: Path, mount: Mount) -> None:
 
 
 async def _clone(
-    order: Order,
+    order: CloneOrder,
     source: SnapshotDirectory,
     parent: SnapshotDirectory | None,
     volume: str | None,
@@ -200,7 +200,7 @@ async def _session(directory: SnapshotDirectory) -> AsyncIterator[tuple[SessionC
         yield session.meta, user
 
 
-async def _directory_in(leader: RequestSender, volume: str, order: Order) -> int:
+async def _directory_in(leader: RequestSender, volume: str, order: CloneOrder) -> int:
     root, path = (await volumes.named(leader, volume)).root, Path(order.target).parent
     try:
         return await directory_below(leader, root, path, as_user=True)

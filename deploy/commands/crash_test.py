@@ -16,7 +16,7 @@ from ..fstest.stress.crash_states.checking import FAILURES_MAX
 from ..fstest.stress.crash_states.model.crashes import STATES_MAX
 from ..fstest.stress.crash_states.run import run as run_test
 from ..fstest.stress.crash_states.user_commands import OUTPUT_VARIABLE
-from ..fstest.stress.model import Plan, Verdict
+from ..fstest.stress.model import StressPlan, Verdict
 from ..fstest.stress.workloads.catalogue import RUN
 from .mode_choice import ModeChoice
 from .stress_options import (
@@ -90,7 +90,7 @@ def crash_test(
 ) -> None:
     """Run the test, and exit. Arguments are validated before anything is created."""
     check_texts(source, [run], [check, prepare])
-    plan = Plan(
+    plan = StressPlan(
         source=source or "",
         paths=[],
         mode=mode or DEFAULT_MODE,

@@ -22,7 +22,7 @@ from ..admin.leader.sources import HELP
 from ..exits import Exit, Failure
 from ..kubernetes.csi import roster
 from ..kubernetes.csi.init_process import supervise
-from ..kubernetes.csi.settings import DRIVER_NAME, Role, Settings
+from ..kubernetes.csi.settings import DRIVER_NAME, DriverSettings, Role
 from ..local_cluster.cluster_directory import os_failures
 
 NODE_ID_MAX_BYTES = 256
@@ -123,7 +123,7 @@ def csi(
     log_level: str,
 ) -> None:
     """Check the options, and run the role until it is stopped."""
-    settings = Settings(
+    settings = DriverSettings(
         Role(role),
         source,
         driver_name,
@@ -148,7 +148,7 @@ def csi(
     _driver().run_driver(settings, socket_path)
 
 
-def _run_mount_service(settings: Settings) -> int:
+def _run_mount_service(settings: DriverSettings) -> int:
     assert settings.mount_service is not None
     probes.refuse_mounts(probes.fuse_prerequisites())
     runtime_directory()  # fail now rather than at each mount
@@ -174,7 +174,7 @@ def _is_installed(module: str) -> bool:
         return False
 
 
-def _check_role(settings: Settings) -> None:
+def _check_role(settings: DriverSettings) -> None:
     role, context = settings.role, click.get_current_context()
     for option, roles in _ROLES_OF_OPTION.items():
         if (
@@ -194,7 +194,7 @@ def _check_role(settings: Settings) -> None:
         raise Failure(Exit.USAGE, f"the role {role} needs a SOURCE: give {HELP}")
 
 
-def _check_values(settings: Settings) -> None:
+def _check_values(settings: DriverSettings) -> None:
     if not _DRIVER_NAME.fullmatch(settings.driver):
         raise Failure(
             Exit.USAGE,

@@ -21,7 +21,7 @@ from .common import json_option, print_json, print_lines
 SUMMARY = "user.tidefs.du"
 
 
-class Usage(NamedTuple):
+class PathUsage(NamedTuple):
     """The size of one path. The fields are the keys of the JSON output."""
 
     path: str
@@ -59,7 +59,7 @@ def du(paths: tuple[str, ...], depth: int, in_bytes: bool, as_json: bool) -> Non
     with the lowest inode number, which is usually the oldest.
     """
     results = [result for path in paths for result in _measure(path, depth)]
-    found = [result for result in results if isinstance(result, Usage)]
+    found = [result for result in results if isinstance(result, PathUsage)]
     uncovered = [*dict.fromkeys(result for result in results if isinstance(result, NotCovered))]
     if as_json:
         rows = [usage._replace(path=shown(usage.path))._asdict() for usage in found]
@@ -78,7 +78,7 @@ def du(paths: tuple[str, ...], depth: int, in_bytes: bool, as_json: bool) -> Non
         raise failures[-1]
 
 
-def _measure(path: str, depth: int) -> Iterator[Usage | NotCovered | Failure]:
+def _measure(path: str, depth: int) -> Iterator[PathUsage | NotCovered | Failure]:
     """Yield the usage of a path, then of its subdirectories in name order. The referrals
     below the path are named once."""
     top, pending = path, [(path, depth)]
@@ -88,7 +88,7 @@ def _measure(path: str, depth: int) -> Iterator[Usage | NotCovered | Failure]:
             status = os.stat(path)
             mount_of(os.path.realpath(path))
             if not stat.S_ISDIR(status.st_mode):
-                yield Usage(path, status.st_blocks * SECTOR_BYTES, status.st_size, 1, 0, True)
+                yield PathUsage(path, status.st_blocks * SECTOR_BYTES, status.st_size, 1, 0, True)
                 continue
             usage, omits_referrals = _usage_of_directory(path)
             yield usage
@@ -105,11 +105,11 @@ def _measure(path: str, depth: int) -> Iterator[Usage | NotCovered | Failure]:
             yield failure
 
 
-def _usage_of_directory(path: str) -> tuple[Usage, bool]:
+def _usage_of_directory(path: str) -> tuple[PathUsage, bool]:
     values = json.loads(os.getxattr(path, SUMMARY))
     if "error" in values:
         raise Failure(Exit.FAILURE, f"{path}: {values['error']}")
-    return Usage(path, *(values[field] for field in Usage._fields[1:])), bool(
+    return PathUsage(path, *(values[field] for field in PathUsage._fields[1:])), bool(
         values.get("referrals")
     )
 
@@ -119,7 +119,7 @@ def _subdirectories(path: str) -> list[str]:
         return [entry.path for entry in entries if entry.is_dir(follow_symlinks=False)]
 
 
-def _row(usage: Usage, in_bytes: bool) -> list[str]:
+def _row(usage: PathUsage, in_bytes: bool) -> list[str]:
     sizes = (usage.occupied_bytes, usage.apparent_bytes)
     counts = (usage.files, usage.directories)
     return [

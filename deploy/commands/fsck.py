@@ -13,8 +13,8 @@ from ..admin.leader.leader_client import LeaderClient
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..console import count, echo, on_one_line
-from ..fsck.report import Report
-from ..fsck.run import Options, Run
+from ..fsck.report import FsckReport
+from ..fsck.run import FsckOptions, FsckRun
 from .common import json_option, print_json, print_lines, source_argument
 
 if TYPE_CHECKING:
@@ -47,10 +47,10 @@ SHOWN_MAX = 100
 def fsck(context: click.Context, source: str, read: bool, repair: bool, as_json: bool) -> None:
     """Print the report."""
     target = Target(source)
-    report = Report(target.name)
+    report = FsckReport(target.name)
 
     async def check(observer: GroupObserver) -> None:
-        run = Run(observer, report, Options(read, repair), echo)
+        run = FsckRun(observer, report, FsckOptions(read, repair), echo)
         await run.run()
         if run.has_referrals:
             await referral_check.check_referrals(target, LeaderClient(observer), report)
@@ -67,7 +67,7 @@ def fsck(context: click.Context, source: str, read: bool, repair: bool, as_json:
     context.exit(exit_code)
 
 
-def _name_servers(report: Report, target: Target) -> None:
+def _name_servers(report: FsckReport, target: Target) -> None:
     """Replace the server ids in the report by server names."""
     for finding in report.findings + report.skipped:
         finding.thing, finding.reason = (
@@ -76,7 +76,7 @@ def _name_servers(report: Report, target: Target) -> None:
         )
 
 
-def _lines(report: Report) -> list[str]:
+def _lines(report: FsckReport) -> list[str]:
     """Format the report as text."""
     lines = [f"{report.source}: {_verdict(report)}"]
     lines += [f"  {omission.sentence()}" for omission in report.not_covered]
@@ -91,7 +91,7 @@ def _lines(report: Report) -> list[str]:
     return [*lines, f"checked: {records} of metadata, {count(report.chunks, 'chunk')}{read}"]
 
 
-def _verdict(report: Report) -> str:
+def _verdict(report: FsckReport) -> str:
     wrong = sum(not finding.repaired for finding in report.findings)
     repaired = len(report.findings) - wrong
     parts = []

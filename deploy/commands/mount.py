@@ -38,7 +38,7 @@ from ..admin.leader.sources import HELP, Source, check_exists, parse_source
 from ..admin.mounts.attributes import warn_of_omitted_volumes
 from ..admin.mounts.client import connection_of
 from ..admin.mounts.remount import REMOUNT, remount
-from ..admin.mounts.routes import Routes
+from ..admin.mounts.routes import MountRoutes
 from ..admin.mounts.volume import (
     VolumeRoot,
     choose_volume,
@@ -287,7 +287,7 @@ def _volume_at(
             applicant = applicant_with(identity)
             if known is not None and source.directory is None:
                 applicant = applicant._replace(is_enrolled=True)
-            route = Routes(applicant).route(chosen.location.contact, chosen.location.volume)
+            route = MountRoutes(applicant).route(chosen.location.contact, chosen.location.volume)
         if known or chosen.location is None:
             yield source, route, chosen
             return

@@ -17,7 +17,7 @@ from ...fs.access.keyring import Keyring, keyring_directory
 from ..admin.leader.member_clusters import applicant_with
 from ..admin.leader.sources import Source
 from ..admin.leader.target import Target, readdressed
-from ..admin.mounts.routes import Routes
+from ..admin.mounts.routes import MountRoutes
 from ..exits import Failure
 from ..local_cluster.cluster_directory import os_failures, other_owner
 from ..local_cluster.mount_refs import REFS_DIRECTORY, use_cluster
@@ -82,7 +82,7 @@ def request_for(
         identity=identity,
         memory=memory,
         access=access,
-        resolver=Routes(applicant_with(identity)),
+        resolver=MountRoutes(applicant_with(identity)),
     )
 
 

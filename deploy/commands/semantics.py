@@ -32,12 +32,12 @@ from ..fstest.semantics.lesson import (
     TOPICS,
     mode_of,
 )
-from ..fstest.semantics.model import Litmus, Result
+from ..fstest.semantics.model import Litmus, LitmusResult
 from ..fstest.semantics.orders import ORDERS_MAX, permuted
 from ..fstest.semantics.page import Heading, page
 from ..fstest.semantics.paths import PATH
 from ..fstest.semantics.phrases import MistakeError
-from ..fstest.semantics.selection import Selection, read_experiment
+from ..fstest.semantics.selection import LitmusSelection, read_experiment
 from ..fstest.semantics.steps import NAMES
 from ..fstest.semantics.tables import overview
 from ..fstest.testbed.together import until_signal
@@ -54,7 +54,7 @@ DETAILS_MAX_LINES = 20
 
 _clock = RealClock()
 
-Screen = Callable[[Sequence[Result]], Iterable[str]]
+Screen = Callable[[Sequence[LitmusResult]], Iterable[str]]
 
 
 def _print(context: click.Context, option: click.Parameter, name: str | None) -> None:
@@ -194,7 +194,7 @@ def semantics(
     if APPEND_AT_CLOSE not in options:
         tests = [test if test.is_own else with_prompt_appends(test) for test in tests]
     wanted = _checked(
-        Selection(
+        LitmusSelection(
             tests,
             [PATH] if paths else _modes(modes, tests, is_temporary),
             rounds or (1 if is_temporary or permute else ROUNDS),
@@ -216,7 +216,7 @@ def semantics(
     is_lesson = is_temporary and not named and wanted.modes == [*SEMANTICS]
     subject = target.name if target else ", ".join(map(str, paths)) or TEMPORARY
 
-    def publish(results: Sequence[Result]) -> None:
+    def publish(results: Sequence[LitmusResult]) -> None:
         is_complete = len(results) == wanted.total
         screen = screens.lesson if is_lesson and is_complete else _screen(wanted, is_temporary)
         text = [] if in_json else [*_text(results, wanted, screen, steps)]
@@ -254,7 +254,7 @@ def semantics(
         raise SystemExit(Exit.FAILURE)
 
 
-def _check_runnable(wanted: Selection, no_fuse: probes.Obstacle | None) -> None:
+def _check_runnable(wanted: LitmusSelection, no_fuse: probes.Obstacle | None) -> None:
     """Refuse named tests that cannot run, and report those that no mode runs."""
     is_futile = bool(wanted.paths) and all(map(wanted.obstacle, wanted.tests))
     for test in wanted.tests:
@@ -342,7 +342,7 @@ def _modes(given: Sequence[str], tests: Sequence[Litmus], is_temporary: bool) ->
     return selected("--modes", "mode", names or needed, dict.fromkeys([*SEMANTICS, *MODES]))
 
 
-def _checked(wanted: Selection) -> Selection:
+def _checked(wanted: LitmusSelection) -> LitmusSelection:
     """Drop the modes to which no selected test applies. Failure if no mode remains."""
     modes = [mode for mode in wanted.modes if wanted.tests_in(mode)]
     if modes:
@@ -355,7 +355,9 @@ def _checked(wanted: Selection) -> Selection:
     )
 
 
-async def _until_interrupted(execution: Execution, publish: Publish, place: str) -> list[Result]:
+async def _until_interrupted(
+    execution: Execution, publish: Publish, place: str
+) -> list[LitmusResult]:
     """``place``: where the test files remain without the clean-up, if anywhere."""
     signals = 0
 
@@ -376,7 +378,7 @@ async def _until_interrupted(execution: Execution, publish: Publish, place: str)
     return results
 
 
-def _screen(wanted: Selection, is_temporary: bool) -> Screen:
+def _screen(wanted: LitmusSelection, is_temporary: bool) -> Screen:
     if wanted.tests[0].permutes:
         return screens.by_order
     if is_temporary or any(test.is_own for test in wanted.tests):
@@ -385,7 +387,7 @@ def _screen(wanted: Selection, is_temporary: bool) -> Screen:
 
 
 def _text(
-    results: Sequence[Result], wanted: Selection, screen: Screen, steps: bool
+    results: Sequence[LitmusResult], wanted: LitmusSelection, screen: Screen, steps: bool
 ) -> Iterator[str]:
     if screen is tables.summary:
         yield from (*overview(results), "")
@@ -397,7 +399,7 @@ def _text(
     yield from screens.notes(wanted.notes)
 
 
-def _json(results: Sequence[Result], wanted: Selection) -> str:
+def _json(results: Sequence[LitmusResult], wanted: LitmusSelection) -> str:
     document: dict[str, object] = {"results": as_json(results), "notes": wanted.notes}
     if wanted.paths:
         fit = fit_of(results)

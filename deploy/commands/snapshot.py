@@ -11,7 +11,7 @@ from ..admin.mounts.call import check_connected, sync
 from ..admin.progress import ProgressLines
 from ..admin.restores import steps
 from ..admin.restores.mount_files import MOUNT
-from ..admin.restores.snapshot_restore import SnapshotRestore, emptied
+from ..admin.restores.snapshot_restore import SnapshotRestorer, emptied
 from ..admin.results import Schedule, Snapshot
 from ..admin.snapshots import mounted
 from ..admin.snapshots.lists import schedule_of, snapshot_of
@@ -215,7 +215,7 @@ def restore(path: Path, name: str) -> None:
     def report(files: int, done_bytes: int) -> None:
         lines.show(f"restored {count(files, 'file')}, {format_size(done_bytes)} ...")
 
-    work = SnapshotRestore(MOUNT, source, path.resolve(), volumes, report)
+    work = SnapshotRestorer(MOUNT, source, path.resolve(), volumes, report)
     found = steps.checked_differences(work)
     if not found:
         click.echo(f"{path} is as it was at {name}")

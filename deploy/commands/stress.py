@@ -15,8 +15,8 @@ from ..admin.leader.sources import HELP
 from ..exits import Exit, Failure
 from ..fstest.command_line import SEVERAL, names_in, show
 from ..fstest.stress import faults, rounds
-from ..fstest.stress.model import COMMAND, Plan, Verdict
-from ..fstest.stress.outcome import Outcome
+from ..fstest.stress.model import COMMAND, StressPlan, Verdict
+from ..fstest.stress.outcome import StressOutcome
 from ..fstest.stress.report.as_json import as_json
 from ..fstest.stress.report.layout import wrapped
 from ..fstest.stress.report.page import page
@@ -214,7 +214,7 @@ def stress(
         raise Failure(Exit.USAGE, "--path tests existing mounts: leave out --disk-cache")
     check_texts(source, commands, [*paths, check, fault_command, repair_command])
     _check_calls(calls, mode)
-    plan = Plan(
+    plan = StressPlan(
         source=source or "",
         paths=[*paths],
         mode="" if paths else mode or DEFAULT_MODE,
@@ -268,7 +268,7 @@ def _run_crash_test(context: click.Context) -> None:
     context.invoke(crash_test, run=given["commands"][0], **{name: given[name] for name in shared})
 
 
-def _check_commands(plan: Plan, kinds: Collection[str]) -> None:
+def _check_commands(plan: StressPlan, kinds: Collection[str]) -> None:
     if plan.check and not plan.commands:
         raise Failure(Exit.USAGE, "--check examines the files of a program: give --run too")
     if bool(plan.fault_command) != bool(plan.repair_command):
@@ -293,8 +293,8 @@ def _check_calls(calls: syntax.Program, mode: str | None) -> None:
 
 
 def _completed(
-    plan: Plan, workloads: Collection[str], kinds: Collection[str]
-) -> tuple[Plan, dict[str, str]]:
+    plan: StressPlan, workloads: Collection[str], kinds: Collection[str]
+) -> tuple[StressPlan, dict[str, str]]:
     """Return the plan with its workloads and faults, and the reason for each omitted one."""
     named = names_in([*workloads, catalogue.REFERENCE] if plan.calls else workloads)
     chosen, omitted = _select(
@@ -347,7 +347,7 @@ def _select(
     return selected, {f"{noun} {name}": reason for name, reason in reasons.items() if reason}
 
 
-def _announce(plan: Plan, omitted: dict[str, str], *, verbose: bool) -> None:
+def _announce(plan: StressPlan, omitted: dict[str, str], *, verbose: bool) -> None:
     announced = [
         f"seed: {plan.seed}",
         f"workloads: {', '.join(plan.workloads)}",
@@ -357,7 +357,7 @@ def _announce(plan: Plan, omitted: dict[str, str], *, verbose: bool) -> None:
     show("\n".join(wrapped(announced if verbose else announced[:1])), err=True)
 
 
-def _finish(outcome: Outcome, report: Path | None, *, in_json: bool, verbose: bool) -> None:
+def _finish(outcome: StressOutcome, report: Path | None, *, in_json: bool, verbose: bool) -> None:
     """Show the results and exit. An interrupted test writes no report."""
     text = lines if verbose else brief
     show(json.dumps(as_json(outcome), indent=2) if in_json else "\n".join(text(outcome)))

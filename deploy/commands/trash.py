@@ -12,8 +12,8 @@ from ...fs.process.quantities import format_size
 from ..admin.leader.paths import shown
 from ..admin.progress import ProgressLines
 from ..admin.restores.mount_files import MOUNT
-from ..admin.restores.trash import Found, listing, purge, resolved, search
-from ..admin.restores.trash_restore import Selection, plan, some
+from ..admin.restores.trash import FoundDeletions, listing, purge, resolved, search
+from ..admin.restores.trash_restore import TrashSelection, plan, some
 from ..admin.results import TrashEntry
 from ..console import count, echo, on_one_line, shell_word, table
 from ..exits import Exit, Failure
@@ -86,7 +86,7 @@ def restore(path: Path, target: Path | None, within_ms: int | None, everything: 
         path = resolved(path)
         target = path if target is None else resolved(target)
         within_s = math.inf if everything else None if within_ms is None else within_ms / 1000
-        work = plan(MOUNT, _search, path, target, Selection(within_s))
+        work = plan(MOUNT, _search, path, target, TrashSelection(within_s))
     with _os_errors("the rest is still in the trash: remove the cause, and repeat the command"):
         work.run(_progress("restored"))
     click.echo(f"restored {count(work.restored, 'name')} at {target}")
@@ -124,7 +124,7 @@ def empty(path: Path) -> None:
         )
 
 
-def _search(path: Path) -> Found:
+def _search(path: Path) -> FoundDeletions:
     """Search the trash, and report the parts that could not be searched."""
     found = search(path, _progress("found"))
     for directory in found.denied:

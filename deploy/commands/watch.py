@@ -14,7 +14,7 @@ from ...fs.attributes import Kind
 from ...fs.errors import Code, TideError
 from ...fs.messages.feed import Event, EventKind
 from ..admin.leader.paths import shown
-from ..admin.mounts.watching import Wanted, Watch, watch_mounted, watch_source
+from ..admin.mounts.watching import EstablishedWatch, Wanted, watch_mounted, watch_source
 from ..admin.tasks import background
 from ..api.connect.urls import is_url
 from ..console import echo, on_one_line
@@ -61,7 +61,7 @@ def watch(
         places = parse_url(places[0], cluster)
     wanted = Wanted(places[-1], recursive, since)
 
-    async def follow(established: Watch) -> None:
+    async def follow(established: EstablishedWatch) -> None:
         await _follow(established, wanted.path, as_json=as_json)
 
     try:
@@ -93,7 +93,7 @@ def _failure(error: TideError, path: str) -> TideError | Failure:
     return error
 
 
-async def _follow(established: Watch, path: str, *, as_json: bool) -> None:
+async def _follow(established: EstablishedWatch, path: str, *, as_json: bool) -> None:
     """Print events until a signal arrives or the output is closed."""
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
         for volume in established.excluded:
@@ -117,7 +117,7 @@ async def _follow(established: Watch, path: str, *, as_json: bool) -> None:
             await _print_events(established, as_json=as_json)
 
 
-async def _print_events(established: Watch, *, as_json: bool) -> None:
+async def _print_events(established: EstablishedWatch, *, as_json: bool) -> None:
     reader, name, is_waiting = established.reader, established.name, False
     while True:
         cursor = reader.cursor

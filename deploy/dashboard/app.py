@@ -16,7 +16,7 @@ from ..fstest.semantics.style import TIMELINE
 from . import clients, overview, semantics, volumes
 from .context import Context
 from .files.routes import routes as file_routes
-from .guard import STATIC, Guard, Secret
+from .guard import STATIC, DashboardSecret, Guard
 from .web import body, get, post, refusal
 
 PAGES: list[Callable[[Context], list[Route]]] = [
@@ -38,7 +38,7 @@ class _Link(msgspec.Struct):
     url: str
 
 
-def application(context: Context, secret: Secret, *, allow_changes: bool) -> ASGIApp:
+def application(context: Context, secret: DashboardSecret, *, allow_changes: bool) -> ASGIApp:
     """The application. It reads its static files once, so an upgrade cannot mix two releases."""
     frame = (_DIRECTORY / "index.html").read_bytes()
     files = {

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 import trio
 
 from ..api.admin.asynchronous import AsyncAdmin
-from ..api.admin.connection import Connection
+from ..api.admin.connection import AdminConnection
 from .feeds import Feeds
 
 
@@ -15,6 +15,6 @@ class Context:
     The tasks of ``nursery`` are cancelled when the dashboard ends."""
 
     admin: AsyncAdmin
-    connection: Connection
+    connection: AdminConnection
     feeds: Feeds
     nursery: trio.Nursery

@@ -46,7 +46,7 @@ OTHER_HOST = "the dashboard answers only as 127.0.0.1 or localhost: forward its 
 OTHER_ORIGIN = "the dashboard refuses requests from the pages of other sites"
 
 
-class Secret:
+class DashboardSecret:
     """The secret of one run, and the tickets that derive from it."""
 
     def __init__(self, randomness: Randomness, clock: Clock) -> None:
@@ -84,7 +84,7 @@ class Guard:
     def __init__(
         self,
         app: ASGIApp,
-        secret: Secret,
+        secret: DashboardSecret,
         frame: bytes,
         *,
         allow_changes: bool,

@@ -17,8 +17,8 @@ from ..fstest.semantics.catalogue import BUILT_IN
 from ..fstest.semantics.comparison import DIFFERS, RULES, SETTING, TITLE
 from ..fstest.semantics.formatting import expected
 from ..fstest.semantics.guarantees import MEANING, STRICT
-from ..fstest.semantics.lesson import COST, SEMANTICS, TOPICS, Topic
-from ..fstest.semantics.model import Result
+from ..fstest.semantics.lesson import COST, SEMANTICS, TOPICS, LessonTopic
+from ..fstest.semantics.model import LitmusResult
 from ..fstest.semantics.svg import LEGEND, drawn
 from ..fstest.semantics.timeline import lay_out
 from .context import Context
@@ -66,9 +66,9 @@ async def _catalogue(request: Request) -> dict[str, Any]:
     return {"tests": tests, "modes": MEANING, "lesson": lesson, "legend": LEGEND}
 
 
-def _topic(topic: Topic) -> dict[str, Any]:
+def _topic(topic: LessonTopic) -> dict[str, Any]:
     """A row of the comparison, with the allowed outcomes, which it shows until it is measured."""
-    results = {mode: Result(TESTS[topic.test], mode, mode, []) for mode in SEMANTICS}
+    results = {mode: LitmusResult(TESTS[topic.test], mode, mode, []) for mode in SEMANTICS}
     sequential = results[STRICT].guarantee.allowed
     allowed = {
         mode: {"text": expected(result), "differs": not result.guarantee.allowed <= sequential}

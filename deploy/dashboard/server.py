@@ -23,7 +23,7 @@ from ..interruption import SIGNALS
 from .app import application
 from .context import Context
 from .feeds import Feeds
-from .guard import Secret
+from .guard import DashboardSecret
 
 HOST = "127.0.0.1"
 LEADER_TIMEOUT_S = 5
@@ -49,7 +49,7 @@ async def run(
     source: str, listener: socket.socket, *, allow_changes: bool, on_ready: Callable[[str], None]
 ) -> None:
     """Serve until SIGINT, SIGTERM or SIGHUP. ``on_ready`` receives the URL with the secret."""
-    secret, address = Secret(RealRandomness(), RealClock()), listener.getsockname()
+    secret, address = DashboardSecret(RealRandomness(), RealClock()), listener.getsockname()
     config = Config()
     config.errorlog = logging.getLogger(__name__)
     config.include_server_header = False

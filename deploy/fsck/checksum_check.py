@@ -17,7 +17,7 @@ REPORTED_WITHIN_S = 10.0
 POLL_S = 0.2
 
 
-class Replica(NamedTuple):
+class CheckedReplica(NamedTuple):
     """A chunk on a server."""
 
     server: int
@@ -30,14 +30,14 @@ class ChecksumCheck:
     def __init__(self, leader: LeaderClient) -> None:
         self._leader = leader
         self._known = -1
-        self.damaged: dict[Replica, set[int]] = {}
+        self.damaged: dict[CheckedReplica, set[int]] = {}
         """The offsets of the damaged blocks, by replica."""
-        self.earlier: dict[Replica, set[int]] = {}
+        self.earlier: dict[CheckedReplica, set[int]] = {}
         """The offsets of blocks that were found damaged since the last report and are now intact,
         by replica."""
         self.inodes: dict[int, int] = {}
         """The inode of each damaged chunk, by handle."""
-        self.unread: dict[Replica, str] = {}
+        self.unread: dict[CheckedReplica, str] = {}
         """Replicas that could not be read, and why."""
         self.failed: dict[int, TideError] = {}
         """The servers that did not finish reading, with the error."""
@@ -54,7 +54,7 @@ class ChecksumCheck:
             part = await self._leader.call(ListDamage(at))
             for server, handle, offset, inode in part.blocks:
                 if inode:  # 0: the file has been deleted
-                    self.earlier.setdefault(Replica(server, handle), set()).add(offset)
+                    self.earlier.setdefault(CheckedReplica(server, handle), set()).add(offset)
                     self.inodes[handle] = inode
             at = part.number if part.blocks else now.number
         self._known = at
@@ -66,7 +66,7 @@ class ChecksumCheck:
         while not is_new:
             news = await self._leader.call(ListDamage(self._known, reported=True))
             is_new = any(
-                offset not in self.damaged.get(Replica(server, handle), ())
+                offset not in self.damaged.get(CheckedReplica(server, handle), ())
                 for server, handle, offset, _ in news.blocks
             )
             if not news.blocks:
@@ -90,7 +90,7 @@ class ChecksumCheck:
                     return
                 after, is_over = found.after, found.is_over
                 self._note(server, found.damaged)
-                self.unread |= {Replica(server, handle): why for handle, why in found.unread}
+                self.unread |= {CheckedReplica(server, handle): why for handle, why in found.unread}
                 done[server] += found.read_bytes
                 stored[server] = found.stored_bytes
                 progress.at(sum(done.values()), sum(stored.values()))
@@ -107,16 +107,16 @@ class ChecksumCheck:
     def forget(self, handle: int) -> None:
         """Discard the damage of a chunk that belongs to no file."""
         for server in self.complete | self.failed.keys():
-            self.damaged.pop(Replica(server, handle), None)
+            self.damaged.pop(CheckedReplica(server, handle), None)
 
     def is_lost(self, found: ChunkReplicas) -> bool:
         """Whether the same block is damaged in all replicas of a chunk."""
         if found.good or found.away or not found.useless:
             return False
-        replicas = [Replica(server, found.handle) for server in found.useless]
+        replicas = [CheckedReplica(server, found.handle) for server in found.useless]
         return bool(set.intersection(*(self.damaged.get(replica, set()) for replica in replicas)))
 
-    async def is_good(self, replica: Replica) -> bool:
+    async def is_good(self, replica: CheckedReplica) -> bool:
         """Read a replica again, and return whether it is intact."""
         request = ReadCopies(replica.server, 0, (replica.handle,))
         found = await self._leader.call(request, timeout_ms=READ_TIMEOUT_MS)
@@ -124,18 +124,18 @@ class ChecksumCheck:
 
     def _note(self, server: int, blocks: Iterable[tuple[int, int, int]]) -> None:
         for handle, _, offset in blocks:
-            self.damaged.setdefault(Replica(server, handle), set()).add(offset)
+            self.damaged.setdefault(CheckedReplica(server, handle), set()).add(offset)
 
     async def _learn_from_leader(self) -> None:
         """Wait until the leader knows all damage that this check found. The wait is bounded,
         because a new leader never receives the reports."""
-        reported: set[Replica] = set()
+        reported: set[CheckedReplica] = set()
         with trio.move_on_after(REPORTED_WITHIN_S):
             while True:
                 news = await self._leader.call(ListDamage(self._known))
                 self._known = news.number
                 for server, handle, offset, inode in news.blocks:
-                    reported.add(Replica(server, handle))
+                    reported.add(CheckedReplica(server, handle))
                     self.inodes[handle] = inode
                     self._note(server, [(handle, 0, offset)])
                 if not news.blocks:

@@ -8,11 +8,11 @@ from ..admin.leader.leader_client import LeaderClient
 from ..console import count
 from .progress import PhaseProgress
 from .replica_check import REMEMBERED_MAX
-from .report import Report, Skipped
+from .report import FsckReport, Skipped
 
 
 async def find_divergences(
-    leader: LeaderClient, report: Report, echo: Callable[[str], None]
+    leader: LeaderClient, report: FsckReport, echo: Callable[[str], None]
 ) -> list[Divergence]:
     """Return the chunks whose replicas differ. The report gets what could not be compared."""
     progress = PhaseProgress(

@@ -6,9 +6,9 @@ from typing import NamedTuple
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.check import ChunkReplicas, Divergence, StateFinding
 from ..console import count
-from .checksum_check import Replica
+from .checksum_check import CheckedReplica
 from .replica_check import is_under_replicated
-from .report import BYTES, COPIES, STATE, Finding
+from .report import BYTES, COPIES, STATE, FsckFinding
 
 WAIT = "The cluster replaces it; `--repair` waits until that is done"
 UNAVAILABLE = (
@@ -20,7 +20,7 @@ SNAPSHOTS_SHOWN = 5
 _RELEASE = "`tidefs trash empty PATH`, `tidefs snapshot remove PATH NAME`, `tidefs backup create`"
 
 
-class File(NamedTuple):
+class FilePaths(NamedTuple):
     """The paths of a file in the live tree and in snapshots."""
 
     inode: int
@@ -28,7 +28,7 @@ class File(NamedTuple):
     in_snapshots: Sequence[str]
 
 
-def _snapshots(files: Sequence[File]) -> str:
+def _snapshots(files: Sequence[FilePaths]) -> str:
     """A sentence about the snapshots that contain the files, with a leading separator."""
     listed: list[str] = []
     for file in files:
@@ -43,7 +43,7 @@ def _snapshots(files: Sequence[File]) -> str:
     )
 
 
-def _remedy_for_loss(files: Sequence[File]) -> str:
+def _remedy_for_loss(files: Sequence[FilePaths]) -> str:
     sentences = []
     if named := [file for file in files if file.paths]:
         which = "the file" if len(named) == 1 else "each file"
@@ -60,7 +60,7 @@ def _remedy_for_loss(files: Sequence[File]) -> str:
     return f"{'. '.join(sentences)} ({_RELEASE}){_snapshots(files)}"
 
 
-def _the(files: Sequence[File]) -> str:
+def _the(files: Sequence[FilePaths]) -> str:
     return "the file" if len(files) == 1 else "the files"
 
 
@@ -69,28 +69,28 @@ def chunkserver(server: int) -> str:
     return f"chunkserver {server_name(ServerId(server))}"
 
 
-def chunk(handle: int, files: Sequence[File]) -> str:
+def chunk(handle: int, files: Sequence[FilePaths]) -> str:
     """The name of a chunk, with the paths of the files that have or share it."""
     paths = ", ".join(sorted(" = ".join(file.paths) for file in files if file.paths))
     name = f"chunk {handle:016x}"
     return f"{name} of {paths}" if paths else name
 
 
-def of_state(finding: StateFinding) -> Finding:
+def of_state(finding: StateFinding) -> FsckFinding:
     """Build the finding for an error in the metadata."""
-    return Finding(STATE, finding.thing, finding.reason, finding.remedy)
+    return FsckFinding(STATE, finding.thing, finding.reason, finding.remedy)
 
 
-def of_follower(name: str, finding: StateFinding) -> Finding:
+def of_follower(name: str, finding: StateFinding) -> FsckFinding:
     """Build the finding for an error in the state of one follower only."""
     remedy = (
         "The other members do not have this error: `tidefs cluster status --verify` compares them,"
         " and `tidefs cluster replace` replaces this member"
     )
-    return Finding(STATE, f"{finding.thing} on {name}", finding.reason, remedy)
+    return FsckFinding(STATE, f"{finding.thing} on {name}", finding.reason, remedy)
 
 
-def of_replicas(replicas: ChunkReplicas, files: Sequence[File]) -> Finding:
+def of_replicas(replicas: ChunkReplicas, files: Sequence[FilePaths]) -> FsckFinding:
     """Build the finding for a chunk with missing, useless or excess replicas."""
     name = chunk(replicas.handle, files)
     servers = ", ".join(map(chunkserver, replicas.useless))
@@ -121,10 +121,10 @@ def of_replicas(replicas: ChunkReplicas, files: Sequence[File]) -> Finding:
     else:
         reason = f"it has {replicas.good} replicas instead of {replicas.wanted}"
         remedy = "The cluster deletes the excess replicas; `--repair` waits until that is done"
-    return Finding(COPIES, name, reason, remedy)
+    return FsckFinding(COPIES, name, reason, remedy)
 
 
-def of_divergence(divergence: Divergence, files: Sequence[File]) -> Finding:
+def of_divergence(divergence: Divergence, files: Sequence[FilePaths]) -> FsckFinding:
     """Build the finding for a chunk whose replicas match their checksums, but not each other."""
     groups = (" and ".join(map(chunkserver, servers)) for servers in divergence.alike)
     reason = f"its data on {' differs from that on '.join(groups)}"
@@ -133,10 +133,10 @@ def of_divergence(divergence: Divergence, files: Sequence[File]) -> Finding:
         " `generation` from each of its disks, and start it. Otherwise restore"
         f" {_the(files)} from a backup{_snapshots(files)}"
     )
-    return Finding(COPIES, chunk(divergence.handle, files), reason, remedy)
+    return FsckFinding(COPIES, chunk(divergence.handle, files), reason, remedy)
 
 
-def of_rewritten(file: File) -> Finding:
+def of_rewritten(file: FilePaths) -> FsckFinding:
     """Build the finding for a file with a chunk that is newer than the recovered metadata."""
     reason = (
         "a chunk is newer than the recovered metadata, so the file may have new data with its old"
@@ -146,14 +146,16 @@ def of_rewritten(file: File) -> Finding:
         "Check its content, or restore it from a backup; `tidefs backup accept` ends this report"
     )
     thing = " = ".join(file.paths) or f"deleted inode {file.inode}"
-    return Finding(COPIES, thing, reason, remedy + _snapshots([file]))
+    return FsckFinding(COPIES, thing, reason, remedy + _snapshots([file]))
 
 
 def _has(servers: Sequence[int]) -> str:
     return "has" if len(servers) == 1 else "have"
 
 
-def of_bytes(replica: Replica, blocks: int, files: Sequence[File], *, is_lost: bool) -> Finding:
+def of_bytes(
+    replica: CheckedReplica, blocks: int, files: Sequence[FilePaths], *, is_lost: bool
+) -> FsckFinding:
     """Build the finding for the damaged blocks of one replica. ``is_lost``: one of the blocks is
     damaged in all replicas."""
     verb = "does not match its checksum" if blocks == 1 else "do not match their checksums"
@@ -161,4 +163,4 @@ def of_bytes(replica: Replica, blocks: int, files: Sequence[File], *, is_lost: b
     if is_lost:
         reason += ", and all replicas have the same damaged block: its data is lost"
     remedy = _remedy_for_loss(files) if is_lost else WAIT + _snapshots(files)
-    return Finding(BYTES, chunk(replica.handle, files), reason, remedy, count=blocks)
+    return FsckFinding(BYTES, chunk(replica.handle, files), reason, remedy, count=blocks)

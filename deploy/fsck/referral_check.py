@@ -6,10 +6,10 @@ from ..admin.leader.batching import RequestSender
 from ..admin.leader.target import Target
 from ..admin.reports.member_health import alerts_of, examine
 from ..admin.snapshots.requests import some
-from .report import REFERRALS, Finding, Report, Skipped
+from .report import REFERRALS, FsckFinding, FsckReport, Skipped
 
 
-async def check_referrals(home: Target, leader: RequestSender, report: Report) -> None:
+async def check_referrals(home: Target, leader: RequestSender, report: FsckReport) -> None:
     """Add the results to the report."""
     found = await referrals_in(leader, (await leader.call(ListVolumes())).volumes)
     report.not_covered = not_covered(found, "fsck {cluster}")
@@ -20,7 +20,7 @@ async def check_referrals(home: Target, leader: RequestSender, report: Report) -
         for alert in alerts_of(home, cluster):
             if alert.name in ("REFERRAL_DANGLING", "MEMBER_CLUSTER_WRONG"):
                 remedy = alert.remedy[0].upper() + alert.remedy[1:]
-                report.findings.append(Finding(REFERRALS, "referrals", alert.cause, remedy))
+                report.findings.append(FsckFinding(REFERRALS, "referrals", alert.cause, remedy))
             elif unchecked:
                 paths = some([referral.path or referral.volume for referral in unchecked])
                 report.skipped.append(Skipped(f"the referrals {paths}", alert.sentence()))

@@ -11,7 +11,7 @@ BYTES = "bytes"
 REFERRALS = "referrals"
 
 
-class Finding(msgspec.Struct):
+class FsckFinding(msgspec.Struct):
     """One error. ``part``: state, copies, bytes or referrals. ``count``: for part bytes, the number
     of damaged blocks. ``repaired``: the error has been repaired."""
 
@@ -51,13 +51,13 @@ class UnavailableFile(msgspec.Struct):
         return " = ".join(self.paths) or f"deleted inode {self.inode}"
 
 
-class Report(msgspec.Struct):
+class FsckReport(msgspec.Struct):
     """The result of a check. ``healthy``: the check is complete and no errors remain. ``records``
     (of metadata), ``chunks`` and, with ``--read``, ``read_bytes`` count what was checked."""
 
     source: str
     healthy: bool = False
-    findings: list[Finding] = []
+    findings: list[FsckFinding] = []
     skipped: list[Skipped] = []
     records: int = 0
     chunks: int = 0

@@ -14,11 +14,11 @@ from ..admin.leader.leader_client import LeaderClient
 from ..admin.leader.paths import paths_of
 from ..console import count
 from . import messages
-from .checksum_check import ChecksumCheck, Replica, why_not_read
+from .checksum_check import CheckedReplica, ChecksumCheck, why_not_read
 from .chunk_files import files_of, snapshot_paths
 from .comparison import find_divergences
 from .replica_check import RECHECK_S, ReplicaCheck
-from .report import Finding, Report, Skipped, UnavailableFile
+from .report import FsckFinding, FsckReport, Skipped, UnavailableFile
 from .state import StateCheck
 
 STUCK_S = 90.0
@@ -27,7 +27,7 @@ REPAIRS_MAX = 3
 """The maximum number of attempts to repair damage that persists."""
 
 
-class Options(NamedTuple):
+class FsckOptions(NamedTuple):
     """``read``: verify every replica in full. ``repair``: repair errors, and wait for
     completion."""
 
@@ -35,11 +35,15 @@ class Options(NamedTuple):
     repair: bool
 
 
-class Run:
+class FsckRun:
     """One check of a cluster, whose phases run in sequence."""
 
     def __init__(
-        self, observer: GroupObserver, report: Report, options: Options, echo: Callable[[str], None]
+        self,
+        observer: GroupObserver,
+        report: FsckReport,
+        options: FsckOptions,
+        echo: Callable[[str], None],
     ) -> None:
         self._leader = leader = LeaderClient(observer)
         self._state = StateCheck(observer, echo)
@@ -52,7 +56,7 @@ class Run:
         self._wrong: dict[int, ChunkReplicas] = {}
         """The chunks whose replicas were wrong before any repair."""
         self._diverged: list[Divergence] = []
-        self._damaged: list[Replica] = []
+        self._damaged: list[CheckedReplica] = []
         self._lost: set[int] = set()
         """Chunks with a block that is damaged in all replicas."""
 
@@ -199,7 +203,7 @@ class Run:
                 return False
             await trio.sleep(RECHECK_S)
 
-    async def _is_good(self, replica: Replica) -> bool:
+    async def _is_good(self, replica: CheckedReplica) -> bool:
         """Whether a replica is intact. False also if its server fails; that server is not queried
         again."""
         failed = self._checksums.failed
@@ -245,10 +249,10 @@ class Run:
             self._leader, rewritten.union(*(files.get(handle, ()) for handle in harmed))
         )
 
-        def file(inode: int) -> messages.File:
-            return messages.File(inode, paths.get(inode, ()), in_snapshots.get(inode, ()))
+        def file(inode: int) -> messages.FilePaths:
+            return messages.FilePaths(inode, paths.get(inode, ()), in_snapshots.get(inode, ()))
 
-        def names(handle: int) -> list[messages.File]:
+        def names(handle: int) -> list[messages.FilePaths]:
             return [*map(file, files.get(handle, ()))]
 
         for inode in sorted(rewritten):
@@ -274,6 +278,6 @@ class Run:
         if self._options.read:
             await reading.end()
 
-    def _add(self, finding: Finding, is_repaired: bool) -> None:
+    def _add(self, finding: FsckFinding, is_repaired: bool) -> None:
         finding.repaired = is_repaired
         self._report.findings.append(finding)

@@ -32,7 +32,7 @@ ROUNDS_MAX = 12
 RUN_END = 1 << 63
 
 
-class Checked(NamedTuple):
+class CheckedMember(NamedTuple):
     """The result for one member. ``run`` identifies it."""
 
     run: int
@@ -56,7 +56,7 @@ class StateCheck:
             found, key=lambda member: member.status is None or member.status.role != LEADER
         )
 
-    async def check(self, member: MemberView) -> Checked:
+    async def check(self, member: MemberView) -> CheckedMember:
         """Make a member check its state, and return the findings. TideError if it does not
         answer."""
         run = SystemRandom().randrange(1, RUN_END)
@@ -81,9 +81,9 @@ class StateCheck:
             findings += reply.findings
             progress.at(reply.rows, reply.total)
             if reply.is_over:
-                return Checked(run, findings, reply.rows, reply.is_complete)
+                return CheckedMember(run, findings, reply.rows, reply.is_complete)
 
-    async def check_leader(self, *, repair: bool) -> tuple[Checked, Checked]:
+    async def check_leader(self, *, repair: bool) -> tuple[CheckedMember, CheckedMember]:
         """Check the leader's state, and return the findings before and after any repair. Restarts
         if the leader changes."""
         began = trio.current_time()
@@ -96,7 +96,7 @@ class StateCheck:
                     raise
             await trio.sleep(VIEW_INTERVAL_MS / 1000)
 
-    async def _repair(self, leader: MemberView) -> tuple[Checked, Checked]:
+    async def _repair(self, leader: MemberView) -> tuple[CheckedMember, CheckedMember]:
         """Alternate checks and repairs until nothing repairable remains. Returns the first and last
         check."""
         first = last = await self.check(leader)

@@ -46,7 +46,7 @@ def pod_of(address: str) -> str:
     return ip_host(address).partition(".")[0]
 
 
-class Record(NamedTuple):
+class SecretRecord(NamedTuple):
     """The content of the Secret, and the Secret as it was read."""
 
     cluster: str
@@ -62,7 +62,7 @@ class ClusterSecret:
         self.name = name
         self._secrets = secrets
 
-    def read(self) -> Record | None:
+    def read(self) -> SecretRecord | None:
         """Return the record; None if there is no Secret. Failure(FOREIGN) if it is damaged."""
         secret = self._secrets.read(self.name)
         if secret is None:
@@ -71,7 +71,7 @@ class ClusterSecret:
             authority = Authority(secret.data[AUTHORITY], secret.data[AUTHORITY_KEY])
             founders = msgspec.json.decode(secret.data[FOUNDERS], type=list[Founder])
             if secret.data[CLUSTER] and is_key_of(*authority):
-                return Record(secret.data[CLUSTER].decode(), authority, founders, secret)
+                return SecretRecord(secret.data[CLUSTER].decode(), authority, founders, secret)
         except (KeyError, ValueError, msgspec.DecodeError):
             pass
         raise Failure(
@@ -80,7 +80,7 @@ class ClusterSecret:
             " it from a copy, or install under another release name",
         )
 
-    def existing(self) -> Record:
+    def existing(self) -> SecretRecord:
         """Return the record. Raises ``not_yet`` if there is no Secret."""
         record = self.read()
         if record is None:
@@ -92,11 +92,11 @@ class ClusterSecret:
         data = {CLUSTER: cluster.encode(), FOUNDERS: msgspec.json.encode(founders)}
         return self._secrets.create(self.name, data | _files(authority))
 
-    def set_founders(self, record: Record, founders: Sequence[Founder]) -> bool:
+    def set_founders(self, record: SecretRecord, founders: Sequence[Founder]) -> bool:
         """Replace the founders. Return False if ``record`` is outdated."""
         return self._secrets.update(record.secret, {FOUNDERS: msgspec.json.encode(founders)})
 
-    def set_authority(self, record: Record, authority: Authority) -> bool:
+    def set_authority(self, record: SecretRecord, authority: Authority) -> bool:
         """Replace the authority. Return False if ``record`` is outdated."""
         return self._secrets.update(record.secret, _files(authority))
 

@@ -51,7 +51,7 @@ from ..local_cluster.access import write_secrets
 from ..local_cluster.cluster_file import new_server_id, toml_lines
 from ..recovery.authority import trusted_in
 from ..recovery.census import answers_anonymously
-from .cluster_secret import ClusterSecret, Founder, Record, pod_of
+from .cluster_secret import ClusterSecret, Founder, SecretRecord, pod_of
 from .patience import not_yet, patiently
 
 NUMBER, PUBLISHED = "number", "published.pem"
@@ -208,7 +208,7 @@ def _admit(pod: Pod, number: int) -> tuple[Principal, list[ServerAddress] | None
     ]
 
 
-def _found(pod: Pod) -> Record:
+def _found(pod: Pod) -> SecretRecord:
     """Record a new cluster, unless another pod does so first. Returns the record that prevails."""
     for address in pod.metaservers:
         if trio.run(answers_anonymously, address):
@@ -263,7 +263,7 @@ def _publish_authority(secret: ClusterSecret, claim: Claim, cluster: str) -> Non
         claim.set_published(own.certificate)
 
 
-def _other_cluster(secret: ClusterSecret, record: Record, cluster: str) -> Failure:
+def _other_cluster(secret: ClusterSecret, record: SecretRecord, cluster: str) -> Failure:
     return Failure(
         Exit.FOREIGN,
         f"the claim belongs to cluster {cluster}, but the Secret {secret.name} to cluster"

@@ -30,7 +30,7 @@ from .systemd_service import (
 Kind = Literal["backup", "mirror"]
 
 
-class Job(NamedTuple):
+class SystemdJob(NamedTuple):
     """A backup or a mirror. ``suffix``: empty for the first, else a hyphen and its number.
     ``arguments``: those of ``tidefs KIND run`` in the installed unit; empty without a unit."""
 
@@ -124,11 +124,11 @@ def remove_mirror_service(target: str | None, unit_directory: Path) -> list[str]
             Exit.USAGE, f"{unit_directory} has {len(jobs)} mirrors: add one of these:{choices}"
         )
     else:
-        job = jobs[0] if jobs else Job("mirror", "", [])
+        job = jobs[0] if jobs else SystemdJob("mirror", "", [])
     return remove_unit(job.service, unit_directory)
 
 
-def _installed(kind: Kind, unit_directory: Path) -> list[Job]:
+def _installed(kind: Kind, unit_directory: Path) -> list[SystemdJob]:
     marker, jobs = MARKER.replace("--systemd", f"--{kind}"), []
     with os_failures(unit_directory):
         for path in sorted(unit_directory.glob(f"{kind}-tidefs*.service")):
@@ -136,11 +136,11 @@ def _installed(kind: Kind, unit_directory: Path) -> list[Job]:
             if name and not local_paths.is_symlink(path):
                 text = os.fsdecode(path.read_bytes())
                 if text.startswith(marker):
-                    jobs.append(Job(kind, name[1], run_arguments(text)))
+                    jobs.append(SystemdJob(kind, name[1], run_arguments(text)))
     return jobs
 
 
-def _job_for(kind: Kind, cluster: str, unit_directory: Path) -> Job:
+def _job_for(kind: Kind, cluster: str, unit_directory: Path) -> SystemdJob:
     """The installed job of a cluster, or else a job with the first free name."""
     jobs = _installed(kind, unit_directory)
     for job in jobs:
@@ -148,10 +148,10 @@ def _job_for(kind: Kind, cluster: str, unit_directory: Path) -> Job:
             return job
     taken = {job.suffix for job in jobs}
     suffixes = (f"-{number}" if number > 1 else "" for number in count(1))
-    return Job(kind, next(suffix for suffix in suffixes if suffix not in taken), [])
+    return SystemdJob(kind, next(suffix for suffix in suffixes if suffix not in taken), [])
 
 
-def _replaced(job: Job, arguments: list[str]) -> list[str]:
+def _replaced(job: SystemdJob, arguments: list[str]) -> list[str]:
     is_changed = job.arguments and job.arguments != arguments
     return [f"this replaces the command:  {job.command}"] if is_changed else []
 

@@ -11,38 +11,44 @@ from ..admin.leader.paths import attributes_of
 from ..console import shell_word
 from ..exits import Exit, Failure
 from .failures import WrongDirection
-from .life_cycle import Copy, Verdict, kinship_of, round_verdict
-from .sites import Site
-from .state import Origin, State, States
+from .life_cycle import Copy, RoundVerdict, kinship_of, round_verdict
+from .sites import MirrorSite
+from .state import MirrorOrigin, MirrorState, States
 
 _RETAINS = "--overwrite, which retains its data in a snapshot"
 _REFUSALS = {
-    Verdict.FORMER_SOURCE: "volume {name} of {target} is the former source. To fail back, stop its"
-    " clients and add --overwrite: a snapshot then retains the work that was not mirrored",
-    Verdict.PROMOTED: "volume {name} of {target} was promoted: stop this mirror. To fail back,"
+    RoundVerdict.FORMER_SOURCE: "volume {name} of {target} is the former source. To fail back, stop"
+    " its clients and add --overwrite: a snapshot then retains the work that was not mirrored",
+    RoundVerdict.PROMOTED: "volume {name} of {target} was promoted: stop this mirror. To fail back,"
     " mirror in the other direction. After a drill, demote the target, and add --overwrite",
-    Verdict.RETIRED_LATER: "volume {name} of {target} was promoted and then retired, so it may have"
-    f" newer data: mirror in the other direction, or add {_RETAINS}",
-    Verdict.OTHER_MIRROR: "{target} has the mirror of this volume from another cluster: check"
+    RoundVerdict.RETIRED_LATER: "volume {name} of {target} was promoted and then retired, so it may"
+    f" have newer data: mirror in the other direction, or add {_RETAINS}",
+    RoundVerdict.OTHER_MIRROR: "{target} has the mirror of this volume from another cluster: check"
     f" SOURCE, or add {_RETAINS}",
-    Verdict.REPLACED: "{target} has the copy of another volume with this name, which the source has"
-    f" replaced: run one round with {_RETAINS}",
-    Verdict.STATE_LOST: "{target} has lost the state of this standby: run one round with"
+    RoundVerdict.REPLACED: "{target} has the copy of another volume with this name, which the"
+    f" source has replaced: run one round with {_RETAINS}",
+    RoundVerdict.STATE_LOST: "{target} has lost the state of this standby: run one round with"
     f" {_RETAINS}",
-    Verdict.OTHER_DATA: "{target} has other data in this volume: check the order of SOURCE and"
+    RoundVerdict.OTHER_DATA: "{target} has other data in this volume: check the order of SOURCE and"
     " TARGET, remove that volume, use a new target, or add --exclude {name}",
 }
-_OF_ALL_VOLUMES = (Verdict.FORMER_SOURCE, Verdict.PROMOTED, Verdict.RETIRED_LATER)
+_OF_ALL_VOLUMES = (
+    RoundVerdict.FORMER_SOURCE,
+    RoundVerdict.PROMOTED,
+    RoundVerdict.RETIRED_LATER,
+)
 
 
 async def admit(
     source: States, target: States, volume: Volume, departed: list[Copy], *, overwrite: bool
-) -> State:
+) -> MirrorState:
     """The state with which a round of a source volume begins; otherwise Failure. Only reads."""
     name, reverse = volume.name, await source.read(volume)
     original = await source.copy_of(volume, reverse)
-    origin = Origin(source.site.cluster, volume.root, source.site.history, Position())
-    fresh = State(origin, time.time_ns(), original.promotions, ancestors=sorted(original.lineage))
+    origin = MirrorOrigin(source.site.cluster, volume.root, source.site.history, Position())
+    fresh = MirrorState(
+        origin, time.time_ns(), original.promotions, ancestors=sorted(original.lineage)
+    )
     if (copy := target.volumes.get(name)) is None:
         return fresh
     if not has_files(copy):
@@ -57,10 +63,10 @@ async def admit(
     is_empty = not (await attributes_of(target.site, copy.root)).size
     kinship = kinship_of(original, known, departed, is_empty=is_empty)
     verdict = round_verdict(original, known, kinship, overwrite=overwrite)
-    if verdict is Verdict.TAKE_OVER:
+    if verdict is RoundVerdict.TAKE_OVER:
         fresh.promotions = max(fresh.promotions, known.promotions)
         return await _taken_over(fresh, reverse, state, source.site, target.site, copy)
-    if verdict is not Verdict.CONTINUE:
+    if verdict is not RoundVerdict.CONTINUE:
         message = _REFUSALS[verdict].format(name=name, target=target.site.name)
         raise (
             WrongDirection(message)
@@ -79,20 +85,20 @@ async def admit(
     return state
 
 
-async def continues(origin: Origin, site: Site) -> bool:
+async def continues(origin: MirrorOrigin, site: MirrorSite) -> bool:
     """Whether a cluster still has the history that was recorded."""
     checked = await site.call(CheckHistory(origin.position))
     return checked.continues and site.history == origin.history
 
 
 async def _taken_over(
-    state: State,
-    reverse: State | None,
-    earlier: State | None,
-    source: Site,
-    target: Site,
+    state: MirrorState,
+    reverse: MirrorState | None,
+    earlier: MirrorState | None,
+    source: MirrorSite,
+    target: MirrorSite,
     copy: Volume,
-) -> State:
+) -> MirrorState:
     """Inherit the volume's snapshots, and the common one of a mirror in the other direction."""
     state.has_old_quotas = True
     if earlier is not None:

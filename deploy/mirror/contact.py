@@ -6,11 +6,13 @@ from ..admin.snapshots.requests import some
 from ..console import echo, shell_word
 from .failures import WrongDirection
 from .life_cycle import Copy, are_rivals
-from .sites import Site
+from .sites import MirrorSite
 from .state import States
 
 
-async def meet(ours: Site, theirs: Site, *, is_quiet: bool = False) -> tuple[States, States]:
+async def meet(
+    ours: MirrorSite, theirs: MirrorSite, *, is_quiet: bool = False
+) -> tuple[States, States]:
     """The states of both clusters, with the rivals reported."""
     if ours.cluster == theirs.cluster:
         raise WrongDirection(

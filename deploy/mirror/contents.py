@@ -22,14 +22,14 @@ from ..admin.progress import ProgressLines
 from ..admin.restores.sharing import can_share, share
 from ..api.files.async_file import copy_contents, open_inode, punch_hole
 from ..console import count
-from .sites import Site
+from .sites import MirrorSite
 
 PROGRESS_S = 5
 _UNKNOWN = b""
 """The fingerprint of a range that must be read."""
 
 
-class Meter:
+class CopyMeter:
     """Counts the work on one volume, prints it, and limits the file data to ``bytes_per_s``."""
 
     def __init__(self, volume: str, bytes_per_s: int = 0) -> None:
@@ -74,7 +74,7 @@ class _File(NamedTuple):
     base chunk. Neither that nor a chunk in a snapshot changes, so files in two snapshots of one
     cluster have equal data where both numbers are equal."""
 
-    site: Site
+    site: MirrorSite
     attributes: Attributes
     chunks: dict[int, tuple[int, int]]
 
@@ -111,7 +111,7 @@ class _File(NamedTuple):
         return {Segment(*extent, _UNKNOWN) for extent in await remote.stored()}
 
 
-async def _file(site: Site, attributes: Attributes) -> _File:
+async def _file(site: MirrorSite, attributes: Attributes) -> _File:
     if not attributes.stored_bytes:
         return _File(site, attributes, {})
     remote = await find_remote(site.tree.vfs.core.backend, attributes.inode)
@@ -122,11 +122,11 @@ async def _file(site: Site, attributes: Attributes) -> _File:
     return _File(site, attributes, chunks)
 
 
-class Contents:
+class ContentCopier:
     """In all methods, ``then`` is a file in a snapshot of the source, and ``now`` is in the
     target."""
 
-    def __init__(self, source: Site, target: Site, meter: Meter) -> None:
+    def __init__(self, source: MirrorSite, target: MirrorSite, meter: CopyMeter) -> None:
         self._source = source
         self._target = target
         self._meter = meter

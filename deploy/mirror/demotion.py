@@ -13,7 +13,7 @@ from .failures import WrongDirection
 from .life_cycle import Standing
 from .prospects import record_intent
 from .rounds import RunOptions, run_round
-from .sites import Site, open_site
+from .sites import MirrorSite, open_site
 from .source_volumes import intent_for
 from .state import States
 
@@ -119,7 +119,7 @@ async def _switch(source: States, target: States, names: Sequence[str], *, force
         raise Failure(Exit.PARTIAL, message)
 
 
-def _chosen(volumes: list[Volume], names: Sequence[str], site: Site) -> list[Volume]:
+def _chosen(volumes: list[Volume], names: Sequence[str], site: MirrorSite) -> list[Volume]:
     unknown = sorted({*names} - {volume.name for volume in volumes})
     if unknown or not volumes:
         which = f" {some(unknown)}" if unknown else ""
@@ -130,7 +130,7 @@ def _chosen(volumes: list[Volume], names: Sequence[str], site: Site) -> list[Vol
     return [volume for volume in volumes if not names or volume.name in names]
 
 
-async def _check_unused(site: Site, volumes: list[Volume], *, force: bool) -> None:
+async def _check_unused(site: MirrorSite, volumes: list[Volume], *, force: bool) -> None:
     active = [] if force else [volume for volume in volumes if volume.role is Role.ACTIVE]
     if lines := [line for volume in active for line in await _writers(site, volume)]:
         heading = "no volume was retired: stop these programs, or add --force, and they get EROFS"
@@ -148,7 +148,7 @@ async def _retire(source: States, volumes: list[Volume], partner: OtherCluster |
         echo(f"these volumes stay active there, and are not part of the switch: {some(others)}")
 
 
-async def _writers(site: Site, volume: Volume) -> list[str]:
+async def _writers(site: MirrorSite, volume: Volume) -> list[str]:
     found = await site.call(FindWriters(volume.root))
     paths = await Directories(site, volume.root).names_of(
         blocker.inode for blocker in found.blockers

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from ..api.files.errors import os_errors
 from ..console import echo
 from ..exits import Exit, Failure
-from .sites import Site
+from .sites import MirrorSite
 from .walk import explained
 
 
@@ -28,7 +28,7 @@ def failures() -> Iterator[None]:
 
 
 @contextmanager
-def volume_step(name: str, failed: dict[str, str], *sites: Site) -> Iterator[None]:
+def volume_step(name: str, failed: dict[str, str], *sites: MirrorSite) -> Iterator[None]:
     """Print the failure of a volume, and add its message to ``failed``."""
     try:
         with failures(), os_errors():

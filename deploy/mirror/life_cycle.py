@@ -93,7 +93,7 @@ class Kinship(Enum):
     STRANGER = auto()
 
 
-class Verdict(Enum):
+class RoundVerdict(Enum):
     CONTINUE = auto()
     TAKE_OVER = auto()
     """Make it the standby, and retain its data in a snapshot unless the source has had that."""
@@ -108,29 +108,29 @@ class Verdict(Enum):
 
 
 class _Rule(NamedTuple):
-    verdict: Verdict
+    verdict: RoundVerdict
     may_overwrite: bool = False
     """Whether --overwrite turns the refusal into TAKE_OVER."""
 
 
 _ROUNDS: dict[tuple[Standing, Kinship], _Rule] = {
-    (Standing.STANDBY, Kinship.OWN): _Rule(Verdict.CONTINUE),
-    (Standing.STANDBY, Kinship.EARLIER): _Rule(Verdict.OTHER_MIRROR, may_overwrite=True),
-    (Standing.STANDBY, Kinship.RELATIVE): _Rule(Verdict.OTHER_MIRROR, may_overwrite=True),
-    (Standing.STANDBY, Kinship.NAMESAKE): _Rule(Verdict.REPLACED, may_overwrite=True),
-    (Standing.ACTIVE, Kinship.EARLIER): _Rule(Verdict.FORMER_SOURCE, may_overwrite=True),
-    (Standing.ACTIVE, Kinship.RELATIVE): _Rule(Verdict.PROMOTED),
-    (Standing.ACTIVE, Kinship.NAMESAKE): _Rule(Verdict.REPLACED, may_overwrite=True),
-    (Standing.ACTIVE, Kinship.EMPTY): _Rule(Verdict.TAKE_OVER),
-    (Standing.RETIRED, Kinship.EARLIER): _Rule(Verdict.TAKE_OVER),
-    (Standing.RETIRED, Kinship.RELATIVE): _Rule(Verdict.RETIRED_LATER, may_overwrite=True),
-    (Standing.RETIRED, Kinship.NAMESAKE): _Rule(Verdict.REPLACED, may_overwrite=True),
-    (Standing.ORPHAN, Kinship.EMPTY): _Rule(Verdict.TAKE_OVER),
+    (Standing.STANDBY, Kinship.OWN): _Rule(RoundVerdict.CONTINUE),
+    (Standing.STANDBY, Kinship.EARLIER): _Rule(RoundVerdict.OTHER_MIRROR, may_overwrite=True),
+    (Standing.STANDBY, Kinship.RELATIVE): _Rule(RoundVerdict.OTHER_MIRROR, may_overwrite=True),
+    (Standing.STANDBY, Kinship.NAMESAKE): _Rule(RoundVerdict.REPLACED, may_overwrite=True),
+    (Standing.ACTIVE, Kinship.EARLIER): _Rule(RoundVerdict.FORMER_SOURCE, may_overwrite=True),
+    (Standing.ACTIVE, Kinship.RELATIVE): _Rule(RoundVerdict.PROMOTED),
+    (Standing.ACTIVE, Kinship.NAMESAKE): _Rule(RoundVerdict.REPLACED, may_overwrite=True),
+    (Standing.ACTIVE, Kinship.EMPTY): _Rule(RoundVerdict.TAKE_OVER),
+    (Standing.RETIRED, Kinship.EARLIER): _Rule(RoundVerdict.TAKE_OVER),
+    (Standing.RETIRED, Kinship.RELATIVE): _Rule(RoundVerdict.RETIRED_LATER, may_overwrite=True),
+    (Standing.RETIRED, Kinship.NAMESAKE): _Rule(RoundVerdict.REPLACED, may_overwrite=True),
+    (Standing.ORPHAN, Kinship.EMPTY): _Rule(RoundVerdict.TAKE_OVER),
     **{
-        (Standing.ORPHAN, kinship): _Rule(Verdict.STATE_LOST, may_overwrite=True)
+        (Standing.ORPHAN, kinship): _Rule(RoundVerdict.STATE_LOST, may_overwrite=True)
         for kinship in (Kinship.EARLIER, Kinship.RELATIVE, Kinship.NAMESAKE, Kinship.STRANGER)
     },
-    **{(Standing.PROMOTING, kinship): _Rule(Verdict.PROMOTED) for kinship in Kinship},
+    **{(Standing.PROMOTING, kinship): _Rule(RoundVerdict.PROMOTED) for kinship in Kinship},
 }
 """Every other pair is OTHER_DATA, which no option overrides."""
 
@@ -154,12 +154,14 @@ def is_superseded(volume: Copy, departed: list[Copy]) -> bool:
     return any(copy.is_related(volume) and copy.promotions > volume.promotions for copy in departed)
 
 
-def round_verdict(source: Copy, target: Copy, kinship: Kinship, *, overwrite: bool) -> Verdict:
+def round_verdict(source: Copy, target: Copy, kinship: Kinship, *, overwrite: bool) -> RoundVerdict:
     """Whether a round may change the target's volume."""
-    rule = _ROUNDS.get((target.standing, kinship), _Rule(Verdict.OTHER_DATA))
-    if rule.verdict is Verdict.RETIRED_LATER and not source.is_in_service:
-        return Verdict.PROMOTED  # in the middle of a switch back: the target has the newer files
-    return Verdict.TAKE_OVER if rule.may_overwrite and overwrite else rule.verdict
+    rule = _ROUNDS.get((target.standing, kinship), _Rule(RoundVerdict.OTHER_DATA))
+    if rule.verdict is RoundVerdict.RETIRED_LATER and not source.is_in_service:
+        return (
+            RoundVerdict.PROMOTED
+        )  # in the middle of a switch back: the target has the newer files
+    return RoundVerdict.TAKE_OVER if rule.may_overwrite and overwrite else rule.verdict
 
 
 # --- a promotion ---------------------------------------------------------------------------------

@@ -9,7 +9,7 @@ from ...fs.errors import Code, TideError
 from ...fs.messages.meta import SetXattr
 from ..recovery.file_backup import xattr_of
 from .life_cycle import Copy, Identity
-from .sites import Site, View
+from .sites import MirrorSite, VolumeView
 
 ANCESTORS_MAX = 100
 """Each move adds one. The oldest are forgotten."""
@@ -22,7 +22,7 @@ class Lineage(Struct):
     promotions: int = 0
 
 
-async def lineage_of(site: Site, root: int) -> Lineage:
+async def lineage_of(site: MirrorSite, root: int) -> Lineage:
     """Empty unless the volume has moved to this cluster."""
     try:
         text = await xattr_of(site, root, LINEAGE_XATTR)
@@ -35,7 +35,7 @@ async def lineage_of(site: Site, root: int) -> Lineage:
         return Lineage()
 
 
-async def record_lineage(source: View, original: Copy, successor: View) -> None:
+async def record_lineage(source: VolumeView, original: Copy, successor: VolumeView) -> None:
     """Record the ancestors of a volume in its successor, if that cluster has roles."""
     if successor.site.has_roles:
         earlier = (await lineage_of(source.site, source.root)).ancestors

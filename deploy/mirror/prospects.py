@@ -21,10 +21,10 @@ from ..recovery.manifest import VolumePath
 from .gates import gate_of, gates_above
 from .intent import Intent
 from .life_cycle import PROMOTIONS, Finding, Phase, is_promotable
-from .sites import View
+from .sites import VolumeView
 from .snapshots import existing
-from .state import State, States
-from .volume import Options, VolumeMirror
+from .state import MirrorState, States
+from .volume import MirrorOptions, VolumeMirror
 
 _PUBLISHED_MAX_BYTES = 32_768
 """Half the limit of an extended attribute."""
@@ -95,7 +95,7 @@ async def mirrors_in(target: States) -> list[VolumeMirror]:
     found = []
     for volume in filter(has_files, target.volumes.values()):
         if (state := await target.read(volume)) is not None:
-            found.append(VolumeMirror(target, volume, state, Options()))
+            found.append(VolumeMirror(target, volume, state, MirrorOptions()))
             await found[-1].settle()
     return found
 
@@ -105,7 +105,7 @@ def not_a_target(target: States) -> Failure:
     return Failure(Exit.FAILURE, message)
 
 
-def end_of(state: State, name: str, intent: Intent | None) -> Finding | None:
+def end_of(state: MirrorState, name: str, intent: Intent | None) -> Finding | None:
     """Why a copy gets no further rounds, if it gets none. Release 0.5 has recorded no intent."""
     if intent is None:
         is_moved = state.last is not None and bool(state.last.settings.referrals)
@@ -279,7 +279,7 @@ class _Places:
         site, above = self._target.site, self._done.get(place.volume)
         if (parent := self._target.volumes.get(place.volume)) is None:
             return None
-        tree = View(site, parent.root)
+        tree = VolumeView(site, parent.root)
         if above is not None and above.snapshot is not None:
             if not is_promotable([*above.findings], force=False, is_named=False):
                 return None

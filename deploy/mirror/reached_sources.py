@@ -14,7 +14,7 @@ from ..exits import Failure
 from .contact import report_rivals
 from .intent import Intent
 from .life_cycle import Identity
-from .sites import Site, open_site
+from .sites import MirrorSite, open_site
 from .source_volumes import observe
 from .state import States
 
@@ -29,7 +29,7 @@ class ReachedSources:
         """Of all volumes of these sources."""
         self._sources: list[States] = []
 
-    async def add(self, site: Site, intent: Intent) -> None:
+    async def add(self, site: MirrorSite, intent: Intent) -> None:
         """Update the intent, in memory, with the volumes that have moved since the last round. A
         removal does not count: it may be the very disaster."""
         source, now = States(site), copy(intent)
@@ -63,7 +63,7 @@ class ReachedSources:
                 answered.add(source.site.cluster)
         return answered
 
-    async def note_succession(self, target: Site, promoted: list[str]) -> None:
+    async def note_succession(self, target: MirrorSite, promoted: list[str]) -> None:
         """Warn if a source has given way to another of its standbys. Record the target there, so
         that the promotion of that other standby warns too."""
         for source in self._sources:
@@ -87,13 +87,13 @@ async def reach(intents: dict[str, Intent]) -> AsyncIterator[ReachedSources]:
         for intent in intents.values():
             with trio.move_on_after(TIMEOUT_S), suppress(*_UNANSWERED):
                 site = await nursery.start(_hold_open, intent.source)
-                assert isinstance(site, Site)
+                assert isinstance(site, MirrorSite)
                 if site.cluster == intent.cluster:
                     await reached.add(site, intent)
         yield reached
 
 
-async def _hold_open(source: str, task_status: trio.TaskStatus[Site]) -> None:
+async def _hold_open(source: str, task_status: trio.TaskStatus[MirrorSite]) -> None:
     """In a task of its own, the timeout can abandon the opening without ending the promotion."""
     async with open_site(source) as site:
         task_status.started(site)

@@ -19,10 +19,10 @@ from .failures import WrongDirection, failures, volume_step
 from .intent import Intent
 from .life_cycle import Finding, Phase, Standing, is_superseded
 from .prospects import end_of, mirrors_in, publish, record_intent
-from .sites import View, authority_at, contact_at, open_site
+from .sites import VolumeView, authority_at, contact_at, open_site
 from .source_volumes import intent_for, is_left_over, observe
-from .state import SnapshotId, State, States
-from .volume import Options, PlannedRound, VolumeMirror
+from .state import MirrorSnapshotId, MirrorState, States
+from .volume import MirrorOptions, PlannedRound, VolumeMirror
 
 
 class RunOptions(NamedTuple):
@@ -83,7 +83,7 @@ class _Round:
         self._intent = intent
         self._sites = source.site, target.site
 
-    async def admit(self) -> tuple[list[tuple[Volume, State]], ClusterSettings]:
+    async def admit(self) -> tuple[list[tuple[Volume, MirrorState]], ClusterSettings]:
         """The selected volumes that a round may copy. Only reads."""
         source, target, options, intent = self._source, self._target, self._options, self._intent
         await self._check_names()
@@ -162,15 +162,15 @@ class _Round:
         await self._finish(count)
 
     async def _prepare(
-        self, admitted: list[tuple[Volume, State]]
-    ) -> list[tuple[VolumeMirror, Volume, SnapshotId]]:
+        self, admitted: list[tuple[Volume, MirrorState]]
+    ) -> list[tuple[VolumeMirror, Volume, MirrorSnapshotId]]:
         source, target, intent, prepared = self._source, self._target, self._intent, []
-        options = Options(intent.every_ms, intent.keep, self._options.bytes_per_s)
+        options = MirrorOptions(intent.every_ms, intent.keep, self._options.bytes_per_s)
         for volume, state in admitted:
             with volume_step(volume.name, self.failed, *self._sites):
                 copy = target.volumes.get(volume.name) or await target.create_volume(volume.name)
                 mirror = VolumeMirror(target, copy, state, options)
-                name = await mirror.prepare(View(source.site, volume.root))
+                name = await mirror.prepare(VolumeView(source.site, volume.root))
                 await target.note_copies(copy, source.site.as_other, None)
                 if volume.role is Role.ACTIVE:  # the partner of a retired one is its successor
                     await source.note_copies(volume, target.site.as_other, volume.rival)

@@ -21,7 +21,7 @@ from ..admin.leader.member_clusters import contact_of
 from ..admin.leader.target import Target, authority_of
 from ..admin.library_errors import command_errors
 from ..api.admin.connecting import open_connection
-from ..api.files.tree import Tree
+from ..api.files.tree import ConnectedTree
 from ..exits import Exit, Failure
 from ..recovery.file_backup import xattr_of
 
@@ -33,10 +33,10 @@ CLUSTER_VERSION = 5
 """From this version on, every metaserver lists exact changes and reports the lag."""
 
 
-class Site:
+class MirrorSite:
     """Implements ``RequestSender``. If ``session`` is set, no change outlasts that session."""
 
-    def __init__(self, target: Target, tree: Tree) -> None:
+    def __init__(self, target: Target, tree: ConnectedTree) -> None:
         self.target = target
         self.name = target.name
         self.tree = tree
@@ -70,10 +70,10 @@ class Site:
             )
 
 
-class View(NamedTuple):
+class VolumeView(NamedTuple):
     """The tree of the volume ``root``: live, or in the snapshot with the number ``snapshot``."""
 
-    site: Site
+    site: MirrorSite
     root: int
     snapshot: int = 0
 
@@ -81,7 +81,7 @@ class View(NamedTuple):
         """The number that an inode of the live tree has in this view."""
         return inode_in(self.snapshot, live) if self.snapshot else live
 
-    def at(self, snapshot: Snapshot) -> "View":
+    def at(self, snapshot: Snapshot) -> "VolumeView":
         return self._replace(snapshot=snapshot.number)
 
     async def other_volumes(self) -> dict[int, str]:
@@ -93,25 +93,25 @@ class View(NamedTuple):
 
 
 @asynccontextmanager
-async def open_site(source: str | Target) -> AsyncIterator[Site]:
+async def open_site(source: str | Target) -> AsyncIterator[MirrorSite]:
     """Connect to a SOURCE, which may have a token."""
     with command_errors():
         async with (
             open_connection(source, timeout=TIMEOUT_S) as connection,
             connection.files() as tree,
         ):
-            site = Site(connection.target, tree)
+            site = MirrorSite(connection.target, tree)
             # A machine with limited access would miss volumes, and may not list locks.
             await site.call(ListLocks(ROOT, 0, 1))
             yield site
 
 
-async def contact_at(site: Site) -> Contact:
+async def contact_at(site: MirrorSite) -> Contact:
     is_secured = bool(await authority_at(site))
     return contact_of(site.target, await site.call(GetStatus()), is_secured=is_secured)
 
 
-async def authority_at(site: Site) -> bytes:
+async def authority_at(site: MirrorSite) -> bytes:
     """The certificates of a cluster's authority; empty if it is not secured."""
     if known := authority_of(site.target):
         return known.encode()

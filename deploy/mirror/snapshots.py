@@ -6,11 +6,11 @@ from ...fs.errors import Code, TideError
 from ...fs.messages.snapshots import RemoveSnapshot, Snapshot
 from ..admin.snapshots import requests
 from ..admin.snapshots.changes import stream_changes
-from .sites import Site, View
-from .state import SnapshotId
+from .sites import MirrorSite, VolumeView
+from .state import MirrorSnapshotId
 
 
-async def existing(volume: View, wanted: list[SnapshotId]) -> list[Snapshot]:
+async def existing(volume: VolumeView, wanted: list[MirrorSnapshotId]) -> list[Snapshot]:
     """Those of the snapshots that exist, the oldest first."""
     if not wanted:
         return []
@@ -21,20 +21,20 @@ async def existing(volume: View, wanted: list[SnapshotId]) -> list[Snapshot]:
     return [snapshot for snapshot in found if times.get(snapshot.name) in (0, snapshot.made_ns)]
 
 
-async def find(volume: View, wanted: SnapshotId | None) -> View | None:
+async def find(volume: VolumeView, wanted: MirrorSnapshotId | None) -> VolumeView | None:
     """The tree of a snapshot, if it exists."""
     found = await existing(volume, [wanted] if wanted else [])
     return volume.at(found[0]) if found else None
 
 
-async def create(volume: View, planned: SnapshotId) -> Snapshot:
+async def create(volume: VolumeView, planned: MirrorSnapshotId) -> Snapshot:
     created = await volume.site.call(requests.creation(volume.root, planned.name))
     planned.made_ns = created.made_ns
     return created
 
 
 async def remove_unneeded(
-    volume: View, own: list[SnapshotId], needed: list[SnapshotId | None]
+    volume: VolumeView, own: list[MirrorSnapshotId], needed: list[MirrorSnapshotId | None]
 ) -> None:
     """Remove the snapshots that are not needed from the cluster, and from the list ``own``."""
     names = {snapshot.name for snapshot in needed if snapshot is not None}
@@ -45,7 +45,7 @@ async def remove_unneeded(
     own[:] = [snapshot for snapshot in own if snapshot.name in names]
 
 
-async def remove_snapshot(site: Site, directory: int, name: bytes) -> None:
+async def remove_snapshot(site: MirrorSite, directory: int, name: bytes) -> None:
     """Remove a snapshot, if it exists."""
     try:
         await site.call(RemoveSnapshot(directory, name))
@@ -54,7 +54,7 @@ async def remove_snapshot(site: Site, directory: int, name: bytes) -> None:
             raise
 
 
-async def differ(since: View, until: View) -> bool:
+async def differ(since: VolumeView, until: VolumeView) -> bool:
     differs = False
 
     def note(path: bytes, is_deep: bool) -> None:

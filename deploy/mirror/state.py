@@ -38,7 +38,7 @@ from ..recovery.manifest import SavedVolume
 from .intent import Intent
 from .life_cycle import Copy, Identity, Phase
 from .lineage import Lineage, lineage_of
-from .sites import Site
+from .sites import MirrorSite
 
 T = TypeVar("T")
 
@@ -47,7 +47,7 @@ _STATE_FILE = re.compile(rb"(\d+)\.json")
 _INTENT_PREFIX = b"source-"
 
 
-class Origin(Struct):
+class MirrorOrigin(Struct):
     """The source volume, and the point in the history of its cluster that was last seen."""
 
     cluster: str
@@ -60,7 +60,7 @@ class Origin(Struct):
         return self.cluster, self.root
 
 
-class SnapshotId(Struct):
+class MirrorSnapshotId(Struct):
     """A snapshot of a volume's root. ``made_ns`` 0: the name is recorded ahead of the creation."""
 
     name: str
@@ -70,8 +70,8 @@ class SnapshotId(Struct):
 class Round(Struct):
     """A snapshot of the source, its copy, and the settings that the source volume had."""
 
-    source: SnapshotId
-    target: SnapshotId
+    source: MirrorSnapshotId
+    target: MirrorSnapshotId
     settings: SavedVolume
     target_history: int
     gates: list[str] = field(default_factory=list)
@@ -88,10 +88,10 @@ class DetachedVolume(Struct):
     gates: list[str]
 
 
-class State(Struct):
+class MirrorState(Struct):
     """The state of one target volume."""
 
-    origin: Origin
+    origin: MirrorOrigin
     began_ns: int
     promotions: int
     """Counted over both directions: of two promoted volumes, the later has the higher number."""
@@ -105,18 +105,18 @@ class State(Struct):
     """The last complete round: the common snapshot."""
     is_last_trusted: bool = True
     """False if its snapshots may differ: after a restore of the source or a failed verification."""
-    copying: SnapshotId | None = None
+    copying: MirrorSnapshotId | None = None
     """The source's snapshot of the round in progress. If set, the volume differs from ``last``."""
     committing: Round | None = None
     """A round that is complete as soon as the target has its snapshot."""
-    examined: SnapshotId | None = None
+    examined: MirrorSnapshotId | None = None
     """A snapshot of the target in which all data is the mirror's, or has been retained."""
-    rounds: list[SnapshotId] = field(default_factory=list)
+    rounds: list[MirrorSnapshotId] = field(default_factory=list)
     """The target's snapshots of complete rounds, the oldest first."""
-    own_in_source: list[SnapshotId] = field(default_factory=list)
-    own_in_target: list[SnapshotId] = field(default_factory=list)
+    own_in_source: list[MirrorSnapshotId] = field(default_factory=list)
+    own_in_target: list[MirrorSnapshotId] = field(default_factory=list)
     """The mirror removes no snapshot that is not in these two lists."""
-    retained: list[SnapshotId] = field(default_factory=list)
+    retained: list[MirrorSnapshotId] = field(default_factory=list)
     """The target's snapshots with data that the source may lack."""
     session: int = 0
     """Only of a migration: the session in the target that has written the copy last."""
@@ -141,7 +141,7 @@ class State(Struct):
 class States:
     """The state files of one cluster, and its other ``volumes``. ``refresh`` must be first."""
 
-    def __init__(self, site: Site, state_volume: str = STATE_VOLUME) -> None:
+    def __init__(self, site: MirrorSite, state_volume: str = STATE_VOLUME) -> None:
         self.site = site
         self._name = state_volume
         self.volumes: dict[str, Volume] = {}
@@ -164,9 +164,9 @@ class States:
             )
         return self
 
-    async def read(self, volume: Volume) -> State | None:
+    async def read(self, volume: Volume) -> MirrorState | None:
         """The state of a volume; None if it has never been a target."""
-        state = await self._read(b"%d.json" % volume.root, State, f"volume {volume.name}")
+        state = await self._read(b"%d.json" % volume.root, MirrorState, f"volume {volume.name}")
         if state is not None and state.omits_rounds:
             listed = {snapshot.name for snapshot in (*state.own_in_target, *state.retained)}
             state.own_in_target[:0] = [
@@ -175,7 +175,7 @@ class States:
             state.omits_rounds = False
         return state
 
-    async def write(self, volume: Volume, state: State) -> None:
+    async def write(self, volume: Volume, state: MirrorState) -> None:
         """Replace a state atomically and durably, under the lock. A promotion shortens a long
         one, because only inline data can be written while the chunkservers are full."""
         if (
@@ -198,7 +198,7 @@ class States:
             _INTENT_PREFIX + quote(intent.cluster, safe="").encode() + b".json", intent
         )
 
-    async def copy_of(self, volume: Volume, state: State | None) -> Copy:
+    async def copy_of(self, volume: Volume, state: MirrorState | None) -> Copy:
         """A state supersedes the lineage that a move has recorded."""
         if state is not None:
             return self._copy(volume.root, volume.role, state)
@@ -220,7 +220,7 @@ class States:
         served, found = {volume.root for volume in self.volumes.values() if has_files(volume)}, []
         for name in await self._files():
             if (number := _STATE_FILE.fullmatch(name)) and int(number[1]) not in served:
-                state = await self._read(name, State, "a removed volume")
+                state = await self._read(name, MirrorState, "a removed volume")
                 if state is not None and state.phase is Phase.PROMOTED:
                     found.append(self._copy(int(number[1]), Role.RETIRED, state))
         return found
@@ -265,7 +265,7 @@ class States:
             await self.refresh()
             yield
 
-    def _copy(self, root: int, role: Role, state: State) -> Copy:
+    def _copy(self, root: int, role: Role, state: MirrorState) -> Copy:
         identity, origin = (self.site.cluster, root), state.origin.identity
         lineage = frozenset({identity, origin, *state.ancestors})
         return Copy(identity, role, state.phase, origin, lineage, state.promotions)
@@ -316,6 +316,6 @@ class States:
         return (await self.site.call(request)).attributes.inode
 
 
-async def has_states(site: Site, root: int) -> bool:
+async def has_states(site: MirrorSite, root: int) -> bool:
     """Whether a volume is a state volume."""
     return bool(await xattr_of(site, root, MIRROR_STATE_XATTR))

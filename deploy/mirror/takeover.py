@@ -21,13 +21,13 @@ from ..recovery.manifest import VolumePath
 from ..recovery.volume_settings import SettingsRestore
 from .gates import gates_above, gates_from
 from .intent import Intent
-from .sites import Site, View
+from .sites import MirrorSite, VolumeView
 from .state import DetachedVolume
 from .update import Common
 from .walk import printable
 
 
-async def active_volumes_in(site: Site, volume: Volume) -> list[DetachedVolume]:
+async def active_volumes_in(site: MirrorSite, volume: Volume) -> list[DetachedVolume]:
     """Those that ``detach`` would take the path from."""
     return [
         DetachedVolume(
@@ -38,7 +38,7 @@ async def active_volumes_in(site: Site, volume: Volume) -> list[DetachedVolume]:
     ]
 
 
-async def detach(site: Site, volume: Volume, active: list[DetachedVolume]) -> None:
+async def detach(site: MirrorSite, volume: Volume, active: list[DetachedVolume]) -> None:
     """Detach a standby, and the volumes in it. The directories above a volume belong to another
     round, so they may grant more than the source does."""
     known = {detached.root: detached for detached in active}
@@ -60,7 +60,7 @@ async def detach(site: Site, volume: Volume, active: list[DetachedVolume]) -> No
 
 
 async def attach_again(
-    site: Site, volume: Volume, detached: list[DetachedVolume], intent: Intent | None
+    site: MirrorSite, volume: Volume, detached: list[DetachedVolume], intent: Intent | None
 ) -> None:
     """Give the volumes that no round has replaced their paths and roles again."""
     living = (
@@ -92,7 +92,7 @@ async def attach_again(
         echo(f"volume {nested.name} was not mirrored, and stays detached: to use it, run {remedy}")
 
 
-async def _attach(site: Site, parent: Volume, nested: Volume, former: DetachedVolume) -> bool:
+async def _attach(site: MirrorSite, parent: Volume, nested: Volume, former: DetachedVolume) -> bool:
     above = os.fsdecode(unquote_to_bytes(former.path.rpartition("/")[0]))
     try:
         gates = await gates_from(site, await inode_at(site, above, parent.root))
@@ -105,7 +105,7 @@ async def _attach(site: Site, parent: Volume, nested: Volume, former: DetachedVo
     return is_as_private and await restore.attach(nested.name, VolumePath(parent.name, former.path))
 
 
-async def _nested(site: Site, volume: Volume) -> list[tuple[Volume, bytes]]:
+async def _nested(site: MirrorSite, volume: Volume) -> list[tuple[Volume, bytes]]:
     volumes = (await living_volumes(site)).values()
     inside = await Directories(site, volume.root).paths({other.parent for other in volumes} - {0})
     return [
@@ -115,21 +115,23 @@ async def _nested(site: Site, volume: Volume) -> list[tuple[Volume, bytes]]:
     ]
 
 
-async def end_schedules(site: Site, volume: Volume) -> None:
+async def end_schedules(site: MirrorSite, volume: Volume) -> None:
     """A schedule that stayed would outlive its end in the source. Its snapshots stay."""
     scheduled = [schedule.inode for schedule in await all_schedules(site)]
     for directory in await Directories(site, volume.root).paths(scheduled):
         await site.call(SetSchedule(directory, 0, 0))
 
 
-async def lift_quotas(site: Site, volume: Volume) -> None:
+async def lift_quotas(site: MirrorSite, volume: Volume) -> None:
     await site.call(SetVolume(volume.root, Settings(bytes_max=0, inodes_max=0)))
     for quota in await quotas.reports(site, volume.name):
         if quota.bytes_max or quota.inodes_max:
             await site.call(SetQuota(volume.root, OwnerKind[quota.kind.upper()], quota.id, 0, 0))
 
 
-async def end_redirected_accesses(wanted: View, live: View, common: Common | None) -> list[bytes]:
+async def end_redirected_accesses(
+    wanted: VolumeView, live: VolumeView, common: Common | None
+) -> list[bytes]:
     """Rounds match directories by path, but an access is limited to an inode. So give each such
     directory another name, under which the round removes it, unless the source is known to have
     the same directory at its path. Returns these paths."""
@@ -148,7 +150,7 @@ async def end_redirected_accesses(wanted: View, live: View, common: Common | Non
     return ended
 
 
-async def _inode_at(snapshot: View, path: bytes) -> int:
+async def _inode_at(snapshot: VolumeView, path: bytes) -> int:
     """The number that the inode at a path has in the live tree; 0: there is none."""
     try:
         top = snapshot.inode(snapshot.root)

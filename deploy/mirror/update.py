@@ -14,14 +14,14 @@ from ...fs.attributes import Attributes, Kind
 from ...fs.messages.meta import RemoveDirectory, SetAttributes, Unlink
 from ...fs.snapshot_inodes import split
 from ..admin.leader.paths import Directories, attributes_of
-from ..admin.restores.snapshot_restore import Difference, SnapshotRestore
+from ..admin.restores.snapshot_restore import DifferingEntry, SnapshotRestorer
 from ..api.admin.server_files import TOP, ServerFiles, ServerPaths, in_thread
 from ..api.files.results import stat_of
-from .contents import Basis, Meter
+from .contents import Basis, CopyMeter
 from .gates import access_list
-from .sites import View
+from .sites import VolumeView
 from .walk import SOURCE, Walk, is_directory, relative
-from .worklist import Stage, WorkItem, open_worklist
+from .worklist import TreePass, WorkItem, open_worklist
 
 _OF_OTHERS = 0o077
 
@@ -29,12 +29,16 @@ _OF_OTHERS = 0o077
 class Common(NamedTuple):
     """Two equal snapshots."""
 
-    source: View
-    target: View
+    source: VolumeView
+    target: VolumeView
 
 
 async def update(
-    wanted: View, live: View, before: View | None, common: Common | None, meter: Meter
+    wanted: VolumeView,
+    live: VolumeView,
+    before: VolumeView | None,
+    common: Common | None,
+    meter: CopyMeter,
 ) -> None:
     """Make the standby ``live`` equal to ``wanted``. ``before``: a fresh snapshot of it, unless it
     is unchanged since ``common``. Without ``common``, the whole trees are compared."""
@@ -52,7 +56,7 @@ async def update(
         await _Update(walk, common).run()
 
 
-async def _names(view: View, inodes: list[int]) -> dict[int, list[bytes]]:
+async def _names(view: VolumeView, inodes: list[int]) -> dict[int, list[bytes]]:
     """The paths in one snapshot, by live inode, of inodes in any snapshot."""
     directories = Directories(view.site, view.root, view.snapshot)
     return await directories.names_of(split(inode)[1] for inode in inodes)
@@ -68,10 +72,10 @@ class _Update:
         self._earlier_paths = ServerPaths(self._target, as_user=False)
 
     async def run(self) -> None:
-        await self._walk.run(Stage.VISIT, self._visit, self._find_bases)
-        await self._walk.run(Stage.REMOVE_DIRECTORY, self._remove)
-        await self._walk.run(Stage.LINK, self._link, self._find_bases)
-        await self._walk.run(Stage.FINISH_DIRECTORY, self._finish_directory)
+        await self._walk.run(TreePass.VISIT, self._visit, self._find_bases)
+        await self._walk.run(TreePass.REMOVE_DIRECTORY, self._remove)
+        await self._walk.run(TreePass.LINK, self._link, self._find_bases)
+        await self._walk.run(TreePass.FINISH_DIRECTORY, self._finish_directory)
 
     async def _visit(self, entry: WorkItem) -> None:
         path, is_deep, then, now = entry
@@ -79,20 +83,20 @@ class _Update:
         if is_directory(then):
             if not is_directory(now):
                 await self._remove(entry)
-                await self._step(SnapshotRestore.restore_directory, entry._replace(now=None))
+                await self._step(SnapshotRestorer.restore_directory, entry._replace(now=None))
             elif await self._has_other_permissions(then, now):
                 await self._close(now)
-            self._later(Stage.FINISH_DIRECTORY, WorkItem(path))
+            self._later(TreePass.FINISH_DIRECTORY, WorkItem(path))
             return
         if is_directory(now):
-            self._later(Stage.REMOVE_DIRECTORY, entry)
+            self._later(TreePass.REMOVE_DIRECTORY, entry)
         elif then is None:
             await self._remove(entry)
         elif then.links == 1:
             await self._file([entry])
             return
         if then is not None and self._walk.worklist.pair(then.inode) is None:
-            self._later(Stage.LINK, WorkItem(path))
+            self._later(TreePass.LINK, WorkItem(path))
 
     async def _link(self, entry: WorkItem) -> None:
         """Update a file under all its names, once their directories exist and none is one."""
@@ -150,7 +154,7 @@ class _Update:
         assert entry.then is not None
         assert entry.now is not None
         if await self._walk.attribute_difference(entry.then, entry.now):
-            await self._step(SnapshotRestore.restore_attributes, entry)
+            await self._step(SnapshotRestorer.restore_attributes, entry)
 
     async def _remove(self, entry: WorkItem) -> None:
         """Make a name unused. A directory must be empty."""
@@ -161,7 +165,7 @@ class _Update:
             await self._target.call(request(*name))
 
     def _changes_parent(self, entry: WorkItem) -> None:
-        self._later(Stage.FINISH_DIRECTORY, WorkItem(entry.path.rpartition(b"/")[0]))
+        self._later(TreePass.FINISH_DIRECTORY, WorkItem(entry.path.rpartition(b"/")[0]))
 
     # --- bases
 
@@ -182,19 +186,19 @@ class _Update:
 
     # --- the copier
 
-    def _copier(self, basis: Basis | None = None) -> SnapshotRestore:
+    def _copier(self, basis: Basis | None = None) -> SnapshotRestorer:
         files = ServerFiles(self._walk.paths, fill=partial(self._walk.contents.update, basis=basis))
-        return SnapshotRestore(files, SOURCE, TOP, (), lambda names, copied_bytes: None)
+        return SnapshotRestorer(files, SOURCE, TOP, (), lambda names, copied_bytes: None)
 
-    def _difference(self, entry: WorkItem) -> Difference:
+    def _difference(self, entry: WorkItem) -> DifferingEntry:
         assert entry.then is not None
         path = relative(entry.path)
         self._walk.paths.remember(SOURCE / path, entry.then)
         if entry.now is not None:
             self._walk.paths.remember(TOP / path, entry.now)
-        return Difference(path, stat_of(entry.then), stat_of(entry.now) if entry.now else None)
+        return DifferingEntry(path, stat_of(entry.then), stat_of(entry.now) if entry.now else None)
 
     async def _step(
-        self, step: Callable[[SnapshotRestore, Difference], None], entry: WorkItem
+        self, step: Callable[[SnapshotRestorer, DifferingEntry], None], entry: WorkItem
     ) -> None:
         await in_thread(partial(step, self._copier(), self._difference(entry)))

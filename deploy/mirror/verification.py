@@ -9,7 +9,7 @@ from ..exits import Exit, Failure
 from .contact import meet
 from .failures import WrongDirection, volume_step
 from .prospects import mirrors_in, not_a_target, publish, record_intent
-from .sites import View, open_site
+from .sites import VolumeView, open_site
 from .source_volumes import intent_for, observe
 from .volume import VolumeMirror
 from .walk import Walk
@@ -40,7 +40,7 @@ async def verify(source: str, target: str, say: Callable[[str], None]) -> None:
                     say(f"volume {name} is not mirrored")
                 elif mirror := mirrors.get((ours.cluster, volume.root)):
                     with volume_step(name, failed, ours, theirs):
-                        await _verify(mirror, View(ours, volume.root), say)
+                        await _verify(mirror, VolumeView(ours, volume.root), say)
             for prospect in await publish(states):
                 if prospect.problems and prospect.name in served and prospect.name not in failed:
                     failed[prospect.name] = ""
@@ -52,7 +52,7 @@ async def verify(source: str, target: str, say: Callable[[str], None]) -> None:
             )
 
 
-async def _verify(mirror: VolumeMirror, source: View, say: Callable[[str], None]) -> None:
+async def _verify(mirror: VolumeMirror, source: VolumeView, say: Callable[[str], None]) -> None:
     common, state, differences = await mirror.common(source), mirror.state, 0
     if common is None or state.last is None:
         raise Failure(Exit.FAILURE, "it has no common snapshot: run `tidefs mirror run`")

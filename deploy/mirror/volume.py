@@ -27,12 +27,12 @@ from ..recovery.file_backup import remove_xattr, timestamp
 from ..recovery.volume_settings import ClusterSettings
 from . import snapshots, takeover
 from .admission import continues
-from .contents import Meter
+from .contents import CopyMeter
 from .gates import gates_above
 from .intent import KEEP
-from .sites import Site, View
+from .sites import MirrorSite, VolumeView
 from .snapshots import existing, find
-from .state import Round, SnapshotId, State, States
+from .state import MirrorSnapshotId, MirrorState, Round, States
 from .update import Common, update
 from .walk import printable
 
@@ -40,7 +40,7 @@ LATE_AFTER_INTERVALS = 3
 ASSUMED_INTERVAL_MS = 86_400_000
 
 
-class Options(NamedTuple):
+class MirrorOptions(NamedTuple):
     """0: no interval, or no limit."""
 
     every_ms: int = 0
@@ -53,7 +53,7 @@ class Options(NamedTuple):
 class PlannedRound(NamedTuple):
     """A round whose snapshot of the source exists."""
 
-    source: View
+    source: VolumeView
     snapshot: Snapshot
     round: Round
 
@@ -61,11 +61,13 @@ class PlannedRound(NamedTuple):
 class VolumeMirror:
     """A volume of the target, with its state. Changes need the lock of ``states``."""
 
-    def __init__(self, states: States, volume: Volume, state: State, options: Options) -> None:
+    def __init__(
+        self, states: States, volume: Volume, state: MirrorState, options: MirrorOptions
+    ) -> None:
         self.volume = volume
         self.state = state
-        self.live = View(states.site, volume.root)
-        self.meter = Meter(volume.name, options.bytes_per_s)
+        self.live = VolumeView(states.site, volume.root)
+        self.meter = CopyMeter(volume.name, options.bytes_per_s)
         self._states = states
         self._options = options
         self._call = states.site.call
@@ -88,12 +90,12 @@ class VolumeMirror:
 
     # --- a round
 
-    async def prepare(self, source: View) -> SnapshotId:
+    async def prepare(self, source: VolumeView) -> MirrorSnapshotId:
         """Step 1. Returns the name of the round."""
         state, name = self.state, self._new_name()
         await self._resume(source)
-        state.own_in_source.append(planned := SnapshotId(name))
-        state.own_in_target.append(SnapshotId(name))
+        state.own_in_source.append(planned := MirrorSnapshotId(name))
+        state.own_in_target.append(MirrorSnapshotId(name))
         await self.save()
         await self.claim()
         await self._mark()
@@ -101,15 +103,15 @@ class VolumeMirror:
         return planned
 
     async def take_snapshot(
-        self, site: Site, volume: Volume, settings: ClusterSettings, planned: SnapshotId
+        self, site: MirrorSite, volume: Volume, settings: ClusterSettings, planned: MirrorSnapshotId
     ) -> PlannedRound:
         """Step 2. A caller with several volumes does this for all before it copies one."""
-        source = View(site, volume.root)
+        source = VolumeView(site, volume.root)
         snapshot = await snapshots.create(source, planned)
         self.state.origin.position = (await site.call(CheckHistory(Position()))).now
         taken = Round(
             planned,
-            SnapshotId(planned.name),
+            MirrorSnapshotId(planned.name),
             await settings.describe(volume, snapshot),
             self.live.site.history,
             gates=sorted({*(await gates_above(site, volume)).values()}),
@@ -164,7 +166,7 @@ class VolumeMirror:
         state.rounds.append(committing.target)
         return True
 
-    async def common(self, source: View) -> Common | None:
+    async def common(self, source: VolumeView) -> Common | None:
         """The snapshots of the last complete round, if both exist."""
         if (last := self.state.last) is None:
             return None
@@ -212,7 +214,7 @@ class VolumeMirror:
     def _say(self, text: str) -> None:
         echo(f"volume {self.volume.name}: {text}")
 
-    async def _resume(self, source: View) -> None:
+    async def _resume(self, source: VolumeView) -> None:
         state = self.state
         state.is_source_removed = False
         if await self.settle():
@@ -224,7 +226,7 @@ class VolumeMirror:
                 self._retain(state.last.target, "the source was restored")
         await self._remove_unneeded(source)
 
-    async def _trusted_common(self, source: View) -> Common | None:
+    async def _trusted_common(self, source: VolumeView) -> Common | None:
         if (last := self.state.last) is None:
             return None
         if not self.state.is_last_trusted or last.target_history != self.live.site.history:
@@ -234,10 +236,10 @@ class VolumeMirror:
             self._say(f"the common snapshot {last.source.name} was removed: comparing all files")
         return common
 
-    async def _working_snapshot(self) -> View:
+    async def _working_snapshot(self) -> VolumeView:
         """Snapshot the volume as it is. That also makes the chunkservers refuse the writes that
         earlier sessions were granted, such as those of a stopped round."""
-        planned = SnapshotId(f"before-{self._new_name()}")
+        planned = MirrorSnapshotId(f"before-{self._new_name()}")
         self.state.own_in_target.append(planned)
         await self.save()
         return self.live.at(await snapshots.create(self.live, planned))
@@ -259,7 +261,7 @@ class VolumeMirror:
         state.examined, state.is_exclusive = taken, self.live.site.has_roles
         await self.save()
 
-    def _retain(self, snapshot: SnapshotId, reason: str) -> None:
+    def _retain(self, snapshot: MirrorSnapshotId, reason: str) -> None:
         state = self.state
         state.own_in_target = [
             other for other in state.own_in_target if other.name != snapshot.name
@@ -292,7 +294,7 @@ class VolumeMirror:
         if last is not None and self.state.has_own_round:
             await self._call(SetXattr(root, MIRROR_ROUND_XATTR, last.target.name.encode(), 0))
 
-    async def _remove_unneeded(self, source: View, *planned: SnapshotId) -> None:
+    async def _remove_unneeded(self, source: VolumeView, *planned: MirrorSnapshotId) -> None:
         state = self.state
         del state.rounds[: -self._options.keep]
         needed = [*state.rounds, state.examined, *planned]

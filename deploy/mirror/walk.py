@@ -19,9 +19,9 @@ from ..api.admin.server_files import TOP, ServerPaths
 from ..api.files.errors import os_errors
 from ..console import on_one_line
 from ..exits import Exit, Failure
-from .contents import Contents, Meter
-from .sites import Site, View
-from .worklist import Stage, WorkItem, Worklist
+from .contents import ContentCopier, CopyMeter
+from .sites import MirrorSite, VolumeView
+from .worklist import TreePass, WorkItem, Worklist
 
 SOURCE = Path("source")
 """The top of the source among the paths of the copier. That of the target is TOP."""
@@ -69,11 +69,13 @@ def explained(error: OSError) -> str:
 class Walk:
     """``paths`` caches the lookups of one batch. No walk enters another volume."""
 
-    def __init__(self, source: View, target: View, worklist: Worklist, meter: Meter) -> None:
+    def __init__(
+        self, source: VolumeView, target: VolumeView, worklist: Worklist, meter: CopyMeter
+    ) -> None:
         self.source = source
         self.target = target
         self.worklist = worklist
-        self.contents = Contents(source.site, target.site, meter)
+        self.contents = ContentCopier(source.site, target.site, meter)
         self.paths = self._new_paths()
         self.source_volumes: dict[int, str] = {}
         self.target_volumes: dict[int, str] = {}
@@ -81,21 +83,21 @@ class Walk:
 
     def add(self, path: bytes, is_deep: bool) -> None:
         """Include a path, or a whole tree."""
-        self.worklist.add(Stage.VISIT, WorkItem(path, is_deep))
+        self.worklist.add(TreePass.VISIT, WorkItem(path, is_deep))
 
-    async def add_changes(self, since: View, until: View) -> None:
+    async def add_changes(self, since: VolumeView, until: VolumeView) -> None:
         """Include what has changed between two snapshots in one cluster."""
         await stream_changes(since.site, since.root, since.snapshot, until.snapshot, self.add)
 
     async def run(
         self,
-        stage: Stage,
+        stage: TreePass,
         visit: Callable[[WorkItem], Awaitable[None]],
         prepare: Callable[[list[WorkItem]], Awaitable[None]] | None = None,
     ) -> None:
         """Visit all entries of a stage, including those that the visits add. ``prepare`` precedes
         each batch. A Failure names the path."""
-        if stage is Stage.VISIT:
+        if stage is TreePass.VISIT:
             self.source_volumes = await self.source.other_volumes()
             self.target_volumes = await self.target.other_volumes()
         while batch := self.worklist.take(stage):
@@ -110,7 +112,7 @@ class Walk:
             await run_all(
                 [partial(_visit, visit, entry) for entry in batch if entry.then or entry.now]
             )
-            self._meter.add(len(batch) if stage is Stage.VISIT else 0)
+            self._meter.add(len(batch) if stage is TreePass.VISIT else 0)
 
     def _new_paths(self) -> ServerPaths:
         return ServerPaths(self.target.site, as_user=False, remote=self.source.site)
@@ -157,7 +159,7 @@ class Walk:
                 sides = (attributes, None) if is_source else (None, attributes)
                 path = entry.path + b"/" + name
                 if wholly or self.worklist.is_pending(path):
-                    self.worklist.add(Stage.VISIT, WorkItem(path, wholly, *sides))
+                    self.worklist.add(TreePass.VISIT, WorkItem(path, wholly, *sides))
 
         if is_directory(entry.then) and entry.then.size:
             await read_pages(self.source.site, entry.then.inode, partial(add, True))
@@ -185,7 +187,7 @@ class Walk:
         return wanted == await self.target.site.call(ReadLink(now.inode))
 
     async def compare(
-        self, report: Callable[[str], None], equal: tuple[View, View] | None = None
+        self, report: Callable[[str], None], equal: tuple[VolumeView, VolumeView] | None = None
     ) -> None:
         """Report each included entry that differs, also in its data. ``equal``: two earlier
         snapshots that were found equal."""
@@ -196,9 +198,11 @@ class Walk:
             if difference := await self._difference(entry, equal):
                 report(f"{printable(entry.path)} {difference}")
 
-        await self.run(Stage.VISIT, visit)
+        await self.run(TreePass.VISIT, visit)
 
-    async def _difference(self, entry: WorkItem, equal: tuple[View, View] | None) -> str:
+    async def _difference(
+        self, entry: WorkItem, equal: tuple[VolumeView, VolumeView] | None
+    ) -> str:
         _, _, then, now = entry
         if then is None or now is None:
             return f"is only in the {'target' if now else 'source'}"
@@ -224,7 +228,9 @@ async def _visit(visit: Callable[[WorkItem], Awaitable[None]], entry: WorkItem) 
         raise Failure(Exit.FAILURE, f"{printable(entry.path)}: {explained(error)}") from None
 
 
-async def _files_at(views: tuple[View, View], path: bytes) -> tuple[Attributes, Attributes] | None:
+async def _files_at(
+    views: tuple[VolumeView, VolumeView], path: bytes
+) -> tuple[Attributes, Attributes] | None:
     found = []
     for view in views:
         try:
@@ -239,6 +245,6 @@ async def _files_at(views: tuple[View, View], path: bytes) -> tuple[Attributes, 
     )
 
 
-async def _xattrs(site: Site, attributes: Attributes) -> dict[bytes, bytes]:
+async def _xattrs(site: MirrorSite, attributes: Attributes) -> dict[bytes, bytes]:
     names = (await site.call(ListXattrs(attributes.inode))).names if attributes.has_xattrs else []
     return {name: (await site.call(GetXattr(attributes.inode, name))).value for name in names}

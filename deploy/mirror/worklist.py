@@ -29,7 +29,7 @@ INSERT INTO paths VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT (stage, level, path) DO 
 _decode = msgspec.msgpack.Decoder(Attributes).decode
 
 
-class Stage(IntEnum):
+class TreePass(IntEnum):
     """The passes over a tree. The first takes parents first, and the others take them last."""
 
     VISIT = 0
@@ -55,16 +55,16 @@ class Worklist:
     def __init__(self, database: sqlite3.Connection) -> None:
         self._execute = database.execute
 
-    def add(self, stage: Stage, entry: WorkItem) -> None:
+    def add(self, stage: TreePass, entry: WorkItem) -> None:
         """Add an entry, or merge it with the one that has its path."""
-        level = entry.path.count(b"/") * (1 if stage is Stage.VISIT else -1)
+        level = entry.path.count(b"/") * (1 if stage is TreePass.VISIT else -1)
         packed = [
             attributes and msgspec.msgpack.encode(attributes)
             for attributes in (entry.then, entry.now)
         ]
         self._execute(_ADD, (stage, level, entry.path, entry.is_deep, *packed))
 
-    def take(self, stage: Stage) -> list[WorkItem]:
+    def take(self, stage: TreePass) -> list[WorkItem]:
         """Remove and return the next entries, which have the same depth."""
         [level] = self._execute("SELECT min(level) FROM paths WHERE stage = ?", [stage]).fetchone()
         these = "FROM paths WHERE stage = ? AND level = ?"
@@ -84,14 +84,20 @@ class Worklist:
         found = self._execute(
             "SELECT 1 FROM paths WHERE stage = ? AND level = ? AND path BETWEEN ? AND ?"
             " AND coalesce(in_source, in_target) IS NULL LIMIT 1 OFFSET ?",
-            (Stage.VISIT, directory.count(b"/") + 1, directory + b"/", directory + b"0", count - 1),
+            (
+                TreePass.VISIT,
+                directory.count(b"/") + 1,
+                directory + b"/",
+                directory + b"0",
+                count - 1,
+            ),
         )  # "0" follows "/"
         return found.fetchone() is not None
 
     def is_pending(self, path: bytes) -> bool:
         """Whether a path is to be visited."""
         query = "SELECT 1 FROM paths WHERE stage = ? AND level = ? AND path = ?"
-        return self._execute(query, (Stage.VISIT, path.count(b"/"), path)).fetchone() is not None
+        return self._execute(query, (TreePass.VISIT, path.count(b"/"), path)).fetchone() is not None
 
     def pair(self, in_source: int, in_target: int = 0) -> int | None:
         """Pair two inodes. If the first has been paired already, return its partner instead."""

@@ -28,7 +28,7 @@ class VolumePath(Struct):
     path: str
 
 
-class Root(Struct):
+class ManifestRoot(Struct):
     """The root directory of a volume, whose attributes ``restic backup .`` omits."""
 
     permissions: int
@@ -83,7 +83,7 @@ class SavedVolume(Struct):
     trash_s: int | None
     quotas: list[SavedQuota]
     schedules: list[SavedSchedule]
-    root: Root
+    root: ManifestRoot
     inventory: Inventory | None = None
     """Release 0.4 omits it."""
     referrals: list[SavedReferral] = []

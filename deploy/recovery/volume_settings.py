@@ -41,7 +41,14 @@ from ..admin.leader.paths import (
 from ..admin.results import Schedule
 from ..admin.snapshots.lists import all_schedules
 from ..console import echo, on_one_line
-from .manifest import Root, SavedQuota, SavedReferral, SavedSchedule, SavedVolume, VolumePath
+from .manifest import (
+    ManifestRoot,
+    SavedQuota,
+    SavedReferral,
+    SavedSchedule,
+    SavedVolume,
+    VolumePath,
+)
 
 
 class ClusterSettings:
@@ -114,12 +121,12 @@ class ClusterSettings:
             referrals=self.referrals_in(volume.name),
         )
 
-    async def _root(self, snapshot: Snapshot) -> Root:
+    async def _root(self, snapshot: Snapshot) -> ManifestRoot:
         call, inode = self._leader.call, inode_in(snapshot.number, snapshot.directory)
         attributes = (await call(GetAttributes(inode))).attributes
         names = sorted({*(await call(ListXattrs(inode))).names} - UNLISTED_XATTRS)
         xattrs = {quote(name): (await call(GetXattr(inode, name))).value for name in names}
-        return Root(
+        return ManifestRoot(
             attributes.mode,
             attributes.uid,
             attributes.gid,

@@ -9,8 +9,8 @@ from ...fs.messages.meta import SetXattr
 from ...fs.messages.volumes import Volume
 from ..console import count, echo
 from ..exits import Exit, Failure
-from ..mirror.contents import Meter
-from ..mirror.sites import View
+from ..mirror.contents import CopyMeter
+from ..mirror.sites import VolumeView
 from ..mirror.state import States
 from ..mirror.update import Common
 from ..mirror.volume import VolumeMirror
@@ -23,7 +23,7 @@ DIFFERENCES_NAMED = 10
 
 
 async def run_compared_round(
-    mirror: VolumeMirror, states: States, source: View, volume: Volume, bytes_per_s: int
+    mirror: VolumeMirror, states: States, source: VolumeView, volume: Volume, bytes_per_s: int
 ) -> None:
     """Failure if the copy differs. The next round then compares and repairs all files."""
     name = await mirror.prepare(source)
@@ -34,7 +34,7 @@ async def run_compared_round(
     if (common := await mirror.common(source)) is None:
         raise Failure(Exit.FAILURE, "the round's snapshot was removed: repeat the command")
     with open_worklist() as worklist:
-        walk = Walk(*common, worklist, Meter(f"{mirror.volume.name}, comparison", bytes_per_s))
+        walk = Walk(*common, worklist, CopyMeter(f"{mirror.volume.name}, comparison", bytes_per_s))
         if earlier is None:
             echo(f"volume {mirror.volume.name}: comparing all data with the source")
             walk.add(b"", True)
@@ -46,7 +46,9 @@ async def run_compared_round(
     await mirror.clean_up(planned)  # only now, because it removes the snapshots of ``earlier``
 
 
-async def _compared_round(mirror: VolumeMirror, states: States, source: View) -> Common | None:
+async def _compared_round(
+    mirror: VolumeMirror, states: States, source: VolumeView
+) -> Common | None:
     """The snapshots of the last round, if they are known to be equal."""
     last, site = mirror.state.last, states.site
     if last is None or not mirror.state.is_last_trusted or last.target_history != site.history:

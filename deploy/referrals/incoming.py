@@ -22,10 +22,10 @@ from ..admin.snapshots.lists import all_schedules
 from ..console import echo, shell_word
 from ..exits import Exit, Failure
 from ..mirror.lineage import record_lineage
-from ..mirror.sites import Site, View
+from ..mirror.sites import MirrorSite, VolumeView
 from ..mirror.snapshots import remove_snapshot
-from ..mirror.state import Origin, SnapshotId, State, States
-from ..mirror.volume import Options, VolumeMirror
+from ..mirror.state import MirrorOrigin, MirrorSnapshotId, MirrorState, States
+from ..mirror.volume import MirrorOptions, VolumeMirror
 from ..recovery.file_backup import living_volumes
 from ..recovery.volume_settings import SettingsRestore
 from . import protection
@@ -43,7 +43,7 @@ def copy_name(name: str) -> str:
     return _with_ending(name, COPY_ENDING)
 
 
-async def states_of(site: Site, name: str) -> States:
+async def states_of(site: MirrorSite, name: str) -> States:
     """The state of a migration of the volume ``name`` into this cluster."""
     return await States(site, _with_ending(name, STATE_ENDING)).refresh()
 
@@ -52,7 +52,7 @@ def _with_ending(name: str, ending: str) -> str:
     return name[: VOLUME_NAME_MAX - len(ending)] + ending
 
 
-async def current(view: View) -> Volume:
+async def current(view: VolumeView) -> Volume:
     """The volume with its present name, state and settings."""
     for volume in (await living_volumes(view.site)).values():
         if volume.root == view.root:
@@ -64,11 +64,11 @@ async def current(view: View) -> Volume:
     )
 
 
-async def admit(source: View, states: States, name: str) -> State:
+async def admit(source: VolumeView, states: States, name: str) -> MirrorState:
     """The state of an interrupted migration, or a new one. Failure if the volume with the name of
     the copy may have other data. Only reads."""
-    origin = Origin(source.site.cluster, source.root, source.site.history, Position())
-    fresh, target = State(origin, time.time_ns(), 0), states.site
+    origin = MirrorOrigin(source.site.cluster, source.root, source.site.history, Position())
+    fresh, target = MirrorState(origin, time.time_ns(), 0), states.site
     if (copy := states.volumes.get(copy_name(name))) is None:
         return fresh
     check_active(target, copy)
@@ -89,9 +89,11 @@ async def admit(source: View, states: States, name: str) -> State:
 class IncomingCopy:
     """The caller holds the lock of ``states``."""
 
-    def __init__(self, source: View, states: States, volume: Volume, state: State) -> None:
+    def __init__(
+        self, source: VolumeView, states: States, volume: Volume, state: MirrorState
+    ) -> None:
         self.source = source
-        self.target = View(states.site, volume.root)
+        self.target = VolumeView(states.site, volume.root)
         self.state = state
         self._states = states
         self._volume = volume
@@ -135,7 +137,7 @@ class IncomingCopy:
         await record_lineage(self.source, original, self.target)
 
     def _mirror(self, bytes_per_s: int) -> VolumeMirror:
-        options = Options(keep=1, bytes_per_s=bytes_per_s, reports_lag=False)
+        options = MirrorOptions(keep=1, bytes_per_s=bytes_per_s, reports_lag=False)
         return VolumeMirror(self._states, self._volume, self.state, options)
 
     async def _round(self, bytes_per_s: int) -> VolumeMirror:
@@ -158,20 +160,20 @@ class IncomingCopy:
             await remove_snapshot(site, snapshot.inode, os.fsencode(snapshot.name))
 
 
-async def _evict_predecessor(site: Site, state: State) -> None:
+async def _evict_predecessor(site: MirrorSite, state: MirrorState) -> None:
     """The files that a killed command had open would refuse the next move of the volume."""
     if state.session not in (0, site.meta.session):
         await evict_sessions(site, [state.session], None)
 
 
-async def remove_snapshots(volume: View, own: list[SnapshotId]) -> None:
+async def remove_snapshots(volume: VolumeView, own: list[MirrorSnapshotId]) -> None:
     """Also works in a retained copy, whose snapshots cannot be listed."""
     for snapshot in own:
         await remove_snapshot(volume.site, volume.root, os.fsencode(snapshot.name))
 
 
-async def remove_state(states: States, root: int, state: State) -> None:
+async def remove_state(states: States, root: int, state: MirrorState) -> None:
     """Remove all that the migration of the volume ``root`` has left in its target."""
     await _evict_predecessor(states.site, state)
-    await remove_snapshots(View(states.site, root), state.own_in_target)
+    await remove_snapshots(VolumeView(states.site, root), state.own_in_target)
     await states.site.call(RemoveVolume(states.root, force=True))

@@ -17,7 +17,7 @@ from ..admin.leader.member_clusters import granting, reach_limit
 from ..admin.leader.paths import attributes_of
 from ..console import echo, shell_word
 from ..exits import Exit, Failure
-from ..mirror.sites import Site, contact_at, open_site
+from ..mirror.sites import MirrorSite, contact_at, open_site
 from ..recovery.file_backup import living_volumes
 
 
@@ -66,7 +66,7 @@ async def link(
         )
 
 
-async def _check_not_incoming(member: Site, volume: Volume) -> None:
+async def _check_not_incoming(member: MirrorSite, volume: Volume) -> None:
     """The next round of a migration would overwrite what clients write to its copy."""
     state = volume.name.removesuffix(COPY_ENDING) + STATE_ENDING
     if volume.name.endswith(COPY_ENDING) and state in await living_volumes(member):
@@ -78,7 +78,7 @@ async def _check_not_incoming(member: Site, volume: Volume) -> None:
 
 
 async def _same_location(
-    home: Site, existing: Volume, member: Site, member_volume: str | None
+    home: MirrorSite, existing: Volume, member: MirrorSite, member_volume: str | None
 ) -> Location:
     """The location of a referral, if it leads to the named volume; otherwise Failure."""
     name = existing.name
@@ -102,13 +102,13 @@ async def _same_location(
     )
 
 
-async def _check_same_path(home: Site, name: str, path: str | None) -> None:
+async def _check_same_path(home: MirrorSite, name: str, path: str | None) -> None:
     if (await volumes.report(home, name)).path.strip("/") != (path or "").strip("/"):
         message = f"volume {name} is linked already: `tidefs volume mount` changes its path"
         raise Failure(Exit.FAILURE, message)
 
 
-async def volume_named(site: Site, name: str) -> Volume:
+async def volume_named(site: MirrorSite, name: str) -> Volume:
     """Like ``volumes.named``, but the error says which cluster lacks the volume."""
     try:
         return await volumes.named(site, name)
@@ -116,7 +116,7 @@ async def volume_named(site: Site, name: str) -> Volume:
         raise Failure(Exit.FAILURE, f"{site.name}: {failure.message}") from None
 
 
-def check_active(site: Site, volume: Volume) -> None:
+def check_active(site: MirrorSite, volume: Volume) -> None:
     """Failure unless this is an ordinary volume."""
     if volume.state is not VolumeState.ACTIVE:
         reason = {

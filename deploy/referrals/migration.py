@@ -13,8 +13,8 @@ from ..admin.leader.member_clusters import member_target, reach_limit
 from ..console import echo, shell_word
 from ..exits import Exit, Failure, failure_of
 from ..mirror.failures import failures
-from ..mirror.sites import Site, View, contact_at, open_site
-from ..mirror.state import SnapshotId, State, States
+from ..mirror.sites import MirrorSite, VolumeView, contact_at, open_site
+from ..mirror.state import MirrorSnapshotId, MirrorState, States
 from ..recovery.file_backup import living_volumes
 from . import incoming, obstacles, protection, switch
 from .linking import access_note, check_active, volume_named
@@ -42,11 +42,11 @@ async def migrate(
             if source.cluster != old.contact.cluster:
                 message = f"volume {name} is in {old.contact.name}, not in {source.name}"
                 raise Failure(Exit.USAGE, f"{message}: correct --from")
-            return "\n".join(await migration.run(View(source, old.root), old, bytes_per_s))
+            return "\n".join(await migration.run(VolumeView(source, old.root), old, bytes_per_s))
 
 
 @asynccontextmanager
-async def _open_cluster(home: Site, contact: Contact) -> AsyncIterator[Site]:
+async def _open_cluster(home: MirrorSite, contact: Contact) -> AsyncIterator[MirrorSite]:
     if contact.cluster == home.cluster:
         yield home
     else:
@@ -55,19 +55,21 @@ async def _open_cluster(home: Site, contact: Contact) -> AsyncIterator[Site]:
 
 
 class _Migration:
-    def __init__(self, home: Site, name: str, target: Site, overrides: obstacles.Overrides) -> None:
+    def __init__(
+        self, home: MirrorSite, name: str, target: MirrorSite, overrides: obstacles.Overrides
+    ) -> None:
         self._home = home
         self._name = name
         self._target = target
         self._overrides = overrides
 
-    async def run(self, source: View, old: Location, bytes_per_s: int) -> list[str]:
+    async def run(self, source: VolumeView, old: Location, bytes_per_s: int) -> list[str]:
         home, name, target = self._home, self._name, self._target
         states, contact = await incoming.states_of(target, name), await contact_at(target)
         await source.site.check_usable()
         await switch.wait_thawed(source)
         if earlier := states.volumes.get(incoming.copy_name(name)):
-            await switch.wait_thawed(View(target, earlier.root))
+            await switch.wait_thawed(VolumeView(target, earlier.root))
         await self._check(source, await states.refresh())
         await obstacles.check_replicas(source.site, await incoming.current(source), target)
         if target.cluster != home.cluster and (limit := reach_limit(contact)):
@@ -108,7 +110,7 @@ class _Migration:
                 f" {took_s:.1f} s, and changes may pause only for {limit_s:g} s"
             )
 
-    async def _check_exposure(self, source: View) -> list[str]:
+    async def _check_exposure(self, source: VolumeView) -> list[str]:
         """Failure if the target would grant more access than the source. Returns the warnings
         about what --force accepts."""
         home, target = self._home, self._target
@@ -127,7 +129,7 @@ class _Migration:
             raise Failure(Exit.FAILURE, "\n".join(refusals))
         return warnings
 
-    async def _check(self, source: View, states: States) -> State:
+    async def _check(self, source: VolumeView, states: States) -> MirrorState:
         """Refuse what the switch would refuse. Returns the state from which the copy continues."""
         await obstacles.check_source(source.site, await incoming.current(source))
         if self._target.cluster != self._home.cluster:
@@ -139,7 +141,7 @@ class _Migration:
 
     async def finish_earlier(self, location: Location) -> list[str]:
         """For a volume that is in the target already."""
-        volume = View(self._target, location.root)
+        volume = VolumeView(self._target, location.root)
         check_active(self._target, arrived := await incoming.current(volume))
         own_in_source = await self._clean_up_arrival(volume)
         lines = [f"volume {self._name} is in {self._target.name} already"]
@@ -147,11 +149,11 @@ class _Migration:
         for old in [move.source for move in moves if move.target.key == location.key][-1:]:
             with _after_commit(f"{old.contact.name} may retain the old copy"):
                 async with _open_cluster(self._home, old.contact) as source:
-                    lines += await _release_retained(View(source, old.root), own_in_source)
+                    lines += await _release_retained(VolumeView(source, old.root), own_in_source)
         marks = await protection.marks_of(self._target, arrived)
         return lines + protection.remedy(self._target, arrived.name, marks)
 
-    async def _clean_up_arrival(self, volume: View) -> list[SnapshotId]:
+    async def _clean_up_arrival(self, volume: VolumeView) -> list[MirrorSnapshotId]:
         """Remove what a killed command has left in the cluster to which it had moved the volume.
         Returns its snapshots in the retained copy."""
         states = await incoming.states_of(volume.site, self._name)
@@ -161,7 +163,7 @@ class _Migration:
         return state.own_in_source
 
 
-async def _release_retained(old: View, own: list[SnapshotId]) -> list[str]:
+async def _release_retained(old: VolumeView, own: list[MirrorSnapshotId]) -> list[str]:
     """Remove the migration's snapshots from the retained copy, if it exists, and describe it."""
     for volume in (await living_volumes(old.site)).values():
         if volume.root == old.root and volume.state is VolumeState.MOVED:

@@ -18,8 +18,8 @@ from ..console import count, echo, on_one_line, shell_word
 from ..exits import Exit, Failure
 from ..mirror.gates import gates_above
 from ..mirror.life_cycle import Phase
-from ..mirror.sites import Site, View, authority_at
-from ..mirror.state import SnapshotId, States, has_states
+from ..mirror.sites import MirrorSite, VolumeView, authority_at
+from ..mirror.state import MirrorSnapshotId, States, has_states
 from ..recovery.file_backup import living_volumes
 from .linking import check_active
 
@@ -51,7 +51,7 @@ class Overrides(NamedTuple):
     max_pause_s: float
 
 
-async def check_source(site: Site, volume: Volume) -> None:
+async def check_source(site: MirrorSite, volume: Volume) -> None:
     """Failure if the volume cannot move, whatever the options."""
     what = f"volume {volume.name} of {site.name}"
     if volume.root == ROOT:
@@ -81,13 +81,13 @@ async def check_source(site: Site, volume: Volume) -> None:
         raise Failure(Exit.FAILURE, message)
 
 
-async def check_name_is_free(target: Site, name: str) -> None:
+async def check_name_is_free(target: MirrorSite, name: str) -> None:
     if name in await living_volumes(target):
         message = f"{target.name} has a volume {name} already: remove it, or choose another cluster"
         raise Failure(Exit.FAILURE, message)
 
 
-async def check_replicas(source: Site, volume: Volume, target: Site) -> None:
+async def check_replicas(source: MirrorSite, volume: Volume, target: MirrorSite) -> None:
     """Failure if the target has too few chunkservers. A lower default is only reported."""
     ours, theirs = await source.call(GetStatus()), await target.call(GetStatus())
     servers = sum(server.role == CHUNKSERVER for server in theirs.servers)
@@ -105,21 +105,21 @@ async def check_replicas(source: Site, volume: Volume, target: Site) -> None:
         )
 
 
-async def private_ancestors(site: Site, volume: Volume) -> list[str]:
+async def private_ancestors(site: MirrorSite, volume: Volume) -> list[str]:
     """The directories above a volume or a referral that not everybody may search."""
     gates = await gates_above(site, volume)
     paths = [await directory_path(site, inode) or f"inode {inode}" for inode in gates]
     return [f"{on_one_line(path)} in {site.name}" for path in paths]
 
 
-def exposure_by_path(ancestors: list[str], target: Site) -> str:
+def exposure_by_path(ancestors: list[str], target: MirrorSite) -> str:
     return (
         f"the volume lies below the private directory {some(ancestors)}, but will not in"
         f" {target.name}. There, only its own permissions keep out a machine with --user"
     )
 
 
-async def exposure_by_network(source: Site, target: Contact) -> str:
+async def exposure_by_network(source: MirrorSite, target: Contact) -> str:
     """Empty unless a secured volume would be open to the network."""
     is_open = not target.is_secured and any(
         address.startswith("tcp:") for address in target.addresses
@@ -140,7 +140,9 @@ def too_slow(cause: str) -> Failure:
     )
 
 
-async def check_left_behind(volume: View, own: list[SnapshotId], overrides: Overrides) -> None:
+async def check_left_behind(
+    volume: VolumeView, own: list[MirrorSnapshotId], overrides: Overrides
+) -> None:
     """Failure with all that would stay in the source. ``own``: the migration's snapshots."""
     site, found = volume.site, []
     if not overrides.leave_history:
@@ -163,7 +165,7 @@ async def check_left_behind(volume: View, own: list[SnapshotId], overrides: Over
         raise Failure(Exit.FAILURE, "\n  ".join([f"these would stay in {site.name}:", *found]))
 
 
-async def _limited_accesses(volume: View) -> list[str]:
+async def _limited_accesses(volume: VolumeView) -> list[str]:
     """The machines that may use only the volume, or a directory in it."""
     site = volume.site
     if not await authority_at(site):
@@ -183,7 +185,7 @@ async def _limited_accesses(volume: View) -> list[str]:
     return [access.name for access in accesses if access.root in inside]
 
 
-async def other_snapshots(volume: View, own: list[SnapshotId]) -> dict[str, Snapshot]:
+async def other_snapshots(volume: VolumeView, own: list[MirrorSnapshotId]) -> dict[str, Snapshot]:
     """The snapshots of all directories of a volume, except ``own``, by their path in it."""
     known = {(volume.root, snapshot.name) for snapshot in own}
     found = [
@@ -199,7 +201,7 @@ async def other_snapshots(volume: View, own: list[SnapshotId]) -> dict[str, Snap
     }
 
 
-async def in_use(volume: View, found: Blockers) -> Failure:
+async def in_use(volume: VolumeView, found: Blockers) -> Failure:
     """The error for a refused freeze."""
     inodes = {blocker.inode for blocker in found.blockers} - {volume.root}
     paths = await Directories(volume.site, volume.root).names_of(inodes)

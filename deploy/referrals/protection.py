@@ -8,7 +8,7 @@ from ...fs.ids import ROOT
 from ...fs.messages.meta import SetXattr
 from ...fs.messages.volumes import Volume
 from ..console import on_one_line, shell_word
-from ..mirror.sites import Site, View, open_site
+from ..mirror.sites import MirrorSite, VolumeView, open_site
 from ..recovery.file_backup import remove_xattr, xattr_of
 from .linking import check_active, volume_named
 
@@ -25,7 +25,7 @@ class Protection(NamedTuple):
     notes: list[str]
 
 
-async def of_source(site: Site, volume: Volume) -> Protection:
+async def of_source(site: MirrorSite, volume: Volume) -> Protection:
     """The marks include those of an earlier move that no backup or mirror has answered."""
     marks, notes = await marks_of(site, volume), []
     if await xattr_of(site, ROOT, BACKUP_XATTR):
@@ -44,13 +44,13 @@ async def of_source(site: Site, volume: Volume) -> Protection:
     return Protection(sorted({*marks}), notes)
 
 
-async def marks_of(site: Site, volume: Volume) -> list[bytes]:
+async def marks_of(site: MirrorSite, volume: Volume) -> list[bytes]:
     """The marks that count."""
     names = [LACKS_BACKUP_XATTR] if volume.partner else [*_COMMANDS]
     return [name for name in names if await xattr_of(site, volume.root, name)]
 
 
-async def mark(copy: View, marks: list[bytes]) -> None:
+async def mark(copy: VolumeView, marks: list[bytes]) -> None:
     """Give a copy exactly these marks. A cluster without roles has no check for them."""
     for name in _COMMANDS if copy.site.has_roles else ():
         if name in marks:
@@ -59,7 +59,7 @@ async def mark(copy: View, marks: list[bytes]) -> None:
             await remove_xattr(copy.site, copy.root, name)
 
 
-def remedy(target: Site, name: str, marks: list[bytes]) -> list[str]:
+def remedy(target: MirrorSite, name: str, marks: list[bytes]) -> list[str]:
     """How to protect the volume in its new cluster, if that is needed."""
     if not marks:
         return []
@@ -78,7 +78,7 @@ async def accept_lack(source: str, name: str) -> str:
     async with open_site(source) as site:
         check_active(site, volume := await volume_named(site, name))
         had_marks = bool(await marks_of(site, volume))
-        await mark(View(site, volume.root), [])
+        await mark(VolumeView(site, volume.root), [])
     if not had_marks:
         return f"volume {name} has no warning about backups or a mirror that a move has ended"
     return f"the warning about the backups or the mirror of volume {name} has ended"

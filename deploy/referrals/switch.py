@@ -14,7 +14,7 @@ from ..admin.tasks import interruptible
 from ..console import echo
 from ..exits import Exit, Failure, failure_of
 from ..mirror.failures import failures
-from ..mirror.sites import TIMEOUT_S, Site, View, authority_at, contact_at
+from ..mirror.sites import TIMEOUT_S, MirrorSite, VolumeView, authority_at, contact_at
 from . import obstacles
 from .incoming import IncomingCopy, current
 from .linking import volume_named
@@ -32,7 +32,7 @@ _BRIEF_USES = (Use.WRITING, Use.READING, Use.JUST_OPENED, Use.LOGGED)
 _ENDED = (Phase.DONE, Phase.ABORTED)
 
 
-async def location_of(home: Site, name: str) -> Location:
+async def location_of(home: MirrorSite, name: str) -> Location:
     """Where the files of a volume or a referral are."""
     volume = await volume_named(home, name)
     if volume.state is VolumeState.REFERRAL:
@@ -40,12 +40,12 @@ async def location_of(home: Site, name: str) -> Location:
     return Location(await contact_at(home), name, volume.root)
 
 
-async def new_coordinator(home: Site) -> Coordinator:
+async def new_coordinator(home: MirrorSite) -> Coordinator:
     move = home.tree.randomness.bytes(referrals.MOVE_ID_BYTES)
     return Coordinator(move, await contact_at(home), await authority_at(home))
 
 
-async def check_links(home: Site, copy: IncomingCopy) -> None:
+async def check_links(home: MirrorSite, copy: IncomingCopy) -> None:
     """Failure unless both leaders reach the home cluster. They are asked to vote in a move that
     never begins, and so refuse with INVALID as soon as the home has answered."""
     unknown = await new_coordinator(home)
@@ -63,12 +63,12 @@ async def check_links(home: Site, copy: IncomingCopy) -> None:
                 raise
 
 
-async def moves_of(home: Site, name: str) -> list[Move]:
+async def moves_of(home: MirrorSite, name: str) -> list[Move]:
     """The moves of a volume that the home cluster remembers, the oldest first."""
     return [move for move in (await home.call(referrals.ListMoves())).moves if move.name == name]
 
 
-async def wait_for_earlier(home: Site, name: str) -> None:
+async def wait_for_earlier(home: MirrorSite, name: str) -> None:
     """Wait until the servers have ended the last move, whose command may have been killed. A move
     that waits for a lost cluster does not count once the name leads elsewhere."""
     for move in (await moves_of(home, name))[-1:]:
@@ -78,7 +78,7 @@ async def wait_for_earlier(home: Site, name: str) -> None:
             await _wait_ended(home, name, move.id)
 
 
-async def wait_thawed(volume: View) -> bool:
+async def wait_thawed(volume: VolumeView) -> bool:
     """Wait until a participant has learned the outcome of its move. Returns whether it has."""
     with trio.move_on_after(MOVE_REPORT_TIMEOUT_MS / 1000):
         while True:
@@ -88,7 +88,7 @@ async def wait_thawed(volume: View) -> bool:
     return False
 
 
-async def _unfinished(home: Site, name: str, move: bytes) -> Move | None:
+async def _unfinished(home: MirrorSite, name: str, move: bytes) -> Move | None:
     found = await moves_of(home, name)
     return next(
         (
@@ -100,7 +100,7 @@ async def _unfinished(home: Site, name: str, move: bytes) -> Move | None:
     )
 
 
-async def _wait_ended(home: Site, name: str, move: bytes) -> None:
+async def _wait_ended(home: MirrorSite, name: str, move: bytes) -> None:
     end_s = trio.current_time() + TIMEOUT_S
     while found := await _unfinished(home, name, move):
         if trio.current_time() < end_s:
@@ -123,7 +123,7 @@ class Switch:
 
     def __init__(
         self,
-        home: Site,
+        home: MirrorSite,
         coordinator: Coordinator,
         name: str,
         copy: IncomingCopy,

@@ -47,7 +47,7 @@ Admission = Callable[[Principal], Access | None]
 """Looks up the access record of a client, or of a server's machine. None denies access."""
 
 
-class Guard:
+class AccessGuard:
     """The access control of one server."""
 
     def __init__(self, cluster: str, clock: Clock, admission: Admission) -> None:

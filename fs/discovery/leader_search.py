@@ -47,7 +47,7 @@ from ..round_trip import HANDSHAKE_ROUND_TRIPS, RoundTrip
 from ..rpc.backoff import Backoff
 from ..rpc.handshake import Identity
 from ..rpc.peer import Handler, Incoming, Peer, connect
-from .members import LEADER, UNIX, Contact, Members, Readdress
+from .members import LEADER, UNIX, MemberContact, Members, Readdress
 from .members_file import MembersFile
 
 log = logging.getLogger(__name__)
@@ -133,7 +133,7 @@ class MemberLinks:
             default=RoundTrip(),
         )
 
-    async def query_status(self, contact: Contact, timeout_ms: int) -> Answer | None:
+    async def query_status(self, contact: MemberContact, timeout_ms: int) -> Answer | None:
         """Query the status of a member, and close its connection after a timeout.
 
         Returns None if the member did not answer; ``errors`` then has the reason.
@@ -153,7 +153,7 @@ class MemberLinks:
 
     # --- connections ---------------------------------------------------------------------------
 
-    async def _reach(self, contact: Contact) -> tuple[Peer, str] | None:
+    async def _reach(self, contact: MemberContact) -> tuple[Peer, str] | None:
         """Return an existing or new connection to a member, and its address.
 
         The address may now belong to a member that replaced one whose disk was lost. If the wanted
@@ -326,14 +326,16 @@ class Watch:
             self._oldest_call != 0 and pending_ms > self._links.shortest_round_trip.estimate_ms
         )
 
-    def _others(self) -> list[Contact]:
+    def _others(self) -> list[MemberContact]:
         members = self._members
         contacts = members.contacts()
         return [
             contact for contact in contacts if members.server_of(contact) != self._leader.server
         ]
 
-    async def _query(self, others: list[Contact], tasks: trio.Nursery) -> dict[int, MemberStatus]:
+    async def _query(
+        self, others: list[MemberContact], tasks: trio.Nursery
+    ) -> dict[int, MemberStatus]:
         """Query the status of the leader and of ``others``. Return the replies by server id,
         including late replies to earlier queries."""
         timeout_ms = self._links.shortest_round_trip.timeout_ms(LEADER_PROBE_TIMEOUT_MS)
@@ -345,7 +347,7 @@ class Watch:
                 self._members.record_status(status)
                 self._statuses[self._leader.server] = status
 
-        async def ask_other(contact: Contact) -> None:
+        async def ask_other(contact: MemberContact) -> None:
             answer = await self._links.query_status(contact, CALL_TIMEOUT_MS)
             if answer is not None:
                 self._statuses[answer.status.server] = answer.status

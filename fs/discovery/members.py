@@ -19,7 +19,7 @@ LEADER = "leader"
 """The role in the MemberStatus of a member that considers itself the leader."""
 
 
-class Contact(NamedTuple):
+class MemberContact(NamedTuple):
     """A member, or an address at which no member has answered yet."""
 
     server: int  # 0: not known, or not a known member
@@ -67,7 +67,7 @@ class Members:
         """The server that last answered at an address; 0: none."""
         return self._servers.get(address, 0)
 
-    def server_of(self, contact: Contact) -> int:
+    def server_of(self, contact: MemberContact) -> int:
         """The server of a contact if it is known, otherwise 0."""
         return contact.server or self.server_at(contact.addresses[0])
 
@@ -89,20 +89,20 @@ class Members:
         """Whether the member with this status leads, as far as is known."""
         return status.role == LEADER and status.term >= self.leader_term
 
-    def contacts(self) -> list[Contact]:
+    def contacts(self) -> list[MemberContact]:
         """Return all members and addresses that can be queried."""
         listed = dict.fromkeys([*self.configured, *self.remembered])
         others = [address for address in listed if not self._is_of_member(address)]
         return [
             *(
-                Contact(server, found)
+                MemberContact(server, found)
                 for server in self._addresses
                 if (found := self._reach(server))
             ),
-            *(Contact(0, (address,)) for address in others),
+            *(MemberContact(0, (address,)) for address in others),
         ]
 
-    def contact(self, key: int | str) -> Contact | None:
+    def contact(self, key: int | str) -> MemberContact | None:
         """Return the contact with this ``key``, or None if it no longer exists."""
         return next((contact for contact in self.contacts() if contact.key == key), None)
 

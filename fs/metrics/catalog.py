@@ -21,7 +21,7 @@ class Description(NamedTuple):
     labels: tuple[str, ...] = ()
 
 
-class Group(NamedTuple):
+class MetricGroup(NamedTuple):
     """The metrics that one kind of process reports."""
 
     title: str
@@ -30,7 +30,7 @@ class Group(NamedTuple):
 
 
 GROUPS = (
-    Group(
+    MetricGroup(
         "Cluster",
         "Only the leader reports these metrics. After a failover, `tidefs_chunks_unavailable` and"
         " `tidefs_chunks_lost` are 0 until the new leader has received the reports of the"
@@ -143,7 +143,7 @@ GROUPS = (
             ),
         },
     ),
-    Group(
+    MetricGroup(
         "Metaservers and chunkservers",
         "Each series also has the label `server`, the id of the server.",
         {
@@ -159,7 +159,7 @@ GROUPS = (
             "payload_sent_bytes_total": Description("Payload bytes in replies."),
         },
     ),
-    Group(
+    MetricGroup(
         "Metaservers",
         "Each series also has the label `server`, the id of the server. `tidefs_up` can be 0 only"
         " in the output of `tidefs status --metrics`. When Prometheus scrapes the metaservers"
@@ -213,7 +213,7 @@ GROUPS = (
             "snapshots_installed_total": Description("Checkpoints received from other members."),
         },
     ),
-    Group(
+    MetricGroup(
         "Mounts",
         "A mount serves these metrics if it has the mount option `metrics`."
         " `tidefs_mount_wait_duration_seconds` is absent with `driver=pyfuse3`. The label"
@@ -249,7 +249,7 @@ GROUPS = (
             "mount_conflicts": Description("Unresolved conflicts."),
         },
     ),
-    Group(
+    MetricGroup(
         "All processes",
         "The label `mountpoint` exists only for a mount.",
         {

@@ -128,7 +128,9 @@ class Site:
         command = [sys.executable, "-P", "-m", relay_process.__name__]
         relay = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         self._stack.enter_context(relay)
-        routes = relay_process.Routes(servers, {str(self._directory.resolve() / "remote"): "far"})
+        routes = relay_process.RelayRoutes(
+            servers, {str(self._directory.resolve() / "remote"): "far"}
+        )
         for order in (routes, [("far", name, round_trip_s / 2) for name in servers]):
             _exchange(relay, msgspec.json.encode(order))
         self._quiet_s += round_trip_s

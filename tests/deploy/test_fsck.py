@@ -13,8 +13,8 @@ import tidefs
 from tidefs.deploy.admin.leader.rpc_client import run_with_client
 from tidefs.deploy.admin.leader.target import Target
 from tidefs.deploy.exits import Exit
-from tidefs.deploy.fsck.report import Report
-from tidefs.deploy.fsck.run import Options, Run
+from tidefs.deploy.fsck.report import FsckReport
+from tidefs.deploy.fsck.run import FsckOptions, FsckRun
 from tidefs.deploy.local_cluster.processes import wait_for_end
 from tidefs.fs.chunk_blocks import BLOCK_BYTES
 from tidefs.fs.limits import MIB
@@ -151,7 +151,7 @@ def test_a_server_that_starts_during_the_check_is_reported_as_skipped(make_clust
     cluster = make_cluster(chunkservers=2, replicas=2)
     kill(cluster.pids()["chunk-2"])
     wait_until(lambda: "down" in cluster.call("chunkserver", "list", cluster.directory).stdout)
-    target, report = Target(str(cluster.directory)), Report("cluster")
+    target, report = Target(str(cluster.directory)), FsckReport("cluster")
 
     def start_it(text):
         if "read all their chunks" in text:
@@ -159,7 +159,9 @@ def test_a_server_that_starts_during_the_check_is_reported_as_skipped(make_clust
             cluster.healthy()
 
     async def check(client):
-        await Run(target.observer(client), report, Options(read=True, repair=False), start_it).run()
+        await FsckRun(
+            target.observer(client), report, FsckOptions(read=True, repair=False), start_it
+        ).run()
 
     run_with_client(target.connection_settings, check)
     assert report.close() == Exit.PARTIAL

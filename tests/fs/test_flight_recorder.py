@@ -7,7 +7,13 @@ import sys
 from itertools import count
 from mmap import mmap
 
-from tidefs.fs.flight_recorder import DIRECTORY_VARIABLE, Event, Recorder, events_in, events_since
+from tidefs.fs.flight_recorder import (
+    DIRECTORY_VARIABLE,
+    RecordedEvent,
+    Recorder,
+    events_in,
+    events_since,
+)
 
 KILLED = """
 import os
@@ -24,7 +30,7 @@ def test_a_full_ring_has_the_latest_events_and_no_damaged_one():
     recorder, ring, written = Recorder(), mmap(-1, 1000), []
     recorder.start(ring, count().__next__)
     for at in range(500):
-        written.append(Event(at, 5, "kind", {"text": "x" * (at * 7 % 23)}))
+        written.append(RecordedEvent(at, 5, "kind", {"text": "x" * (at * 7 % 23)}))
         recorder.record(5, "kind", **written[-1].details)
         found = sorted(events_in(ring[:]))
         assert found[-15:] == written[-15:]

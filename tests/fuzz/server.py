@@ -17,7 +17,7 @@ from typing import NamedTuple
 from weakref import WeakSet
 
 import trio
-from tidefs.fs.access.guard import RECHECK_INTERVAL_S, Guard
+from tidefs.fs.access.guard import RECHECK_INTERVAL_S, AccessGuard
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages.access import Access
 from tidefs.fs.messages.base import reply_type
@@ -163,7 +163,7 @@ class Server:
         authority = new_authority(SERVER.cluster)
         ports = Ports(SimulatedClock(), SimulatedRandomness("fuzz"), None, self._network)
         access = Access(9, "laptop")
-        self._guard = Guard(SERVER.cluster, ports.clock, lambda who: access)
+        self._guard = AccessGuard(SERVER.cluster, ports.clock, lambda who: access)
         of_server = Principal(SERVER.cluster, SERVER.role, SERVER.server)
         of_client = Principal(SERVER.cluster, CLIENT.role, access.number)
         own, theirs = (identity(directory, authority, one) for one in (of_server, of_client))

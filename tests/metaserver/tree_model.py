@@ -1,13 +1,13 @@
 """The model of the state machine: a tree whose nodes have numbers, inline data and chunks."""
 
 from tidefs.deploy.fstest.stress.checkers import tree
-from tidefs.deploy.fstest.stress.checkers.tree import RefusedError
+from tidefs.deploy.fstest.stress.checkers.tree import TreeRefusedError
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code
 from tidefs.fs.limits import CHUNK_BYTES, INLINE_MAX_BYTES
 
 
-class Node(tree.Node):
+class Node(tree.ModelInode):
     """An inode of the model."""
 
     def __init__(self, kind, number):
@@ -37,21 +37,21 @@ class Model:
 
     def node(self, number):
         if number not in self.nodes:
-            raise RefusedError(Code.STALE_HANDLE)
+            raise TreeRefusedError(Code.STALE_HANDLE)
         return self.nodes[number]
 
     def directory(self, number):
         node = self.node(number).as_directory()
         if not node.expected_links():
-            raise RefusedError(Code.NO_ENTRY)
+            raise TreeRefusedError(Code.NO_ENTRY)
         return node
 
     def file(self, number):
         node = self.node(number)
         if node.kind is Kind.DIRECTORY:
-            raise RefusedError(Code.IS_A_DIRECTORY)
+            raise TreeRefusedError(Code.IS_A_DIRECTORY)
         if node.kind is not Kind.FILE:
-            raise RefusedError(Code.INVALID)
+            raise TreeRefusedError(Code.INVALID)
         return node
 
     # --- the operations
@@ -67,14 +67,14 @@ class Model:
         if node is None:
             return self.make(parent, name, Kind.FILE)
         if node.kind is not Kind.FILE:
-            raise RefusedError(Code.IS_A_DIRECTORY if node.is_directory else Code.EXISTS)
+            raise TreeRefusedError(Code.IS_A_DIRECTORY if node.is_directory else Code.EXISTS)
         return node.number
 
     def link(self, number, parent, name):
         """Unlike Linux, the servers check the inode before the name."""
         node = self.node(number)
         if node.is_directory or not node.links:
-            raise RefusedError(Code.NOT_PERMITTED if node.is_directory else Code.NO_ENTRY)
+            raise TreeRefusedError(Code.NOT_PERMITTED if node.is_directory else Code.NO_ENTRY)
         self.directory(parent).link(name, node)
 
     def unlink(self, parent, name):
@@ -87,9 +87,9 @@ class Model:
         """Unlike Linux, the servers compare the kinds first if the target contains the source."""
         try:
             self.directory(parent).rename(name, self.directory(new_parent), new_name, flags)
-        except RefusedError as refusal:
+        except TreeRefusedError as refusal:
             if Code.IS_A_DIRECTORY in refusal.codes:
-                raise RefusedError(Code.IS_A_DIRECTORY) from None
+                raise TreeRefusedError(Code.IS_A_DIRECTORY) from None
             raise
 
     def resize(self, number, size):
@@ -123,7 +123,7 @@ class Model:
     def patch(self, number, offset, content):
         node = self.file(number)
         if node.chunks or offset + len(content) > INLINE_MAX_BYTES:
-            raise RefusedError(Code.LAYOUT_CHANGED)
+            raise TreeRefusedError(Code.LAYOUT_CHANGED)
         old = node.content.ljust(offset + len(content), b"\0")
         new = old[:offset] + content + old[offset + len(content) :]
         node.content = new.rstrip(b"\0")
@@ -134,24 +134,24 @@ class Model:
         node = self.file(number)
         size = max(size, node.size)
         if not node.chunks and base != node.data_versions:
-            raise RefusedError(Code.LAYOUT_CHANGED)
+            raise TreeRefusedError(Code.LAYOUT_CHANGED)
         if node.chunks and base and index == 0 and 0 not in node.chunks:
-            raise RefusedError(Code.LAYOUT_CHANGED)
+            raise TreeRefusedError(Code.LAYOUT_CHANGED)
         if index * CHUNK_BYTES >= size:
-            raise RefusedError(Code.LAYOUT_CHANGED)
+            raise TreeRefusedError(Code.LAYOUT_CHANGED)
         for other_number, other in self.nodes.items():
             for other_index, chunk in other.chunks.items():
                 if chunk.handle == handle and (other_number, other_index) != (number, index):
-                    raise RefusedError(Code.INVALID)
+                    raise TreeRefusedError(Code.INVALID)
         chunk = node.chunks.get(index)
         if chunk is None:
             if handle <= node.dropped.get(index, 0):
-                raise RefusedError(Code.LAYOUT_CHANGED)
+                raise TreeRefusedError(Code.LAYOUT_CHANGED)
             node.dropped.pop(index, None)
             node.chunks[index] = Chunk(handle, version)
             node.content = b""
         elif chunk.handle != handle or version <= chunk.tainted:
-            raise RefusedError(Code.LAYOUT_CHANGED)
+            raise TreeRefusedError(Code.LAYOUT_CHANGED)
         if size > node.size and node.size // CHUNK_BYTES != index:
             self.cut(node, node.size)
         node.size = size
@@ -161,9 +161,9 @@ class Model:
         node = self.file(number)
         given = self.file(source) if source else None
         if given is not None and (given.links or given is node):
-            raise RefusedError(Code.INVALID)
+            raise TreeRefusedError(Code.INVALID)
         if len(content) > (0 if given else min(size, INLINE_MAX_BYTES)):
-            raise RefusedError(Code.INVALID)
+            raise TreeRefusedError(Code.INVALID)
         dropped = [node.chunks[index].handle for index in sorted(node.chunks)]
         for index, chunk in node.chunks.items():
             node.dropped[index] = max(chunk.handle, node.dropped.get(index, 0))
@@ -181,5 +181,5 @@ class Model:
     def overwritten(self, number):
         node = self.file(number)
         if not node.chunks:
-            raise RefusedError(Code.LAYOUT_CHANGED)
+            raise TreeRefusedError(Code.LAYOUT_CHANGED)
         node.data_versions += 1

@@ -12,7 +12,12 @@ from itertools import cycle, product
 from pathlib import Path
 
 import pytest
-from tidefs.deploy.fstest.stress.workloads.reference.comparison import Comparer, Site, View, spans
+from tidefs.deploy.fstest.stress.workloads.reference.comparison import (
+    Comparer,
+    ComparisonSite,
+    MountView,
+    spans,
+)
 from tidefs.deploy.fstest.stress.workloads.reference.generation import OTHER_USER, random_program
 from tidefs.deploy.fstest.testbed.time_source import now_s
 from tidefs.tests.capabilities import require
@@ -171,8 +176,8 @@ class Lane(Comparer):
     def __init__(self, office, mode, number):
         name = f"random-{mode}-{number}"
         super().__init__(users_directory(office.top / name), OTHER_USER)
-        view = View(mode, users_directory(office.points[mode] / name))
-        self._site, self._rng = Site([view], takes_turns=True), random.Random(name)
+        view = MountView(mode, users_directory(office.points[mode] / name))
+        self._site, self._rng = ComparisonSite([view], takes_turns=True), random.Random(name)
 
     def run(self, meeting):
         """Describe the differences of one batch."""

@@ -10,7 +10,7 @@ from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from json import dumps, loads
 
 import click
-from tidefs.deploy.fstest.stress.checkers.excuses import Usage, summed
+from tidefs.deploy.fstest.stress.checkers.excuses import ExcuseUsage, summed
 
 from .simulation import Outcome, excuses_in_words
 
@@ -34,7 +34,7 @@ class Campaign:
         self._outcomes: dict[int, list[Outcome]] = {}
         self._failed: list[int] = []
         self._passed = 0
-        self._excuses: list[Usage] = []
+        self._excuses: list[ExcuseUsage] = []
         self._tails: Counter[str] = Counter()
         self._began_s = time.monotonic()
 

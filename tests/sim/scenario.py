@@ -18,7 +18,12 @@ import trio
 from tidefs.client.modes import mode_named
 from tidefs.deploy.fstest.stress.checkers.counterexample import explain
 from tidefs.deploy.fstest.stress.checkers.excuses import ExcuseLedger
-from tidefs.deploy.fstest.stress.checkers.linearizability import Known, Operation, Verdict, check
+from tidefs.deploy.fstest.stress.checkers.linearizability import (
+    Known,
+    Operation,
+    SearchVerdict,
+    check,
+)
 from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import SESSION_LEASE_MS
 from tidefs.fs.messages.meta import MakeDirectory
@@ -436,7 +441,7 @@ class Scenario:
         operations, lives = self._history.operations(), self._history.lives
         visits, known = self._ledger.operations(), Known()
 
-        def judge(some: Sequence[Operation]) -> Verdict:
+        def judge(some: Sequence[Operation]) -> SearchVerdict:
             return check([*taken_apart(some, self._options), *visits], tree(), known=known)
 
         may_lose = self._options.writes_back
@@ -444,11 +449,11 @@ class Scenario:
         self._trace.note("check", f"{len(operations)} operations: {verdict.value}")
         if self._ledger.missed:
             raise ViolationError("\n".join(each.text for each in self._ledger.missed))
-        if verdict is Verdict.VIOLATION:
+        if verdict is SearchVerdict.VIOLATION:
             if not self.explains:
                 raise ViolationError("the history is not linearizable")
             least = lives.least(operations) if may_lose else operations
-            shown = least if judge(least) is Verdict.VIOLATION else operations
+            shown = least if judge(least) is SearchVerdict.VIOLATION else operations
             why = explain([*taken_apart(shown, self._options), *visits], tree())
             raise ViolationError(f"the history is not linearizable: {why}")
 

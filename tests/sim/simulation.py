@@ -10,7 +10,7 @@ from typing import IO, Any, NamedTuple
 import msgspec
 from tidefs.client.modes import mode_named
 from tidefs.deploy.fstest.stress import model
-from tidefs.deploy.fstest.stress.checkers.excuses import Usage
+from tidefs.deploy.fstest.stress.checkers.excuses import ExcuseUsage
 
 from .harness import determinism
 from .harness.checkers.conditions import ViolationError
@@ -48,7 +48,7 @@ class Outcome:
     options: dict[str, Any]
     violation: str
     tail: list[str]
-    excuses: list[Usage]
+    excuses: list[ExcuseUsage]
     tails: dict[str, int]
     """See ``GroupWatch.tails``."""
 
@@ -75,7 +75,7 @@ class Outcome:
         return "\n".join(text)
 
 
-def excuses_in_words(usages: Sequence[Usage]) -> list[str]:
+def excuses_in_words(usages: Sequence[ExcuseUsage]) -> list[str]:
     """The lines that show how often each excuse was used."""
     lines = ["excuses used:" if usages else "no excuse was used"]
     for usage in usages:

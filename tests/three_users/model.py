@@ -71,7 +71,7 @@ def allows(chain: Chain, user: User, wanted: int) -> bool:
 
 
 @dataclass(eq=False)
-class Node(tree.Node):
+class Node(tree.ModelInode):
     """A directory or a file."""
 
     permissions: Permissions

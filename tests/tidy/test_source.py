@@ -4,6 +4,7 @@ import ast
 import configparser
 import re
 import sys
+from collections import Counter
 from fnmatch import fnmatch
 from functools import cache
 from pathlib import Path
@@ -273,3 +274,14 @@ def names_a_test_module(node: ast.Import | ast.ImportFrom) -> bool:
 @cache
 def stems_of_tests() -> set[str]:
     return {path.stem for path in (ROOT / "tests").rglob("test_*.py")}
+
+
+def test_a_public_class_name_is_unique_within_its_role():
+    fixed_by_the_api = {("deploy", "Lock"), ("deploy", "Snapshot")}
+    names = Counter(
+        (name.partition("/")[0], node.name)
+        for name in product()
+        for node in tree(name).body
+        if isinstance(node, ast.ClassDef) and node.name[0] != "_" and "/messages/" not in name
+    )
+    assert {key for key, count in names.items() if count > 1} == fixed_by_the_api

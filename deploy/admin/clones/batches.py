@@ -30,7 +30,7 @@ _LIMITS = (REINTEGRATED_AT_ONCE_MAX, TEXT_MAX_BYTES, SHARED_CHUNKS_MAX, SHARED_I
 _NOTHING = (0, 0, 0, 0)
 
 
-class Step(NamedTuple):
+class CloneStep(NamedTuple):
     """A change. ``inode``: as in ``BatchedChange``. The other fields bound what it shares."""
 
     request: Change[Any]
@@ -61,7 +61,7 @@ class Batches:
         self._meta = meta
         self._is_atomic = is_atomic
         self._sender = BatchSender(meta)
-        self._steps: list[Step] = []
+        self._steps: list[CloneStep] = []
         self._cost: Sequence[int] = _NOTHING
 
     async def new_inode(self) -> int:
@@ -73,7 +73,7 @@ class Batches:
         self._sender.take_inodes(1)
         return number
 
-    async def add(self, *steps: Step) -> None:
+    async def add(self, *steps: CloneStep) -> None:
         """Add steps. They get into the same batch, unless they are too many for one."""
         costs = [step.cost() for step in steps]
         if not _fits(_total(self._cost, *costs)):
@@ -90,12 +90,12 @@ class Batches:
         if steps:
             await self._send(steps, is_atomic=self._is_atomic)
 
-    async def transaction(self, *steps: Step) -> None:
+    async def transaction(self, *steps: CloneStep) -> None:
         """Send the collected steps, and then apply all of these or none."""
         await self.flush()
         await self._send(steps, is_atomic=True)
 
-    async def _send(self, steps: Sequence[Step], *, is_atomic: bool) -> None:
+    async def _send(self, steps: Sequence[CloneStep], *, is_atomic: bool) -> None:
         await trio.lowlevel.checkpoint()  # a cancelled ``call`` would still send the batch
         if not self._sender.log:
             await self._sender.begin()

@@ -27,11 +27,11 @@ from ...exits import Exit, Failure
 from ..leader.paths import attributes_of
 from ..results import Clone, SnapshotCopy
 from ..snapshots import requests
-from .batches import Batches, Step
+from .batches import Batches, CloneStep
 from .copier import TreeCopier, check_quota, private_steps
-from .rules import Order, may_clone
+from .rules import CloneOrder, may_clone
 from .staging import Staging
-from .trees import Tree
+from .trees import SourceTree
 
 
 class Reports(NamedTuple):
@@ -59,7 +59,7 @@ class Cloning:
     def __init__(
         self,
         meta: SessionCalls,
-        order: Order,
+        order: CloneOrder,
         source: int,
         parent: int,
         user: User,
@@ -144,7 +144,7 @@ class Cloning:
         return (await self._meta.call(Lookup(inode_in(DIRECTORY, self._source), name))).attributes
 
     async def _build(self, top: Attributes) -> Clone:
-        order, staging, tree = self._order, self._staging, Tree(self._meta, top)
+        order, staging, tree = self._order, self._staging, SourceTree(self._meta, top)
         is_privileged = self._user.uid == SUPERUSER
         copier = TreeCopier(
             self._meta,
@@ -172,7 +172,7 @@ class Cloning:
         self._on_progress(copier.names, copier.size_bytes)
         return Clone(order.target, copier.names, copier.size_bytes, omitted)
 
-    async def _read(self, tree: Tree) -> None:
+    async def _read(self, tree: SourceTree) -> None:
         """A refusal shows no names that the user may not list."""
 
         def is_allowed(attributes: Attributes) -> bool:
@@ -186,7 +186,7 @@ class Cloning:
         ]:
             raise self._order.may_not_clone([*map(tree.path, refused)])
 
-    async def _omitted(self, tree: Tree) -> list[str]:
+    async def _omitted(self, tree: SourceTree) -> list[str]:
         roots = {volume.root for volume in (await self._meta.call(ListVolumes())).volumes}
         return [
             os.path.join(self._order.target, tree.path(at))
@@ -204,13 +204,13 @@ async def fill_directory(
 ) -> SnapshotCopy:
     """Copy a snapshot into an empty directory, which the user has named ``target``. A file that
     fits into one batch appears complete or not at all."""
-    tree, batches, top = Tree(meta, snapshot), Batches(meta, is_atomic=True), directory.inode
+    tree, batches, top = SourceTree(meta, snapshot), Batches(meta, is_atomic=True), directory.inode
     copier = TreeCopier(meta, tree, batches, on_progress)
     await tree.read()
     check_quota(tree, (await _way_to_volume(meta, top))[1], target)
     own = [name for name in (await meta.call(ListXattrs(top))).names if name not in acl.NAMES]
     try:
-        await batches.add(*private_steps(top), *(Step(RemoveXattr(top, name)) for name in own))
+        await batches.add(*private_steps(top), *(CloneStep(RemoveXattr(top, name)) for name in own))
         await copier.fill(top)
         await batches.add(*await copier.last_steps(directory.caching))
         await batches.flush()

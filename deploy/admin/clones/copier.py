@@ -22,8 +22,8 @@ from ....fs.process.quantities import format_size
 from ...console import count
 from ...exits import Exit, Failure
 from ..restores.sharing import request_ranges
-from .batches import Batches, Step
-from .trees import Tree, TreeEntry, parts
+from .batches import Batches, CloneStep
+from .trees import SourceTree, TreeEntry, parts
 
 READ_AT_ONCE = 256
 """The number of inodes whose extended attributes are in memory."""
@@ -37,7 +37,7 @@ class TreeCopier:
     def __init__(
         self,
         meta: SessionCalls,
-        tree: Tree,
+        tree: SourceTree,
         batches: Batches,
         on_progress: Callable[[int, int], None],
         *,
@@ -80,63 +80,65 @@ class TreeCopier:
                 steps = self._attributes(self._copies[old.inode], old, xattrs.get(old.inode, {}))
                 await self._batches.add(*steps)
 
-    async def last_steps(self, own_mode: str = "") -> list[Step]:
+    async def last_steps(self, own_mode: str = "") -> list[CloneStep]:
         """Return the few steps that give the top its owner and permissions, and add those for its
         other attributes. ``own_mode``: the consistency mode that the top retains, if any."""
         old = self._tree.top
         top, xattrs = self._copies[old.inode], (await self._tree.xattrs([old])).get(old.inode, {})
         acls = {name: xattrs.pop(name) for name in acl.NAMES if name in xattrs}
         await self._batches.add(*self._xattrs(top, xattrs, own_mode or old.caching))
-        owner = Step(SetAttributes(top, uid=old.uid, gid=old.gid))
+        owner = CloneStep(SetAttributes(top, uid=old.uid, gid=old.gid))
         return [owner, *self._xattrs(top, acls, ""), _mode_and_times(top, old)]
 
     async def _creation(
         self, entry: TreeEntry, xattrs: Mapping[bytes, bytes], targets: Mapping[int, bytes]
-    ) -> list[Step]:
+    ) -> list[CloneStep]:
         old = entry.attributes
         place = self._copies[self._tree.entries[entry.parent].attributes.inode], entry.name
         if old.inode in self._copies:
-            return [Step(messages.Link(self._copies[old.inode], *place))]
+            return [CloneStep(messages.Link(self._copies[old.inode], *place))]
         new, owner = await self._batches.new_inode(), (old.uid, old.gid)
         if old.kind is Kind.DIRECTORY or old.links > 1:
             self._copies[old.inode] = new
         if old.kind is Kind.DIRECTORY:
-            return [Step(messages.MakeDirectory(*place, stat.S_IRWXU, *owner), new)]
+            return [CloneStep(messages.MakeDirectory(*place, stat.S_IRWXU, *owner), new)]
         first: messages.Change[Any]
         if old.kind is Kind.SYMLINK:
             first = messages.MakeSymlink(*place, targets[old.inode], *owner)
         else:
             first = messages.Create(*place, old.kind, 0o600, *owner, old.device, True, False)
         data = await self._data(new, old) if old.kind is Kind.FILE and old.size else []
-        return [Step(first, new), *data, *self._attributes(new, old, xattrs)]
+        return [CloneStep(first, new), *data, *self._attributes(new, old, xattrs)]
 
-    async def _data(self, new: int, old: Attributes) -> list[Step]:
+    async def _data(self, new: int, old: Attributes) -> list[CloneStep]:
         stored = min(SHARED_CHUNKS_MAX, -(-old.stored_bytes // CHUNK_BYTES))
         inline_bytes = old.stored_bytes if old.stored_bytes <= INLINE_MAX_BYTES else 0
         return [
-            Step(ShareData(new, old.inode, first, first, chunks), 0, stored, inline_bytes)
+            CloneStep(ShareData(new, old.inode, first, first, chunks), 0, stored, inline_bytes)
             for first, chunks in await request_ranges(self._meta, old)
         ]
 
-    def _attributes(self, new: int, old: Attributes, xattrs: Mapping[bytes, bytes]) -> list[Step]:
+    def _attributes(
+        self, new: int, old: Attributes, xattrs: Mapping[bytes, bytes]
+    ) -> list[CloneStep]:
         return [*self._xattrs(new, xattrs, old.caching), _mode_and_times(new, old)]
 
-    def _xattrs(self, new: int, xattrs: Mapping[bytes, bytes], own_mode: str) -> list[Step]:
+    def _xattrs(self, new: int, xattrs: Mapping[bytes, bytes], own_mode: str) -> list[CloneStep]:
         wanted = {**xattrs, MODE_XATTR: own_mode.encode()} if own_mode else xattrs
         return [
-            Step(SetXattr(new, name, value, 0))
+            CloneStep(SetXattr(new, name, value, 0))
             for name, value in wanted.items()
             if self._is_privileged or not name.startswith(_PRIVILEGED)
         ]
 
 
-def private_steps(directory: int) -> list[Step]:
+def private_steps(directory: int) -> list[CloneStep]:
     """Close a directory to all but its owner, and let its entries inherit nothing."""
-    removals = [Step(RemoveXattr(directory, name)) for name in sorted(acl.NAMES)]
-    return [*removals, Step(SetAttributes(directory, stat.S_IRWXU))]
+    removals = [CloneStep(RemoveXattr(directory, name)) for name in sorted(acl.NAMES)]
+    return [*removals, CloneStep(SetAttributes(directory, stat.S_IRWXU))]
 
 
-def check_quota(tree: Tree, volume: Volume, target: object) -> None:
+def check_quota(tree: SourceTree, volume: Volume, target: object) -> None:
     """Failure if the quota of the volume cannot hold the entries of a tree. The free space of the
     disks does not matter. The quotas of users and groups are checked by the batches."""
     inodes = tree.inodes()[1:]
@@ -155,6 +157,6 @@ def check_quota(tree: Tree, volume: Volume, target: object) -> None:
     )
 
 
-def _mode_and_times(new: int, old: Attributes) -> Step:
+def _mode_and_times(new: int, old: Attributes) -> CloneStep:
     mode = None if old.kind is Kind.SYMLINK else old.mode
-    return Step(SetAttributes(new, mode, atime_ns=old.atime_ns, mtime_ns=old.mtime_ns))
+    return CloneStep(SetAttributes(new, mode, atime_ns=old.atime_ns, mtime_ns=old.mtime_ns))

@@ -28,7 +28,7 @@ def may_clone(user: User, mode: int, uid: int, gid: int) -> bool:
     return uid == user.uid and gid in user.groups and mode & wanted == wanted and not is_device
 
 
-class Order(NamedTuple):
+class CloneOrder(NamedTuple):
     """A clone, with the paths that the user has given. ``snapshot``: None for the live source."""
 
     source: str

@@ -26,10 +26,10 @@ from ....fs.permissions import User
 from ..leader.batching import RequestSender
 from ..leader.group_view import LEADER_TIMEOUT_MS
 from ..leader.paths import attributes_of
-from .batches import Batches, Step
+from .batches import Batches, CloneStep
 from .copier import private_steps
-from .rules import Order, unfinished_name
-from .trees import Tree
+from .rules import CloneOrder, unfinished_name
+from .trees import SourceTree
 
 POLL_MS = 500
 
@@ -38,7 +38,7 @@ class Staging:
     """The unfinished clone that becomes the entry ``name`` of the directory ``parent``."""
 
     def __init__(
-        self, meta: SessionCalls, order: Order, parent: int, name: bytes, user: User
+        self, meta: SessionCalls, order: CloneOrder, parent: int, name: bytes, user: User
     ) -> None:
         self.batches = Batches(meta)
         self.inode = 0
@@ -67,13 +67,15 @@ class Staging:
                 # The directory of a killed clone may have been deleted before its session ended.
                 return await self.remove_snapshot()
 
-    async def publish(self, last_steps: list[Step]) -> None:
+    async def publish(self, last_steps: list[CloneStep]) -> None:
         """Give the directory its permissions and its name, or neither."""
         rename = messages.Rename(*self._place, *self._final, int(messages.RenameFlags.NOREPLACE))
         unmark = messages.RemoveXattr(self.inode, MARK_XATTR)
         await self.batches.flush()
         try:
-            await self.batches.transaction(Step(unmark), *last_steps, Step(rename, self.inode))
+            await self.batches.transaction(
+                CloneStep(unmark), *last_steps, CloneStep(rename, self.inode)
+            )
         except TideError as error:
             if error.code is not Code.EXISTS:
                 raise
@@ -108,9 +110,9 @@ class Staging:
         owner = self._user.uid, next(iter(self._user.groups), 0)
         try:
             await self.batches.transaction(
-                Step(messages.MakeDirectory(*self._place, stat.S_IRWXU, *owner), inode),
+                CloneStep(messages.MakeDirectory(*self._place, stat.S_IRWXU, *owner), inode),
                 *private_steps(inode),
-                Step(messages.SetXattr(inode, MARK_XATTR, b"%d" % live_source, 0)),
+                CloneStep(messages.SetXattr(inode, MARK_XATTR, b"%d" % live_source, 0)),
             )
         except TideError as error:
             if error.code is not Code.EXISTS:
@@ -141,7 +143,7 @@ class Staging:
         self.batches = Batches(self._meta)
         if not await self._lock(found.inode):
             return False
-        tree = Tree(self._meta, await attributes_of(self._meta, found.inode))
+        tree = SourceTree(self._meta, await attributes_of(self._meta, found.inode))
         mark = (await tree.xattrs([tree.top])).get(found.inode, {}).get(MARK_XATTR, b"")
         if not mark.isdigit():
             raise in_the_way
@@ -154,8 +156,8 @@ class Staging:
             kind = (
                 messages.RemoveDirectory if attributes.kind is Kind.DIRECTORY else messages.Unlink
             )
-            await self.batches.add(Step(kind(tree.entries[parent].attributes.inode, name)))
-        await self.batches.add(Step(messages.RemoveDirectory(*self._place), found.inode))
+            await self.batches.add(CloneStep(kind(tree.entries[parent].attributes.inode, name)))
+        await self.batches.add(CloneStep(messages.RemoveDirectory(*self._place), found.inode))
         await self.batches.flush()
         self.has_removed = True
         return True

@@ -29,14 +29,14 @@ XATTR_READS_MAX = FRAME_HEADER_MAX_BYTES // XATTRS_PER_INODE_MAX_BYTES * 3 // 4
 
 
 class TreeEntry(NamedTuple):
-    """A name in a tree. ``parent``: the position of its directory in ``Tree.entries``."""
+    """A name in a tree. ``parent``: the position of its directory in ``SourceTree.entries``."""
 
     parent: int
     name: bytes
     attributes: Attributes
 
 
-class Tree:
+class SourceTree:
     """All names below a directory. That directory is the first entry, and each directory precedes
     its entries. Each method raises STALE_HANDLE if the tree has been removed."""
 

@@ -11,7 +11,7 @@ from ...exits import Failure
 from ..leader.member_clusters import Applicant, lacks_access, member_target
 
 
-class Routes:
+class MountRoutes:
     """Implements ``Resolver``."""
 
     def __init__(self, applicant: Applicant) -> None:

@@ -55,7 +55,7 @@ class Reader(Protocol):
         ...
 
 
-class Watch(NamedTuple):
+class EstablishedWatch(NamedTuple):
     """An established watch. ``name``: the only entry of interest, if the path is not a directory.
     ``excluded``: descriptions of the volumes below the directory, whose changes it omits."""
 
@@ -73,7 +73,7 @@ class Wanted(NamedTuple):
     since: str | None
 
 
-Follow = Callable[[Watch], Awaitable[None]]
+Follow = Callable[[EstablishedWatch], Awaitable[None]]
 
 
 def watch_source(source: str, wanted: Wanted, follow: Follow) -> None:
@@ -149,7 +149,9 @@ def _watch_directly(
         )
         excluded = await _volumes_below(session, directory, volumes) if recursive else []
         below = await referrals_in(session, volumes, directory) if recursive else []
-        await follow(Watch(reader, name, excluded, not_covered(below, covers, wanted.path)))
+        await follow(
+            EstablishedWatch(reader, name, excluded, not_covered(below, covers, wanted.path))
+        )
         return None
 
     return in_session(target, work)
@@ -239,6 +241,6 @@ async def _watch_relayed(directory: str, name: bytes, wanted: Wanted, follow: Fo
             if recursive and len(relay.volume_roots(Path(directory))) > 1:
                 excluded = [_ANY_VOLUME]
                 referrals = uncovered.referrals_below(wanted.path, _COVERS)
-        await follow(Watch(reader, name, excluded, referrals))
+        await follow(EstablishedWatch(reader, name, excluded, referrals))
     finally:
         os.close(descriptor)

@@ -53,7 +53,7 @@ else:
 Surveyor = Callable[[Target, GroupObserver, GroupView], Awaitable["member_health.Survey"]]
 
 
-class Report:
+class StatusDraft:
     """A status under construction. ``totals`` has its numbers; the lists are still growing."""
 
     def __init__(self, totals: results.Status) -> None:
@@ -91,7 +91,7 @@ class Report:
         )
 
 
-def report_of(source: str, status: Status) -> Report:
+def report_of(source: str, status: Status) -> StatusDraft:
     """Build the report from the leader's status."""
     up = [server for server in status.servers if server.role != METASERVER and server.state == "up"]
     totals = results.Status(
@@ -113,7 +113,7 @@ def report_of(source: str, status: Status) -> Report:
         in_maintenance=tuple(server_name(ServerId(server)) for server in status.in_maintenance),
         repair=results.Repair(**asdict(status.repair)) if status.repair else None,
     )
-    report = Report(totals)
+    report = StatusDraft(totals)
     report.servers = [_of_server(server) for server in status.servers]
     named = {alert.sentence() for alert in status.alerts}
     report.notes = [sentence for sentence in status.notes if sentence not in named]
@@ -122,10 +122,10 @@ def report_of(source: str, status: Status) -> Report:
     return report
 
 
-def report_without_leader(source: str, error: TideError, view: GroupView) -> Report:
+def report_without_leader(source: str, error: TideError, view: GroupView) -> StatusDraft:
     """Build the report for a cluster without a reachable leader, listing the members that
     answered."""
-    report = Report(results.Status(source, cluster="", reachable=False, healthy=False))
+    report = StatusDraft(results.Status(source, cluster="", reachable=False, healthy=False))
     report.add(_no_status_alert(error, view))
     _add_seen(report, view)
     return report
@@ -176,7 +176,7 @@ def _of_server(server: ServerStatus) -> Server:
     )
 
 
-def _add_seen(report: Report, view: GroupView) -> None:
+def _add_seen(report: StatusDraft, view: GroupView) -> None:
     """Add the metaservers that answer although there is no leader."""
     for member in view.members:
         if member.status is not None:
@@ -193,7 +193,7 @@ def _add_seen(report: Report, view: GroupView) -> None:
             )
 
 
-def add_full_disks(report: Report, view: GroupView) -> None:
+def add_full_disks(report: StatusDraft, view: GroupView) -> None:
     """Add an alert for each follower whose disk is full. The leader reports its own disk."""
     for member in view.members:
         if member.status is not None and member.status.role != LEADER:
@@ -216,7 +216,7 @@ def member_alerts(target: Target, member: MemberView) -> Iterator[Alert]:
 
 
 def add_local(
-    report: Report,
+    report: StatusDraft,
     cluster: Cluster,
     running: dict[str, int],
     users: list[MountRef],
@@ -282,7 +282,7 @@ def _mounts_of(target: Target) -> Iterator[mountinfo.Mount]:
             yield mount
 
 
-def add_mounts(report: Report, target: Target) -> None:
+def add_mounts(report: StatusDraft, target: Target) -> None:
     """Add the local mounts of a target that consists of addresses."""
     for mount in _mounts_of(target):
         if (note := status_file.status_of(mount)) is not None:
@@ -290,7 +290,7 @@ def add_mounts(report: Report, target: Target) -> None:
             report.mounts.append(Mount(mount.point, note.pid, note.driver, connection, release))
 
 
-def add_dead_mounts(report: Report, target: Target) -> None:
+def add_dead_mounts(report: StatusDraft, target: Target) -> None:
     """Add an alert for each local mount without a process. Runs in a worker thread of trio."""
     for mount in _mounts_of(target):
         is_named = mount.point == target.mount_point
@@ -302,7 +302,7 @@ def add_dead_mounts(report: Report, target: Target) -> None:
             report.add(Alert("MOUNT_DEAD", WARNING if is_named else NOTICE, cause, remedy))
 
 
-def add_silent_mounts(report: Report, target: Target) -> None:
+def add_silent_mounts(report: StatusDraft, target: Target) -> None:
     """Add an alert for each of the report's mounts whose process runs, but does not answer."""
     for point in (mount.mount_point for mount in report.mounts):
         mount = mountinfo.mount_at(point)
@@ -327,7 +327,7 @@ def _is_silent(mount: mountinfo.Mount) -> bool:
     return False
 
 
-def add_mount_findings(report: Report) -> None:
+def add_mount_findings(report: StatusDraft) -> None:
     """Add what the status files of the report's mounts say: changes that inotify has missed, data
     that waits for space or servers, and internal errors of which the leader does not know."""
     for point in (mount.mount_point for mount in report.mounts):
@@ -403,7 +403,7 @@ def membership_alert(cluster: Cluster, member: Member, view: GroupView) -> Alert
     return Alert("METASERVER_WAITING", WARNING, f"{member.name} waits to join the group", remedy)
 
 
-def _assess_server(report: Report, cluster: Cluster, member: Member, server: Server) -> str:
+def _assess_server(report: StatusDraft, cluster: Cluster, member: Member, server: Server) -> str:
     """Return the state of a server from the leader's view and the local process, and add its
     alerts."""
     state = server.state
@@ -433,7 +433,7 @@ def _assess_server(report: Report, cluster: Cluster, member: Member, server: Ser
     return state
 
 
-def name_servers(report: Report, target: Target) -> None:
+def name_servers(report: StatusDraft, target: Target) -> None:
     """Fill in the names of remote servers and the hosts of all servers in a report."""
     names = {role: target.servers(role) for role in (METASERVER, CHUNKSERVER)}
     for at, server in enumerate(report.servers):
@@ -447,7 +447,7 @@ def name_servers(report: Report, target: Target) -> None:
     report.rename(target.with_names)
 
 
-def _add_releases(report: Report, answer: Status | TideError, view: GroupView) -> None:
+def _add_releases(report: StatusDraft, answer: Status | TideError, view: GroupView) -> None:
     """Fill in the releases that the metaservers have stated, and add what remains of an upgrade."""
     stated = {member.id: member.release for member in view.members}
     report.servers = [
@@ -478,7 +478,7 @@ async def observe_status(
     return report.status(), answer if isinstance(answer, TideError) else None, view
 
 
-def _report(target: Target, answer: Status | TideError, view: GroupView) -> Report:
+def _report(target: Target, answer: Status | TideError, view: GroupView) -> StatusDraft:
     if isinstance(answer, TideError):
         report = report_without_leader(target.name, answer, view)
     else:

@@ -28,7 +28,7 @@ from .file_operations import Files, Status, copy_attributes, copy_file, status_o
 _WHOLE = Path()
 
 
-class Difference(NamedTuple):
+class DifferingEntry(NamedTuple):
     """An entry to restore: its path relative to the tree, and its status in the snapshot and in the
     live tree. ``others``: the names that only the live directory has."""
 
@@ -46,7 +46,7 @@ class Difference(NamedTuple):
         return self.now is not None and stat.S_ISDIR(self.now.st_mode)
 
 
-class SnapshotRestore:
+class SnapshotRestorer:
     """The restore of ``source``, a file or tree in a snapshot, at ``target``."""
 
     def __init__(
@@ -71,7 +71,7 @@ class SnapshotRestore:
         self._on_progress = on_progress
         self._counting = threading.Lock()
 
-    def differences(self, only: Path = _WHOLE) -> list[Difference]:
+    def differences(self, only: Path = _WHOLE) -> list[DifferingEntry]:
         """Return the entries that differ from the snapshot, parents first. ``only`` selects one
         file or subtree, with its missing ancestors."""
         *above, top = self._path_to(only)
@@ -88,7 +88,7 @@ class SnapshotRestore:
             if difference.then.st_ino in inodes or difference.path in parents
         ]
 
-    def check_volumes(self, differences: list[Difference], roots: set[int]) -> None:
+    def check_volumes(self, differences: list[DifferingEntry], roots: set[int]) -> None:
         """``roots``: ``volumes``, read again after the comparison. A move gives a volume a new
         root, which the comparison takes for a directory to empty."""
         if not roots.isdisjoint(
@@ -97,10 +97,10 @@ class SnapshotRestore:
             message = f"a volume below {self.target} has moved meanwhile. Nothing was changed"
             raise Failure(Exit.BUSY, f"{message}: repeat the restore", code=Code.IN_USE)
 
-    def restore(self, differences: list[Difference]) -> None:
+    def restore(self, differences: list[DifferingEntry]) -> None:
         """Restore the given entries, then remove the entries that are not in the snapshot."""
         directories = [difference for difference in differences if difference.is_directory]
-        by_inode: dict[int, list[Difference]] = {}
+        by_inode: dict[int, list[DifferingEntry]] = {}
         for difference in differences:
             if difference.is_directory:
                 self.restore_directory(difference)
@@ -115,7 +115,7 @@ class SnapshotRestore:
         for difference in reversed(directories):
             self.restore_attributes(difference)
 
-    def restore_attributes(self, difference: Difference) -> None:
+    def restore_attributes(self, difference: DifferingEntry) -> None:
         """Restore the attributes of an entry that exists."""
         if difference.is_directory:
             self._restore_mode(difference.path)
@@ -126,7 +126,7 @@ class SnapshotRestore:
             difference.then,
         )
 
-    def directory_of(self, differences: list[Difference]) -> Path:
+    def directory_of(self, differences: list[DifferingEntry]) -> Path:
         """The deepest live directory that contains all changes."""
         paths = {
             self.target / difference.path
@@ -136,7 +136,7 @@ class SnapshotRestore:
         }
         return Path(os.path.commonpath(paths))
 
-    def _path_to(self, only: Path) -> Iterator[Difference]:
+    def _path_to(self, only: Path) -> Iterator[DifferingEntry]:
         """Yield the entries from the top of the tree down to ``only``."""
         has_live_parent = True
         for at in (*reversed(only.parents), only):
@@ -149,10 +149,10 @@ class SnapshotRestore:
                     " restore to another path",
                     code=Code.CROSS_DEVICE,
                 )
-            yield (found := Difference(at, then, now))
+            yield (found := DifferingEntry(at, then, now))
             has_live_parent = found.has_live_directory
 
-    def _compare(self, top: Difference) -> Iterator[tuple[Difference, bool]]:
+    def _compare(self, top: DifferingEntry) -> Iterator[tuple[DifferingEntry, bool]]:
         """Yield each entry of the snapshot, and whether it is unchanged."""
         pending = [top]
         while pending:
@@ -171,9 +171,9 @@ class SnapshotRestore:
             is_same = wanted.keys() == live.keys() and self._is_same(difference)
             yield difference._replace(others=sorted(live.keys() - wanted.keys())), is_same
             for name in sorted(wanted, reverse=True):
-                pending.append(Difference(difference.path / name, wanted[name], live.get(name)))
+                pending.append(DifferingEntry(difference.path / name, wanted[name], live.get(name)))
 
-    def _is_same(self, difference: Difference) -> bool:
+    def _is_same(self, difference: DifferingEntry) -> bool:
         """Whether a live entry equals its snapshot version. An equal ctime proves that, because
         every change sets it. A restored entry has another ctime, and must be compared in full."""
         now, then, files = difference.now, difference.then, self.files
@@ -207,7 +207,7 @@ class SnapshotRestore:
         else:
             self.files.removexattr(target, MODE_XATTR)
 
-    def restore_directory(self, difference: Difference) -> None:
+    def restore_directory(self, difference: DifferingEntry) -> None:
         """Make an entry a writable directory, without its entries and attributes."""
         target = self.target / difference.path
         if not difference.has_live_directory:
@@ -217,7 +217,7 @@ class SnapshotRestore:
         self._make_writable(target)
         self._count(0)
 
-    def _restore_file(self, names: list[Difference], *, replace: bool) -> None:
+    def _restore_file(self, names: list[DifferingEntry], *, replace: bool) -> None:
         """Restore one inode under all its names."""
         linked = None
         for difference in names:
@@ -232,7 +232,7 @@ class SnapshotRestore:
             )
             linked = target
 
-    def create_file(self, names: list[Difference]) -> None:
+    def create_file(self, names: list[DifferingEntry]) -> None:
         """Like ``_restore_file``, for unused names in a tree that nobody reads. An interrupted copy
         stays under its final name, where it can be continued."""
         first, target = names[0], self.target / names[0].path
@@ -285,7 +285,7 @@ class SnapshotRestore:
             self.files.change(directory, mode=mode | stat.S_IRWXU)
 
 
-def emptied(differences: list[Difference]) -> set[int]:
+def emptied(differences: list[DifferingEntry]) -> set[int]:
     """The live directories from which a restore removes entries."""
     return {
         difference.now.st_ino
@@ -294,7 +294,7 @@ def emptied(differences: list[Difference]) -> set[int]:
     }
 
 
-def replaces(differences: list[Difference]) -> bool:
+def replaces(differences: list[DifferingEntry]) -> bool:
     """Whether a restore changes anything that exists."""
     return any(difference.now is not None for difference in differences)
 

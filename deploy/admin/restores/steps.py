@@ -19,13 +19,13 @@ from ...console import count, on_one_line, shell_word
 from ...exits import Exit, Failure
 from ..snapshots.requests import new_name, some
 from .file_operations import Status
-from .snapshot_restore import Difference, SnapshotRestore, replaces
+from .snapshot_restore import DifferingEntry, SnapshotRestorer, replaces
 
 
 class RestoreChecks:
     """The checks for one restore."""
 
-    def __init__(self, work: SnapshotRestore) -> None:
+    def __init__(self, work: SnapshotRestorer) -> None:
         self._files = work.files
         self._source = work.source
         self._target = work.target
@@ -44,7 +44,7 @@ class RestoreChecks:
         self._replaces = False
         """Whether any file is replaced, which briefly needs an additional inode."""
 
-    def check(self, differences: list[Difference]) -> None:
+    def check(self, differences: list[DifferingEntry]) -> None:
         """Raise a Failure that names the obstacles and the remedy, if there are any."""
         self._examine_parent(differences[0])
         self._examine(differences)
@@ -76,14 +76,14 @@ class RestoreChecks:
         self._directory = self._work.directory_of(differences)
         self._check_space()
 
-    def _examine_parent(self, top: Difference) -> None:
+    def _examine_parent(self, top: DifferingEntry) -> None:
         """Check the directory above a single file or a new tree, which is not restored itself."""
         parent = (self._target / top.path).parent
         stays = top.is_directory and top.has_live_directory
         if not (stays or self._files.allows(parent, WRITE | SEARCH)):
             self._forbidden.append(str(parent))
 
-    def _examine(self, differences: list[Difference]) -> None:
+    def _examine(self, differences: list[DifferingEntry]) -> None:
         counted: set[int] = set()
         above: dict[Path, Path] = {}
         """For each directory that the restore creates: the nearest live one, whose mode it has."""
@@ -202,8 +202,8 @@ def name_for_state(taken: Collection[str]) -> str:
 
 
 def checked_differences(
-    work: SnapshotRestore, only: Path = _WHOLE, *, replace: bool = True
-) -> list[Difference]:
+    work: SnapshotRestorer, only: Path = _WHOLE, *, replace: bool = True
+) -> list[DifferingEntry]:
     """The entries to restore. Failure if the restore cannot succeed, or needs ``replace``."""
     try:
         found = work.differences(only)
@@ -234,8 +234,8 @@ def checked_differences(
 
 
 def restore(
-    work: SnapshotRestore,
-    differences: list[Difference],
+    work: SnapshotRestorer,
+    differences: list[DifferingEntry],
     saved: SavedState | None,
     finish: Callable[[], None] = lambda: None,
 ) -> None:

@@ -34,7 +34,7 @@ class Item(NamedTuple):
     parent: "Item | None"
 
 
-class Found(NamedTuple):
+class FoundDeletions(NamedTuple):
     """The result of a search.
 
     ``items``: the entries at and below the path, each directory before its entries, older hours
@@ -62,10 +62,10 @@ def search(
     files: Files = MOUNT,
     *,
     trees: bool = False,
-) -> Found:
+) -> FoundDeletions:
     """Find all trash entries at and below a resolved path. Failure if the path is not in a
     mount. ``trees``: omit the entries of deleted directories below the path."""
-    found = Found([], [], [])
+    found = FoundDeletions([], [], [])
     top = _top_above(files, path)
     if top is None:
         return found
@@ -99,7 +99,7 @@ def search(
     return found
 
 
-def purge(found: Found, progress: Callable[[int], None]) -> tuple[int, int]:
+def purge(found: FoundDeletions, progress: Callable[[int], None]) -> tuple[int, int]:
     """Purge the entries of a search. Returns the numbers of purged and of remaining names."""
     purged, kept = 0, 0
     for item in reversed(found.items):
@@ -129,7 +129,9 @@ def purge_below(path: Path, progress: Callable[[int], None] = lambda count: None
         return False
 
 
-def listing(files: Files, found: Found, newest: int | None = None, skip: int = 0) -> TrashListing:
+def listing(
+    files: Files, found: FoundDeletions, newest: int | None = None, skip: int = 0
+) -> TrashListing:
     """Describe the deleted items of a search: without the ``skip`` newest, and then only the
     ``newest``."""
     entries = []

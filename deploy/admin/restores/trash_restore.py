@@ -19,14 +19,14 @@ from ....fs.snapshot_inodes import TRASH_ALIAS, TRASH_NAME
 from ...console import count, on_one_line
 from ...exits import Exit, Failure
 from .file_operations import Files, copy_attributes, copy_directory, copy_file, exists, is_directory
-from .trash import Found, Item, is_trash
+from .trash import FoundDeletions, Item, is_trash
 
 PATHS_SHOWN = 10
 PAUSE_MAX_S = 30
 """Longer than a failover, during which an ``rm -r`` blocks."""
 
 
-class Selection(NamedTuple):
+class TrashSelection(NamedTuple):
     """Which deletions to restore; by default the last series.
 
     ``within_s``: all deletions within this time before the last one. ``in_trash``: the entry at
@@ -39,10 +39,10 @@ class Selection(NamedTuple):
 
 def plan(
     files: Files,
-    search: Callable[[Path], Found],
+    search: Callable[[Path], FoundDeletions],
     path: Path,
     target: Path,
-    selection: Selection,
+    selection: TrashSelection,
 ) -> "TreeRestore":
     """Prepare the restore of ``path`` as ``target``. Failure if there is nothing to restore."""
     found = search(path)
@@ -185,7 +185,7 @@ class TreeRestore:
     """
 
     def __init__(
-        self, files: Files, found: Found, chosen: Sequence[Item], path: Path, target: Path
+        self, files: Files, found: FoundDeletions, chosen: Sequence[Item], path: Path, target: Path
     ) -> None:
         """``found``: all trash entries at and below ``path``, which is restored as ``target``."""
         items = found.items

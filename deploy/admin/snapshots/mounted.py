@@ -216,7 +216,7 @@ def check_owner(subject: SnapshotDirectory) -> None:
 def _send(subject: SnapshotDirectory, work: Callable[[RequestSender], Awaitable[T]]) -> T:
     """Run ``work`` on the way to the leader that this user has."""
     if subject.is_relayed:
-        return relay.Relay(subject.path).run(work)
+        return relay.SnapshotRelay(subject.path).run(work)
     try:
         return subject.call(work)
     except TideError as error:

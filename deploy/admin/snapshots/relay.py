@@ -33,7 +33,7 @@ _REASONS = {
 }
 
 
-class Relay:
+class SnapshotRelay:
     """A ``RequestSender`` for the snapshots of one directory. It blocks, and never suspends."""
 
     def __init__(self, directory: Path) -> None:

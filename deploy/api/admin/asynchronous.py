@@ -23,7 +23,7 @@ from ...admin.library_errors import library_errors
 from ...admin.reports import client_sessions, locks
 from ...admin.reports.cluster_report import observe_status
 from ...admin.restores import trash
-from ...admin.restores.trash_restore import Selection
+from ...admin.restores.trash_restore import TrashSelection
 from ...admin.results import (
     ClientSession,
     Clone,
@@ -44,8 +44,8 @@ from ...admin.snapshots import lists, requests
 from ...admin.snapshots.lists import Listing
 from . import arguments as check
 from .arguments import PathArgument
-from .connection import Connection
-from .restores import Progress, SnapshotRestores, Source, directory_below, restore_deleted
+from .connection import AdminConnection
+from .restores import Progress, RestoreSource, SnapshotRestores, directory_below, restore_deleted
 from .server_files import TOP, ServerFiles, ServerPaths, in_thread
 
 if TYPE_CHECKING:
@@ -71,7 +71,7 @@ async def directory_at(target: Target, leader: RequestSender, path: str, volume:
 
 
 async def snapshots_at(
-    route: Connection, path: check.PathArgument | None, volume: str | None
+    route: AdminConnection, path: check.PathArgument | None, volume: str | None
 ) -> tuple[str, Listing]:
     """The absolute path of a directory, and its snapshots and schedule. None is the root."""
     where = "/" if path is None else check.plain_path("path", path)
@@ -105,7 +105,7 @@ class AsyncAdmin:
     shows. No symbolic link is followed.
     """
 
-    def __init__(self, route: Connection) -> None:
+    def __init__(self, route: AdminConnection) -> None:
         self._route = route
 
     @_operation
@@ -287,7 +287,7 @@ class AsyncAdmin:
         async with self._route.files() as tree:
             top = await top_of(self._route.target, tree.vfs.core.meta, volume)
             work = SnapshotRestores(tree, top, on_progress, as_user=as_user)
-            source = Source(top, directory, name)
+            source = RestoreSource(top, directory, name)
             return await work.restore(source, Path(inner[1:]), target, replace=replace)
 
     @_operation
@@ -315,7 +315,7 @@ class AsyncAdmin:
         async with self._route.files() as tree:
             top = functools.partial(top_of, self._route.target, tree.vfs.core.meta)
             work = SnapshotRestores(tree, await top(to_volume), on_progress, as_user=False)
-            source = Source(await top(volume), directory, name)
+            source = RestoreSource(await top(volume), directory, name)
             return await work.copy(source, target, replace=replace)
 
     @_operation
@@ -338,7 +338,9 @@ class AsyncAdmin:
         ``on_progress`` receives the numbers of names and bytes cloned so far.
         """
         snapshot = None if snapshot is None else check.text("snapshot", snapshot)
-        order = rules.Order(check.plain_path("path", path), snapshot, check.plain_path("to", to))
+        order = rules.CloneOrder(
+            check.plain_path("path", path), snapshot, check.plain_path("to", to)
+        )
         to_volume = volume if to_volume is None else check.text("to_volume", to_volume)
         limits = limits_in(self._route.target.connection_settings.identity)
         user = cloning.acting_user(limits, as_user=check.flag("as_user", as_user))
@@ -506,5 +508,5 @@ class AsyncAdmin:
         async with self._route.files() as tree:
             paths = ServerPaths(tree.vfs.core.meta, as_user=as_user)
             await paths.add_top(TOP, await top_of(self._route.target, paths.leader, volume))
-            files, selection = ServerFiles(paths, tree), Selection(within_s, version)
+            files, selection = ServerFiles(paths, tree), TrashSelection(within_s, version)
             return await restore_deleted(files, path, target, selection, on_progress)

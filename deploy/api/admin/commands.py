@@ -11,7 +11,7 @@ from ...admin.leader.target import Target
 from ...admin.library_errors import command_errors
 from ...admin.tasks import background
 from .asynchronous import AsyncAdmin
-from .connection import Connection
+from .connection import AdminConnection
 
 T = TypeVar("T")
 
@@ -22,7 +22,9 @@ def with_session(target: Target, work: Callable[[AsyncAdmin], Awaitable[T]]) -> 
     async def run(session: Session) -> T:
         async with background() as nursery:
             client = RpcClient(nursery, target.connection_settings)
-            return await work(AsyncAdmin(Connection(target, client, LEADER_TIMEOUT_MS, session)))
+            return await work(
+                AsyncAdmin(AdminConnection(target, client, LEADER_TIMEOUT_MS, session))
+            )
 
     with command_errors():
         return in_session(target, run)
@@ -32,7 +34,9 @@ def without_session(target: Target, work: Callable[[AsyncAdmin], Awaitable[T]]) 
     """Run ``work``, which does not change the file system, and return its result."""
 
     async def run(observer: GroupObserver) -> T:
-        connection = Connection(target, observer.client, LEADER_TIMEOUT_MS, LeaderClient(observer))
+        connection = AdminConnection(
+            target, observer.client, LEADER_TIMEOUT_MS, LeaderClient(observer)
+        )
         return await work(AsyncAdmin(connection))
 
     with command_errors():

@@ -15,7 +15,7 @@ from ...admin.tasks import background
 from ..files.loop import check_trio
 from . import arguments
 from .asynchronous import AsyncAdmin
-from .connection import Connection
+from .connection import AdminConnection
 
 Source = str | os.PathLike[str]
 
@@ -34,7 +34,7 @@ async def connect_async(
 @asynccontextmanager
 async def open_connection(
     source: Source | Target, *, token: str | None = None, timeout: float = TIMEOUT_S
-) -> AsyncIterator[Connection]:
+) -> AsyncIterator[AdminConnection]:
     """Open the connection on which an ``AsyncAdmin`` works."""
     check_trio()
     reactor.decline()
@@ -43,7 +43,7 @@ async def open_connection(
         target = source if isinstance(source, Target) else await open_target(source, token)
     async with background() as nursery:
         client = RpcClient(nursery, target.connection_settings)
-        connection = Connection(target, client, timeout_ms)
+        connection = AdminConnection(target, client, timeout_ms)
         nursery.start_soon(client.network.keep_renewed, target.metaserver_addresses())
         try:
             yield connection

@@ -36,7 +36,7 @@ else:
     trees = on_demand("..files.tree", __package__)
 
 
-class Connection:
+class AdminConnection:
     """Follows the leader and the members of one cluster. A command passes the ``sender`` of all its
     requests: a command is short, and waits for a cluster that is still starting."""
 
@@ -84,7 +84,7 @@ class Connection:
             yield session
 
     @asynccontextmanager
-    async def files(self) -> AsyncIterator[trees.Tree]:
+    async def files(self) -> AsyncIterator[trees.ConnectedTree]:
         """Provide a client that also copies file data. It holds no leases, and updates no atime."""
         await self._check_reachable()
         ports, memory = real_ports()._replace(network=self._client.network), self.target.memory()

@@ -23,9 +23,9 @@ from ...admin import results
 from ...admin.leader.batching import RequestSender
 from ...admin.restores import steps
 from ...admin.restores.file_operations import is_directory
-from ...admin.restores.snapshot_restore import Difference, SnapshotRestore, emptied, replaces
+from ...admin.restores.snapshot_restore import DifferingEntry, SnapshotRestorer, emptied, replaces
 from ...admin.restores.trash import search
-from ...admin.restores.trash_restore import Selection, plan
+from ...admin.restores.trash_restore import TrashSelection, plan
 from ...admin.snapshots import requests
 from ...exits import Exit, Failure
 from ..files.errors import os_errors
@@ -33,7 +33,7 @@ from .server_files import TOP, ServerFiles, ServerPaths, in_thread
 
 if TYPE_CHECKING:
     from ...admin.clones import cloning
-    from ..files.tree import Tree
+    from ..files.tree import ConnectedTree
 else:
     cloning = on_demand("...admin.clones.cloning", __package__)
 
@@ -41,7 +41,7 @@ else:
 Progress: TypeAlias = Callable[[int, int], None]
 
 
-class Source(NamedTuple):
+class RestoreSource(NamedTuple):
     """The snapshot ``name`` of the directory ``path``, which begins at the inode ``top``."""
 
     top: int
@@ -53,7 +53,7 @@ class SnapshotRestores:
     """One restore or copy, into the tree that begins at the inode ``top``."""
 
     def __init__(
-        self, tree: Tree, top: int, on_progress: Progress | None, *, as_user: bool
+        self, tree: ConnectedTree, top: int, on_progress: Progress | None, *, as_user: bool
     ) -> None:
         self._leader = tree.vfs.core.meta
         self._top = top
@@ -64,7 +64,7 @@ class SnapshotRestores:
         self._report = partial(_report, on_progress)
 
     async def restore(
-        self, source: Source, entry: Path, to: Path | None, *, replace: bool
+        self, source: RestoreSource, entry: Path, to: Path | None, *, replace: bool
     ) -> results.SnapshotRestore:
         """Restore ``entry`` of a snapshot at its original path, or at ``to``."""
         root = await self._attach(source)
@@ -82,7 +82,7 @@ class SnapshotRestores:
         previous = "" if saved is None else str(saved.path)
         return results.SnapshotRestore(str(target), work.restored, work.copied_bytes, previous)
 
-    async def copy(self, source: Source, to: Path, *, replace: bool) -> results.SnapshotCopy:
+    async def copy(self, source: RestoreSource, to: Path, *, replace: bool) -> results.SnapshotCopy:
         """Make the directory ``to`` equal to a snapshot."""
         root = await self._attach(source)
         top = await _directory(self._paths, to)
@@ -101,14 +101,14 @@ class SnapshotRestores:
         return results.SnapshotCopy(work.restored, work.copied_bytes)
 
     async def _compare(
-        self, work: SnapshotRestore, compare: Callable[[], list[Difference]]
-    ) -> list[Difference]:
+        self, work: SnapshotRestorer, compare: Callable[[], list[DifferingEntry]]
+    ) -> list[DifferingEntry]:
         found = await in_thread(compare)
         if emptied(found):
             work.check_volumes(found, await self._volume_roots())
         return found
 
-    async def _attach(self, source: Source) -> Path:
+    async def _attach(self, source: RestoreSource) -> Path:
         """Make both trees available, and return the path of the snapshot. That path is relative,
         so that it differs from all paths of the target, and a real ``.snapshots`` hides nothing."""
         await self._paths.add_top(TOP, self._top)
@@ -125,13 +125,13 @@ class SnapshotRestores:
         await self._paths.add_top(root, found.attributes.inode)
         return root
 
-    async def _work(self, source: Path, target: Path, top_mode: bytes = b"") -> SnapshotRestore:
+    async def _work(self, source: Path, target: Path, top_mode: bytes = b"") -> SnapshotRestorer:
         volumes = {self._top, *await self._volume_roots()}
         await _directory(self._paths, target.parent)
         with suppress(FileNotFoundError), os_errors(str(target)):
             if (await self._paths.known(source)).kind is Kind.DIRECTORY:
                 volumes.discard((await self._paths.known(target)).inode)
-        return SnapshotRestore(self._files, source, target, volumes, self._report, top_mode)
+        return SnapshotRestorer(self._files, source, target, volumes, self._report, top_mode)
 
     async def _volume_roots(self) -> set[int]:
         return {volume.root for volume in (await self._leader.call(ListVolumes())).volumes}
@@ -185,7 +185,7 @@ async def restore_deleted(
     files: ServerFiles,
     path: str,
     target: str,
-    selection: Selection,
+    selection: TrashSelection,
     on_progress: Callable[[int], None] | None,
 ) -> results.TrashRestore:
     """Restore a deletion from the trash. The arguments are those of ``plan``."""

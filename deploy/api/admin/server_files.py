@@ -41,7 +41,7 @@ from ..files.results import stat_of
 if TYPE_CHECKING:
     from ...admin.restores import sharing
     from ..files import async_file, staging
-    from ..files.tree import Tree
+    from ..files.tree import ConnectedTree
 else:
     sharing = on_demand("...admin.restores.sharing", __package__)
     async_file = on_demand("..files.async_file", __package__)
@@ -203,7 +203,7 @@ class ServerFiles:
     def __init__(
         self,
         paths: ServerPaths,
-        tree: Tree | None = None,
+        tree: ConnectedTree | None = None,
         fill: Callable[[Attributes, Attributes], Awaitable[None]] | None = None,
     ) -> None:
         self._fill = fill

@@ -48,13 +48,13 @@ from ...admin.library_errors import library_errors
 from ...exits import Failure
 from ..files.async_file_system import AsyncFileSystem
 from ..files.clients import CLOSE_TO_OPEN, Clients, options_for
-from ..files.clusters import Cluster, MemberCluster
-from ..files.connection import Connection
+from ..files.clusters import ConnectedCluster, ConnectedMember
+from ..files.connection import BlockingConnection
 from ..files.errors import connection_errors, os_error, os_errors
 from ..files.fence import Fence
 from ..files.file_system import FileSystem
 from ..files.loop import check_trio
-from ..files.tree import Tree, View, open_tree
+from ..files.tree import ConnectedTree, View, open_tree
 from .urls import is_url, split_url
 
 if TYPE_CHECKING:
@@ -219,7 +219,7 @@ def connect(
         .with_disk_cache(disk_cache, disk_cache_size)
         .checked()
     )
-    connection = Connection(partial(_connected, settings, token))
+    connection = BlockingConnection(partial(_connected, settings, token))
     settings = settings._replace(source=connection.fs.source, top=connection.fs.top)
     cluster, inode = connection.fs._tree.root
     origin = cluster.id, inode
@@ -234,7 +234,7 @@ def check_top(fs: FileSystem, volume: str | None, expected: int | None) -> None:
 
 
 async def _check_top(
-    tree: Tree, volume: str | None, expected: int | None, found: int | None
+    tree: ConnectedTree, volume: str | None, expected: int | None, found: int | None
 ) -> None:
     """A move gives a volume another root. The shared connection of fsspec may be the older one."""
     if expected in (None, found):
@@ -247,7 +247,7 @@ async def _check_top(
         )
 
 
-async def _roots_of(tree: Tree, volume: str) -> set[int]:
+async def _roots_of(tree: ConnectedTree, volume: str) -> set[int]:
     """The present root of a volume in the home cluster, and those before its recorded moves."""
     try:
         listed = (await tree.vfs.core.meta.call(ListVolumes())).volumes
@@ -400,7 +400,7 @@ class _Connector:
 
     async def open_member(
         self, nursery: trio.Nursery, location: Location, fence: Fence
-    ) -> MemberCluster:
+    ) -> ConnectedMember:
         """Connect to the cluster to which a referral of this one leads. No error of that may look
         like a missing file."""
         contact, applicant = location.contact, member_clusters.applicant_with(self._credentials)
@@ -420,8 +420,8 @@ class _Connector:
                 raise refusal.copy(f"{refusal.detail} ({error.detail})") from None
             cause = error.detail or error if isinstance(error, TideError) else error
             raise TideError(Code.DISCONNECTED, f"member cluster {contact.name}: {cause}") from None
-        cluster = Cluster(clients, read_only=other.read_only, is_home=False)
-        return MemberCluster(cluster, refusal if other.limits.volume else None)
+        cluster = ConnectedCluster(clients, read_only=other.read_only, is_home=False)
+        return ConnectedMember(cluster, refusal if other.limits.volume else None)
 
     def _member_target(self, location: Location, applicant: member_clusters.Applicant) -> Target:
         try:
@@ -447,7 +447,7 @@ def _no_access(detail: str) -> TideError:
     return TideError(Code.ACCESS_DENIED, detail, data=ErrorData(lacks_access=True))
 
 
-async def _choose_root(tree: Tree, settings: Settings) -> None:
+async def _choose_root(tree: ConnectedTree, settings: Settings) -> None:
     async def find_top() -> int:
         if settings.volume is None:
             return tree.top

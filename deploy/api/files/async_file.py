@@ -26,13 +26,13 @@ from ....fs.limits import (
     FILE_MAX_BYTES,
     INLINE_MAX_BYTES,
 )
-from .clusters import Cluster
+from .clusters import ConnectedCluster
 from .errors import os_error, os_errors
 from .fence import renew_session
 from .permissions import is_superuser
 from .pieces import view_of
 from .results import Stat, stat_of
-from .tree import Tree
+from .tree import ConnectedTree
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer, WriteableBuffer
@@ -63,7 +63,13 @@ class AsyncFile(trio.abc.AsyncResource):
     _is_atomic = False
 
     def __init__(
-        self, tree: Tree, cluster: Cluster, vfs: Vfs, handle: int, flags: int, name: str
+        self,
+        tree: ConnectedTree,
+        cluster: ConnectedCluster,
+        vfs: Vfs,
+        handle: int,
+        flags: int,
+        name: str,
     ) -> None:
         self.name = name
         self.closed = False
@@ -285,7 +291,9 @@ class AsyncFile(trio.abc.AsyncResource):
             return None
 
 
-async def open_inode(tree: Tree, inode: int, flags: int = os.O_RDONLY, name: str = "") -> AsyncFile:
+async def open_inode(
+    tree: ConnectedTree, inode: int, flags: int = os.O_RDONLY, name: str = ""
+) -> AsyncFile:
     """Open a file of the home by its number, without a check of permissions. Raises TideError."""
     opened = await settled(tree.vfs.open(inode, flags))
     return AsyncFile(tree, tree.clusters.home, tree.vfs, opened.handle, flags, name)

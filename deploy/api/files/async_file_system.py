@@ -1,4 +1,4 @@
-"""The public interface for trio programs. Each operation is a function of a ``Tree``."""
+"""The public interface for trio programs. Each operation is a function of a ``ConnectedTree``."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from . import attributes, listings, locks, names, opening, staging, watching
 from . import locations as _locations
 from . import snapshots as _snapshots
 from .errors import ATTEMPTS_MAX, MovedError, closed_error, os_error
-from .tree import Tree
+from .tree import ConnectedTree
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -23,7 +23,7 @@ _PATHS = ("path", "source", "destination")
 
 
 def _method(
-    operation: Callable[Concatenate[Tree, P], Awaitable[T]],
+    operation: Callable[Concatenate[ConnectedTree, P], Awaitable[T]],
     *,
     changes: bool = False,
 ) -> Callable[Concatenate[AsyncFileSystem, P], Coroutine[Any, Any, T]]:
@@ -58,7 +58,7 @@ def _method(
 class AsyncFileSystem:
     """A connection that ``tidefs.connect_async`` has opened. Any number of tasks may share it."""
 
-    def __init__(self, tree: Tree, source: str) -> None:
+    def __init__(self, tree: ConnectedTree, source: str) -> None:
         self.source = source
         """SOURCE without a token, valid in any working directory."""
         self.cluster_id = tree.clients.own.meta.cluster

@@ -22,12 +22,12 @@ from .permissions import (
     visible_xattrs,
 )
 from .results import NS_PER_S, Stat, stat_of
-from .tree import Tree
+from .tree import ConnectedTree
 
 ID_END = (1 << 32) - 1
 
 
-async def stat(tree: Tree, path: AnyPath, *, follow_symlinks: bool = True) -> Stat:
+async def stat(tree: ConnectedTree, path: AnyPath, *, follow_symlinks: bool = True) -> Stat:
     """The current attributes of a file."""
     place = await tree.resolve(path, follow_symlinks=follow_symlinks)
     found = place.existing()
@@ -37,12 +37,12 @@ async def stat(tree: Tree, path: AnyPath, *, follow_symlinks: bool = True) -> St
     return stat_of(found, place.cluster.inode_base)
 
 
-async def lstat(tree: Tree, path: AnyPath) -> Stat:
+async def lstat(tree: ConnectedTree, path: AnyPath) -> Stat:
     """Like ``stat``, but a symbolic link at the end of the path is not followed."""
     return await stat(tree, path, follow_symlinks=False)
 
 
-async def exists(tree: Tree, path: AnyPath, *, follow_symlinks: bool = True) -> bool:
+async def exists(tree: ConnectedTree, path: AnyPath, *, follow_symlinks: bool = True) -> bool:
     """Whether a path exists. Unlike ``os.path.exists``, this raises an error if the answer is
     unknown, for example for lack of permission or of a connection."""
     try:
@@ -54,7 +54,7 @@ async def exists(tree: Tree, path: AnyPath, *, follow_symlinks: bool = True) -> 
     return True
 
 
-async def statvfs(tree: Tree, path: AnyPath = "/") -> os.statvfs_result:
+async def statvfs(tree: ConnectedTree, path: AnyPath = "/") -> os.statvfs_result:
     """The total and free space for the volume of a path, as ``os.statvfs`` gives them."""
     place = await tree.walk(path)
     found = place.existing()
@@ -64,7 +64,9 @@ async def statvfs(tree: Tree, path: AnyPath = "/") -> os.statvfs_result:
     return os.statvfs_result((*sizes, inodes, free_inodes, free_inodes, 0, NAME_MAX_BYTES))
 
 
-async def _changeable(tree: Tree, path: AnyPath, *, follow_symlinks: bool = True) -> ResolvedPath:
+async def _changeable(
+    tree: ConnectedTree, path: AnyPath, *, follow_symlinks: bool = True
+) -> ResolvedPath:
     place = await tree.resolve(path, follow_symlinks=follow_symlinks)
     place.cluster.permissions.check_writable()
     return place
@@ -76,7 +78,7 @@ async def _change(place: ResolvedPath, new: NewAttributes) -> None:
         await settled(place.cluster.vfs.setattr(found.inode, new, None))
 
 
-async def chmod(tree: Tree, path: AnyPath, mode: int) -> None:
+async def chmod(tree: ConnectedTree, path: AnyPath, mode: int) -> None:
     """Change the permission bits, as ``os.chmod`` does."""
     mode = bits.S_IMODE(mode)
     place = await _changeable(tree, path)
@@ -88,7 +90,7 @@ async def chmod(tree: Tree, path: AnyPath, mode: int) -> None:
 
 
 async def chown(
-    tree: Tree, path: AnyPath, uid: int, gid: int, *, follow_symlinks: bool = True
+    tree: ConnectedTree, path: AnyPath, uid: int, gid: int, *, follow_symlinks: bool = True
 ) -> None:
     """Change the owner and the group, as ``os.chown`` does; -1 leaves one unchanged."""
     if not all(UNCHANGED <= operator.index(number) < ID_END for number in (uid, gid)):
@@ -101,7 +103,7 @@ async def chown(
 
 
 async def utime(
-    tree: Tree,
+    tree: ConnectedTree,
     path: AnyPath,
     times: tuple[float, float] | None = None,
     *,
@@ -135,7 +137,7 @@ def _name_of(attribute: str | bytes) -> bytes:
     return name
 
 
-async def getxattr(tree: Tree, path: AnyPath, attribute: str | bytes) -> bytes:
+async def getxattr(tree: ConnectedTree, path: AnyPath, attribute: str | bytes) -> bytes:
     """The value of an extended attribute."""
     name, place = _name_of(attribute), await tree.walk(path)
     found = place.existing()
@@ -145,7 +147,7 @@ async def getxattr(tree: Tree, path: AnyPath, attribute: str | bytes) -> bytes:
     return await settled(place.cluster.vfs.getxattr(found.inode, name))
 
 
-async def listxattr(tree: Tree, path: AnyPath) -> list[str]:
+async def listxattr(tree: ConnectedTree, path: AnyPath) -> list[str]:
     """The names of the extended attributes."""
     place = await tree.walk(path)
     found = place.existing()
@@ -154,7 +156,7 @@ async def listxattr(tree: Tree, path: AnyPath) -> list[str]:
 
 
 async def setxattr(
-    tree: Tree, path: AnyPath, attribute: str | bytes, value: bytes, flags: int = 0
+    tree: ConnectedTree, path: AnyPath, attribute: str | bytes, value: bytes, flags: int = 0
 ) -> None:
     """Set an extended attribute. ``flags``: 0, ``os.XATTR_CREATE`` or ``os.XATTR_REPLACE``."""
     name, value = _name_of(attribute), bytes(memoryview(value))
@@ -174,7 +176,7 @@ async def setxattr(
         )
 
 
-async def removexattr(tree: Tree, path: AnyPath, attribute: str | bytes) -> None:
+async def removexattr(tree: ConnectedTree, path: AnyPath, attribute: str | bytes) -> None:
     """Remove an extended attribute."""
     name, place = _name_of(attribute), await tree.walk(path)
     found = place.existing()

@@ -12,7 +12,7 @@ from typing import IO, TYPE_CHECKING, Any, Self, cast
 
 from ....fs.limits import API_READ_BUFFER_BYTES, API_WRITE_BUFFER_BYTES
 from .async_file import AsyncFile, seek_target
-from .connection import Connection
+from .connection import BlockingConnection
 from .errors import is_error
 from .listings import Scan
 from .locks import AsyncLock
@@ -26,7 +26,7 @@ class Lock:
     """A lock that is held until ``release``, the end of ``with``, or the end of the connection,
     or until nothing refers to it. Every later lock has a higher fencing ``token``."""
 
-    def __init__(self, connection: Connection, lock: AsyncLock) -> None:
+    def __init__(self, connection: BlockingConnection, lock: AsyncLock) -> None:
         self.path = lock.path
         self.token = lock.token
         self._connection = connection
@@ -57,7 +57,7 @@ class Entries:
     """An iterator over a directory. Like that of ``os.scandir`` it is a context manager, but it
     needs no closing."""
 
-    def __init__(self, connection: Connection, scan: Scan) -> None:
+    def __init__(self, connection: BlockingConnection, scan: Scan) -> None:
         self._connection = connection
         self._scan = scan
         self._page: deque[DirEntry] = deque()
@@ -83,7 +83,7 @@ class Watch:
     """An iterator over the changes in a directory, for one thread at a time. It needs no closing,
     and fetches events only while they are consumed."""
 
-    def __init__(self, connection: Connection, watch: AsyncWatch) -> None:
+    def __init__(self, connection: BlockingConnection, watch: AsyncWatch) -> None:
         self.path = watch.path
         self._connection = connection
         self._watch = watch
@@ -130,7 +130,7 @@ class RawFile(io.RawIOBase):
     """An unbuffered file. Its position advances only when a call returns, so a write that Ctrl-C
     has interrupted can be repeated."""
 
-    def __init__(self, connection: Connection, file: AsyncFile, mode: str) -> None:
+    def __init__(self, connection: BlockingConnection, file: AsyncFile, mode: str) -> None:
         self.name = file.name
         self.mode = mode
         self._connection = connection
@@ -312,7 +312,7 @@ class StagedFile(io.BufferedRandom):
     wrappers close the files that they are given. A file that is dropped is discarded.
     """
 
-    def __init__(self, connection: Connection, file: AsyncStagedFile) -> None:
+    def __init__(self, connection: BlockingConnection, file: AsyncStagedFile) -> None:
         self._connection = connection
         self._staged = file
         connection.resources.add(file)

@@ -22,7 +22,7 @@ from .results import inode_base_of
 POLL_MS = 100
 
 
-class Cluster:
+class ConnectedCluster:
     """One cluster of a connection. ``vfs`` serves names and attributes."""
 
     def __init__(self, clients: Clients, *, read_only: bool, is_home: bool) -> None:
@@ -53,11 +53,11 @@ class Cluster:
         return core.metadata.known(attributes).attributes
 
 
-class MemberCluster(NamedTuple):
+class ConnectedMember(NamedTuple):
     """``refusal``: the error for a volume that it does not show, if this user's access there is
     limited."""
 
-    cluster: Cluster
+    cluster: ConnectedCluster
     refusal: TideError | None
 
     def missing(self, location: Location) -> TideError:
@@ -68,18 +68,18 @@ class MemberCluster(NamedTuple):
         return TideError(Code.STALE_HANDLE, f"{detail} any more: run `tidefs volume unlink`")
 
 
-MemberOpener: TypeAlias = Callable[[trio.Nursery, Location, Fence], Awaitable[MemberCluster]]
+MemberOpener: TypeAlias = Callable[[trio.Nursery, Location, Fence], Awaitable[ConnectedMember]]
 
 
 class _Opening:
     """The attempts to connect to a member cluster. Concurrent calls share one attempt."""
 
     def __init__(self) -> None:
-        self.opened: MemberCluster | None = None
+        self.opened: ConnectedMember | None = None
         self._lock = trio.Lock()
         self._failure: TideError | None = None
 
-    async def wait(self, attempt: Callable[[], Awaitable[MemberCluster]]) -> MemberCluster:
+    async def wait(self, attempt: Callable[[], Awaitable[ConnectedMember]]) -> ConnectedMember:
         earlier = self._failure
         async with self._lock:
             if self.opened is None:
@@ -96,7 +96,9 @@ class _Opening:
 class Clusters:
     """Without an ``opener`` no referral is followed, so the home refuses the paths below one."""
 
-    def __init__(self, home: Cluster, opener: MemberOpener | None, nursery: trio.Nursery) -> None:
+    def __init__(
+        self, home: ConnectedCluster, opener: MemberOpener | None, nursery: trio.Nursery
+    ) -> None:
         self.home = home
         self._opener = opener
         self._nursery = nursery
@@ -106,18 +108,18 @@ class Clusters:
         self._unreachable_ms = 0
         self._trouble = ""
 
-    def all(self) -> list[Cluster]:
+    def all(self) -> list[ConnectedCluster]:
         """The clusters that have a session."""
         return [
             self.home,
             *(opening.opened.cluster for opening in self._openings.values() if opening.opened),
         ]
 
-    def follows(self, cluster: Cluster, found: Attributes) -> bool:
+    def follows(self, cluster: ConnectedCluster, found: Attributes) -> bool:
         """Whether an inode of a cluster is a referral that paths cross."""
         return bool(referral_epoch(found)) and cluster is self.home and self._opener is not None
 
-    async def follow(self, found: Attributes) -> tuple[MemberCluster, Location]:
+    async def follow(self, found: Attributes) -> tuple[ConnectedMember, Location]:
         """Where a referral leads. The member cluster is connected at its first use."""
         referral = self._referrals.get(found.inode)
         if referral is None or referral.epoch != referral_epoch(found):
@@ -157,7 +159,7 @@ class Clusters:
         """End all sessions, also if cancelled. Returns the errors of unreported writes."""
         failures: list[TideError] = []
 
-        async def close(cluster: Cluster) -> None:
+        async def close(cluster: ConnectedCluster) -> None:
             clients = cluster.clients
             with trio.CancelScope() as scope:
                 if cluster is not self.home and clients.trouble and not clients.unwritten_bytes:

@@ -54,7 +54,7 @@ class _Layers(NamedTuple):
     upper one is flushed. So the lower layers are kept reachable.
     """
 
-    connection: weakref.ref[Connection]
+    connection: weakref.ref[BlockingConnection]
     outer: weakref.ref[io.IOBase]
     inner: tuple[io.IOBase, ...]
 
@@ -67,10 +67,10 @@ class _Layers(NamedTuple):
         return any(getattr(raw, "is_unreachable", False) for raw in self.all()[-1:])
 
 
-_connections: weakref.WeakSet[Connection] = weakref.WeakSet()
+_connections: weakref.WeakSet[BlockingConnection] = weakref.WeakSet()
 _files: dict[int, _Layers] = {}
 """The open files of all connections, by the id of their raw file."""
-_shared: weakref.WeakValueDictionary[Opener, Connection] = weakref.WeakValueDictionary()
+_shared: weakref.WeakValueDictionary[Opener, BlockingConnection] = weakref.WeakValueDictionary()
 _sharing: dict[int, threading.RLock] = {}
 
 before_exit: list[Callable[[BaseException | None], None]] = []
@@ -83,18 +83,18 @@ def sharing_lock() -> threading.RLock:
     return _sharing.setdefault(os.getpid(), threading.RLock())
 
 
-class Connection:
+class BlockingConnection:
     """An ``AsyncFileSystem`` in a thread. Its files and locks refer to it, so it lasts as long as
     they do. A connection with a ``host`` uses the thread and the session of that one."""
 
-    def __init__(self, opener: Opener, host: Connection | None = None) -> None:
+    def __init__(self, opener: Opener, host: BlockingConnection | None = None) -> None:
         self.loop: Loop[AsyncFileSystem] = Loop(opener) if host is None else host.loop
         self.fs = self.loop.resource
         self.is_closed = False
         self.resources: weakref.WeakSet[trio.abc.AsyncResource] = weakref.WeakSet()
         """The locks and staged files."""
         self._host = host
-        self._guests: weakref.WeakSet[Connection] = weakref.WeakSet()
+        self._guests: weakref.WeakSet[BlockingConnection] = weakref.WeakSet()
         if host is None:
             weakref.finalize(self, self.loop.stop).atexit = False
             _connections.add(self)
@@ -104,13 +104,13 @@ class Connection:
             host._guests.add(self)
 
     @staticmethod
-    def shared(opener: Opener) -> Connection:
+    def shared(opener: Opener) -> BlockingConnection:
         """A connection in the session that this process has for equal openers."""
         with sharing_lock():
             host = _shared.get(opener)
             if host is None or not (host.is_usable and host.loop.is_running):
-                host = _shared[opener] = Connection(opener)
-            return Connection(opener, host)
+                host = _shared[opener] = BlockingConnection(opener)
+            return BlockingConnection(opener, host)
 
     @property
     def is_usable(self) -> bool:
@@ -168,7 +168,7 @@ class Connection:
             raise failures[0]
 
 
-async def _linger(host: Connection) -> None:
+async def _linger(host: BlockingConnection) -> None:
     """Refer to a connection for a while."""
     await trio.sleep(API_LINGER_MS / 1000)
 

@@ -31,7 +31,7 @@ from .blocking_files import (
     raw_of,
     with_layers,
 )
-from .connection import Connection, Reopener
+from .connection import BlockingConnection, Reopener
 from .errors import closed_error, connection_errors, repeated_after_moves
 from .opening import FILE_PERMISSIONS, flags_of
 from .paths import AnyPath
@@ -48,7 +48,7 @@ U = TypeVar("U")
 
 def _wrapping(
     method: Callable[Concatenate[AsyncFileSystem, P], Awaitable[T]],
-    wrap: Callable[[Connection, T], U],
+    wrap: Callable[[BlockingConnection, T], U],
 ) -> Callable[Concatenate[FileSystem, P], U]:
     """The blocking form of a method, whose result gets a blocking form from ``wrap``."""
 
@@ -75,7 +75,7 @@ class FileSystem:
     in a child process, connects at its first call. Such copies share one session in each process.
     """
 
-    def __init__(self, opener: Reopener, connection: Connection | None = None) -> None:
+    def __init__(self, opener: Reopener, connection: BlockingConnection | None = None) -> None:
         self._opener = opener
         self._connection = connection
         self._is_closed = False
@@ -88,7 +88,7 @@ class FileSystem:
     def __repr__(self) -> str:
         return f"<tidefs.FileSystem {self._opener!r}>"
 
-    def _connected(self) -> Connection:
+    def _connected(self) -> BlockingConnection:
         connection = self._connection
         if connection is not None and connection.is_usable:
             return connection
@@ -97,7 +97,7 @@ class FileSystem:
                 raise closed_error()
             if self._connection is None or not self._connection.is_usable:
                 with connection_errors():
-                    self._connection = Connection.shared(self._opener)
+                    self._connection = BlockingConnection.shared(self._opener)
             return self._connection
 
     def close(self) -> None:

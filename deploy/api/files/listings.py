@@ -16,21 +16,21 @@ from ....fs.messages.meta import DirectoryEntry, ReadDirectory
 from ....fs.permissions import READ, SEARCH
 from .errors import MovedError, os_errors
 from .names import removable_place, remove_entry
-from .paths import AnyPath, Directory, cross
+from .paths import AnyPath, PathDirectory, cross
 from .results import DirEntry, stat_of
-from .tree import Tree
+from .tree import ConnectedTree
 
 POSITION_END = 1 << 64
 
 
-class Part(NamedTuple):
+class ListingPart(NamedTuple):
     """At most ``limit`` entries after a position."""
 
     after: int = 0
     limit: int = sys.maxsize
 
 
-_WHOLE = Part()
+_WHOLE = ListingPart()
 
 
 class Scan:
@@ -38,7 +38,13 @@ class Scan:
     closing. Like a mount, it returns at most as many entries as the directory had at first."""
 
     def __init__(
-        self, tree: Tree, path: str, directory: Directory, part: Part, *, may_search: bool
+        self,
+        tree: ConnectedTree,
+        path: str,
+        directory: PathDirectory,
+        part: ListingPart,
+        *,
+        may_search: bool,
     ) -> None:
         self.path = path
         self.may_search = may_search
@@ -107,7 +113,9 @@ class Scan:
         return self._page.popleft()
 
 
-async def _scan(tree: Tree, path: str, directory: Directory, part: Part = _WHOLE) -> Scan:
+async def _scan(
+    tree: ConnectedTree, path: str, directory: PathDirectory, part: ListingPart = _WHOLE
+) -> Scan:
     if tree.clusters.follows(*directory):
         directory, _ = await cross(tree.clusters, directory.attributes)
     permissions, found = directory.cluster.permissions, directory.attributes
@@ -116,19 +124,19 @@ async def _scan(tree: Tree, path: str, directory: Directory, part: Part = _WHOLE
 
 
 async def scandir(
-    tree: Tree, path: AnyPath = "/", *, after: int = 0, limit: int | None = None
+    tree: ConnectedTree, path: AnyPath = "/", *, after: int = 0, limit: int | None = None
 ) -> Scan:
     """An iterator over the entries of a directory, with their attributes, in the order of their
     creation: at most ``limit``, beginning after the entry with the ``position`` ``after``."""
-    part = Part(after) if limit is None else Part(after, limit)
+    part = ListingPart(after) if limit is None else ListingPart(after, limit)
     if not (0 <= operator.index(after) < POSITION_END and operator.index(part.limit) > 0):
         raise ValueError("after must be the position of an entry, and limit at least 1")
     place = await tree.walk(path)
-    directory = Directory(place.cluster, place.existing_directory())
+    directory = PathDirectory(place.cluster, place.existing_directory())
     return await _scan(tree, os.fsdecode(path), directory, part)
 
 
-async def listdir(tree: Tree, path: AnyPath = "/") -> list[str]:
+async def listdir(tree: ConnectedTree, path: AnyPath = "/") -> list[str]:
     """The names in a directory, in the order of their creation."""
     scan, names = await scandir(tree, path), list[str]()
     while page := await scan.next_raw_page():
@@ -139,19 +147,19 @@ async def listdir(tree: Tree, path: AnyPath = "/") -> list[str]:
 class _Level(NamedTuple):
     """A directory that ``rmtree`` is emptying."""
 
-    parent: Directory
+    parent: PathDirectory
     name: bytes
     directory: Attributes
     scan: Scan
     page: deque[DirectoryEntry]
 
 
-async def rmtree(tree: Tree, path: AnyPath) -> None:
+async def rmtree(tree: ConnectedTree, path: AnyPath) -> None:
     """Remove a directory with everything in it. No symbolic link is followed, even if one replaces
     a directory meanwhile. The first error ends the removal, and names its entry."""
     place = await removable_place(tree, path)
     top = place.existing_directory()
-    scan = await _scan(tree, os.fsdecode(path), Directory(place.cluster, top))
+    scan = await _scan(tree, os.fsdecode(path), PathDirectory(place.cluster, top))
     levels = [_Level(place.directories[-1], place.name, top, scan, deque())]
     while levels:
         parent, name, directory, scan, page = levels[-1]
@@ -167,12 +175,12 @@ async def rmtree(tree: Tree, path: AnyPath) -> None:
         if found.kind is Kind.DIRECTORY and (found.size or tree.clusters.follows(cluster, found)):
             with os_errors(below):
                 await cluster.permissions.check(SEARCH, scan.directory.attributes)
-                inner = await _scan(tree, below, Directory(cluster, found))
+                inner = await _scan(tree, below, PathDirectory(cluster, found))
             levels.append(_Level(scan.directory, entry.name, found, inner, deque()))
         else:
             await _remove(below, scan.directory, entry.name, found)
 
 
-async def _remove(path: str, directory: Directory, name: bytes, found: Attributes) -> None:
+async def _remove(path: str, directory: PathDirectory, name: bytes, found: Attributes) -> None:
     with suppress(FileNotFoundError), os_errors(path):  # another client may have removed it
         await remove_entry(*directory, name, found, as_directory=found.kind is Kind.DIRECTORY)

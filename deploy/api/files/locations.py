@@ -8,11 +8,11 @@ from .async_file import checked_offset
 from .opening import checked_file
 from .paths import AnyPath
 from .results import Location, Replica
-from .tree import Tree
+from .tree import ConnectedTree
 
 
 async def locations(
-    tree: Tree, path: AnyPath, offset: int = 0, length: int = -1, *, holes: bool = True
+    tree: ConnectedTree, path: AnyPath, offset: int = 0, length: int = -1, *, holes: bool = True
 ) -> list[Location]:
     """The replicas of each chunk in a range of a file; with length -1, up to its end.
 

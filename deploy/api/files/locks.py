@@ -20,7 +20,7 @@ from .async_file import PROCESS, AsyncFile
 from .errors import os_errors
 from .opening import open_path
 from .paths import AnyPath
-from .tree import Tree
+from .tree import ConnectedTree
 
 log = logging.getLogger(__name__)
 
@@ -74,7 +74,7 @@ async def _ignore_loss(file: AsyncFile) -> None:
 
 
 async def lock(
-    tree: Tree,
+    tree: ConnectedTree,
     path: AnyPath,
     *,
     shared: bool = False,

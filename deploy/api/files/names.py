@@ -9,15 +9,17 @@ from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, ErrorData, TideError
 from ....fs.messages.meta import RenameFlags
 from ....fs.permissions import WRITE
-from .clusters import Cluster
+from .clusters import ConnectedCluster
 from .paths import AnyPath, Follow, ResolvedPath, encoded
 from .permissions import current_caller
-from .tree import Tree
+from .tree import ConnectedTree
 
 DIRECTORY_MODE_BITS = 0o777 | stat.S_ISVTX
 
 
-async def _free_place(tree: Tree, path: AnyPath, *, for_directory: bool = False) -> ResolvedPath:
+async def _free_place(
+    tree: ConnectedTree, path: AnyPath, *, for_directory: bool = False
+) -> ResolvedPath:
     place = await tree.walk(path, Follow.NEVER)
     place.check_name()
     if place.found is not None:
@@ -28,7 +30,7 @@ async def _free_place(tree: Tree, path: AnyPath, *, for_directory: bool = False)
     return place
 
 
-async def mkdir(tree: Tree, path: AnyPath, mode: int = 0o777) -> None:
+async def mkdir(tree: ConnectedTree, path: AnyPath, mode: int = 0o777) -> None:
     """Create a directory, as ``os.mkdir`` does."""
     place = await _free_place(tree, path, for_directory=True)
     await place.cluster.permissions.check_create(place.directory)
@@ -38,7 +40,9 @@ async def mkdir(tree: Tree, path: AnyPath, mode: int = 0o777) -> None:
     )
 
 
-async def makedirs(tree: Tree, path: AnyPath, mode: int = 0o777, exist_ok: bool = False) -> None:
+async def makedirs(
+    tree: ConnectedTree, path: AnyPath, mode: int = 0o777, exist_ok: bool = False
+) -> None:
     """Create a directory and its missing ancestors, as ``os.makedirs`` does."""
     missing = [encoded(path)]
     while missing:
@@ -58,7 +62,7 @@ async def makedirs(tree: Tree, path: AnyPath, mode: int = 0o777, exist_ok: bool 
         missing.pop()
 
 
-async def symlink(tree: Tree, target: AnyPath, path: AnyPath) -> None:
+async def symlink(tree: ConnectedTree, target: AnyPath, path: AnyPath) -> None:
     """Create the symbolic link ``path``, which points to ``target``."""
     text = encoded(target)
     place = await _free_place(tree, path)
@@ -68,7 +72,7 @@ async def symlink(tree: Tree, target: AnyPath, path: AnyPath) -> None:
     )
 
 
-async def readlink(tree: Tree, path: AnyPath) -> str:
+async def readlink(tree: ConnectedTree, path: AnyPath) -> str:
     """The target of a symbolic link."""
     place = await tree.walk(path, Follow.WITH_SLASH)
     found = place.existing()
@@ -77,7 +81,7 @@ async def readlink(tree: Tree, path: AnyPath) -> str:
     return os.fsdecode(await settled(place.cluster.vfs.readlink(found.inode)))
 
 
-async def link(tree: Tree, source: AnyPath, destination: AnyPath) -> None:
+async def link(tree: ConnectedTree, source: AnyPath, destination: AnyPath) -> None:
     """Create a hard link. A symbolic link at the end of ``source`` is not followed."""
     old = await tree.walk(source, Follow.WITH_SLASH)
     found = old.existing()
@@ -90,7 +94,7 @@ async def link(tree: Tree, source: AnyPath, destination: AnyPath) -> None:
     await settled(place.cluster.vfs.link(found.inode, place.directory.inode, place.name))
 
 
-async def remove(tree: Tree, path: AnyPath) -> None:
+async def remove(tree: ConnectedTree, path: AnyPath) -> None:
     """Remove a name of anything but a directory, as ``os.remove`` does."""
     place = await tree.walk(path, Follow.NEVER)
     if not place.is_entry:
@@ -102,7 +106,7 @@ async def remove(tree: Tree, path: AnyPath) -> None:
     await remove_entry(place.cluster, place.directory, place.name, found, as_directory=False)
 
 
-async def rmdir(tree: Tree, path: AnyPath) -> None:
+async def rmdir(tree: ConnectedTree, path: AnyPath) -> None:
     """Remove an empty directory."""
     place = await removable_place(tree, path)
     await remove_entry(
@@ -110,7 +114,7 @@ async def rmdir(tree: Tree, path: AnyPath) -> None:
     )
 
 
-async def removable_place(tree: Tree, path: AnyPath) -> ResolvedPath:
+async def removable_place(tree: ConnectedTree, path: AnyPath) -> ResolvedPath:
     """Resolve the path of a directory that is to be removed."""
     place = await tree.walk(path, Follow.NEVER)
     if not place.is_entry:
@@ -120,7 +124,12 @@ async def removable_place(tree: Tree, path: AnyPath) -> ResolvedPath:
 
 
 async def remove_entry(
-    cluster: Cluster, directory: Attributes, name: bytes, found: Attributes, *, as_directory: bool
+    cluster: ConnectedCluster,
+    directory: Attributes,
+    name: bytes,
+    found: Attributes,
+    *,
+    as_directory: bool,
 ) -> None:
     """Remove a name that was looked up."""
     await cluster.permissions.check_remove(directory, found, as_directory=as_directory)
@@ -129,7 +138,7 @@ async def remove_entry(
 
 
 async def rename(
-    tree: Tree, source: AnyPath, destination: AnyPath, *, if_absent: bool = False
+    tree: ConnectedTree, source: AnyPath, destination: AnyPath, *, if_absent: bool = False
 ) -> None:
     """Rename atomically, as ``os.replace`` does. With ``if_absent``, an existing destination raises
     FileExistsError."""
@@ -157,7 +166,7 @@ async def rename(
 
 
 async def _check_same_cluster(
-    tree: Tree, source: AnyPath, old: ResolvedPath, new: ResolvedPath, follow: Follow
+    tree: ConnectedTree, source: AnyPath, old: ResolvedPath, new: ResolvedPath, follow: Follow
 ) -> None:
     """Two paths of one volume also differ in their cluster if it moved between the two walks."""
     if old.cluster.id == new.cluster.id:

@@ -11,7 +11,7 @@ from ....fs.snapshot_inodes import is_in_snapshot, is_in_trash
 from .async_file import AsyncFile, checked_offset
 from .paths import AnyPath, Follow, ResolvedPath
 from .permissions import creation_mode, current_caller, is_superuser
-from .tree import Tree
+from .tree import ConnectedTree
 
 FILE_PERMISSIONS = 0o666
 _FLAGS = {
@@ -39,7 +39,7 @@ def flags_of(mode: str) -> int:
 
 
 async def open_binary(
-    tree: Tree, path: AnyPath, mode: str = "rb", *, permissions: int = FILE_PERMISSIONS
+    tree: ConnectedTree, path: AnyPath, mode: str = "rb", *, permissions: int = FILE_PERMISSIONS
 ) -> AsyncFile:
     """Open a file in a binary mode of Python's ``open``. A new file gets ``permissions``, less the
     umask."""
@@ -51,7 +51,7 @@ async def open_binary(
 
 
 async def open_path(
-    tree: Tree, path: AnyPath, flags: int, permissions: int = FILE_PERMISSIONS
+    tree: ConnectedTree, path: AnyPath, flags: int, permissions: int = FILE_PERMISSIONS
 ) -> AsyncFile:
     """open(2)."""
     name = os.fsdecode(path)
@@ -69,7 +69,7 @@ async def open_path(
                 raise
 
 
-async def place_to_create(tree: Tree, path: AnyPath, *, exclusive: bool) -> ResolvedPath:
+async def place_to_create(tree: ConnectedTree, path: AnyPath, *, exclusive: bool) -> ResolvedPath:
     """Resolve the path of a file that is created unless it exists."""
     place = await tree.walk(path, Follow.NEVER if exclusive else Follow.WITHOUT_SLASH)
     if place.has_slash and place.is_entry:
@@ -92,13 +92,13 @@ async def checked_file(place: ResolvedPath, flags: int) -> Attributes:
     return place.existing_file()
 
 
-async def open_place(tree: Tree, place: ResolvedPath, flags: int, name: str) -> AsyncFile:
+async def open_place(tree: ConnectedTree, place: ResolvedPath, flags: int, name: str) -> AsyncFile:
     """Open an existing file in its consistency mode."""
     found = await checked_file(place, flags)
     return await _open_inode(tree, place, found.inode, flags, name)
 
 
-async def open_original(tree: Tree, path: AnyPath) -> AsyncFile:
+async def open_original(tree: ConnectedTree, path: AnyPath) -> AsyncFile:
     """Open the source of a copy. Only files of one client can share data, so a file in a snapshot
     gets the client of staged files. It never changes, so its mode does not matter."""
     place, name = await tree.walk(path), os.fsdecode(path)
@@ -110,7 +110,7 @@ async def open_original(tree: Tree, path: AnyPath) -> AsyncFile:
 
 
 async def _open_inode(
-    tree: Tree, place: ResolvedPath, inode: int, flags: int, name: str
+    tree: ConnectedTree, place: ResolvedPath, inode: int, flags: int, name: str
 ) -> AsyncFile:
     vfs = await place.cluster.clients.vfs_for(tree.mode_at(place))
     if flags & os.O_TRUNC:
@@ -122,7 +122,7 @@ async def _open_inode(
 
 
 async def _create(
-    tree: Tree, place: ResolvedPath, flags: int, permissions: int, name: str
+    tree: ConnectedTree, place: ResolvedPath, flags: int, permissions: int, name: str
 ) -> AsyncFile:
     vfs, directory = await place.cluster.clients.vfs_for(tree.mode_at(place)), place.directory
     what = directory.inode, place.name
@@ -134,19 +134,19 @@ async def _create(
     return AsyncFile(tree, place.cluster, vfs, opened.handle, flags, name)
 
 
-async def read_range(tree: Tree, path: AnyPath, offset: int, length: int = -1) -> bytes:
+async def read_range(tree: ConnectedTree, path: AnyPath, offset: int, length: int = -1) -> bytes:
     """Read ``length`` bytes at ``offset``, or fewer at the end of the file; with -1, all up to the
     end."""
     async with await open_path(tree, path, os.O_RDONLY) as file:
         return await file.read_at(offset, length)
 
 
-async def read_bytes(tree: Tree, path: AnyPath) -> bytes:
+async def read_bytes(tree: ConnectedTree, path: AnyPath) -> bytes:
     """The contents of a file."""
     return await read_range(tree, path, 0)
 
 
-async def truncate(tree: Tree, path: AnyPath, length: int) -> None:
+async def truncate(tree: ConnectedTree, path: AnyPath, length: int) -> None:
     """Cut or extend a file to ``length`` bytes."""
     length = checked_offset(length, os.fsdecode(path))
     async with await open_path(tree, path, os.O_WRONLY) as file:

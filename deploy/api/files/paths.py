@@ -24,7 +24,7 @@ from ....fs.limits import COMPOUND_STEPS_MAX, NAME_MAX_BYTES, PATH_MAX_BYTES, SY
 from ....fs.messages.base import Request, from_wire, to_wire
 from ....fs.messages.meta import CURRENT, Compound, EntryReply, GetAttributes, Lookup, Node, Step
 from ....fs.permissions import SEARCH
-from .clusters import Cluster, Clusters
+from .clusters import Clusters, ConnectedCluster
 from .permissions import Permissions
 
 AnyPath: TypeAlias = str | bytes | os.PathLike[str] | os.PathLike[bytes]
@@ -65,17 +65,17 @@ class Follow(Enum):
         return self in (Follow.ALWAYS, Follow.WITH_SLASH if has_slash else Follow.WITHOUT_SLASH)
 
 
-class Root(NamedTuple):
+class PathRoot(NamedTuple):
     """The directory at which paths start."""
 
-    cluster: Cluster
+    cluster: ConnectedCluster
     inode: int
 
 
-class Directory(NamedTuple):
+class PathDirectory(NamedTuple):
     """A directory on a path."""
 
-    cluster: Cluster
+    cluster: ConnectedCluster
     attributes: Attributes
 
 
@@ -84,8 +84,8 @@ class ResolvedPath(NamedTuple):
     inode if it exists. The name is empty for the root. ``cluster`` has the inode, and also the
     last directory, unless the name is a referral that was followed."""
 
-    cluster: Cluster
-    directories: list[Directory]
+    cluster: ConnectedCluster
+    directories: list[PathDirectory]
     name: bytes
     found: Attributes | None
     has_slash: bool
@@ -100,7 +100,7 @@ class ResolvedPath(NamedTuple):
         """Whether the name can be created or removed, unlike the root, ``.`` and ``..``."""
         return bool(self.name) and self.name not in DOTS
 
-    def has(self, cluster: Cluster, inode: int) -> bool:
+    def has(self, cluster: ConnectedCluster, inode: int) -> bool:
         """Whether the path leads to this inode."""
         return self.found is not None and (self.cluster.id, self.found.inode) == (cluster.id, inode)
 
@@ -153,7 +153,7 @@ class Walker:
         self._prefixes: set[tuple[bytes, ...]] = set()
         """The beginnings of paths that have led to a referral. They only select the client."""
 
-    async def walk(self, root: Root, path: AnyPath, follow: Follow) -> ResolvedPath:
+    async def walk(self, root: PathRoot, path: AnyPath, follow: Follow) -> ResolvedPath:
         """Resolve a path. Only its last name may be missing."""
         if self._prefixes and (place := await self._walk_leased(root, path, follow)):
             return place
@@ -167,12 +167,14 @@ class Walker:
                 self._prefixes.add(walk.prefix)
         return (await self._walk_leased(root, path, follow) if walk.prefix else None) or place
 
-    async def walk_once(self, root: Root, path: AnyPath) -> ResolvedPath:
+    async def walk_once(self, root: PathRoot, path: AnyPath) -> ResolvedPath:
         """Resolve a path that is not worth a lease."""
         walk = _Walk(self._clusters, path, None, follows=self._follows)
         return await walk.run(root, Follow.ALWAYS)
 
-    async def _walk_leased(self, root: Root, path: AnyPath, follow: Follow) -> ResolvedPath | None:
+    async def _walk_leased(
+        self, root: PathRoot, path: AnyPath, follow: Follow
+    ) -> ResolvedPath | None:
         """None unless the path has a known prefix, which still leads to a referral."""
         names, home = tuple(_names_in(encoded(path))), self._clusters.home
         ends = range(1, len(names) + 1 if follow is not Follow.NEVER else len(names))
@@ -216,7 +218,7 @@ class _Walk:
         self._links = 0
         self._needs_size = False
 
-    async def run(self, root: Root, follow: Follow) -> ResolvedPath:
+    async def run(self, root: PathRoot, follow: Follow) -> ResolvedPath:
         self._needs_size = follow is not Follow.NEVER  # unlike a removal or a rename
         names, directories = self._names, [await self._start(root)]
         while names:
@@ -242,14 +244,14 @@ class _Walk:
                 await self._follow_link(directories, found)
             else:
                 found = ResolvedPath(cluster, directories, name, found, True).existing()
-                directories.append(Directory(cluster, found))
+                directories.append(PathDirectory(cluster, found))
         return self._at_last(directories, b"")
 
-    def _at_last(self, directories: list[Directory], name: bytes) -> ResolvedPath:
+    def _at_last(self, directories: list[PathDirectory], name: bytes) -> ResolvedPath:
         cluster, found = directories[-1]
         return ResolvedPath(cluster, directories, name, found, self._has_slash)
 
-    async def _start(self, root: Root) -> Directory:
+    async def _start(self, root: PathRoot) -> PathDirectory:
         try:
             if self._leased is None:
                 found, self._ahead = await _look_up(*root, self._names, self._needs_size)
@@ -261,9 +263,9 @@ class _Walk:
             raise StaleRootError(error.code, error.detail, data=error.data) from None
         if self._clusters.follows(root.cluster, found):
             return await self._cross(found)
-        return Directory(root.cluster, found)
+        return PathDirectory(root.cluster, found)
 
-    async def _cross(self, referral: Attributes) -> Directory:
+    async def _cross(self, referral: Attributes) -> PathDirectory:
         self.prefix = self.prefix or tuple(self._given[: len(self._given) - self._given_left])
         self._leased = None
         directory, self._ahead = await cross(
@@ -271,7 +273,7 @@ class _Walk:
         )
         return directory
 
-    async def _follow_link(self, directories: list[Directory], link: Attributes) -> None:
+    async def _follow_link(self, directories: list[PathDirectory], link: Attributes) -> None:
         cluster, directory = directories[-1]
         self._links += 1
         if not self._follows:
@@ -288,7 +290,7 @@ class _Walk:
             del directories[1:]
 
     async def _next(
-        self, cluster: Cluster, directory: Attributes, name: bytes
+        self, cluster: ConnectedCluster, directory: Attributes, name: bytes
     ) -> Attributes | None:
         """Look up a name, and with it some of the later ones."""
         if len(name) > NAME_MAX_BYTES:
@@ -306,7 +308,7 @@ class _Walk:
 
 async def cross(
     clusters: Clusters, referral: Attributes, names: Iterable[bytes] = (), needs_size: bool = False
-) -> tuple[Directory, _Run]:
+) -> tuple[PathDirectory, _Run]:
     """The root of the volume to which a referral leads, and some inodes on a path from there."""
     opened, location = await clusters.follow(referral)
     try:
@@ -315,11 +317,11 @@ async def cross(
         if error.code is not Code.STALE_HANDLE or error.data.is_moved:
             raise
         raise opened.missing(location) from None
-    return Directory(opened.cluster, root), ahead
+    return PathDirectory(opened.cluster, root), ahead
 
 
 async def _look_up(
-    cluster: Cluster, directory: int, names: Iterable[bytes], needs_size: bool
+    cluster: ConnectedCluster, directory: int, names: Iterable[bytes], needs_size: bool
 ) -> tuple[Attributes, _Run]:
     """The attributes of a directory, and of some of the inodes on a path from there.
 

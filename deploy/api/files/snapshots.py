@@ -14,7 +14,7 @@ from ....fs.permissions import READ
 from ....fs.snapshot_inodes import NAME
 from .paths import AnyPath
 from .results import Snapshot
-from .tree import Tree
+from .tree import ConnectedTree
 
 
 def _snapshot_of(path: AnyPath, snapshot: messages.Snapshot) -> Snapshot:
@@ -22,7 +22,7 @@ def _snapshot_of(path: AnyPath, snapshot: messages.Snapshot) -> Snapshot:
     return Snapshot(name, os.path.join(os.fsdecode(path), NAME.decode(), name), snapshot.made_ns)
 
 
-async def create_snapshot(tree: Tree, path: AnyPath, name: str) -> Snapshot:
+async def create_snapshot(tree: ConnectedTree, path: AnyPath, name: str) -> Snapshot:
     """Create a snapshot of a directory that the user owns. It has the data of all closed files."""
     place = await tree.walk(path)
     directory = place.existing_directory()
@@ -32,7 +32,7 @@ async def create_snapshot(tree: Tree, path: AnyPath, name: str) -> Snapshot:
     return _snapshot_of(path, await place.cluster.vfs.core.meta.call(request))
 
 
-async def snapshots(tree: Tree, path: AnyPath) -> list[Snapshot]:
+async def snapshots(tree: ConnectedTree, path: AnyPath) -> list[Snapshot]:
     """The snapshots of a directory, the oldest first."""
     place = await tree.walk(path)
     directory = place.existing_directory()
@@ -46,7 +46,7 @@ async def snapshots(tree: Tree, path: AnyPath) -> list[Snapshot]:
             return found
 
 
-async def remove_snapshot(tree: Tree, path: AnyPath, name: str) -> None:
+async def remove_snapshot(tree: ConnectedTree, path: AnyPath, name: str) -> None:
     """Delete a snapshot of a directory that the user owns."""
     place = await tree.walk(path)
     directory = place.existing_directory()

@@ -27,14 +27,14 @@ from ....fs.limits import API_REQUEST_MAX_BYTES
 from ....fs.messages.meta import DiscardUpload, KeepUpload
 from ....fs.messages.replace import Replace
 from .async_file import AsyncFile, copy_contents
-from .clusters import Cluster
+from .clusters import ConnectedCluster
 from .errors import ConflictError, MovedError, is_error, os_errors
 from .opening import FILE_PERMISSIONS, checked_file, open_original, place_to_create
 from .paths import AnyPath, ResolvedPath
 from .permissions import creation_mode, current_caller, inherited_mode, is_in_group, is_superuser
 from .pieces import view_of
 from .results import Stat, stat_of, version_of
-from .tree import Tree
+from .tree import ConnectedTree
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
@@ -89,7 +89,7 @@ class _Goal(NamedTuple):
     if_version: str | None
     permissions: int | None
 
-    async def place(self, tree: Tree) -> ResolvedPath:
+    async def place(self, tree: ConnectedTree) -> ResolvedPath:
         """Resolve the path, and check the conditions. Replacing a file needs the permissions to
         write it and to remove it."""
         place = await place_to_create(tree, self.path, exclusive=self.if_absent)
@@ -112,7 +112,12 @@ class AsyncStagedFile(AsyncFile):
     _is_atomic = True
 
     def __init__(
-        self, tree: Tree, cluster: Cluster, attributes: Attributes, handle: int, goal: _Goal
+        self,
+        tree: ConnectedTree,
+        cluster: ConnectedCluster,
+        attributes: Attributes,
+        handle: int,
+        goal: _Goal,
     ) -> None:
         super().__init__(tree, cluster, cluster.vfs, handle, os.O_RDWR, goal.path)
         self._attributes = attributes
@@ -258,7 +263,7 @@ class AsyncStagedFile(AsyncFile):
 
 
 async def stage(
-    tree: Tree,
+    tree: ConnectedTree,
     path: AnyPath,
     *,
     if_absent: bool = False,
@@ -287,7 +292,7 @@ async def stage(
 
 
 async def put(
-    tree: Tree,
+    tree: ConnectedTree,
     path: AnyPath,
     data: Data | AsyncIterable[ReadableBuffer],
     *,
@@ -325,7 +330,7 @@ async def put(
 
 
 async def copy(
-    tree: Tree,
+    tree: ConnectedTree,
     source: AnyPath,
     destination: AnyPath,
     *,

@@ -18,10 +18,10 @@ from ....fs.errors import Code, TideError
 from ....fs.ids import ROOT
 from ....fs.ports.randomness import Randomness
 from .clients import CLOSE_TO_OPEN, Clients
-from .clusters import Cluster, Clusters, MemberOpener
+from .clusters import Clusters, ConnectedCluster, MemberOpener
 from .errors import os_error
 from .fence import Fence
-from .paths import MISSING, AnyPath, Follow, ResolvedPath, Root, StaleRootError, Walker
+from .paths import MISSING, AnyPath, Follow, PathRoot, ResolvedPath, StaleRootError, Walker
 
 
 class View(NamedTuple):
@@ -33,7 +33,7 @@ class View(NamedTuple):
     follow_symlinks: bool = True
 
 
-class Tree:
+class ConnectedTree:
     """The files below one root. ``clients`` and ``vfs`` belong to the home cluster, so an operation
     on a path uses those of its ``ResolvedPath``."""
 
@@ -46,7 +46,7 @@ class Tree:
         self.vfs = clusters.home.vfs
         self.nursery = nursery
         self.randomness = randomness
-        self.root = Root(clusters.home, view.root)
+        self.root = PathRoot(clusters.home, view.root)
         self.top = view.root
         """The directory of the home cluster in which the path of the root was resolved."""
         self.is_closed = False
@@ -62,7 +62,7 @@ class Tree:
         again, in the result of ``find_top``."""
 
         async def find(known_top: int | None = None) -> ResolvedPath:
-            start = Root(self.clusters.home, known_top or await find_top())
+            start = PathRoot(self.clusters.home, known_top or await find_top())
             place = await self._walker.walk_once(start, path)
             place.existing_directory()
             return place
@@ -76,7 +76,7 @@ class Tree:
             self._set_root(await find())
 
     def _set_root(self, place: ResolvedPath) -> None:
-        self.root = Root(place.cluster, place.existing().inode)
+        self.root = PathRoot(place.cluster, place.existing().inode)
         self._root_mode = _mode_set_at(place._replace(found=None)) or CLOSE_TO_OPEN.name
 
     async def walk(self, path: AnyPath, follow: Follow = Follow.ALWAYS) -> ResolvedPath:
@@ -174,7 +174,7 @@ async def open_tree(
     view: View,
     randomness: Randomness,
     open_member: MemberOpener | None = None,
-) -> AsyncIterator[Tree]:
+) -> AsyncIterator[ConnectedTree]:
     """The tasks of the clients are shielded, so that a cancelled application still closes its
     files. An error is raised outside the nursery, to avoid an exception group."""
     failure: BaseException | None = None
@@ -185,8 +185,8 @@ async def open_tree(
             tasks: trio.Nursery = await nursery.start(_hold_shielded_tasks)
         try:
             clients = await _clients(partial(open_client, tasks))
-            home = Cluster(clients, read_only=view.read_only, is_home=True)
-            tree = Tree(Clusters(home, open_member, tasks), view, tasks, randomness)
+            home = ConnectedCluster(clients, read_only=view.read_only, is_home=True)
+            tree = ConnectedTree(Clusters(home, open_member, tasks), view, tasks, randomness)
             try:
                 yield tree
             finally:

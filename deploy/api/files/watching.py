@@ -13,11 +13,11 @@ from ....fs.attributes import Kind
 from ....fs.errors import Code, TideError
 from ....fs.messages import feed
 from ....fs.permissions import READ
-from .clusters import Cluster
+from .clusters import ConnectedCluster
 from .errors import closed_error, os_errors
 from .paths import AnyPath
 from .permissions import current_user
-from .tree import Tree
+from .tree import ConnectedTree
 
 
 class Event(NamedTuple):
@@ -39,7 +39,9 @@ class AsyncWatch:
     """An async iterator over the changes in a directory, for one task at a time. It needs no
     closing, and fetches events only while they are consumed."""
 
-    def __init__(self, tree: Tree, cluster: Cluster, path: str, reader: FeedReader) -> None:
+    def __init__(
+        self, tree: ConnectedTree, cluster: ConnectedCluster, path: str, reader: FeedReader
+    ) -> None:
         self.path = path
         self._tree = tree
         self._cluster = cluster
@@ -102,7 +104,7 @@ class AsyncWatch:
 
 
 async def watch(
-    tree: Tree, path: AnyPath = "/", *, recursive: bool = False, since: str | None = None
+    tree: ConnectedTree, path: AnyPath = "/", *, recursive: bool = False, since: str | None = None
 ) -> AsyncWatch:
     """An iterator over every change in a directory after this call, or after the cursor ``since``,
     in order. A cursor that is too old, or older than a replacement of the directory, raises

@@ -19,7 +19,7 @@ _OF_OTHER_FILE_SYSTEMS = frozenset(
 """Options that libraries pass to every file system. No listing is cached here."""
 
 
-class Options(NamedTuple):
+class StorageOptions(NamedTuple):
     """The storage options that determine a connection."""
 
     source: str
@@ -33,19 +33,21 @@ class Options(NamedTuple):
     disk_cache_size: int | str | None
 
 
-_connections: weakref.WeakValueDictionary[Options, FileSystem] = weakref.WeakValueDictionary()
+_connections: weakref.WeakValueDictionary[StorageOptions, FileSystem] = (
+    weakref.WeakValueDictionary()
+)
 _tokens: weakref.WeakKeyDictionary[FileSystem, object] = weakref.WeakKeyDictionary()
 
 
 def check_known(others: dict[str, Any]) -> None:
     """Raise TypeError for an unknown option: a misspelt ``volume`` would select other files."""
     if unknown := sorted(set(others) - _OF_OTHER_FILE_SYSTEMS):
-        known = ", ".join([*Options._fields, "token", "auto_mkdir"])
+        known = ", ".join([*StorageOptions._fields, "token", "auto_mkdir"])
         raise TypeError(f"tidefs has no storage option {unknown[0]!r}; the options are: {known}")
 
 
 @connection_errors()
-def connection_for(options: Options, enrolment: str | None, token: str | None) -> FileSystem:
+def connection_for(options: StorageOptions, enrolment: str | None, token: str | None) -> FileSystem:
     """The shared connection. ``enrolment`` is a SOURCE with a token. Another token makes a new
     connection, because it may replace a revoked identity."""
     with sharing_lock():

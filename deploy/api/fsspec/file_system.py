@@ -31,7 +31,13 @@ from ..files.results import Stat
 from ..files.stores import move_between_volumes
 from . import patterns, urls
 from .caches import adapt_caches
-from .connections import Options, WorkingDirectory, check_known, connection_for, forget_connections
+from .connections import (
+    StorageOptions,
+    WorkingDirectory,
+    check_known,
+    connection_for,
+    forget_connections,
+)
 from .files import NewFile, NewTextFile, ReadFile, WholeFiles, open_at
 from .routing import AnyCluster
 
@@ -97,7 +103,7 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
         source, enrolment = urls.portable(source)
         self.auto_mkdir = auto_mkdir
         self._addresses = urls.addresses_of(source)
-        self._options = Options(
+        self._options = StorageOptions(
             source,
             volume,
             consistency,

@@ -44,7 +44,7 @@ class BrowsedPath(NamedTuple):
         return cls(given.get("volume") or None, PurePosixPath(path))
 
 
-class Origin(NamedTuple):
+class ContainingSnapshot(NamedTuple):
     """The snapshot that contains a file: the snapshot ``name`` of ``directory``."""
 
     directory: PurePosixPath
@@ -85,12 +85,12 @@ def tree_of(status: Stat) -> str:
     return "snapshots" if is_hidden(inode) else "snapshot" if is_in_snapshot(inode) else "live"
 
 
-async def origin_of(fs: AsyncFileSystem, path: PurePosixPath) -> Origin | None:
+async def origin_of(fs: AsyncFileSystem, path: PurePosixPath) -> ContainingSnapshot | None:
     """The snapshot that a path leads into. A real directory may also be named ``.snapshots``."""
     parts = path.parts
     for at, name in enumerate(parts[:-1]):
         if name == SNAPSHOTS:
             directory = PurePosixPath(*parts[:at])
             if tree_of(await fs.lstat(directory / name)) == "snapshots":
-                return Origin(directory, parts[at + 1], PurePosixPath(*parts[at + 2 :]))
+                return ContainingSnapshot(directory, parts[at + 1], PurePosixPath(*parts[at + 2 :]))
     return None

@@ -55,7 +55,7 @@ class _Chosen(msgspec.Struct):
 
 
 @dataclass
-class Job:
+class RestoreJob:
     """One restore. ``state``: running, done or failed. ``previous``: the snapshot with the replaced
     files. ``earlier``: the deletions that stay in the trash."""
 
@@ -73,7 +73,7 @@ class Job:
         self.names, self.copied_bytes = names, copied_bytes
 
 
-Work = Callable[[AsyncAdmin, Job], Awaitable[None]]
+Work = Callable[[AsyncAdmin, RestoreJob], Awaitable[None]]
 
 
 class Restores:
@@ -82,15 +82,15 @@ class Restores:
     def __init__(self, context: Context) -> None:
         self._context = context
         self._ids = itertools.count(1)
-        self._jobs: dict[int, Job] = {}
+        self._jobs: dict[int, RestoreJob] = {}
         self._scopes: dict[int, trio.CancelScope] = {}
         """The cancel scope of each running restore."""
 
-    async def from_snapshot(self, request: Request) -> Job:
+    async def from_snapshot(self, request: Request) -> RestoreJob:
         """Restore a file or a tree from a snapshot."""
         asked = await body(request, _FromSnapshot)
 
-        async def work(admin: AsyncAdmin, job: Job) -> None:
+        async def work(admin: AsyncAdmin, job: RestoreJob) -> None:
             done = await admin.restore_snapshot(
                 asked.directory,
                 asked.snapshot,
@@ -106,11 +106,11 @@ class Restores:
         original = f"{asked.directory.rstrip('/')}/{asked.entry}".removesuffix("/.") or "/"
         return await self._start(asked.volume, asked.to or original, work)
 
-    async def from_trash(self, request: Request) -> Job:
+    async def from_trash(self, request: Request) -> RestoreJob:
         """Restore a deleted file or tree."""
         asked = await body(request, _FromTrash)
 
-        async def work(admin: AsyncAdmin, job: Job) -> None:
+        async def work(admin: AsyncAdmin, job: RestoreJob) -> None:
             done = await admin.restore_trash(
                 asked.path,
                 to=asked.to,
@@ -123,7 +123,7 @@ class Restores:
 
         return await self._start(asked.volume, asked.to or asked.path, work)
 
-    async def listed(self, request: Request) -> list[Job]:
+    async def listed(self, request: Request) -> list[RestoreJob]:
         """The restores that run, or whose outcome no user has dismissed."""
         return [*self._jobs.values()]
 
@@ -136,7 +136,7 @@ class Restores:
             self._jobs.pop(chosen, None)
         return {}
 
-    async def _start(self, volume: str | None, target: str, work: Work) -> Job:
+    async def _start(self, volume: str | None, target: str, work: Work) -> RestoreJob:
         running = [self._jobs[job_id] for job_id in self._scopes]
         if any((job.volume, job.target) == (volume, target) for job in running):
             raise OSError(
@@ -148,7 +148,7 @@ class Restores:
             : -ENDED_MAX + 1
         ]:
             del self._jobs[old]
-        job, has_ended = Job(next(self._ids), volume, target), trio.Event()
+        job, has_ended = RestoreJob(next(self._ids), volume, target), trio.Event()
         self._jobs[job.id], self._scopes[job.id] = job, trio.CancelScope()
         self._context.nursery.start_soon(self._run, job, work, has_ended)
         with trio.move_on_after(WAIT_S):
@@ -156,7 +156,7 @@ class Restores:
             self._jobs.pop(job.id, None)
         return job
 
-    async def _run(self, job: Job, work: Work, has_ended: trio.Event) -> None:
+    async def _run(self, job: RestoreJob, work: Work, has_ended: trio.Event) -> None:
         """The connection is separate, because a restore must wait for the end of a failover."""
         error = (
             "the restore was stopped, and is incomplete: repeat it. If files were replaced, the"

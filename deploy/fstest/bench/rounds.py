@@ -29,7 +29,7 @@ PROGRESS_S = 2
 """The least interval between progress messages after the first round."""
 
 
-class Plan(NamedTuple):
+class BenchPlan(NamedTuple):
     """``duration_s`` may be infinite. ``rounds``: None for as many as fit the duration."""
 
     cases: Sequence[str]
@@ -38,7 +38,7 @@ class Plan(NamedTuple):
     rounds: int | None
 
 
-def run_rounds(places: Sequence[BenchDirectory], plan: Plan, clock: Clock) -> int:
+def run_rounds(places: Sequence[BenchDirectory], plan: BenchPlan, clock: Clock) -> int:
     """Collect samples in the places, and return the number of rounds."""
     pool()  # generated once, outside any row
     run = Timer(clock, plan.duration_s)

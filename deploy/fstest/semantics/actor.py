@@ -14,10 +14,20 @@ from pathlib import PurePath
 
 from ....fs.limits import KIB
 from . import contents
-from .calls import Calls
+from .calls import MachineCalls
 from .machines import Machine
 from .model import ERROR_PREFIX, NOT_OPEN, UNSUPPORTED
-from .steps import BLOCK_BYTES, NAMES, TO_APPEND, TO_OVERWRITE, TO_READ, TO_WRITE, TOP, Action, File
+from .steps import (
+    BLOCK_BYTES,
+    NAMES,
+    TO_APPEND,
+    TO_OVERWRITE,
+    TO_READ,
+    TO_WRITE,
+    TOP,
+    Action,
+    InitialFile,
+)
 
 NUMBER_BYTES = 8
 READ_BYTES = 1_020 * KIB
@@ -40,11 +50,13 @@ _OPEN_FLAGS = {
 class Actor:
     """Executes actions in ``directory``, the path of the test directory from the root."""
 
-    def __init__(self, who: int, machine: Machine, directory: str, files: tuple[File, ...]) -> None:
+    def __init__(
+        self, who: int, machine: Machine, directory: str, files: tuple[InitialFile, ...]
+    ) -> None:
         self._who = who
         self._root, self._link = machine.calls, machine.link
         self._directory = directory
-        self._entered: Calls | None = None
+        self._entered: MachineCalls | None = None
         self._block_bytes = defaultdict(
             lambda: BLOCK_BYTES, {file.name: file.block_bytes for file in files}
         )
@@ -60,7 +72,7 @@ class Actor:
         self._entered = self._root.enter(self._directory)
 
     @property
-    def _calls(self) -> Calls:
+    def _calls(self) -> MachineCalls:
         if self._entered is None:  # a blocked step has resumed after the end of its run
             raise OSError(errno.EBADF, "the run has ended")
         return self._entered
@@ -287,7 +299,7 @@ def seen_of(error: OSError) -> str:
     return f"{ERROR_PREFIX}{errno.errorcode.get(error.errno or 0, 'EIO')} ({error.strerror})"
 
 
-def create_files(calls: Calls, directory: str, files: tuple[File, ...]) -> None:
+def create_files(calls: MachineCalls, directory: str, files: tuple[InitialFile, ...]) -> None:
     """Create the files that exist before the first step."""
     directories = {file.name for file in files if file.is_directory}
     directories |= {str(above) for file in files for above in PurePath(file.name).parents}
@@ -300,7 +312,7 @@ def create_files(calls: Calls, directory: str, files: tuple[File, ...]) -> None:
 
 
 @contextmanager
-def _opened(calls: Calls, path: str, flags: int) -> Iterator[int]:
+def _opened(calls: MachineCalls, path: str, flags: int) -> Iterator[int]:
     descriptor = calls.open(path, flags)
     try:
         yield descriptor
@@ -308,14 +320,14 @@ def _opened(calls: Calls, path: str, flags: int) -> Iterator[int]:
         calls.close(descriptor)
 
 
-def write_file(calls: Calls, path: str, data: bytes, flags: int) -> None:
+def write_file(calls: MachineCalls, path: str, data: bytes, flags: int) -> None:
     """Open a file with O_CREAT and ``flags``, write the data, and close the file."""
     with _opened(calls, path, os.O_WRONLY | os.O_CREAT | flags) as descriptor:
         if data:
             calls.pwrite(descriptor, data, 0)
 
 
-def read_file(calls: Calls, path: str, flags: int = 0) -> bytes:
+def read_file(calls: MachineCalls, path: str, flags: int = 0) -> bytes:
     """Open, read and close a file."""
     with _opened(calls, path, os.O_RDONLY | flags) as descriptor:
         return _all(calls, descriptor)
@@ -327,7 +339,7 @@ def _number(data: bytes) -> int:
     return int(data or b"0")
 
 
-def _all(calls: Calls, descriptor: int) -> bytes:
+def _all(calls: MachineCalls, descriptor: int) -> bytes:
     """The whole content of an open file."""
     pieces = [calls.pread(descriptor, READ_BYTES, 0)]
     while len(pieces[-1]) == READ_BYTES:

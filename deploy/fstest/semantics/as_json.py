@@ -6,11 +6,11 @@ from typing import Any
 from .comparison import differs
 from .explanations import explanation
 from .formatting import allowed_outcomes, verdict
-from .model import Event, Message, Result, Run
+from .model import ExecutedStep, LitmusResult, LitmusRun, Message
 from .steps import NAMES
 
 
-def as_json(results: Sequence[Result]) -> list[dict[str, Any]]:
+def as_json(results: Sequence[LitmusResult]) -> list[dict[str, Any]]:
     """One dictionary for each test in each mode. Times are in microseconds; null: unknown.
 
     ``steps`` and ``messages`` are those of the most significant run: a forbidden one if there was
@@ -19,7 +19,7 @@ def as_json(results: Sequence[Result]) -> list[dict[str, Any]]:
     return [_result(result) | {"differs": differs(result, results)} for result in results]
 
 
-def _result(result: Result) -> dict[str, Any]:
+def _result(result: LitmusResult) -> dict[str, Any]:
     run, stalest = result.representative, result.stalest
     return {
         "test": result.test.name,
@@ -53,7 +53,7 @@ def _sent(message: Message) -> dict[str, Any]:
     }
 
 
-def _step(event: Event) -> dict[str, Any]:
+def _step(event: ExecutedStep) -> dict[str, Any]:
     return {
         "mount": None if event.who is None else NAMES[event.who],
         "does": event.description,
@@ -67,7 +67,7 @@ def _step(event: Event) -> dict[str, Any]:
     }
 
 
-def run_of(result: dict[str, Any]) -> Run:
+def run_of(result: dict[str, Any]) -> LitmusRun:
     """The most significant run of one converted result, without its observations."""
     outcome = (result["forbidden"] or list(result["observed"]))[-1]
     messages = result["messages"] and [
@@ -80,11 +80,11 @@ def run_of(result: dict[str, Any]) -> Run:
         )
         for message in result["messages"]
     ]
-    return Run(outcome, {}, [_event(step) for step in result["steps"]], messages=messages)
+    return LitmusRun(outcome, {}, [_event(step) for step in result["steps"]], messages=messages)
 
 
-def _event(step: dict[str, Any]) -> Event:
-    return Event(
+def _event(step: dict[str, Any]) -> ExecutedStep:
+    return ExecutedStep(
         who=None if step["mount"] is None else NAMES.index(step["mount"]),
         description=step["does"],
         seen=step["sees"] or "",

@@ -19,23 +19,23 @@ STATS_ATTRIBUTE = "user.tidefs.stats"
 FILE_MODE, DIRECTORY_MODE = 0o644, 0o700
 
 
-class Status(NamedTuple):
+class StatResult(NamedTuple):
     """The result of stat(2)."""
 
     inode: int
     size_bytes: int
 
 
-class Calls(Protocol):
+class MachineCalls(Protocol):
     """The calls of one machine, with paths relative to one directory. Each has the meaning of the
     system call of its name, and raises OSError."""
 
-    def enter(self, path: str) -> Calls:
+    def enter(self, path: str) -> MachineCalls:
         """The calls in another directory, whose path they do not look up again until ``leave``."""
         ...
 
     def leave(self) -> None: ...
-    def stat(self, path: str) -> Status: ...
+    def stat(self, path: str) -> StatResult: ...
     def listdir(self, path: str) -> list[str]: ...
     def mkdir(self, path: str) -> None: ...
     def rmdir(self, path: str) -> None: ...
@@ -81,10 +81,10 @@ class KernelCalls:
             descriptor, self._descriptor = self._descriptor, -1
             os.close(descriptor)
 
-    def stat(self, path: str) -> Status:
+    def stat(self, path: str) -> StatResult:
         """The ``st_ino`` of a live inode of TideFS is its number (client/fuse/st_ino.py)."""
         found = os.stat(self._at(path), dir_fd=self._descriptor)
-        return Status(found.st_ino, found.st_size)
+        return StatResult(found.st_ino, found.st_size)
 
     def listdir(self, path: str) -> list[str]:
         directory = self.open(path, os.O_RDONLY | os.O_DIRECTORY)

@@ -14,7 +14,7 @@ from .model import (
     UNSUPPORTED,
     Guarantee,
     Litmus,
-    Outcome,
+    PossibleOutcome,
     Seen,
     is_error,
     outcome_of,
@@ -49,7 +49,7 @@ class Claims:
         example, *others = [self._seen(values) for values in lists if values not in failures] or [
             _NEVER
         ]
-        self._add(Outcome(name, description or name, example, tuple(others), failures))
+        self._add(PossibleOutcome(name, description or name, example, tuple(others), failures))
 
     def expect(self, at: int, text: str) -> None:
         """Read the rest of the ``expect`` line with the number ``at``."""
@@ -100,7 +100,7 @@ class Claims:
     def _listed(self, names: frozenset[str]) -> str:
         return " or ".join(outcome.name for outcome in self._test.outcomes if outcome.name in names)
 
-    def _add(self, outcome: Outcome) -> None:
+    def _add(self, outcome: PossibleOutcome) -> None:
         self._test = self._test._replace(outcomes=(*self._test.outcomes, outcome))
 
     def _named(self, name: str) -> str:
@@ -125,7 +125,7 @@ class Claims:
             example = self._seen(values)
             name = outcome_of(self._test, example)
         if not self._named(unquoted(name)):
-            self._add(Outcome(name, self._test.description(name), example, (), failures))
+            self._add(PossibleOutcome(name, self._test.description(name), example, (), failures))
         return name
 
     def _values(self, text: str) -> tuple[str, ...]:

@@ -2,7 +2,7 @@
 
 from .contents import words_of
 from .guarantees import MODES, guaranteed
-from .model import UNFORESEEN, Litmus, Outcome, Seen
+from .model import UNFORESEEN, Litmus, PossibleOutcome, Seen
 from .steps import Race
 
 
@@ -16,10 +16,10 @@ def _whole_or_mixed(seen: Seen) -> str:
 
 
 _PUBLISHED = (
-    Outcome("new", "B sees all of the new file", {"r": "new"}),
-    Outcome("old", "B sees all of the old file", {"r": "old"}),
-    Outcome("mixed", "B sees new and old data in one read", {"r": "new x3 old x4"}),
-    Outcome("split", "B sees a part of one write(2)", {"r": "new x3 new/old old x3"}),
+    PossibleOutcome("new", "B sees all of the new file", {"r": "new"}),
+    PossibleOutcome("old", "B sees all of the old file", {"r": "old"}),
+    PossibleOutcome("mixed", "B sees new and old data in one read", {"r": "new x3 old x4"}),
+    PossibleOutcome("split", "B sees a part of one write(2)", {"r": "new x3 new/old old x3"}),
 )
 
 
@@ -34,17 +34,17 @@ def _disagreement(seen: Seen) -> str:
 
 
 _ORDERS = (
-    Outcome(
+    PossibleOutcome(
         "agree",
         "C and D observe a consistent order",
         {"r1": "new", "r2": "old", "r3": "new", "r4": "new"},
     ),
-    Outcome(
+    PossibleOutcome(
         "nothing seen",
         "C and D see neither write",
         dict.fromkeys(("r1", "r2", "r3", "r4"), "old"),
     ),
-    Outcome(
+    PossibleOutcome(
         "disagree",
         "C sees x first, D sees y first",
         {"r1": "new", "r2": "old", "r3": "new", "r4": "old"},

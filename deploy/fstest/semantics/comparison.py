@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 from .formatting import ALLOWED, FORBIDDEN, OBSERVED, verdict
 from .guarantees import AFS, NFS, STRICT
-from .model import Result
+from .model import LitmusResult
 
 TITLE = "Sequential, close-to-open and session semantics"
 SETTING = 'Machines A and B share a file x. It contains "old", and A writes "new".'
@@ -17,7 +17,7 @@ RULES = {
 DIFFERS = "differs from sequential semantics"
 
 
-def differs(result: Result, results: Iterable[Result]) -> bool:
+def differs(result: LitmusResult, results: Iterable[LitmusResult]) -> bool:
     """Whether a result has an outcome that mode ``strict`` neither allows nor has shown. Chance
     alone therefore never marks a built-in race. A user's expectation does not count."""
     guarantee = None if result.test.is_own else result.test.guarantees.get(STRICT)

@@ -8,7 +8,7 @@ from ...console import count
 from ..pages.tables import aligned
 from .formatting import ALLOWED, FORBIDDEN, complaint, printable, verdict
 from .guarantees import STRICT
-from .model import Result
+from .model import LitmusResult
 from .screens import WIDTH
 from .tables import is_weaker
 
@@ -18,7 +18,9 @@ NAMED_MAX = 4
 """How many tests a sentence names."""
 
 
-def brief(results: Sequence[Result], repeat: str, *, is_complete: bool = True) -> Iterator[str]:
+def brief(
+    results: Sequence[LitmusResult], repeat: str, *, is_complete: bool = True
+) -> Iterator[str]:
     """The counts of each mode, the tests that have decided nothing, every forbidden outcome, and
     the verdict. ``repeat``: the start of a command for the same cluster."""
     rows = [["MODE", "TESTS", "ALLOWED", f"WEAKER THAN {STRICT}", "FORBIDDEN", "UNDECIDED"]]
@@ -42,7 +44,7 @@ def brief(results: Sequence[Result], repeat: str, *, is_complete: bool = True) -
     yield _verdict(results, is_complete)
 
 
-def _undecided(results: Sequence[Result]) -> Iterator[str]:
+def _undecided(results: Sequence[LitmusResult]) -> Iterator[str]:
     """One sentence for each reason."""
     reasons: dict[str, dict[str, list[str]]] = {}
     for result in results:
@@ -58,7 +60,7 @@ def _undecided(results: Sequence[Result]) -> Iterator[str]:
         yield printable(f"{', '.join(names[:NAMED_MAX])}{more}: {reason}.")
 
 
-def _verdict(results: Sequence[Result], is_complete: bool) -> str:
+def _verdict(results: Sequence[LitmusResult], is_complete: bool) -> str:
     verdicts = Counter(map(verdict, results))
     if verdicts[FORBIDDEN]:
         return f"Violated: {count(verdicts[FORBIDDEN], 'test')} had a forbidden outcome."

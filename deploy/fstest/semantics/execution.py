@@ -18,20 +18,20 @@ from ..testbed.network import Network
 from ..testbed.servers import TEMPORARY, Servers
 from .formatting import observed
 from .leader_kills import LeaderKills
-from .model import NOT_EXERCISED, Result
-from .mounts import Equipment, Fleet, Site
+from .model import NOT_EXERCISED, LitmusResult
+from .mounts import Equipment, Fleet, LitmusSite
 from .paths import entered
-from .plan import Plan, plan_of
-from .schedule import Schedule
+from .plan import ModePlan, plan_of
+from .schedule import PlanExecution
 from .scratch_space import check_space
-from .selection import Selection
+from .selection import LitmusSelection
 from .steps import RELAYED, RESTARTING
 
 NAME = "tidefs-semantics"
 """The name of the command in the list of mounts that use the cluster."""
 START_MAX_S = 60
 
-Publish = Callable[[Sequence[Result]], None]
+Publish = Callable[[Sequence[LitmusResult]], None]
 
 
 class Execution:
@@ -43,7 +43,7 @@ class Execution:
     """
 
     def __init__(
-        self, wanted: Selection, target: Target | None, *, kills_often: bool, is_verbose: bool
+        self, wanted: LitmusSelection, target: Target | None, *, kills_often: bool, is_verbose: bool
     ) -> None:
         self._wanted = wanted
         self._target = target
@@ -54,15 +54,17 @@ class Execution:
         self._crashes = any(test.uses(*RESTARTING) for test in wanted.tests)
         self._overlap = not (self._kills or self._crashes or wanted.paths)
         self._shape = TEMPORARY if self._kills else EMBEDDED  # only a failover needs several
-        self._done: list[Result] = []
+        self._done: list[LitmusResult] = []
 
-    async def run(self, publish: Publish) -> list[Result]:
+    async def run(self, publish: Publish) -> list[LitmusResult]:
         """Run every test in every mode, and publish the results before the clean-up."""
         wanted, overlap = self._wanted, self._overlap
         plans = [plan_of(mode, wanted.tests_in(mode), overlap=overlap) for mode in wanted.modes]
         async with self._site(plans) as (site, faults):
             try:
-                await Schedule(site, faults, wanted.trial, self._note).run(plans, overlap=overlap)
+                await PlanExecution(site, faults, wanted.trial, self._note).run(
+                    plans, overlap=overlap
+                )
             except BaseException:
                 self._line.clear()
                 if self._done and trio.current_effective_deadline() == -math.inf:  # interrupted
@@ -74,7 +76,7 @@ class Execution:
             await self._publish(publish)
         return self._done
 
-    def _note(self, result: Result) -> None:
+    def _note(self, result: LitmusResult) -> None:
         self._done.append(result)
         wrong = " UNEXPECTED" if result.test.is_own else " FORBIDDEN"
         remark = "" if result.is_exercised else f" ({NOT_EXERCISED})"
@@ -89,7 +91,9 @@ class Execution:
             await trio.to_thread.run_sync(publish, self._wanted.in_order(self._done))
 
     @asynccontextmanager
-    async def _site(self, plans: Sequence[Plan]) -> AsyncIterator[tuple[Site, LeaderKills | None]]:
+    async def _site(
+        self, plans: Sequence[ModePlan]
+    ) -> AsyncIterator[tuple[LitmusSite, LeaderKills | None]]:
         if self._wanted.paths:
             async with entered(self._wanted.paths, plans[0], self._line.say) as site:
                 yield site, None

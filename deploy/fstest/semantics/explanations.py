@@ -7,13 +7,23 @@ from collections.abc import Iterator, Sequence
 from itertools import takewhile
 
 from .contents import words_of
-from .model import ANY, BLOCKED, REQUEST, UNSUPPORTED, Litmus, Result, Run, agrees, is_error
+from .model import (
+    ANY,
+    BLOCKED,
+    REQUEST,
+    UNSUPPORTED,
+    Litmus,
+    LitmusResult,
+    LitmusRun,
+    agrees,
+    is_error,
+)
 from .rules import DATA, rules_of, topic_of
 from .steps import ServerRead, Step
 from .values import WRITING, Vocabulary
 
 
-def explanation(result: Result) -> str:
+def explanation(result: LitmusResult) -> str:
     """The first step that differs from the nearest allowed outcome. Empty if there is none."""
     test, run = result.test, result.representative
     if (
@@ -49,7 +59,7 @@ def explanation(result: Result) -> str:
     return " ".join(filter(None, sentences))
 
 
-def _allowed_values(result: Result) -> Iterator[Sequence[str]]:
+def _allowed_values(result: LitmusResult) -> Iterator[Sequence[str]]:
     keys = result.test.observed
     for outcome in result.test.outcomes:
         if outcome.name in result.guarantee.allowed:
@@ -73,7 +83,7 @@ def _origins(test: Litmus, value: str) -> Iterator[str]:
             yield f'"{word}" comes from {origins.pop()}.'
 
 
-def _is_local(run: Run, step: Step | ServerRead) -> bool:
+def _is_local(run: LitmusRun, step: Step | ServerRead) -> bool:
     """Whether the step has certainly sent no request."""
     event = next((event for event in run.events if event.line == step.line), None)
     if event is None or run.messages is None:

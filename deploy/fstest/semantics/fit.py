@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from .lesson import SEMANTICS, TOPICS
-from .model import BLOCKED, FAILED, UNSUPPORTED, Result
+from .model import BLOCKED, FAILED, UNSUPPORTED, LitmusResult
 
 BEYOND_SEMANTICS = frozenset(
     {"rewrite-read-whole", "publish-by-rename", "mapped", "append", "lost-update", "locked-update"}
@@ -40,7 +40,7 @@ class Fit(NamedTuple):
         return [] if self.missing else self.remaining
 
 
-def fit_of(results: Sequence[Result]) -> Fit:
+def fit_of(results: Sequence[LitmusResult]) -> Fit:
     """Compare the outcomes with the expectations for each semantics. The first objection counts."""
     ruled_out: dict[str, Objection] = {}
     decided = set()

@@ -2,7 +2,7 @@
 
 from html import escape
 
-from .model import BLOCKED, FAILED, UNFORESEEN, UNSUPPORTED, Event, Result
+from .model import BLOCKED, FAILED, UNFORESEEN, UNSUPPORTED, ExecutedStep, LitmusResult
 
 UNKNOWN = "-"
 ALLOWED, FORBIDDEN = "allowed", "forbidden"
@@ -36,7 +36,7 @@ def number_of(count: int | None) -> str:
     return UNKNOWN if count is None else f"{count:,}"
 
 
-def staleness(result: Result) -> str:
+def staleness(result: LitmusResult) -> str:
     """The longest time that an old state was visible: ``0 ms``, ``> 8003 ms``; ``-``."""
     run = result.stalest
     if run is None or run.stale_us is None:
@@ -44,7 +44,7 @@ def staleness(result: Result) -> str:
     return f"{'' if run.fresh else '> '}{run.stale_us / _MS:.0f} ms"
 
 
-def trips_of(event: Event) -> str:
+def trips_of(event: ExecutedStep) -> str:
     """``3 round trips``; empty when they are unknown or counted later."""
     if event.trips is None:
         return ""
@@ -53,24 +53,24 @@ def trips_of(event: Event) -> str:
     return text if event.trips_of == 1 else f"{text} in all"
 
 
-def observed(result: Result, times: str = "x") -> str:
+def observed(result: LitmusResult, times: str = "x") -> str:
     """``new x3, old x1``."""
     return printable(", ".join(f"{name} {times}{count}" for name, count in result.counts.items()))
 
 
-def allowed_outcomes(result: Result) -> list[str]:
+def allowed_outcomes(result: LitmusResult) -> list[str]:
     """The allowed outcomes, in the order of the test."""
     allowed = result.guarantee.allowed
     listed = [outcome.name for outcome in result.test.outcomes if outcome.name in allowed]
     return listed + sorted(allowed.difference(listed))
 
 
-def expected(result: Result) -> str:
+def expected(result: LitmusResult) -> str:
     """``new or old``; ``-`` without an expectation."""
     return " or ".join(allowed_outcomes(result)) or UNKNOWN
 
 
-def verdict(result: Result) -> str:
+def verdict(result: LitmusResult) -> str:
     """The reason if the test was not run; otherwise ``forbidden``, ``blocked``, ``unsupported``,
     ``not exercised``, ``allowed`` or ``observed``, whichever applies first."""
     if result.skipped or result.forbidden:
@@ -79,7 +79,7 @@ def verdict(result: Result) -> str:
     return result.undecided or next(unfinished, ALLOWED if result.is_judged else OBSERVED)
 
 
-def complaint(result: Result) -> str:
+def complaint(result: LitmusResult) -> str:
     """The forbidden outcomes as a sentence, with the observations if they were unforeseen."""
     seen = "; ".join(result.test.description(name) for name in result.forbidden)
     run = result.representative

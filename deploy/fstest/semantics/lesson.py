@@ -26,7 +26,7 @@ def textbook_options(mode: str) -> tuple[str, ...]:
     return {AFS: TEXTBOOK_OPTIONS, CODA: (WITHOUT_WRITE_BACK,)}.get(mode, ())
 
 
-class Topic(NamedTuple):
+class LessonTopic(NamedTuple):
     """One row: the name of an experiment, its steps in a few words, and the reason for its
     outcomes."""
 
@@ -36,41 +36,41 @@ class Topic(NamedTuple):
 
 
 TOPICS = (
-    Topic(
+    LessonTopic(
         "read-after-write",
         "A writes; B opens and reads",
         "Only sequential semantics promises that B sees each write at once.",
     ),
-    Topic(
+    LessonTopic(
         "read-after-close",
         "A writes, closes; B opens and reads",
         "In all three, an open of the same file after the close finds the write.",
     ),
-    Topic(
+    LessonTopic(
         "already-open",
         "B has x open; A writes, closes; B reads",
         "B has not reopened: a session keeps its version; a cache may be stale.",
     ),
-    Topic(
+    LessonTopic(
         "last-close",
         "A, then B overwrite x; A closes last",
         "Where writes stay cached until the close, the last close wins.",
     ),
-    Topic(
+    LessonTopic(
         "two-halves",
         "Each writes one half; A closes last",
         "A session publishes the whole file; the others send only the written bytes.",
     ),
-    Topic(
+    LessonTopic(
         "create-seen",
         "B misses y; A creates y; B looks again",
         "A recall or a callback tells B at once; a cached name may be stale.",
     ),
 )
 
-COST = Topic(
+COST = LessonTopic(
     "write-sharing",
     "Cost: 10 times, A writes and B reads",
     "Sessions work on cached copies; sequential semantics pays for every turn.",
 )
-"""Its cells show ``Result.trips``, the requests to the servers, instead of an outcome."""
+"""Its cells show ``LitmusResult.trips``, the requests to the servers, instead of an outcome."""

@@ -18,8 +18,8 @@ from ..testbed.clients import Client
 from ..testbed.janitor import environment
 from ..testbed.network import Network
 from ..testbed.recordings import RINGS
-from ..testbed.relay_process import Loss
-from .calls import Calls
+from ..testbed.relay_process import ReplyLoss
+from .calls import MachineCalls
 from .unmounted import UnmountedClient
 
 AnyClient: TypeAlias = Client | UnmountedClient
@@ -74,7 +74,7 @@ class Link:
 
     def _set_losing(self, *, is_losing: bool) -> None:
         assert self._network is not None
-        order = Loss(self._client.name, is_losing)
+        order = ReplyLoss(self._client.name, is_losing)
         trio.from_thread.run(self._network.lose_reply, order, trio_token=self._token)
 
     def repair(self) -> None:
@@ -104,6 +104,6 @@ class Machine(NamedTuple):
     """``calls``: in the root of the file system. Only faults and diagrams need a ``link``.
     ``has_leases``: the servers tell it of each change."""
 
-    calls: Calls
+    calls: MachineCalls
     link: Link | None = None
     has_leases: bool = False

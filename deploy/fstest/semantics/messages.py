@@ -8,7 +8,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import groupby
 from pathlib import Path
 
-from ....fs.flight_recorder import NAMED, RECALL_ANSWERED, RECALL_RECEIVED, REQUEST_SENT, Event
+from ....fs.flight_recorder import (
+    NAMED,
+    RECALL_ANSWERED,
+    RECALL_RECEIVED,
+    REQUEST_SENT,
+    RecordedEvent,
+)
 from ....fs.messages.leases import Recall, Returned
 from ....fs.messages.meta import GetAttributes
 from ..testbed.recordings import read_since
@@ -25,7 +31,10 @@ _OF_RECALLS = {
 
 
 def messages_of(
-    directories: Sequence[str], prepared_s: float, began_s: float, steps: Sequence[model.Event]
+    directories: Sequence[str],
+    prepared_s: float,
+    began_s: float,
+    steps: Sequence[model.ExecutedStep],
 ) -> list[Message] | None:
     """The messages of the ``steps``, by time, of the clients that run in ``directories``.
 
@@ -51,9 +60,9 @@ def messages_of(
     )
 
 
-def _belongs(message: Message, steps: Sequence[model.Event]) -> bool:
-    """Omit the recalls of other experiments' files, and the GetAttributes that ``run.Meter`` causes
-    between two steps."""
+def _belongs(message: Message, steps: Sequence[model.ExecutedStep]) -> bool:
+    """Omit the recalls of other experiments' files, and the GetAttributes that ``RoundTripMeter``
+    causes between two steps."""
     if message.kind != REQUEST and not message.about:
         return False
     if message.name == GetAttributes.__name__:
@@ -61,12 +70,12 @@ def _belongs(message: Message, steps: Sequence[model.Event]) -> bool:
     return 0 <= message.at_us <= max((step.ended_us for step in steps), default=0)
 
 
-def _time(event: Event) -> int:
+def _time(event: RecordedEvent) -> int:
     return event.at_ns
 
 
 def _messages(
-    who: int, events: Sequence[Event], names: Mapping[int, str], began_ns: int
+    who: int, events: Sequence[RecordedEvent], names: Mapping[int, str], began_ns: int
 ) -> Iterator[Message]:
     """A recall of several inodes is one message, but has an event for each."""
     relevant = (

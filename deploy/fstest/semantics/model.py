@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple, TypeAlias
 
-from .steps import FAULTS, NAMES, File, Part, Race, ServerRead, Step, Until
+from .steps import FAULTS, NAMES, InitialFile, Part, Race, ServerRead, Step, Until
 
 FAILED = "failed"
 """The outcome of a built-in test with a failed call, which is never allowed. In an expectation, it
@@ -39,7 +39,7 @@ Trips: TypeAlias = Mapping[str, int]
 """How often each request was sent to the servers."""
 
 
-class Outcome(NamedTuple):
+class PossibleOutcome(NamedTuple):
     """One possible outcome. ``example``: observations that lead to it. ``others``: further such
     observations. ``failures``: lists of values that lead to it, and have errors."""
 
@@ -81,9 +81,9 @@ class Litmus(NamedTuple):
     question: str
     source: str
     mounts: int
-    files: tuple[File, ...]
+    files: tuple[InitialFile, ...]
     program: tuple[Part, ...]
-    outcomes: tuple[Outcome, ...]
+    outcomes: tuple[PossibleOutcome, ...]
     guarantees: Mapping[str, Guarantee]
     classify: Callable[[Seen], str] | None = None
     repeats: int = 1
@@ -138,7 +138,7 @@ class Litmus(NamedTuple):
         return next(found, _DESCRIPTIONS.get(outcome, f"the steps see {outcome}"))
 
 
-class Event(NamedTuple):
+class ExecutedStep(NamedTuple):
     """One executed step. Times are in microseconds since the start of the run.
 
     ``who`` is None for an event on the servers. ``trips`` is None if the round trips are unknown or
@@ -175,13 +175,13 @@ class Message(NamedTuple):
     about: str = ""
 
 
-class Run(NamedTuple):
+class LitmusRun(NamedTuple):
     """One run. ``stale_us``: a lower bound on how long the old state was visible after a change;
     None if not measured. ``fresh``: whether the new state eventually became visible."""
 
     outcome: str
     seen: Seen
-    events: Sequence[Event]
+    events: Sequence[ExecutedStep]
     stale_us: int | None = None
     fresh: bool = True
     messages: Sequence[Message] | None = None
@@ -211,14 +211,14 @@ class Run(NamedTuple):
         return sum(counts) if counts else None
 
 
-class Result(NamedTuple):
+class LitmusResult(NamedTuple):
     """All runs of a test in a mode. ``judge`` is the mode whose guarantees apply; ``skipped`` is
     the reason when there are no runs. ``is_exercised``: see NOT_EXERCISED."""
 
     test: Litmus
     mode: str
     judge: str
-    runs: Sequence[Run]
+    runs: Sequence[LitmusRun]
     skipped: str = ""
     is_exercised: bool = True
 
@@ -257,7 +257,7 @@ class Result(NamedTuple):
         return [name for name in self.counts if allowed and name not in allowed]
 
     @property
-    def representative(self) -> Run | None:
+    def representative(self) -> LitmusRun | None:
         """The run to show: a forbidden one, otherwise the one that differs most from a local disk.
         Runs with measurements are preferred."""
         if not self.runs:
@@ -267,7 +267,7 @@ class Result(NamedTuple):
         return next((run for run in runs if run.stale_us is not None), runs[0])
 
     @property
-    def stalest(self) -> Run | None:
+    def stalest(self) -> LitmusRun | None:
         """The run with the longest measured staleness."""
         measured = [run for run in self.runs if run.stale_us is not None]
         return max(measured, key=lambda run: run.stale_us or 0, default=None)

@@ -31,15 +31,15 @@ from ...local_cluster.cluster_directory import Echo
 from ...local_cluster.processes import last_log_line
 from ..testbed.clients import STARTS_PER_CPU, Client, unwritable_root
 from ..testbed.janitor import environment
-from ..testbed.layout import Layout
+from ..testbed.layout import TestbedLayout
 from ..testbed.network import Network
 from ..testbed.recordings import RINGS
 from ..testbed.together import together
-from .calls import Calls, KernelCalls
+from .calls import KernelCalls, MachineCalls
 from .guarantees import UNCACHED
 from .lanes import Lane, result_of
 from .machines import AnyClient, Control, Link, Machine
-from .plan import Plan
+from .plan import ModePlan
 from .removal import purge_tree, remove_tree
 from .steps import NAMES
 from .unmounted import UnmountedCalls, UnmountedClient
@@ -53,13 +53,13 @@ SERVER = "server"
 """The name of the client that stands for the servers."""
 
 
-class Site(NamedTuple):
+class LitmusSite(NamedTuple):
     """The machines of each mode, and the name of the test directory in the root. For the other
-    fields, see ``Runner``."""
+    fields, see ``LitmusRunner``."""
 
     machines: Mapping[str, Sequence[Machine]]
     directory: str
-    server: Calls | None = None
+    server: MachineCalls | None = None
     is_foreign: bool = False
 
 
@@ -82,7 +82,7 @@ class Fleet:
     """
 
     def __init__(
-        self, source: str, plans: Sequence[Plan], layout: Layout, equipment: Equipment
+        self, source: str, plans: Sequence[ModePlan], layout: TestbedLayout, equipment: Equipment
     ) -> None:
         self._plans = plans
         self._equipment = equipment
@@ -101,7 +101,7 @@ class Fleet:
     @asynccontextmanager
     async def running(
         self, target: Target, network: Network | None, echo: Echo
-    ) -> AsyncIterator[Site]:
+    ) -> AsyncIterator[LitmusSite]:
         """Yield the machines, with a new directory in the root of the file system and a
         subdirectory for each share.
 
@@ -124,7 +124,7 @@ class Fleet:
         try:
             with closing(Lane("files")) as lane:
                 await result_of(lane.start(partial(_create, server, directory, self._plans)))
-            yield Site(machines, directory, server)
+            yield LitmusSite(machines, directory, server)
         finally:
             with trio.CancelScope(shield=True):
                 if self._equipment.is_temporary:
@@ -136,7 +136,9 @@ class Fleet:
                     await _remove(target, self._server.root, directory, echo)
 
 
-def _client(letter: str, mode: str, source: str, layout: Layout, equipment: Equipment) -> AnyClient:
+def _client(
+    letter: str, mode: str, source: str, layout: TestbedLayout, equipment: Equipment
+) -> AnyClient:
     name, disk_cache = f"{mode}-{letter}", equipment.disk_cache
     options = equipment.options(mode)
     if equipment.has_mounts:
@@ -149,7 +151,7 @@ def _client(letter: str, mode: str, source: str, layout: Layout, equipment: Equi
 
 
 def _machine(client: AnyClient, mode: str, network: Network | None) -> Machine:
-    calls: Calls
+    calls: MachineCalls
     control: Control
     if isinstance(client, UnmountedClient):
         calls, control = UnmountedCalls(client, client.root), client.control
@@ -170,7 +172,7 @@ async def _check_writable(target: Target, root: int) -> None:
         raise unwritable_root(os.strerror(errno.EACCES))
 
 
-def _create(calls: Calls, directory: str, plans: Sequence[Plan]) -> None:
+def _create(calls: MachineCalls, directory: str, plans: Sequence[ModePlan]) -> None:
     try:
         calls.mkdir(directory)
         for share in (share for plan in plans for share in plan.shares):

@@ -24,8 +24,8 @@ from .formatting import (
     verdict,
 )
 from .guarantees import CODA, MEANING
-from .lesson import COST, SEMANTICS, TOPICS, Topic
-from .model import BLOCKED, NOT_EXERCISED, UNSUPPORTED, Litmus, Result
+from .lesson import COST, SEMANTICS, TOPICS, LessonTopic
+from .model import BLOCKED, NOT_EXERCISED, UNSUPPORTED, Litmus, LitmusResult
 from .style import SHEET
 from .svg import LEGEND, drawn
 from .timeline import lay_out, width_of
@@ -76,14 +76,14 @@ _GLOSSARY = {
     NOT_EXERCISED: "no run of a race reached the situation that the experiment asks about.",
 }
 
-_Row: TypeAlias = Mapping[str, Result]
+_Row: TypeAlias = Mapping[str, LitmusResult]
 """The results of one experiment, by mode."""
 
 
 class Heading(NamedTuple):
     """The cluster, the time and the number of rounds. ``fit``: for another file system, the lines
     that say which semantics it has; an indented line continues the previous one. ``notes``:
-    see ``Selection``."""
+    see ``LitmusSelection``."""
 
     source: str
     when: str
@@ -92,10 +92,10 @@ class Heading(NamedTuple):
     notes: Sequence[str] = ()
 
 
-def page(heading: Heading, results: Sequence[Result]) -> str:
+def page(heading: Heading, results: Sequence[LitmusResult]) -> str:
     """Render the page. The experiments and the modes of the lesson come first."""
     modes = _ordered((result.mode for result in results), SEMANTICS)
-    rows: dict[str, dict[str, Result]] = {
+    rows: dict[str, dict[str, LitmusResult]] = {
         name: {} for name in _ordered((result.test.name for result in results), _TOPICS)
     }
     for result in sorted(results, key=lambda result: modes.index(result.mode)):
@@ -125,12 +125,12 @@ def _test_of(row: _Row) -> Litmus:
     return next(iter(row.values())).test
 
 
-def _topic(test: Litmus) -> Topic | None:
+def _topic(test: Litmus) -> LessonTopic | None:
     """A user's experiment may have the name of a built-in one, but other steps."""
     return None if test.is_own else _TOPICS.get(test.name)
 
 
-def _front(title: str, heading: Heading, results: Sequence[Result]) -> Iterator[str]:
+def _front(title: str, heading: Heading, results: Sequence[LitmusResult]) -> Iterator[str]:
     rounds = f"{heading.rounds} round{'' if heading.rounds == 1 else 's'}"
     yield f"<header><h1>{title}</h1>"
     yield (
@@ -146,7 +146,7 @@ def _front(title: str, heading: Heading, results: Sequence[Result]) -> Iterator[
     yield "</header>"
 
 
-def _conclusion(results: Sequence[Result]) -> str:
+def _conclusion(results: Sequence[LitmusResult]) -> str:
     verdicts = Counter(verdict(result) for result in results if not result.skipped)
     done = f"{verdicts.total()} experiment{'' if verdicts.total() == 1 else 's'}"
     decisive = [result for result in results if result.forbidden] or results
@@ -193,7 +193,7 @@ def _table(kind: str, heads: Sequence[str], rows: Iterable[str]) -> str:
     return f'<div class="cells {kind}" style="--columns: {len(heads) - 1}">{table}</div>'
 
 
-def _comparison(lesson: Mapping[Topic, _Row], modes: Sequence[str]) -> Iterator[str]:
+def _comparison(lesson: Mapping[LessonTopic, _Row], modes: Sequence[str]) -> Iterator[str]:
     rows = [
         f'<th scope="row">{_link(topic.test, topic.situation)}<small>{escaped(topic.why)}</small>'
         f"</th>{''.join(_brief_cell(topic, row[mode], row) for mode in modes)}"
@@ -204,7 +204,7 @@ def _comparison(lesson: Mapping[Topic, _Row], modes: Sequence[str]) -> Iterator[
     yield f"<p><small><mark>*</mark> {DIFFERS}. Each experiment links to its diagrams.</small></p>"
 
 
-def _brief_cell(topic: Topic, result: Result, row: _Row) -> str:
+def _brief_cell(topic: LessonTopic, result: LitmusResult, row: _Row) -> str:
     if verdict(result) not in (ALLOWED, OBSERVED):
         return _cell(result, row)
     if topic is COST:
@@ -214,7 +214,7 @@ def _brief_cell(topic: Topic, result: Result, row: _Row) -> str:
     return f"<td>{_marked(' or '.join(result.counts), result, row)}</td>"
 
 
-def _marked(text: str, result: Result, row: _Row) -> str:
+def _marked(text: str, result: LitmusResult, row: _Row) -> str:
     if not differs(result, row.values()):
         return escaped(text)
     symbol = f'<span role="img" aria-label="{DIFFERS}">*</span>'
@@ -240,7 +240,7 @@ def _overview(rows: Iterable[_Row], modes: Sequence[str]) -> Iterator[str]:
     yield f"<p><small><mark>*</mark> {DIFFERS}.</small></p>"
 
 
-def _cell(result: Result, row: _Row) -> str:
+def _cell(result: LitmusResult, row: _Row) -> str:
     if result.skipped:
         return f"<td><small>{escaped(result.skipped)}</small></td>"
     kind, is_own = verdict(result), result.test.is_own
@@ -286,7 +286,7 @@ def _section(row: _Row, sections: int) -> Iterator[str]:
     yield "</div></section>" + "</details>" * is_folded
 
 
-def _figure(test: Litmus, result: Result) -> Iterator[str]:
+def _figure(test: Litmus, result: LitmusResult) -> Iterator[str]:
     yield f"<figure><h3>{_mode(result.mode)}</h3>"
     run = result.representative
     if run is None:

@@ -16,8 +16,8 @@ from .calls import KernelCalls
 from .lanes import Lane, result_of
 from .machines import Machine
 from .model import NOT_EXERCISED, UNSUPPORTED, Litmus
-from .mounts import DIRECTORY_PREFIX, Site
-from .plan import Plan
+from .mounts import DIRECTORY_PREFIX, LitmusSite
+from .plan import ModePlan
 from .run import FOUND_MAX_S, becomes_visible
 from .steps import NAMES, ServerRead
 
@@ -39,7 +39,7 @@ def obstacle(test: Litmus, paths: int) -> str:
 
 
 @asynccontextmanager
-async def entered(paths: Sequence[Path], plan: Plan, echo: Echo) -> AsyncIterator[Site]:
+async def entered(paths: Sequence[Path], plan: ModePlan, echo: Echo) -> AsyncIterator[LitmusSite]:
     """Yield the paths with a new directory, which is removed afterwards. Failure unless they are
     views of one writable directory."""
     name = DIRECTORY_PREFIX + RealRandomness().bytes(4).hex()
@@ -55,7 +55,9 @@ async def entered(paths: Sequence[Path], plan: Plan, echo: Echo) -> AsyncIterato
                     f"--path {path}: {reason}; give the same writable directory on each mount",
                 )
         points = [*paths, *[paths[-1]] * (len(NAMES) - len(paths))]
-        yield Site({PATH: [Machine(KernelCalls(point)) for point in points]}, name, is_foreign=True)
+        yield LitmusSite(
+            {PATH: [Machine(KernelCalls(point)) for point in points]}, name, is_foreign=True
+        )
     finally:
         with trio.CancelScope(shield=True):
             await _remove_all([path / name for path in used], echo)

@@ -9,7 +9,16 @@ from typing import TypeVar
 from ....fs.limits import KIB
 from . import steps
 from .model import BLOCKED, DONE, FAILED, UNFORESEEN, UNSUPPORTED
-from .steps import NAMES, TO_APPEND, TO_OVERWRITE, TO_READ, TO_WRITE, Action, File, ServerRead
+from .steps import (
+    NAMES,
+    TO_APPEND,
+    TO_OVERWRITE,
+    TO_READ,
+    TO_WRITE,
+    Action,
+    InitialFile,
+    ServerRead,
+)
 
 NUMBER_MAX = 100
 DEPTH_MAX = 4
@@ -23,14 +32,16 @@ class MistakeError(Exception):
     """A mistake in an experiment. The text has the cause and the remedy."""
 
 
-FILES: Mapping[str, Callable[..., File]] = {
-    "file FILE contains WORD": File,
-    "file FILE contains N blocks of WORD": lambda name, blocks, word: File(name, word, blocks),
-    "file FILE contains N large blocks of WORD": lambda name, blocks, word: File(
+FILES: Mapping[str, Callable[..., InitialFile]] = {
+    "file FILE contains WORD": InitialFile,
+    "file FILE contains N blocks of WORD": lambda name, blocks, word: InitialFile(
+        name, word, blocks
+    ),
+    "file FILE contains N large blocks of WORD": lambda name, blocks, word: InitialFile(
         name, word, blocks, LARGE_BLOCK_BYTES
     ),
-    "file FILE is empty": partial(File, blocks=0),
-    "directory FILE is empty": partial(File, blocks=0, is_directory=True),
+    "file FILE is empty": partial(InitialFile, blocks=0),
+    "directory FILE is empty": partial(InitialFile, blocks=0, is_directory=True),
 }
 OF_SERVER: Mapping[str, Callable[..., ServerRead]] = {"the server reads FILE": ServerRead}
 

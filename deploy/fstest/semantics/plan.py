@@ -22,7 +22,7 @@ class Share(NamedTuple):
     tests: Sequence[Litmus]
 
 
-class Plan(NamedTuple):
+class ModePlan(NamedTuple):
     """The work of one mode. The ``pairs`` run concurrently, and ``wide`` runs after them: its tests
     need more than two mounts."""
 
@@ -41,7 +41,7 @@ class Plan(NamedTuple):
         return len(self.wide.mounts)
 
 
-def plan_of(mode: str, tests: Sequence[Litmus], *, overlap: bool) -> Plan:
+def plan_of(mode: str, tests: Sequence[Litmus], *, overlap: bool) -> ModePlan:
     """Plan the tests of a mode. The plan does not depend on timing, so a test has the same
     predecessors in every run. Tests that may wait come first: other modes use the CPU meanwhile."""
     narrow = [test for test in tests if test.mounts <= PAIR]
@@ -56,7 +56,9 @@ def plan_of(mode: str, tests: Sequence[Litmus], *, overlap: bool) -> Plan:
         for at in range(width)
     ]
     wide = [test for test in tests if test.mounts > PAIR]
-    return Plan(mode, [pair for pair in pairs if pair.tests], Share(f"{mode}-all", everyone, wide))
+    return ModePlan(
+        mode, [pair for pair in pairs if pair.tests], Share(f"{mode}-all", everyone, wide)
+    )
 
 
 def _may_wait(test: Litmus) -> bool:

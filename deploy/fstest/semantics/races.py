@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from itertools import combinations, groupby
 from statistics import median
 
-from .model import Result, Run
+from .model import LitmusResult, LitmusRun
 
 DELAYS = (0, 1.25, 0.5, 0.9, 0.1, 0.75, 0.25, 2)
 """The delays of one mount, as multiples of the time that the slowest other mount needs. The mount
@@ -21,7 +21,7 @@ def delays_ms(number: int, took_ms: Mapping[int, Sequence[float]]) -> dict[int, 
     return {who: delay_ms if who == late else 0 for who in took_ms}
 
 
-def is_exercised(result: Result) -> bool:
+def is_exercised(result: LitmusResult) -> bool:
     """False if the mounts of a race never ran at the same time, or if every run had the test's
     inconclusive outcome although the mode allows another one."""
     if result.counts.keys() == {result.test.inconclusive} != result.guarantee.allowed:
@@ -30,7 +30,7 @@ def is_exercised(result: Result) -> bool:
     return not raced or any(map(_overlaps, raced))
 
 
-def _overlaps(run: Run) -> bool:
+def _overlaps(run: LitmusRun) -> bool:
     for is_race, events in groupby(run.events, lambda event: event.raced):
         times: dict[int | None, list[int]] = {}
         for event in events if is_race else ():

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from enum import Enum, auto
 
 from .guarantees import AFS, CODA, NFS, STRICT, UNCACHED
-from .model import Litmus, Result, is_error
+from .model import Litmus, LitmusResult, is_error
 from .steps import APPENDING, RESTARTING, ServerRead, Step
 from .values import WRITING
 
@@ -114,7 +114,7 @@ def topic_of(test: Litmus, step: Step | ServerRead | None, wanted: str, value: s
     return _OF_METHODS.get(step.action.method, Topic.NAMES)
 
 
-def rules_of(result: Result, topic: Topic) -> Iterator[str]:
+def rules_of(result: LitmusResult, topic: Topic) -> Iterator[str]:
     """The rules of the mode that has run. Those of another file system are unknown."""
     test, mode = result.test, result.mode
     if mode not in RULES:

@@ -15,17 +15,27 @@ from ....fs.errors import Code, TideError
 from ...exits import Exit, Failure
 from ..testbed.time_source import now_s
 from .actor import Actor, create_files, read_file, seen_of, write_file
-from .calls import Calls
+from .calls import MachineCalls
 from .lanes import LANE_MAX_S, BlockedError, Lane, at_once
 from .leader_kills import LeaderKills
 from .machines import Machine
 from .messages import BACKGROUND, messages_of
-from .model import BLOCKED, Event, Litmus, Run, Trips, agrees, is_trouble, outcome_of, value_of
+from .model import (
+    BLOCKED,
+    ExecutedStep,
+    Litmus,
+    LitmusRun,
+    Trips,
+    agrees,
+    is_trouble,
+    outcome_of,
+    value_of,
+)
 from .races import delays_ms
 from .steps import LEADER_DIES, NAMES, KillLeader, Race, ServerRead, Step, Until
 
 
-class Meter:
+class RoundTripMeter:
     """Counts the round trips of one mount between two samples.
 
     Reading the counts itself causes round trips if the kernel has no cached attributes for the
@@ -33,7 +43,7 @@ class Meter:
     subtracted from each sample.
     """
 
-    def __init__(self, calls: Calls) -> None:
+    def __init__(self, calls: MachineCalls) -> None:
         self._calls = calls
         first = calls.round_trips()
         self._last = calls.round_trips()
@@ -79,7 +89,7 @@ class StoppedError(Exception):
     """The run was abandoned, because of an interruption or the failure of another run."""
 
 
-class Stage(NamedTuple):
+class RunEnvironment(NamedTuple):
     """The environment of a run: a lane and an actor for each mount, an actor for the servers, and
     the roots whose round trips are ``metered``. ``blocked_s``: see BLOCKED_S; None if a blocked
     step is an error."""
@@ -87,7 +97,7 @@ class Stage(NamedTuple):
     lanes: Sequence[Lane]
     actors: Sequence[Actor]
     server: Actor
-    metered: Sequence[Calls]
+    metered: Sequence[MachineCalls]
     faults: LeaderKills | None
     stop: threading.Event
     directory: str
@@ -115,19 +125,19 @@ class _Observation(NamedTuple):
 class OneRun:
     """One run of a test. ``number`` counts the runs from 0."""
 
-    def __init__(self, stage: Stage, test: Litmus, number: int) -> None:
+    def __init__(self, stage: RunEnvironment, test: Litmus, number: int) -> None:
         self._stage = stage
         self._test = test
         self._number = number
         self._began_s = now_s()
-        self._meters: dict[int, Meter] = {}
-        self._events: list[Event] = []
+        self._meters: dict[int, RoundTripMeter] = {}
+        self._events: list[ExecutedStep] = []
         self._seen: dict[str, str] = {}
         self._stale_us: int | None = None
         self._fresh = True
         self._pending: dict[int | None, tuple[Step | ServerRead | Until, int]] = {}
 
-    def run(self, *, measure: bool) -> Run:
+    def run(self, *, measure: bool) -> LitmusRun:
         """Execute the steps. Steps that only measure staleness are executed only with
         ``measure``."""
         try:
@@ -141,7 +151,7 @@ class OneRun:
         messages = messages_of(
             self._stage.recorders, self._stage.prepared_s, self._began_s, self._events
         )
-        return Run(outcome, self._seen, self._events, self._stale_us, self._fresh, messages)
+        return LitmusRun(outcome, self._seen, self._events, self._stale_us, self._fresh, messages)
 
     def _run_program(self, measure: bool) -> None:
         for part in self._test.program:
@@ -166,7 +176,7 @@ class OneRun:
     def _note_blocked(self) -> None:
         for who, (step, began_us) in [*self._pending.items()]:
             words = step.action.description
-            self._events.append(Event(who, words, BLOCKED, began_us, self._now_us()))
+            self._events.append(ExecutedStep(who, words, BLOCKED, began_us, self._now_us()))
         self._seen["a step"] = BLOCKED
 
     def _make_ready(self) -> None:
@@ -184,14 +194,16 @@ class OneRun:
         return int((now_s() - self._began_s) * 1_000_000)
 
     def _note_death(self, began_us: int) -> None:
-        self._events.append(Event(None, LEADER_DIES, "", began_us, self._now_us()))
+        self._events.append(ExecutedStep(None, LEADER_DIES, "", began_us, self._now_us()))
 
     def _trips(self, who: int) -> Trips | None:
         """The requests since the last sample. Sampling can block while a mount is cut off."""
         if not self._stage.metered or not self._stage.actors[who].is_reachable:
             return None
         if who not in self._meters:
-            self._meters[who] = self._stage.do(who, partial(Meter, self._stage.metered[who]))
+            self._meters[who] = self._stage.do(
+                who, partial(RoundTripMeter, self._stage.metered[who])
+            )
             return None
         return self._stage.do(who, self._meters[who].read)
 
@@ -214,14 +226,14 @@ class OneRun:
         trips = self._trips(step.who)
         self._note(step, observation)
         words = step.action.description
-        self._events.append(Event(step.who, words, *observation, trips, line=step.line))
+        self._events.append(ExecutedStep(step.who, words, *observation, trips, line=step.line))
 
     def _server_read(self, step: ServerRead) -> None:
         server, began_us = self._stage.server, self._now_us()
         self._pending[None] = step, began_us
         seen = self._seen[step.key] = self._stage.do(0, partial(server.visit, step.action))
         del self._pending[None]
-        self._events.append(Event(None, step.statement, seen, began_us, self._now_us()))
+        self._events.append(ExecutedStep(None, step.statement, seen, began_us, self._now_us()))
 
     def _race(self, race: Race) -> None:
         runners = sorted({step.who for step in race.steps})
@@ -235,13 +247,13 @@ class OneRun:
         timeout_s = self._stage.timeout_s + max(waits_ms.values()) / 1000
         timeout_s += sum(map(_wait_s, race.steps))
         done = at_once([(self._stage.lanes[who], partial(run, who)) for who in runners], timeout_s)
-        events: list[Event] = []
+        events: list[ExecutedStep] = []
         for who, attempts in zip(runners, done, strict=True):
             took_ms[who].append((attempts[-1][1].ended_us - attempts[0][1].began_us) / 1000)
             trips = self._trips(who)
             for step, observation in attempts:
                 self._note(step, observation)
-                events.append(Event(who, step.action.description, *observation, raced=True))
+                events.append(ExecutedStep(who, step.action.description, *observation, raced=True))
             events[-1] = events[-1]._replace(trips=trips, trips_of=len(attempts))
         self._events += sorted(events, key=lambda event: event.began_us)
 
@@ -267,7 +279,7 @@ class OneRun:
         if len(attempts) == 1:
             return  # the new state was visible at once
         words = f"{until.action.description} until {until.wanted}"
-        event = Event(until.who, words, last.seen, first.began_us, last.ended_us, trips)
+        event = ExecutedStep(until.who, words, last.seen, first.began_us, last.ended_us, trips)
         self._events.append(event._replace(attempts=len(attempts)))
 
     def _poll_until(self, until: Until) -> list[_Observation]:
@@ -286,7 +298,7 @@ def _wait_s(step: Step | Until) -> int:
     return int(str(step.action.arguments[0])) if step.action.method == "wait" else 0
 
 
-def _is_look(event: Event) -> bool:
+def _is_look(event: ExecutedStep) -> bool:
     """Whether the event is a ServerRead."""
     return event.who is None and bool(event.seen)
 
@@ -304,7 +316,7 @@ def pause(stop: threading.Event, duration_ms: float) -> None:
 FOUND_MAX_S = 20
 
 
-def _exists(calls: Calls, path: str) -> bool:
+def _exists(calls: MachineCalls, path: str) -> bool:
     try:
         calls.stat(path)
     except FileNotFoundError:
@@ -312,7 +324,7 @@ def _exists(calls: Calls, path: str) -> bool:
     return True
 
 
-def becomes_visible(calls: Calls, directory: str, stop: threading.Event) -> bool:
+def becomes_visible(calls: MachineCalls, directory: str, stop: threading.Event) -> bool:
     """Wait for a directory that another mount has created: a negative entry may be cached."""
     began_s = now_s()
     while not _exists(calls, directory):
@@ -322,7 +334,7 @@ def becomes_visible(calls: Calls, directory: str, stop: threading.Event) -> bool
     return True
 
 
-class Runner:
+class LitmusRunner:
     """Runs tests on ``machines``, with one lane for each until ``close``.
 
     ``directory``: an existing directory for the tests, relative to the root. Setting ``stop``
@@ -337,7 +349,7 @@ class Runner:
         directory: str,
         faults: LeaderKills | None,
         stop: threading.Event,
-        server: Calls | None = None,
+        server: MachineCalls | None = None,
         *,
         is_foreign: bool = False,
     ) -> None:
@@ -359,7 +371,7 @@ class Runner:
             lane.close()
         return drained
 
-    def run(self, test: Litmus, number: int, *, measure: bool) -> Run:
+    def run(self, test: Litmus, number: int, *, measure: bool) -> LitmusRun:
         """Execute run ``number`` (from 0) of a test. ``measure``: also measure staleness, which
         takes longer.
 
@@ -370,7 +382,7 @@ class Runner:
         stage = self._stage(test)
         try:
             if trouble := self._prepare(stage, test):
-                run = Run(outcome_of(test, {SETUP: trouble}), {SETUP: trouble}, [])
+                run = LitmusRun(outcome_of(test, {SETUP: trouble}), {SETUP: trouble}, [])
             else:
                 run = OneRun(stage, test, number).run(measure=measure)
             if run.outcome == BLOCKED:
@@ -390,11 +402,11 @@ class Runner:
         self.close()
         self._lanes = [Lane(name) for name in NAMES[: len(self._machines)]]
 
-    def _stage(self, test: Litmus) -> Stage:
+    def _stage(self, test: Litmus) -> RunEnvironment:
         directory = f"{self._directory}/{re.sub('[^a-z-]', '_', test.name)[:40]}-{self._runs}"
         machines = self._machines[: test.mounts]
         blocked_s = BLOCKED_WITH_FAULTS_S if test.has_faults or self._faults else BLOCKED_S
-        return Stage(
+        return RunEnvironment(
             lanes=self._lanes[: test.mounts],
             actors=[
                 Actor(who, machine, directory, test.files) for who, machine in enumerate(machines)
@@ -414,7 +426,7 @@ class Runner:
             durations=self._durations,
         )
 
-    def _prepare(self, stage: Stage, test: Litmus) -> str:
+    def _prepare(self, stage: RunEnvironment, test: Litmus) -> str:
         """Create a directory with the files of the test, which all its mounts see. Returns the
         observation of a call that did not succeed.
 
@@ -443,7 +455,7 @@ class Runner:
             return BLOCKED
         return ""
 
-    def _enter(self, stage: Stage, machines: Sequence[int]) -> None:
+    def _enter(self, stage: RunEnvironment, machines: Sequence[int]) -> None:
         for who in machines:
             calls = self._machines[who].calls
             stage.do(who, partial(self._until_found, calls, stage.directory), FOUND_MAX_S)
@@ -458,7 +470,7 @@ class Runner:
             first.mkdir(directory)
             write_file(first, f"{directory}/x", b"probe", os.O_EXCL)
 
-        def has_arrived(calls: Calls, directory: str) -> bool:
+        def has_arrived(calls: MachineCalls, directory: str) -> bool:
             self._until_found(calls, directory)
             path = f"{directory}/x"
             return _exists(calls, path) and read_file(calls, path) == b"probe"
@@ -475,7 +487,7 @@ class Runner:
             f" {SETTLE_S[-1]} s, so none of the three semantics fits; shorten the write-back delay",
         )
 
-    def _until_found(self, calls: Calls, directory: str) -> None:
+    def _until_found(self, calls: MachineCalls, directory: str) -> None:
         if self._is_foreign and not _exists(calls, directory):
             with suppress(FileExistsError):  # passes a listing that is cached for minutes
                 calls.mkdir(directory)

@@ -11,23 +11,27 @@ import trio
 from ..testbed.together import together
 from .lanes import Lane, awaited, result_of
 from .leader_kills import LeaderKills
-from .model import Litmus, Result
-from .mounts import Site
-from .plan import Plan, Share
-from .run import Runner
+from .model import Litmus, LitmusResult
+from .mounts import LitmusSite
+from .plan import ModePlan, Share
+from .run import LitmusRunner
 
 STOP_MAX_S = 5
 """How long the command waits for the current steps after an interruption or a failure."""
 
-Trial = Callable[[Runner, Litmus, str], Result]
+Trial = Callable[[LitmusRunner, Litmus, str], LitmusResult]
 """Executes all runs of a test in a mode."""
 
 
-class Schedule:
+class PlanExecution:
     """One execution of the plans. ``report`` receives each result as it arrives."""
 
     def __init__(
-        self, site: Site, faults: LeaderKills | None, trial: Trial, report: Callable[[Result], None]
+        self,
+        site: LitmusSite,
+        faults: LeaderKills | None,
+        trial: Trial,
+        report: Callable[[LitmusResult], None],
     ) -> None:
         self._site = site
         self._faults = faults
@@ -37,7 +41,7 @@ class Schedule:
         self._started: list[Future[None]] = []
         self._reporting = threading.Lock()
 
-    async def run(self, plans: Sequence[Plan], *, overlap: bool) -> None:
+    async def run(self, plans: Sequence[ModePlan], *, overlap: bool) -> None:
         """Run all tests; without ``overlap``, the modes in sequence. The first failure ends all."""
         try:
             for batch in [plans] if overlap else [[plan] for plan in plans]:
@@ -47,7 +51,7 @@ class Schedule:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(wait, self._started, STOP_MAX_S)
 
-    async def _run_mode(self, plan: Plan) -> None:
+    async def _run_mode(self, plan: ModePlan) -> None:
         for shares in (plan.pairs, [plan.wide]):
             await together(partial(self._in_thread, plan.mode, share) for share in shares)
 
@@ -60,7 +64,7 @@ class Schedule:
         site = self._site
         machines = [site.machines[mode][index] for index in share.mounts]
         directory = f"{site.directory}/{share.directory}"
-        runner = Runner(
+        runner = LitmusRunner(
             machines, directory, self._faults, self._stop, site.server, is_foreign=site.is_foreign
         )
         try:

@@ -11,7 +11,7 @@ from .fit import fit_of
 from .formatting import expected, number_of, observed, staleness
 from .guarantees import NFS, STRICT
 from .lesson import COST, SEMANTICS, TOPICS
-from .model import NOT_EXERCISED, Result, value_of
+from .model import NOT_EXERCISED, LitmusResult, value_of
 from .orders import order_of
 from .steps import LEADER_DIES, KillLeader, Race, ServerRead, Step
 
@@ -24,7 +24,7 @@ _NARROW = len("ENOTEMPTY,")
 _STEPS_NARROW = len("B opens, reads and closes x")
 
 
-def lesson(results: Sequence[Result]) -> Iterator[str]:
+def lesson(results: Sequence[LitmusResult]) -> Iterator[str]:
     """One screen. ``results``: those of all topics, each in the order of SEMANTICS."""
     topics = (*TOPICS, COST)
     rows = [["", *SEMANTICS.values()], [_LEGEND, *(f"({mode})" for mode in SEMANTICS)]]
@@ -44,7 +44,7 @@ def lesson(results: Sequence[Result]) -> Iterator[str]:
     yield "                 tidefs semantics --file mine.txt"
 
 
-def side_by_side(results: Sequence[Result]) -> Iterator[str]:
+def side_by_side(results: Sequence[LitmusResult]) -> Iterator[str]:
     """For each experiment, what its steps see in each mode."""
     for test, group in groupby(results, lambda result: result.test):
         row = list(group)
@@ -72,7 +72,7 @@ def side_by_side(results: Sequence[Result]) -> Iterator[str]:
     yield from _confirmation(results)
 
 
-def by_order(results: Sequence[Result]) -> Iterator[str]:
+def by_order(results: Sequence[LitmusResult]) -> Iterator[str]:
     """For each permuted experiment and each mode, the orders that lead to each outcome."""
     for name, group in groupby(results, lambda result: result.test.permutes):
         modes: dict[str, dict[str, list[str]]] = {}
@@ -98,7 +98,7 @@ def by_order(results: Sequence[Result]) -> Iterator[str]:
     yield from _confirmation(results)
 
 
-def listing(results: Sequence[Result]) -> Iterator[str]:
+def listing(results: Sequence[LitmusResult]) -> Iterator[str]:
     """The outcomes on one file system."""
     rows = [["EXPERIMENT", "OBSERVED"]]
     for result in results:
@@ -109,7 +109,7 @@ def listing(results: Sequence[Result]) -> Iterator[str]:
     yield from _remarks(results)
 
 
-def conclusion(results: Sequence[Result]) -> Iterator[str]:
+def conclusion(results: Sequence[LitmusResult]) -> Iterator[str]:
     """The experiment that rules out each semantics, and the semantics that fit."""
     fit = fit_of(results)
     for name in SEMANTICS.values():
@@ -133,13 +133,13 @@ def notes(sentences: Iterable[str]) -> Iterator[str]:
     return (line for sentence in sentences for line in _wrapped(sentence))
 
 
-def _step(step: Step | ServerRead, row: Sequence[Result], prefix: str) -> list[str]:
+def _step(step: Step | ServerRead, row: Sequence[LitmusResult], prefix: str) -> list[str]:
     seen = ({value_of(run.seen.get(step.key, "")) for run in result.runs} - {""} for result in row)
     cells = (" or ".join(sorted(values)) for values in seen)
     return [prefix + step.statement, *cells]
 
 
-def _outcomes(row: Sequence[Result]) -> list[str]:
+def _outcomes(row: Sequence[LitmusResult]) -> list[str]:
     cells = []
     for result in row:
         mark = f" {_DIFFERS}" if differs(result, row) else ""
@@ -168,7 +168,7 @@ def _table(rows: Sequence[Sequence[str]]) -> Iterator[str]:
     return map(str.rstrip, aligned(lines, _GAP, widths))
 
 
-def _remarks(results: Iterable[Result]) -> Iterator[str]:
+def _remarks(results: Iterable[LitmusResult]) -> Iterator[str]:
     """The first call of each result that has failed without being expected to, and the unexpected
     outcomes."""
     for result in results:
@@ -183,7 +183,7 @@ def _remarks(results: Iterable[Result]) -> Iterator[str]:
                 yield from _wrapped(f"    {reason}")
 
 
-def _confirmation(results: Sequence[Result]) -> Iterator[str]:
+def _confirmation(results: Sequence[LitmusResult]) -> Iterator[str]:
     judged = [result for result in results if result.is_judged]
     if judged and not any(
         result.forbidden or result.undecided or result.skipped for result in judged

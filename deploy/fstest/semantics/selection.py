@@ -7,18 +7,18 @@ from typing import NamedTuple
 from ....fs.limits import KIB
 from ...exits import Exit, Failure
 from .lesson import SEMANTICS, textbook_options
-from .model import BLOCKED, UNSUPPORTED, Litmus, Result, Run
+from .model import BLOCKED, UNSUPPORTED, Litmus, LitmusResult, LitmusRun
 from .paths import PATH, obstacle
 from .phrases import MistakeError
 from .races import is_exercised
-from .run import Runner
+from .run import LitmusRunner
 from .steps import RELAYED
 from .syntax import parse
 
 FILE_MAX_BYTES = 64 * KIB
 
 
-class Selection(NamedTuple):
+class LitmusSelection(NamedTuple):
     """The tests to run. ``judge``: the mode whose guarantees apply; None: each mode is checked
     against its own. ``may_kill``: whether a step may kill the leader. ``paths``: see ``--path``.
     ``without_fuse``: why the clients run without mounts; empty if they have mounts.
@@ -63,7 +63,7 @@ class Selection(NamedTuple):
             notes.append(f"Real clients and servers ran without FUSE: {self.without_fuse}.")
         return notes
 
-    def in_order(self, results: Sequence[Result]) -> list[Result]:
+    def in_order(self, results: Sequence[LitmusResult]) -> list[LitmusResult]:
         """Sort results by test, and then by mode."""
         return sorted(
             results,
@@ -80,10 +80,10 @@ class Selection(NamedTuple):
             return f"{UNSUPPORTED}: a fault of the network needs a temporary cluster; omit SOURCE"
         return "not tried: give --kill-leader" if test.kills and not self.may_kill else ""
 
-    def trial(self, runner: Runner, test: Litmus, mode: str) -> Result:
+    def trial(self, runner: LitmusRunner, test: Litmus, mode: str) -> LitmusResult:
         """Execute all runs of a test. A race that they do not exercise gets one more round."""
-        runs: list[Run] = []
-        result = Result(test, mode, self.judge or ("" if self.paths else mode), runs)
+        runs: list[LitmusRun] = []
+        result = LitmusResult(test, mode, self.judge or ("" if self.paths else mode), runs)
         if reason := self.obstacle(test):
             return result._replace(skipped=reason)
         for number in range((self.rounds + 1) * test.repeats):

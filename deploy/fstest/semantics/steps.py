@@ -46,7 +46,7 @@ def counted(number: int, noun: str) -> str:
     return f"{number} {noun}{'' if number == 1 else 's'}"
 
 
-class File(NamedTuple):
+class InitialFile(NamedTuple):
     """A file that exists before the first step, with the directories in its name. Its blocks repeat
     ``word``."""
 

@@ -15,7 +15,7 @@ from .steps import (
     LEADER_DIES,
     NAMES,
     OBSERVING,
-    File,
+    InitialFile,
     KillLeader,
     Part,
     Race,
@@ -23,7 +23,7 @@ from .steps import (
     Step,
     Until,
 )
-from .usage import Usage
+from .usage import MountUsage
 from .values import Vocabulary
 
 RACE_REPEATS = 12
@@ -83,7 +83,7 @@ class _Reader:
         self._name = name
         self._at = 0
         self._headers: dict[str, str] = {}
-        self._files: dict[str, File] = {}
+        self._files: dict[str, InitialFile] = {}
         self._before: list[Step] = []
         self._program: list[Part] = []
         self._race: list[Step] = []
@@ -118,7 +118,7 @@ class _Reader:
                 f' question or #, or write "{LEADER_DIES}", "together:" or "end"'
             )
 
-    def _file(self, file: File) -> None:
+    def _file(self, file: InitialFile) -> None:
         if self._files.setdefault(file.name, file) is not file:
             raise MistakeError(f"file {file.name} is described twice; remove one line")
         for other in self._files.values():
@@ -189,7 +189,7 @@ class _Reader:
             raise MistakeError(
                 f'line {self._at or 1}: no mount has a step; add one, as in "A creates x"'
             )
-        usage = Usage(self._files.values(), (step.action for step in self._steps.values()))
+        usage = MountUsage(self._files.values(), (step.action for step in self._steps.values()))
         for at, step in self._steps.items():
             with _on_line(at):
                 usage.check(step)

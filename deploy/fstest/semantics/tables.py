@@ -22,7 +22,7 @@ from .formatting import (
     verdict,
 )
 from .guarantees import STRICT
-from .model import BLOCKED, NOT_EXERCISED, UNSUPPORTED, Event, Litmus, Result
+from .model import BLOCKED, NOT_EXERCISED, UNSUPPORTED, ExecutedStep, Litmus, LitmusResult
 from .steps import NAMES
 
 WIDTH = 100
@@ -41,7 +41,7 @@ _OTHER_SIGNS = {BLOCKED: "bl", UNSUPPORTED: "us", NOT_EXERCISED: "?", OBSERVED: 
 _SIGNS = {ALLOWED: _STRONG, FORBIDDEN: _FORBIDDEN, **_OTHER_SIGNS}
 
 
-def summary(results: Sequence[Result]) -> Iterator[str]:
+def summary(results: Sequence[LitmusResult]) -> Iterator[str]:
     """The table, and a sentence for each result that is forbidden or undecided."""
     yield from _row([name for name, _ in _COLUMNS])
     previous_name = ""
@@ -67,7 +67,7 @@ def summary(results: Sequence[Result]) -> Iterator[str]:
         yield "no forbidden outcome was seen"
 
 
-def steps(result: Result) -> Iterator[str]:
+def steps(result: LitmusResult) -> Iterator[str]:
     """The steps of the most significant run: time, mount, action, observation."""
     run = result.representative
     yield printable(f"{result.test.name}, {result.mode}: {result.skipped or (run and run.outcome)}")
@@ -83,12 +83,12 @@ def steps(result: Result) -> Iterator[str]:
         )
 
 
-def _raced(event: Event) -> str:
+def _raced(event: ExecutedStep) -> str:
     """Marks the steps of a race."""
     return "| " if event.raced else ""
 
 
-def _cells(result: Result) -> list[str]:
+def _cells(result: LitmusResult) -> list[str]:
     if result.skipped:
         return [result.mode, UNKNOWN, expected(result), result.skipped, UNKNOWN, UNKNOWN]
     sign = _SIGNS[verdict(result)]
@@ -112,7 +112,7 @@ _LEGEND = (
 )
 
 
-def overview(results: Sequence[Result]) -> Iterator[str]:
+def overview(results: Sequence[LitmusResult]) -> Iterator[str]:
     """The table and its legend. ``results`` are in the order of the tests."""
     tests = list(dict.fromkeys(result.test.name for result in results))
     modes = list(dict.fromkeys(result.mode for result in results))
@@ -147,7 +147,7 @@ def _block(
     return aligned(rows, " ")
 
 
-def _sign(result: Result) -> str:
+def _sign(result: LitmusResult) -> str:
     if result.skipped:
         return UNKNOWN
     if (kind := verdict(result)) != ALLOWED:
@@ -155,7 +155,7 @@ def _sign(result: Result) -> str:
     return _WEAK if is_weaker(result) else _STRONG
 
 
-def is_weaker(result: Result) -> bool:
+def is_weaker(result: LitmusResult) -> bool:
     """Whether an outcome has occurred that mode ``strict`` does not allow."""
     return not result.counts.keys() <= _strong_outcomes(result.test)
 

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from .formatting import TIMES, printable, time_of
 from .guarantees import AFS, CODA
-from .model import BLOCKED, RECALL, Event, Message, Run, value_of
+from .model import BLOCKED, RECALL, ExecutedStep, LitmusRun, Message, value_of
 from .steps import NAMES, disconnects, goes_down, is_cut_off, reconnects, restarts
 
 LABEL_WIDTH = 104
@@ -126,7 +126,7 @@ class _Labelled(NamedTuple):
     texts: tuple[str, ...]
 
 
-def lay_out(run: Run, mounts: int, mode: str = "") -> Timeline:
+def lay_out(run: LitmusRun, mounts: int, mode: str = "") -> Timeline:
     """Lay out the diagram of a run with the given number of mounts."""
     lanes = _lanes(mounts)
     labelled = [_Labelled(message, _label(message, count, mode)) for message, count in _merged(run)]
@@ -165,7 +165,7 @@ def _lanes(mounts: int) -> _Lanes:
     return _Lanes(xs, servers_x, servers_x + REACH + space * max(mounts - left, 1), left)
 
 
-def _merged(run: Run) -> Iterator[tuple[Message, int]]:
+def _merged(run: LitmusRun) -> Iterator[tuple[Message, int]]:
     """The messages to draw, each with the number of equal ones that it stands for."""
 
     def timeless(message: Message) -> Message:
@@ -204,7 +204,7 @@ _END, _START, _MESSAGE = range(3)
 
 
 def _rows(
-    events: Sequence[Event], labelled: Sequence[_Labelled]
+    events: Sequence[ExecutedStep], labelled: Sequence[_Labelled]
 ) -> tuple[list[tuple[int, int]], list[int]]:
     """The top and bottom of each event, and the height of each message, in the order of time, with
     space for the labels."""
@@ -235,7 +235,7 @@ def _rows(
     return [(tops[index], bottoms[index]) for index in range(len(events))], ys
 
 
-def _texts(event: Event) -> tuple[Text, ...]:
+def _texts(event: ExecutedStep) -> tuple[Text, ...]:
     """The action, the observation, and the duration."""
     seen = printable(value_of(event.seen))
     words = printable(event.description) + (f": {seen}" if seen else "")
@@ -248,7 +248,7 @@ def _texts(event: Event) -> tuple[Text, ...]:
     return (*texts, Text(time_of(event.ended_us - event.began_us), faint=True))
 
 
-def _bar(event: Event, top: int, bottom: int, lanes: _Lanes) -> Bar:
+def _bar(event: ExecutedStep, top: int, bottom: int, lanes: _Lanes) -> Bar:
     assert event.who is not None
     return Bar(
         x=lanes.xs[event.who],
@@ -263,7 +263,7 @@ def _bar(event: Event, top: int, bottom: int, lanes: _Lanes) -> Bar:
 
 
 def _absences(
-    events: Sequence[Event], rows: Sequence[tuple[int, int]], lanes: _Lanes, height: int
+    events: Sequence[ExecutedStep], rows: Sequence[tuple[int, int]], lanes: _Lanes, height: int
 ) -> Iterator[Absence]:
     """Yield the offline intervals: from the end of a disconnect step to the start of the reconnect
     step, if there is one."""
@@ -278,7 +278,9 @@ def _absences(
     yield from (Absence(lanes.xs[who], top, height) for who, top in left.items())
 
 
-def _bands(events: Sequence[Event], rows: Sequence[tuple[int, int]]) -> tuple[tuple[int, int], ...]:
+def _bands(
+    events: Sequence[ExecutedStep], rows: Sequence[tuple[int, int]]
+) -> tuple[tuple[int, int], ...]:
     raced = [row for event, row in zip(events, rows, strict=True) if event.raced]
     if not raced:
         return ()

@@ -26,10 +26,10 @@ from ...admin.tasks import background
 from ...exits import Failure
 from ...local_cluster.cluster_directory import os_failures
 from ...local_cluster.processes import exit_code_of, last_log_line
-from ..testbed.layout import Layout
+from ..testbed.layout import TestbedLayout
 from ..testbed.process import STOP_POLL_S, Process
 from ..testbed.recordings import RINGS
-from .calls import Status
+from .calls import StatResult
 from .model import Trips
 
 CALLS_SOCKET, CONTROL_SOCKET = "calls.sock", "control.sock"
@@ -38,7 +38,7 @@ _READY_BYTES = 32
 T = TypeVar("T")
 
 
-class Call(NamedTuple):
+class VfsCall(NamedTuple):
     """A method of ``VfsCalls``, with its arguments."""
 
     name: str
@@ -65,7 +65,9 @@ def short_path(directory: Path, name: str) -> Iterator[Path]:
 class UnmountedClient(Process):
     """A client of ``source`` with these mount options. Its cache survives a restart."""
 
-    def __init__(self, name: str, source: str, options: Sequence[str], layout: Layout) -> None:
+    def __init__(
+        self, name: str, source: str, options: Sequence[str], layout: TestbedLayout
+    ) -> None:
         super().__init__(name, layout.clients / name)
         self._source = source
         self._options = options
@@ -123,7 +125,7 @@ class UnmountedClient(Process):
 
 
 class UnmountedCalls:
-    """Implements ``Calls`` in the directory with the inode ``top``, for any thread."""
+    """Implements ``MachineCalls`` in the directory with the inode ``top``, for any thread."""
 
     def __init__(self, client: UnmountedClient, top: int) -> None:
         self._client = client
@@ -138,7 +140,7 @@ class UnmountedCalls:
             with socket.socket(socket.AF_UNIX) as connection:
                 with short_path(self._client.directory, CALLS_SOCKET) as path:
                     connection.connect(str(path))
-                connection.sendall(msgspec.msgpack.encode(Call(name, arguments)))
+                connection.sendall(msgspec.msgpack.encode(VfsCall(name, arguments)))
                 connection.shutdown(socket.SHUT_WR)
                 with connection.makefile("rb") as stream:
                     reply = msgspec.msgpack.decode(stream.read(), type=Reply)
@@ -154,8 +156,8 @@ class UnmountedCalls:
     def leave(self) -> None:
         """Nothing is open."""
 
-    def stat(self, path: str) -> Status:
-        return Status(*self._call("stat", self._top, path))
+    def stat(self, path: str) -> StatResult:
+        return StatResult(*self._call("stat", self._top, path))
 
     def listdir(self, path: str) -> list[str]:
         return [*self._call("listdir", self._top, path)]

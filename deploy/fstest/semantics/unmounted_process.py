@@ -32,7 +32,7 @@ from ....fs.process.process import set_up_diagnostics, start_flight_recorder, tu
 from ...admin.leader.target import Target
 from ...admin.tasks import background
 from ...exits import Failure, failure_of
-from .unmounted import CALLS_SOCKET, CONTROL_SOCKET, Call, Reply, short_path
+from .unmounted import CALLS_SOCKET, CONTROL_SOCKET, Reply, VfsCall, short_path
 from .vfs_calls import VfsCalls
 
 SESSIONS = Path("sessions")
@@ -110,7 +110,7 @@ async def _serve(clients: Clients, request: MountRequest, ports: Ports) -> None:
 async def _answer(calls: VfsCalls, stream: trio.SocketStream) -> None:
     """Each connection has one call."""
     with suppress(trio.BrokenResourceError):
-        call = msgspec.msgpack.decode(b"".join([part async for part in stream]), type=Call)
+        call = msgspec.msgpack.decode(b"".join([part async for part in stream]), type=VfsCall)
         try:
             reply = Reply(await getattr(calls, call.name)(*call.arguments))
         except TideError as error:

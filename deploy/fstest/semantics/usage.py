@@ -13,7 +13,7 @@ from .steps import (
     TO_WRITE,
     TOP,
     Action,
-    File,
+    InitialFile,
     ServerRead,
     Step,
     Until,
@@ -32,11 +32,11 @@ _OF_MAPPINGS = ("store", "sync_mapping", "unmap")
 _CREATED_ARGUMENT = {"create": 0, "create_directory": 0, "make": 0, "publish": 0, "rename": 1}
 
 
-class Usage:
+class MountUsage:
     """Follows the open files, the mappings and the faults of each mount. They depend only on that
     mount's steps, so the checks hold for every interleaving."""
 
-    def __init__(self, files: Iterable[File], actions: Iterable[Action]) -> None:
+    def __init__(self, files: Iterable[InitialFile], actions: Iterable[Action]) -> None:
         actions = [*actions]
         paths = {file.name for file in files} | {
             str(action.arguments[_CREATED_ARGUMENT[action.method]])

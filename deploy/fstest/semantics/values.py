@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from .contents import TORN, summarised
 from .model import ANY, is_error
 from .phrases import MistakeError, spelled, unquoted
-from .steps import Action, File, counted
+from .steps import Action, InitialFile, counted
 
 _OVERWRITING = ("write", "make", "publish", "store")
 WRITING = (*_OVERWRITING, "append_word")
@@ -25,7 +25,7 @@ def without_error_texts(text: str) -> str:
 class Vocabulary:
     """The data and the names in one experiment."""
 
-    def __init__(self, files: Iterable[File], actions: Iterable[Action]) -> None:
+    def __init__(self, files: Iterable[InitialFile], actions: Iterable[Action]) -> None:
         files, actions = [*files], [*actions]
         self._words = {file.word for file in files if not file.is_directory}
         self._words |= {

@@ -19,7 +19,7 @@ from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
 from ....fs.flight_recorder import recorder
 from ....fs.limits import LOCK_END
-from .calls import DIRECTORY_MODE, FILE_MODE, Status
+from .calls import DIRECTORY_MODE, FILE_MODE, StatResult
 
 PROCESS = 1
 """The owner of all writes and closes: the steps of a machine are those of one process."""
@@ -89,9 +89,9 @@ class VfsCalls:
         return await self._child(*await self._entry(top, path))
 
     @_repeated_if_stale
-    async def stat(self, top: int, path: str) -> Status:
+    async def stat(self, top: int, path: str) -> StatResult:
         inode = (await self._found(top, path)).inode
-        return Status(inode, (await settled(self._vfs.getattr(inode, None))).attributes.size)
+        return StatResult(inode, (await settled(self._vfs.getattr(inode, None))).attributes.size)
 
     @_repeated_if_stale
     async def listdir(self, top: int, path: str) -> list[str]:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from ..testbed.time_source import now_s
 from . import channel
 from .checkers.exposure import STALE_MAX_S
-from .model import MOUNTS, Check, Mount, Setting, Step, Verdict
+from .model import MOUNTS, Check, Setting, StressMount, Verdict, WorkloadStep
 
 AGREE = "all mounts show the same tree at the end"
 READABLE = "the tree is readable at the end"
@@ -90,11 +90,11 @@ def _is_wrong(descriptions: list[str]) -> bool:
 
 
 def _violation(
-    mounts: list[Mount], trees: list[dict[str, str]], wrong: list[str], began_s: float
+    mounts: list[StressMount], trees: list[dict[str, str]], wrong: list[str], began_s: float
 ) -> Check:
     path, ended_s = wrong[0], now_s()
     steps = tuple(
-        Step(mount.name, f"read {path}", began_s, ended_s, tree.get(path, MISSING))
+        WorkloadStep(mount.name, f"read {path}", began_s, ended_s, tree.get(path, MISSING))
         for mount, tree in zip(mounts, trees, strict=True)
     )
     others = f" (and {len(wrong) - 1} other entries)" if len(wrong) > 1 else ""

@@ -10,9 +10,9 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from .checkers.excuses import Usage
+from .checkers.excuses import ExcuseUsage
 from .latencies import Histogram
-from .model import Check, Setting, Step
+from .model import Check, Setting, WorkloadStep
 
 WORK, STOP, CHECK = b"work", b"stop", b"check"
 """The orders to a workload process, which follow its ``Setting`` in this sequence."""
@@ -34,9 +34,9 @@ class WorkerProgress(Struct, tag=True):
 
     at_s: float
     latencies: Histogram
-    pending: list[Step]
+    pending: list[WorkloadStep]
     needs_time: bool = False
-    excuses: tuple[Usage, ...] = ()
+    excuses: tuple[ExcuseUsage, ...] = ()
     faults_max: int | None = None
 
 
@@ -89,7 +89,7 @@ def _as_text(check: Check) -> Check:
     return replace(check, detail=encodable(check.detail), steps=steps, paths=paths, excuses=excuses)
 
 
-def printable(step: Step) -> Step:
+def printable(step: WorkloadStep) -> WorkloadStep:
     """Return a copy in which bytes of file names that are not UTF-8 are escaped."""
     return replace(step, what=encodable(step.what), result=encodable(step.result))
 

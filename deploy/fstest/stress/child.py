@@ -10,8 +10,8 @@ import trio
 
 from ..testbed.time_source import now_s
 from .channel import Checked, Done, Message, WorkerProgress
-from .checkers.excuses import Usage
-from .model import Check, Setting, Step, Verdict
+from .checkers.excuses import ExcuseUsage
+from .model import Check, Setting, Verdict, WorkloadStep
 from .workload_process import COMPLETES
 
 STDERR_TAIL_BYTES = 2_000
@@ -29,11 +29,11 @@ class Child:
     ) -> None:
         self.subject = subject
         self.checks: list[Check] = []
-        self.pending: list[Step] = []
+        self.pending: list[WorkloadStep] = []
         self.omitted: dict[str, str] = {}
         self.needs_time = False
         self.faults_max: int | None = None
-        self.excuses: tuple[Usage, ...] = ()
+        self.excuses: tuple[ExcuseUsage, ...] = ()
         """The excuses so far, until ``checks`` has them."""
         self.concluded = trio.Event()
         self.advanced_s = now_s()

@@ -7,8 +7,8 @@ from ...admin.leader.group_view import GroupObserver
 from ...admin.servers.state_digests import compare
 from ...exits import failure_of
 from ...fsck import messages
-from ...fsck.report import BYTES, COPIES, Finding, Report
-from ...fsck.run import Options, Run
+from ...fsck.report import BYTES, COPIES, FsckFinding, FsckReport
+from ...fsck.run import FsckOptions, FsckRun
 from ..testbed.health import Health
 from .model import CLUSTER, Check, Verdict
 
@@ -43,7 +43,7 @@ class ClusterChecks:
         except TideError as error:
             return Check(CLUSTER, STATES_AGREE, Verdict.UNKNOWN, 0, str(error))
 
-    async def fsck(self, options: Options, damaged: Collection[int] = ()) -> Check:
+    async def fsck(self, options: FsckOptions, damaged: Collection[int] = ()) -> Check:
         """Run fsck. Replicas that the cluster restores by itself are no error, nor are repaired
         blocks on the chunkservers ``damaged``."""
         try:
@@ -57,7 +57,7 @@ class ClusterChecks:
         """Run fsck on a cluster that has other users, without reading or repairing data. Only an
         error in ``directory`` is a violation. None if this machine's access is limited."""
         try:
-            report = await self._run_fsck(Options(read=False, repair=False))
+            report = await self._run_fsck(FsckOptions(read=False, repair=False))
         except TideError as error:
             if error.code is Code.WRONG_ROLE:
                 return None
@@ -65,15 +65,19 @@ class ClusterChecks:
         own = [finding for finding in report.findings if f"/{directory}/" in finding.thing]
         return self._judged(METADATA_IS_CLEAN, report, own, report.findings)
 
-    async def _run_fsck(self, options: Options) -> Report:
-        report = Report(self._health.target.name)
+    async def _run_fsck(self, options: FsckOptions) -> FsckReport:
+        report = FsckReport(self._health.target.name)
         await self._health.ask(
-            lambda observer: Run(observer, report, options, lambda text: None).run()
+            lambda observer: FsckRun(observer, report, options, lambda text: None).run()
         )
         return report
 
     def _judged(
-        self, guarantee: str, report: Report, wrong: list[Finding], doubtful: list[Finding]
+        self,
+        guarantee: str,
+        report: FsckReport,
+        wrong: list[FsckFinding],
+        doubtful: list[FsckFinding],
     ) -> Check:
         count = report.records + report.chunks
         if wrong:
@@ -99,7 +103,7 @@ async def repeated_if_unknown(check: Callable[[], Awaitable[Check]]) -> Check:
     return await check() if first.verdict is Verdict.UNKNOWN else first
 
 
-def _is_expected(finding: Finding, damaged: Collection[int]) -> bool:
+def _is_expected(finding: FsckFinding, damaged: Collection[int]) -> bool:
     if finding.part == BYTES:
         is_injected = any(messages.chunkserver(server) in finding.reason for server in damaged)
         return finding.repaired and is_injected

@@ -8,8 +8,8 @@ import trio
 
 from ..testbed.janitor import Janitor
 from ..testbed.user_command import run_user_command
-from .faults import Injection, Part
-from .model import COMMAND, Fault, Mount, Plan
+from .faults import DisturbedPart, Injection
+from .model import COMMAND, Fault, StressMount, StressPlan
 
 
 class CommandFault:
@@ -17,7 +17,11 @@ class CommandFault:
     a power loss of all servers. ``environment``: the user's own."""
 
     def __init__(
-        self, plan: Plan, mounts: list[Mount], janitor: Janitor, environment: Mapping[str, str]
+        self,
+        plan: StressPlan,
+        mounts: list[StressMount],
+        janitor: Janitor,
+        environment: Mapping[str, str],
     ) -> None:
         self._plan = plan
         self._names = tuple(mount.name for mount in mounts)
@@ -27,7 +31,7 @@ class CommandFault:
     async def prepare(self, rng: random.Random) -> Injection:
         """See ``Variant``."""
         fault = Fault(COMMAND, "fault command", 0, restarts=self._names, loses_power=True)
-        return Injection(fault, Part.ALL, self._effect)
+        return Injection(fault, DisturbedPart.ALL, self._effect)
 
     @asynccontextmanager
     async def _effect(self) -> AsyncIterator[None]:

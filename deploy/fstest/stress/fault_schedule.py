@@ -17,7 +17,7 @@ from ...exits import Failure
 from ..testbed.time_source import now_s
 from .checkers.costs import Costs
 from .fault_log import FaultLog
-from .faults import ISOLATION_S, Injection, Part, Variant
+from .faults import ISOLATION_S, DisturbedPart, Injection, Variant
 from .model import Fault
 
 FAULT_S = (1.0, 4.0)
@@ -51,7 +51,7 @@ class Deck(Generic[T]):
         self._left.remove(number)
 
 
-class Schedule:
+class FaultSchedule:
     """Injects the kinds of fault in ``variants``. ``must_repair``: the cluster outlives the test,
     so a cancellation waits for the repair. ``is_broken``: whether further faults are pointless.
     ``recover`` waits until the servers work again, so that the workloads advance between faults.
@@ -91,7 +91,7 @@ class Schedule:
             await _wait(until, rng.uniform(*CALM_S))
             if until.is_set():
                 break
-            if is_ready() and (first := await self._draw(rng, Part(0))) is not None:
+            if is_ready() and (first := await self._draw(rng, DisturbedPart(0))) is not None:
                 await self._inject_with_another(first, log, rng, until)
                 if not self._failures:
                     await self._recover()
@@ -131,9 +131,9 @@ class Schedule:
             # Calls wait for the lost session to expire, and each election would restart its lease.
             await _wait(until, max(0, began_s + ISOLATION_S - trio.current_time()))
 
-    async def _draw(self, rng: random.Random, disturbed: Part) -> Injection | None:
+    async def _draw(self, rng: random.Random, disturbed: DisturbedPart) -> Injection | None:
         """Take the first fault that is possible, also beside a fault of the parts ``disturbed``."""
-        for kind_number in self._kinds.offers(rng) if disturbed != Part.ALL else ():
+        for kind_number in self._kinds.offers(rng) if disturbed != DisturbedPart.ALL else ():
             kind, variants = self._kinds[kind_number]
             for number in variants.offers(rng):
                 found = await variants[number](rng)

@@ -19,9 +19,9 @@ from ..testbed import bitflips, effects
 from ..testbed.clients import Client
 from ..testbed.health import GROUP_MIN, Health
 from ..testbed.network import CUT, Links
-from ..testbed.servers import Server, Servers
+from ..testbed.servers import Servers, TestbedServer
 from ..testbed.time_source import now_s
-from .model import COMMAND, TAKEOVER, Fault, Plan
+from .model import COMMAND, TAKEOVER, Fault, StressPlan
 
 ISOLATION_S = SESSION_LEASE_MS / 1000 + 3
 CLIENT_REST_S = SESSION_KEEPALIVE_MS / 1000
@@ -36,7 +36,7 @@ TAKEOVER_S = 0.1
 DELAYS_MS = (20, 50, 100, 200, 300)
 
 
-class Part(Flag):
+class DisturbedPart(Flag):
     """What a fault disturbs. Faults overlap only if they disturb different parts."""
 
     METASERVERS = auto()
@@ -51,7 +51,7 @@ class Injection(NamedTuple):
     ``fault``. ``duration_s``: 0 for the usual short time."""
 
     fault: Fault
-    parts: Part
+    parts: DisturbedPart
     effect: Callable[[], AbstractAsyncContextManager[None]]
     duration_s: float = 0
     client: Client | None = None
@@ -70,8 +70,12 @@ LEADER, FOLLOWER = "leader", "follower"
 _fault = partial(Fault, "", began_s=0)
 
 
-def _part_of(server: Server) -> Part:
-    return Part.METASERVERS if server.member.role == METASERVER else Part.CHUNKSERVERS
+def _part_of(server: TestbedServer) -> DisturbedPart:
+    return (
+        DisturbedPart.METASERVERS
+        if server.member.role == METASERVER
+        else DisturbedPart.CHUNKSERVERS
+    )
 
 
 class ClientChoices:
@@ -97,19 +101,23 @@ class ClientChoices:
     async def _kill(self, rng: random.Random) -> Injection:
         client = rng.choice(self.clients)
         fault = _fault(f"kill -9 of the client of {client.name}", restarts=(client.name,))
-        return Injection(fault, Part.CLIENTS, partial(effects.client_killed, client), 0, client)
+        return Injection(
+            fault, DisturbedPart.CLIENTS, partial(effects.client_killed, client), 0, client
+        )
 
     async def _take_over(self, rng: random.Random) -> Injection:
         """No other fault overlaps, since a takeover needs the servers."""
         client = rng.choice(self.clients)
         fault = _fault(f"takeover of {client.name}")
-        return Injection(fault, Part.ALL, partial(effects.taken_over, client), TAKEOVER_S)
+        return Injection(fault, DisturbedPart.ALL, partial(effects.taken_over, client), TAKEOVER_S)
 
     async def _pause(self, duration_s: float, rng: random.Random) -> Injection | None:
         if (client := self.rested(rng)) is None:
             return None
         fault = _of_client(f"pause of the client of {client.name}", client, duration_s)
-        return Injection(fault, Part.CLIENTS, partial(effects.paused, client), duration_s, client)
+        return Injection(
+            fault, DisturbedPart.CLIENTS, partial(effects.paused, client), duration_s, client
+        )
 
 
 def _of_client(description: str, client: Client, duration_s: float) -> Fault:
@@ -151,7 +159,7 @@ class ServerChoices:
             "power-loss": [*[self._cut_all_power] * 3, self._cut_power],
         }
 
-    async def _victim(self, role: str, rng: random.Random) -> tuple[Server, str] | None:
+    async def _victim(self, role: str, rng: random.Random) -> tuple[TestbedServer, str] | None:
         """A server that the cluster can do without, and its description."""
         spare = await self._health.spare()
         if spare is None or not (spare.chunkserver if role == CHUNKSERVER else spare.metaserver):
@@ -175,7 +183,7 @@ class ServerChoices:
 
     async def _kill_all(self, rng: random.Random) -> Injection:
         effect = partial(effects.servers_killed, self._servers, self._servers.all)
-        return Injection(_fault("kill -9 of all servers"), Part.ALL, effect, OUTAGE_S)
+        return Injection(_fault("kill -9 of all servers"), DisturbedPart.ALL, effect, OUTAGE_S)
 
     async def _pause(self, role: str, rng: random.Random) -> Injection | None:
         if (victim := await self._victim(role, rng)) is None:
@@ -191,7 +199,9 @@ class ServerChoices:
         everything = [*self._servers.all, *self._clients.clients]
         return [server.name for server in (self._servers.of(role) if role else everything)]
 
-    def _shaped(self, fault: Fault, parts: Part, links: Links, delay_s: float | None) -> Injection:
+    def _shaped(
+        self, fault: Fault, parts: DisturbedPart, links: Links, delay_s: float | None
+    ) -> Injection:
         assert self._servers.network is not None
         return Injection(fault, parts, partial(self._servers.network.shaped, [*links], delay_s))
 
@@ -200,7 +210,7 @@ class ServerChoices:
             return None
         fault = _fault(f"partition of {victim[1]}, from the other metaservers")
         links = product([victim[0].name], self._names(METASERVER))
-        return self._shaped(fault, Part.METASERVERS, links, CUT)
+        return self._shaped(fault, DisturbedPart.METASERVERS, links, CUT)
 
     async def _cut_server(self, role: str, rng: random.Random) -> Injection | None:
         if (victim := await self._victim(role, rng)) is None:
@@ -213,13 +223,13 @@ class ServerChoices:
         if (client := self._clients.rested(rng)) is None:
             return None
         fault = _of_client(f"partition of {client.name} from all servers", client, duration_s)
-        cut = self._shaped(fault, Part.CLIENTS, product([client.name], self._names()), CUT)
+        cut = self._shaped(fault, DisturbedPart.CLIENTS, product([client.name], self._names()), CUT)
         return cut._replace(duration_s=duration_s, client=client)
 
     async def _cut_client_from_chunkserver(self, rng: random.Random) -> Injection:
         link = rng.choice(self._clients.clients).name, rng.choice(self._names(CHUNKSERVER))
         fault = _fault(f"partition of {link[0]} from {link[1]}")
-        return self._shaped(fault, Part.CHUNKSERVERS, [link], CUT)
+        return self._shaped(fault, DisturbedPart.CHUNKSERVERS, [link], CUT)
 
     async def _cut_leader_with_client(self, rng: random.Random) -> Injection | None:
         client, victim = self._clients.rested(rng), await self._victim(LEADER, rng)
@@ -228,13 +238,15 @@ class ServerChoices:
         side = [victim[0].name, client.name]
         links = product(side, (name for name in self._names() if name not in side))
         fault = _fault(f"partition of {victim[1]}, and {client.name} from the rest")
-        cut = self._shaped(fault, Part.METASERVERS | Part.CLIENTS, links, CUT)
+        cut = self._shaped(fault, DisturbedPart.METASERVERS | DisturbedPart.CLIENTS, links, CUT)
         return cut._replace(client=client)
 
     async def _delay(self, rng: random.Random) -> Injection:
         slow, delay_ms = sorted(rng.sample(self._names(), 2)), rng.choice(DELAYS_MS)
         fault = _fault(f"delay of {delay_ms} ms on the links of {' and '.join(slow)}")
-        return self._shaped(fault, Part.LATENCY, product(slow, self._names()), delay_ms / 1000)
+        return self._shaped(
+            fault, DisturbedPart.LATENCY, product(slow, self._names()), delay_ms / 1000
+        )
 
     # --- replicas ------------------------------------------------------------------------------
 
@@ -246,13 +258,13 @@ class ServerChoices:
         fault = _fault(f"drain of {victim.name}, with a lower replica count")
         return await self._fewer_replicas(fault, [victim])
 
-    async def _fewer_replicas(self, fault: Fault, drained: list[Server]) -> Injection | None:
+    async def _fewer_replicas(self, fault: Fault, drained: list[TestbedServer]) -> Injection | None:
         """Beside flipped bits, one replica less could leave a single intact one."""
         spare = await self._health.spare()
         if spare is None or not spare.chunkserver or self._servers.damaged is not None:
             return None
         effect = partial(effects.fewer_replicas, self._servers, self._health, drained)
-        return Injection(fault, Part.METASERVERS | Part.CHUNKSERVERS, effect)
+        return Injection(fault, DisturbedPart.METASERVERS | DisturbedPart.CHUNKSERVERS, effect)
 
     # --- disks ---------------------------------------------------------------------------------
 
@@ -269,7 +281,7 @@ class ServerChoices:
             return None
         fault = _fault(f"flipped bits in the replicas on {victim.name}")
         effect = partial(effects.bits_flipped, self._servers, victim, blocks, own_rng)
-        return Injection(fault, Part.CHUNKSERVERS, effect)
+        return Injection(fault, DisturbedPart.CHUNKSERVERS, effect)
 
     async def _fill(self, role: str, rng: random.Random) -> Injection | None:
         """One full disk causes no ENOSPC (docs/recipes/full-disk.md)."""
@@ -283,7 +295,7 @@ class ServerChoices:
     async def _fill_all(self, rng: random.Random) -> Injection:
         effect = partial(effects.disks_full, self._servers, self._servers.of(CHUNKSERVER), 0)
         return Injection(
-            _fault("full disks of all chunkservers", fills_disk=True), Part.ALL, effect
+            _fault("full disks of all chunkservers", fills_disk=True), DisturbedPart.ALL, effect
         )
 
     async def _cut_power(self, rng: random.Random) -> Injection | None:
@@ -298,7 +310,7 @@ class ServerChoices:
     async def _cut_all_power(self, rng: random.Random) -> Injection:
         effect = partial(effects.power_lost, self._servers, self._servers.all)
         fault = _fault("power loss of all servers", loses_power=True)
-        return Injection(fault, Part.ALL, effect, OUTAGE_S)
+        return Injection(fault, DisturbedPart.ALL, effect, OUTAGE_S)
 
 
 FAULTS: dict[str, str] = {
@@ -332,7 +344,7 @@ NEED_DISKS = frozenset({"disk-full", "power-loss"})
 _TEMPORARY_ONLY = NEED_RELAY | NEED_DISKS | {"kill-servers", "bitflip", "replica-count", "drain"}
 
 
-def obstacle(name: str, plan: Plan) -> str:
+def obstacle(name: str, plan: StressPlan) -> str:
     """Why the fault cannot be injected; empty if it can."""
     if plan.paths:
         return "with --path, give --fault-command and --repair-command instead"

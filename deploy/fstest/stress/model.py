@@ -10,14 +10,14 @@ from pathlib import PurePath
 from msgspec import Struct
 
 from .checkers.costs import Costs, Harm
-from .checkers.excuses import Scope, Usage
+from .checkers.excuses import ExcuseUsage, Scope
 
 DIRECTORY_PREFIX = "tidefs-stress-"
 MOUNTS, CLUSTER = "mounts", "cluster"
 """The subjects of the checks that belong to no workload."""
 
 
-class Plan(Struct, frozen=True):
+class StressPlan(Struct, frozen=True):
     """What the user has asked for.
 
     ``source``: empty for a temporary cluster, and with ``paths``. ``mode``: the mode of the mounts;
@@ -55,7 +55,7 @@ class Plan(Struct, frozen=True):
         return not self.source and not self.paths
 
 
-class Mount(Struct, frozen=True):
+class StressMount(Struct, frozen=True):
     """One view of the file system. ``mode``: empty if the test did not mount it."""
 
     name: str
@@ -72,10 +72,10 @@ class Setting(Struct, frozen=True):
     the local disk. ``fault_log``: the path of the round's ``FaultLog``.
     """
 
-    plan: Plan
+    plan: StressPlan
     number: int
-    mounts: list[Mount]
-    laptop: Mount | None
+    mounts: list[StressMount]
+    laptop: StressMount | None
     directory: str
     source: str
     scratch: str
@@ -125,7 +125,7 @@ class Fault(Struct, frozen=True):
         return self.costs.locks_in(directory) if self.costs and mount in self.isolates else []
 
 
-class Step(Struct):
+class WorkloadStep(Struct):
     """One operation of a workload, for people to read. ``ended_s``: None if it never returned.
     ``error``: the errno of an operation that failed."""
 
@@ -171,11 +171,11 @@ class Check(Struct, frozen=True):
     verdict: Verdict
     count: int = 0
     detail: str = ""
-    steps: tuple[Step, ...] = ()
+    steps: tuple[WorkloadStep, ...] = ()
     if_unchecked: str = "no result was available to check"
     paths: tuple[str, ...] = ()
     events: tuple[str, ...] = ()
-    excuses: tuple[Usage, ...] = ()
+    excuses: tuple[ExcuseUsage, ...] = ()
 
 
 class ViolationError(Exception):
@@ -186,7 +186,7 @@ class ViolationError(Exception):
         self,
         guarantee: str,
         detail: str,
-        steps: Iterable[Step] = (),
+        steps: Iterable[WorkloadStep] = (),
         files: Iterable[str | PurePath] = (),
     ) -> None:
         super().__init__(detail)

@@ -8,7 +8,7 @@ from pathlib import PurePath
 
 from ....client.salvage import Outcome
 from ....client.salvage_format import SavedChange
-from ....fs.flight_recorder import NAMED, Detail, Event, name_as_text
+from ....fs.flight_recorder import NAMED, Detail, RecordedEvent, name_as_text
 from ....fs.ids import ROOT
 from .checkers.costs import Cost, Costs, Harm
 from .checkers.exposure import RECOVERY_S
@@ -35,7 +35,7 @@ class _Causes:
 class _Paths:
     """Resolves inodes by the recorded names, which also finds removed files."""
 
-    def __init__(self, events: Iterable[Event]) -> None:
+    def __init__(self, events: Iterable[RecordedEvent]) -> None:
         self._entries: defaultdict[int, dict[tuple[int, str], None]] = defaultdict(dict)
         for event in events:
             if event.kind == NAMED and event.details["name"] not in (".", ".."):
@@ -66,9 +66,9 @@ class _Paths:
 
 def costs_of(
     began_s: float,
-    of_client: Sequence[Event],
-    of_others: Sequence[Event],
-    of_leaders: Sequence[Event],
+    of_client: Sequence[RecordedEvent],
+    of_others: Sequence[RecordedEvent],
+    of_leaders: Sequence[RecordedEvent],
     recorded: Iterable[SavedChange],
 ) -> Costs | None:
     """The costs of an outage, from events in the order of time and from the changes that the mount
@@ -111,7 +111,7 @@ def costs_of(
 
 def costs_of_offline_log(
     began_s: float,
-    of_client: Sequence[Event],
+    of_client: Sequence[RecordedEvent],
     recorded: Iterable[SavedChange],
     conflicts: Iterable[str],
 ) -> Costs | None:
@@ -129,7 +129,7 @@ def costs_of_offline_log(
     return Costs(_ordered(found))
 
 
-def _lost_locks(began_s: float, of_client: Sequence[Event]) -> set[int]:
+def _lost_locks(began_s: float, of_client: Sequence[RecordedEvent]) -> set[int]:
     recent = (event for event in of_client if event.at_ns >= began_s * 1e9)
     return {event.inode for event in recent if event.kind == "lock lost"}
 
@@ -141,7 +141,9 @@ def _ordered(costs: Iterable[Cost]) -> tuple[Cost, ...]:
 _LOSSES = Outcome.LOST, Outcome.COPIED
 
 
-def _causes_of(began_s: float, of_client: Sequence[Event], events: Sequence[Event]) -> _Causes:
+def _causes_of(
+    began_s: float, of_client: Sequence[RecordedEvent], events: Sequence[RecordedEvent]
+) -> _Causes:
     sessions = {event.details["session"] for event in of_client if "session" in event.details}
     causes = _Causes()
     for event in events:
@@ -152,7 +154,11 @@ def _causes_of(began_s: float, of_client: Sequence[Event], events: Sequence[Even
 
 
 def _add_expiry(
-    causes: _Causes, expiry: Event, began_s: float, sessions: set[Detail], events: Sequence[Event]
+    causes: _Causes,
+    expiry: RecordedEvent,
+    began_s: float,
+    sessions: set[Detail],
+    events: Sequence[RecordedEvent],
 ) -> None:
     own = [event for event in events if event.details.get("session") == expiry.details["session"]]
     end = next((event for event in own if event.kind == "silence ended"), None)

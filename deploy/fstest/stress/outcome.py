@@ -4,12 +4,12 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from .checkers.excuses import Usage, summed
+from .checkers.excuses import ExcuseUsage, summed
 from .latencies import Series
-from .model import Check, Fault, Plan, Verdict, worst
+from .model import Check, Fault, StressPlan, Verdict, worst
 
 
-class Outcome:
+class StressOutcome:
     """The results of all rounds.
 
     ``started_at``: the wall clock at ``began_s``, in seconds since 1970. ``omitted``: the
@@ -18,7 +18,7 @@ class Outcome:
     """
 
     def __init__(
-        self, plan: Plan, omitted: dict[str, str], began_s: float, started_at: int
+        self, plan: StressPlan, omitted: dict[str, str], began_s: float, started_at: int
     ) -> None:
         self.plan = plan
         self.omitted = omitted
@@ -28,10 +28,10 @@ class Outcome:
         self.faults: list[Fault] = []
         self.rounds: list[tuple[float, float]] = []
         self.is_interrupted = False
-        self.excuses: list[Usage] = []
+        self.excuses: list[ExcuseUsage] = []
         self._checks: dict[tuple[str, str], Check] = {}
 
-    def add_excuses(self, usages: Iterable[Usage]) -> None:
+    def add_excuses(self, usages: Iterable[ExcuseUsage]) -> None:
         """Count further uses of excuses."""
         self.excuses = summed([*self.excuses, *usages])
 

@@ -17,8 +17,8 @@ from ..testbed.together import until_signal
 from .channel import CHECK, STOP, WORK, WorkerProgress
 from .child import Child, started
 from .fault_log import FaultLog
-from .model import DIRECTORY_PREFIX, MOUNTS, Check, Plan, Setting, Verdict
-from .outcome import Outcome
+from .model import DIRECTORY_PREFIX, MOUNTS, Check, Setting, StressPlan, Verdict
+from .outcome import StressOutcome
 from .removal_process import REMOVED
 from .report.progress import ProgressDisplay
 from .testbed import Testbed, open_testbed
@@ -42,7 +42,7 @@ CHECKING_SERVERS = "checking the servers with fsck"
 class Rounds:
     """The rounds of one test, which record their results in ``outcome``."""
 
-    def __init__(self, testbed: Testbed, outcome: Outcome, display: ProgressDisplay) -> None:
+    def __init__(self, testbed: Testbed, outcome: StressOutcome, display: ProgressDisplay) -> None:
         self._testbed = testbed
         self._outcome = outcome
         self._plan = outcome.plan
@@ -247,9 +247,9 @@ def _stuck(child: Child) -> Check:
     return Check(MOUNTS, RETURNS, Verdict.VIOLATED, 1, detail, tuple(child.pending))
 
 
-async def run(plan: Plan, omitted: dict[str, str], is_verbose: bool) -> Outcome:
+async def run(plan: StressPlan, omitted: dict[str, str], is_verbose: bool) -> StressOutcome:
     """Run the test. A signal cancels it; further signals do not disturb the clean-up."""
-    outcome = Outcome(plan, omitted, now_s(), wall_s())
+    outcome = StressOutcome(plan, omitted, now_s(), wall_s())
     display = ProgressDisplay(outcome.began_s, is_verbose=is_verbose)
 
     def note_signal() -> None:
@@ -274,7 +274,7 @@ async def run(plan: Plan, omitted: dict[str, str], is_verbose: bool) -> Outcome:
     return outcome
 
 
-def _add_events(outcome: Outcome, testbed: Testbed) -> None:
+def _add_events(outcome: StressOutcome, testbed: Testbed) -> None:
     violations = [
         check for check in outcome.checks if check.verdict is Verdict.VIOLATED and check.paths
     ]

@@ -28,7 +28,7 @@ from ...admin.mounts.call import is_in_tidefs
 from ...admin.restores.trash import purge_below
 from ...console import count
 from ...exits import Exit, Failure
-from ...fsck.run import Options
+from ...fsck.run import FsckOptions
 from ...local_cluster.cluster_file import Shape
 from ..testbed import recordings
 from ..testbed.clients import Client, mount_all, unmount_all, unwritable_root
@@ -47,7 +47,7 @@ from .chunk_leaks import check_no_chunks
 from .cluster_checks import ClusterChecks, repeated_if_unknown
 from .command_fault import CommandFault
 from .fault_log import FaultLog
-from .fault_schedule import Schedule
+from .fault_schedule import FaultSchedule
 from .faults import KILL_CLIENT, NEED_DISKS, NEED_RELAY, ClientChoices, ServerChoices
 from .model import (
     CLUSTER,
@@ -56,9 +56,9 @@ from .model import (
     MOUNTS,
     Check,
     Fault,
-    Mount,
-    Plan,
     Setting,
+    StressMount,
+    StressPlan,
     Verdict,
 )
 from .outage_harm import NotReturnedError, costs_of, costs_of_offline_log
@@ -71,7 +71,7 @@ WORKER_BYTES, WORKER_INODES = 10 * MIB, 1_000
 """What one workload on one mount creates in a round, including the files that it deletes."""
 
 
-async def check_file_system(plan: Plan, mounts: list[Mount], janitor: Janitor) -> None:
+async def check_file_system(plan: StressPlan, mounts: list[StressMount], janitor: Janitor) -> None:
     """OSError if the first mount refuses a new directory. Failure if the mounts show different
     directories, or if a round could cause an early purge of the trash of TideFS."""
     name = DIRECTORY_PREFIX + RealRandomness().bytes(4).hex()
@@ -84,7 +84,7 @@ async def check_file_system(plan: Plan, mounts: list[Mount], janitor: Janitor) -
     janitor.update()
 
 
-def _check_space(plan: Plan, top: Path) -> None:
+def _check_space(plan: StressPlan, top: Path) -> None:
     if not is_in_tidefs(top):
         return
     workers = len(plan.workloads) * plan.mounts
@@ -147,7 +147,7 @@ class Testbed:
     No method makes a call on a mount from the event loop, and each one can be cancelled.
     """
 
-    def __init__(self, plan: Plan, janitor: Janitor, source: str) -> None:
+    def __init__(self, plan: StressPlan, janitor: Janitor, source: str) -> None:
         self.scratch = janitor.layout.scratch
         self.source = str(janitor.layout.cluster) if plan.is_temporary else source
         numbers = () if plan.paths else range(1, plan.mounts + 1)
@@ -164,9 +164,10 @@ class Testbed:
             for name_and_mode in modes.items()
         ]
         mounts = {
-            client.name: Mount(client.name, client.point, client.mode) for client in self._clients
+            client.name: StressMount(client.name, client.point, client.mode)
+            for client in self._clients
         }
-        given = [Mount(f"path-{at}", path, "") for at, path in enumerate(plan.paths, 1)]
+        given = [StressMount(f"path-{at}", path, "") for at, path in enumerate(plan.paths, 1)]
         self.laptop = mounts.pop(LAPTOP, None)
         self.mounts = given or [*mounts.values()]
         self.omitted: dict[str, str] = {}
@@ -188,7 +189,7 @@ class Testbed:
         if self._plan.paths:
             await self._check_paths()
             fault = CommandFault(self._plan, self.mounts, self._janitor, of_user)
-            self._schedule = Schedule(
+            self._schedule = FaultSchedule(
                 {COMMAND: [fault.prepare]} if self._plan.fault_command else {},
                 recover=trio.lowlevel.checkpoint,
                 is_broken=lambda: False,
@@ -240,13 +241,13 @@ class Testbed:
                 f" {format_size(needed_bytes)}: free space, or set TMPDIR to another directory",
             )
 
-    def _new_schedule(self) -> Schedule:
+    def _new_schedule(self) -> FaultSchedule:
         of_clients = ClientChoices(self._clients)
         variants = of_clients.variants()
         if self._servers is not None:
             variants |= ServerChoices(self._servers, self._health, of_clients).variants()
         checks_only_a_command = bool(self._plan.check) and self._plan.workloads == [RUN]
-        return Schedule(
+        return FaultSchedule(
             {kind: variants[kind] for kind in self._plan.faults},
             recover=partial(self._health.wait_until_up, RECOVERY_MAX_S, self._absent_before),
             is_broken=lambda: any(process.crash() for process in self._processes()),
@@ -450,9 +451,9 @@ class Testbed:
     async def _read_and_repair(self, cluster: ClusterChecks) -> Check:
         assert self._servers is not None
         damaged = [] if self._servers.damaged is None else [self._servers.damaged.member.server]
-        check = await cluster.fsck(Options(read=True, repair=True), damaged)
+        check = await cluster.fsck(FsckOptions(read=True, repair=True), damaged)
         if damaged and check.verdict is Verdict.PASSED:
-            check = await cluster.fsck(Options(read=True, repair=True))
+            check = await cluster.fsck(FsckOptions(read=True, repair=True))
         if check.verdict is Verdict.PASSED:
             self._servers.damaged = None
         return check
@@ -463,7 +464,7 @@ class Testbed:
 
 @asynccontextmanager
 async def open_testbed(
-    plan: Plan, say: Callable[[str], None], began_s: float = 0.0
+    plan: StressPlan, say: Callable[[str], None], began_s: float = 0.0
 ) -> AsyncIterator[Testbed]:
     """Yield the testbed. Nothing of it remains after the block, however the block ends.
 
@@ -483,7 +484,7 @@ async def open_testbed(
 
 def _settled_conflicts(client: Client) -> list[ConflictEntry]:
     """The conflicts of a ``coda`` mount. NotReturnedError while it can still send changes."""
-    mount = Mount(client.name, client.point, client.mode)
+    mount = StressMount(client.name, client.point, client.mode)
     try:
         status = control.ask(mount, FlushLog())
         conflicts = control.conflicts_of(mount)

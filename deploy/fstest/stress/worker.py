@@ -14,11 +14,11 @@ from pathlib import Path
 
 from ..testbed.time_source import now_s
 from .checkers import excused
-from .checkers.call_errors import NO_ERRORS, Call, CallErrors
+from .checkers.call_errors import NO_ERRORS, CallErrors, EndedCall
 from .checkers.excuses import ExcuseLedger
 from .fault_log import FaultLog
 from .latencies import Histogram
-from .model import CannotContinueError, Fault, Mount, Setting, Step, ViolationError
+from .model import CannotContinueError, Fault, Setting, StressMount, ViolationError, WorkloadStep
 
 RECENT_STEPS = 12
 POLL_S = 0.05
@@ -31,13 +31,13 @@ class InterruptedByFaultError(Exception):
     that were not durable may be lost. Otherwise ``step.error`` is the errno.
     """
 
-    def __init__(self, step: Step, *, restarted: bool) -> None:
+    def __init__(self, step: WorkloadStep, *, restarted: bool) -> None:
         super().__init__(f"{step.what}: {step.result}")
         self.step = step
         self.restarted = restarted
 
 
-class Meter:
+class LatencyMeter:
     """The latencies of the operations since the last ``take``. Thread-safe."""
 
     def __init__(self) -> None:
@@ -67,10 +67,10 @@ class Worker:
     def __init__(
         self,
         workload: str,
-        mount: Mount,
+        mount: StressMount,
         setting: Setting,
         log: FaultLog,
-        meter: Meter,
+        meter: LatencyMeter,
         stopping: threading.Event,
     ) -> None:
         self.mount = mount
@@ -80,7 +80,7 @@ class Worker:
         self.ledger = ExcuseLedger()
         self.errors = CallErrors(mount)
         self.stopping = stopping
-        self.recent: deque[Step] = deque(maxlen=RECENT_STEPS)
+        self.recent: deque[WorkloadStep] = deque(maxlen=RECENT_STEPS)
         self.succeeded = 0
         self._meter = meter
         self._presumed: list[tuple[set[float], Callable[[Fault], bool], ViolationError]] = []
@@ -97,7 +97,7 @@ class Worker:
         file: str | Path = ".",
         reports: bool = False,
         syncs_since_s: float = inf,
-    ) -> Iterator[Step]:
+    ) -> Iterator[WorkloadStep]:
         """Time and record the calls in the block, which may set the ``result`` of the step.
 
         An OSError with an ``expected`` errno is raised again. An error that a fault explains raises
@@ -108,8 +108,8 @@ class Worker:
         syncs or closes that file, and so can report the loss of a buffered change.
         ``syncs_since_s``: the block syncs data that may have been written since that time.
         """
-        step = Step(self.mount.name, what, now_s())
-        call = Call(str(file), step.began_s, reports or syncs_since_s < inf, syncs_since_s)
+        step = WorkloadStep(self.mount.name, what, now_s())
+        call = EndedCall(str(file), step.began_s, reports or syncs_since_s < inf, syncs_since_s)
         self.errors.note_use(call)
         self.recent.append(step)
         try:
@@ -159,7 +159,7 @@ class Worker:
                 violation.detail += "\nNo conflict or lost lock of these files was recorded."
                 raise violation
 
-    def _end(self, step: Step, file: str | Path, *, failed: bool, counted: bool) -> None:
+    def _end(self, step: WorkloadStep, file: str | Path, *, failed: bool, counted: bool) -> None:
         step.ended_s = now_s()
         restarted = bool(self._restarts())
         if counted:
@@ -194,7 +194,7 @@ STATS = "user.tidefs.stats"
 PROBE_INTERVAL_S = 0.25
 
 
-class Connection:
+class ConnectedPeriods:
     """The periods in which the mount of a worker is known to have been connected. A mount in any
     other mode counts as always connected.
 

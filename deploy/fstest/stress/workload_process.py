@@ -16,10 +16,10 @@ from ..testbed.time_source import now_s
 from . import channel
 from .channel import CHECK, STOP, WORK, Done, WorkerProgress
 from .checkers.call_errors import NO_ERRORS
-from .checkers.excuses import Usage, summed
+from .checkers.excuses import ExcuseUsage, summed
 from .fault_log import FaultLog
 from .model import CannotContinueError, Check, Setting, Verdict, ViolationError
-from .worker import InterruptedByFaultError, Meter, Worker
+from .worker import InterruptedByFaultError, LatencyMeter, Worker
 from .workloads.catalogue import load
 from .workloads.file_calls import sync_directory
 
@@ -28,13 +28,13 @@ AFTER_ERROR_S = 0.2
 COMPLETES = "the workload runs to its end"
 
 
-class Runner:
+class WorkloadRunner:
     """Takes a workload through the phases of a round."""
 
     def __init__(self, name: str, setting: Setting) -> None:
         self._name = name
         self._directory = os.path.join(setting.directory, name)
-        self._meter = Meter()
+        self._meter = LatencyMeter()
         self._stopping = threading.Event()
         kind, log = load(name), FaultLog(setting.fault_log, self._directory)
         self._workers = [
@@ -124,7 +124,7 @@ class Runner:
         self._send_progress()
         channel.conclude([*checks[:-1], replace(checks[-1], excuses=self._excuses())])
 
-    def _excuses(self) -> tuple[Usage, ...]:
+    def _excuses(self) -> tuple[ExcuseUsage, ...]:
         usages = [usage for worker in self._workers for usage in worker.ledger.usages()]
         return tuple(
             replace(usage, first=replace(usage.first, file=self._path(usage.first.file)))
@@ -152,4 +152,4 @@ class Runner:
 
 
 if __name__ == "__main__":
-    Runner(sys.argv[1], channel.receive_setting()).run()
+    WorkloadRunner(sys.argv[1], channel.receive_setting()).run()

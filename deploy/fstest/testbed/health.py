@@ -21,7 +21,7 @@ ELECTION_MAX_MS = 2_000
 T = TypeVar("T")
 
 
-class Spare(NamedTuple):
+class SpareServers(NamedTuple):
     """The id of the leader, and whether the cluster tolerates the failure of one more server."""
 
     leader: int
@@ -42,10 +42,10 @@ class Health:
             target.connection_settings, lambda client: work(target.observer(client))
         )
 
-    async def spare(self) -> Spare | None:
+    async def spare(self) -> SpareServers | None:
         """None if there is no leader."""
 
-        async def work(observer: GroupObserver) -> Spare:
+        async def work(observer: GroupObserver) -> SpareServers:
             view = await observer.wait_leader(ELECTION_MAX_MS)
             assert view.leader is not None
             assert view.configuration is not None
@@ -54,7 +54,7 @@ class Health:
             are_up = all(
                 server.state == "up" for server in status.servers if server.role == CHUNKSERVER
             )
-            return Spare(
+            return SpareServers(
                 view.leader.server,
                 metaserver=len(voters) >= GROUP_MIN and voters <= view.up(),
                 chunkserver=are_up and status.replicas_wanted > 1,

@@ -20,7 +20,7 @@ from ...exits import Exit, Failure
 from ...local_cluster.cluster import Cluster
 from ...local_cluster.cluster_file import Member
 from .process import Process
-from .relay_process import Delays, Loss, Routes
+from .relay_process import Delays, RelayRoutes, ReplyLoss
 
 CUT = None
 """The delay of a link that delivers nothing."""
@@ -78,7 +78,7 @@ class Network(Process):
             for member in cluster.file.members
         }
         await self._send(
-            Routes(servers, {str(caller.directory): caller.name for caller in callers})
+            RelayRoutes(servers, {str(caller.directory): caller.name for caller in callers})
         )
 
     def _spawn(self) -> None:
@@ -114,7 +114,7 @@ class Network(Process):
         """Cut the links of a process to all servers, for the duration of the block."""
         return self.shaped(((name, to.name) for to in self._cluster.file.members), CUT)
 
-    async def lose_reply(self, loss: Loss) -> None:
+    async def lose_reply(self, loss: ReplyLoss) -> None:
         """Order or cancel the loss of a reply."""
         await self._send(loss)
 
@@ -128,7 +128,7 @@ class Network(Process):
             yield
             self._cluster.divert(member)
 
-    async def _send(self, order: Routes | Delays | Loss) -> None:
+    async def _send(self, order: RelayRoutes | Delays | ReplyLoss) -> None:
         relay = self._relay
         assert relay is not None
         assert relay.stdin is not None

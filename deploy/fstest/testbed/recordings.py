@@ -15,7 +15,7 @@ from ....fs.flight_recorder import (
     NO_INODE,
     REQUEST_SENT,
     RING_SUFFIX,
-    Event,
+    RecordedEvent,
     events_in,
     events_since,
     name_as_text,
@@ -33,7 +33,7 @@ class Recorded(NamedTuple):
 
     at_s: float
     process: str
-    event: Event
+    event: RecordedEvent
 
     def line(self, began_s: float) -> str:
         """The event below HEADING, with its time in seconds since ``began_s``."""
@@ -54,9 +54,9 @@ def read(directories: Iterable[Path]) -> list[Recorded]:
     return sorted(found, key=lambda record: record.event.at_ns)
 
 
-def read_since(directory: Path, since_s: float) -> list[Event]:
+def read_since(directory: Path, since_s: float) -> list[RecordedEvent]:
     """The latest events of the processes of one server or client, by time."""
-    found: list[Event] = []
+    found: list[RecordedEvent] = []
     for path in (directory / RINGS).glob(f"*{RING_SUFFIX}"):
         if path.stat().st_size:  # a process that finds no space leaves an empty file
             with path.open("rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as ring:
@@ -109,7 +109,7 @@ def around(
         following = at + 1
 
 
-def _inodes_at(path: str, names: list[Event]) -> set[int]:
+def _inodes_at(path: str, names: list[RecordedEvent]) -> set[int]:
     """The inodes that have had a path, and their directory unless there was exactly one. The first
     name, that of the round's directory, is unique."""
     parents: set[int] = set()

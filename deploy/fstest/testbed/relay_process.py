@@ -1,9 +1,10 @@
 """The relay: forwards all connections to the servers, and delays or holds their bytes on request.
 
 The first line of standard input has the routes, and each further line replaces the delays of all
-links, or is a ``Loss``. The relay acknowledges each line with one byte. It identifies a caller by
-its working directory, so commands such as ``tidefs status`` are never affected. Like a network that
-drops packets, a cut link delivers nothing, not even the end of a connection, until it is repaired.
+links, or is a ``ReplyLoss``. The relay acknowledges each line with one byte. It identifies a caller
+by its working directory, so commands such as ``tidefs status`` are never affected. Like a network
+that drops packets, a cut link delivers nothing, not even the end of a connection, until it is
+repaired.
 """
 
 import math
@@ -31,7 +32,7 @@ UCRED = struct.Struct("iII")
 """The result of SO_PEERCRED (unix(7)): pid, uid, gid."""
 
 
-class Routes(msgspec.Struct):
+class RelayRoutes(msgspec.Struct):
     """``servers``: by name, the socket of the relay and that of the server. ``callers``: the name
     of each server and client, by its working directory."""
 
@@ -43,7 +44,7 @@ Delays = list[tuple[str, str, float | None]]
 """The two ends of a link, and its delay in seconds in each direction. None: the link is cut."""
 
 
-class Loss(msgspec.Struct):
+class ReplyLoss(msgspec.Struct):
     """While this ``is_ordered``, the next change of ``caller`` reaches its server, and the
     connection then breaks instead of delivering the reply."""
 
@@ -51,7 +52,7 @@ class Loss(msgspec.Struct):
     is_ordered: bool
 
 
-_ORDERS: msgspec.json.Decoder[Delays | Loss] = msgspec.json.Decoder(Delays | Loss)
+_ORDERS: msgspec.json.Decoder[Delays | ReplyLoss] = msgspec.json.Decoder(Delays | ReplyLoss)
 
 
 class End:
@@ -77,7 +78,7 @@ class End:
         """Whether the next data from this socket breaks the connection."""
 
 
-class Relay:
+class RelayLoop:
     """The event loop."""
 
     def __init__(self) -> None:
@@ -86,7 +87,7 @@ class Relay:
         self._timed: set[End] = set()
         self._handlers: dict[int, Callable[[], None]] = {}
         self._delays_s: dict[frozenset[str], float] = {}
-        self._routes: Routes | None = None
+        self._routes: RelayRoutes | None = None
         self._losing: set[str] = set()
         self._input = b""
 
@@ -118,8 +119,8 @@ class Relay:
         *lines, self._input = (self._input + data).split(b"\n")
         for line in lines:
             if self._routes is None:
-                self._listen(msgspec.json.decode(line, type=Routes))
-            elif not isinstance(order := _ORDERS.decode(line), Loss):
+                self._listen(msgspec.json.decode(line, type=RelayRoutes))
+            elif not isinstance(order := _ORDERS.decode(line), ReplyLoss):
                 self._shape(order)
             elif order.is_ordered:
                 self._losing.add(order.caller)
@@ -127,7 +128,7 @@ class Relay:
                 self._losing.discard(order.caller)
             os.write(sys.stdout.fileno(), b"\n")
 
-    def _listen(self, routes: Routes) -> None:
+    def _listen(self, routes: RelayRoutes) -> None:
         self._routes = routes
         for name, (front, _) in routes.servers.items():
             listener = socket.socket(socket.AF_UNIX)
@@ -146,7 +147,7 @@ class Relay:
         for end in [*self._ends.values()]:
             self._send(end)
 
-    def _accept(self, listener: socket.socket, server: str, routes: Routes) -> None:
+    def _accept(self, listener: socket.socket, server: str, routes: RelayRoutes) -> None:
         incoming, _ = listener.accept()
         name = routes.callers.get(_directory_of_peer(incoming), "")
         link = frozenset((name, server))
@@ -256,4 +257,4 @@ def _directory_of_peer(connection: socket.socket) -> str:
 
 
 if __name__ == "__main__":
-    Relay().run()
+    RelayLoop().run()

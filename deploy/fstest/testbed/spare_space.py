@@ -31,7 +31,7 @@ SECTOR_BYTES = 512
 """The unit of st_blocks (stat(2))."""
 
 
-class Spare(NamedTuple):
+class SpareCapacity(NamedTuple):
     """Free bytes and inodes; infinite if the file system has no figure. ``excludes_trash``: the
     figures are below those of statfs(2)."""
 
@@ -72,7 +72,7 @@ class _Cluster(NamedTuple):
     volume_roots: set[int]
 
 
-def spare_space(directory: Path, wanted_bytes: int) -> Spare:
+def spare_space(directory: Path, wanted_bytes: int) -> SpareCapacity:
     """The spare space of a resolved directory in any file system. A figure above ``wanted_bytes``
     may be too low. OSError."""
     is_connected = is_in_tidefs(directory) and not is_offline(directory)
@@ -83,10 +83,10 @@ def spare_space(directory: Path, wanted_bytes: int) -> Spare:
     free_bytes = status.f_bavail * status.f_frsize if status.f_blocks else math.inf
     free_inodes = math.inf if (counted := free_inodes_of(status)) is None else counted
     if not is_connected:
-        return Spare(free_bytes, free_inodes)
+        return SpareCapacity(free_bytes, free_inodes)
     spare_bytes, trash_inodes = _without_trash(directory, free_bytes, wanted_bytes)
     excludes_trash = spare_bytes < free_bytes or trash_inodes > 0
-    return Spare(max(0, spare_bytes), max(0, free_inodes - trash_inodes), excludes_trash)
+    return SpareCapacity(max(0, spare_bytes), max(0, free_inodes - trash_inodes), excludes_trash)
 
 
 def _without_trash(directory: Path, free_bytes: float, wanted_bytes: int) -> tuple[float, int]:

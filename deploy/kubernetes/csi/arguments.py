@@ -59,7 +59,7 @@ class Capacity(NamedTuple):
         return self.required_bytes <= bytes_max <= (self.limit_bytes or bytes_max)
 
 
-class Access(NamedTuple):
+class VolumeAccess(NamedTuple):
     """How a volume is used: the name of the CSI access mode, and the mount options."""
 
     mode: str
@@ -128,7 +128,7 @@ def check_complete(capability: spec.VolumeCapability) -> None:
         raise invalid("a volume capability lacks its access mode")
 
 
-def access(capability: spec.VolumeCapability) -> Access:
+def access(capability: spec.VolumeCapability) -> VolumeAccess:
     """Check that the driver supports a capability."""
     check_complete(capability)
     mode, mount = _ACCESS_MODES.values_by_number.get(capability.access_mode.mode), capability.mount
@@ -140,7 +140,7 @@ def access(capability: spec.VolumeCapability) -> Access:
         raise invalid(f"the file system type {mount.fs_type!r} is not TideFS: omit fsType")
     if mount.volume_mount_group:
         raise invalid("volume_mount_group is not supported: omit it")
-    return Access(mode.name, _mount_options(mount.mount_flags))
+    return VolumeAccess(mode.name, _mount_options(mount.mount_flags))
 
 
 def _mount_options(flags: Iterable[str]) -> list[str]:

@@ -11,10 +11,10 @@ from grpc import StatusCode
 from ...admin.results import Snapshot, Volume
 from ...api.admin.blocking import Admin
 from .errors import CallError
-from .names import Names, SnapshotId, VolumeName
+from .names import CsiSnapshotId, Names, VolumeName
 
 
-class State(IntEnum):
+class VolumeState(IntEnum):
     """The values are file quotas that no volume reaches. Any other quota means READY."""
 
     READY = 0
@@ -50,10 +50,10 @@ class Catalog:
         self.admin = admin
         self.names = names
 
-    def state(self, volume: Volume) -> State:
+    def state(self, volume: Volume) -> VolumeState:
         """The state of a volume. A volume of another origin is always READY."""
-        is_marked = volume.inodes_max in set(State) and self.names.parts(volume.name)
-        return State(volume.inodes_max) if is_marked else State.READY
+        is_marked = volume.inodes_max in set(VolumeState) and self.names.parts(volume.name)
+        return VolumeState(volume.inodes_max) if is_marked else VolumeState.READY
 
     def find(self, name: str) -> Volume | None:
         """The volume with this name, in any state."""
@@ -70,7 +70,7 @@ class Catalog:
     def ready(self, name: str) -> Volume:
         """The volume with this id. NOT_FOUND unless it can be used."""
         volume = self.find_or_refuse(name)
-        if volume is None or self.state(volume) is not State.READY:
+        if volume is None or self.state(volume) is not VolumeState.READY:
             raise CallError(StatusCode.NOT_FOUND, f"there is no volume {name!r}")
         return volume
 
@@ -85,23 +85,23 @@ class Catalog:
         in_order = sorted(found, key=lambda pair: not pair[1].removed)  # a name can occur twice
         return {parts: volume for parts, volume in in_order if parts and parts.stem == stem}
 
-    def snapshots_of(self, volume: str) -> dict[SnapshotId, Snapshot]:
+    def snapshots_of(self, volume: str) -> dict[CsiSnapshotId, Snapshot]:
         """The snapshots of the root directory of a volume; none if the volume does not exist."""
         if self.find(volume) is None:
             return {}
         found = self.admin.list_snapshots("/", volume=volume)
-        return {SnapshotId(volume, snapshot.name): snapshot for snapshot in found}
+        return {CsiSnapshotId(volume, snapshot.name): snapshot for snapshot in found}
 
-    def snapshot(self, snapshot: SnapshotId) -> Snapshot | None:
+    def snapshot(self, snapshot: CsiSnapshotId) -> Snapshot | None:
         """The snapshot with this id."""
         return self.snapshots_of(snapshot.volume).get(snapshot)
 
-    def snapshots(self) -> dict[SnapshotId, Snapshot]:
+    def snapshots(self) -> dict[CsiSnapshotId, Snapshot]:
         """The snapshots that the driver has created, and all other snapshots of its volumes."""
         found = self.admin.list_snapshots()
         roots = {volume.inode: volume.name for volume in self.volumes()}
         ids = {
-            SnapshotId(roots[snapshot.inode], snapshot.name): snapshot
+            CsiSnapshotId(roots[snapshot.inode], snapshot.name): snapshot
             for snapshot in found
             if snapshot.inode in roots
         }

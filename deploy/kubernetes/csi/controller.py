@@ -16,19 +16,19 @@ from ...admin.results import Snapshot, Volume
 from ...console import count
 from . import arguments, spec
 from .arguments import Capacity, Parameters
-from .catalog import Catalog, State, check_served
+from .catalog import Catalog, VolumeState, check_served
 from .errors import CallError, invalid
-from .jobs import Job, Jobs
-from .names import SnapshotId, VolumeName, next_generation, recipe_of
+from .jobs import Jobs, RequestJob
+from .names import CsiSnapshotId, VolumeName, next_generation, recipe_of
 
 
-class Order(NamedTuple):
+class VolumeOrder(NamedTuple):
     """A request for a volume. ``source``: the snapshot with its first content."""
 
     name: str
     capacity: Capacity
     parameters: Parameters
-    source: SnapshotId | None
+    source: CsiSnapshotId | None
 
 
 class Provisioner:
@@ -41,7 +41,7 @@ class Provisioner:
 
     # --- volumes
 
-    def create_volume(self, order: Order, report: Callable[[str], None]) -> Volume:
+    def create_volume(self, order: VolumeOrder, report: Callable[[str], None]) -> Volume:
         """Return the complete volume for an order, and create it if necessary.
 
         An interrupted copy is replaced by a new volume with another name. If the driver that began
@@ -50,7 +50,7 @@ class Provisioner:
         stem, recipe = self._names.stem(order.name), recipe_of(*order.parameters, order.source)
         earlier = self._catalog.with_stem(stem)
         for parts, volume in sorted(earlier.items()):
-            if not volume.removed and self._catalog.state(volume) is State.READY:
+            if not volume.removed and self._catalog.state(volume) is VolumeState.READY:
                 check_served(volume)
                 _check_compatible(order, volume, has_recipe=parts.recipe == recipe)
                 return volume
@@ -62,7 +62,7 @@ class Provisioner:
                 name,
                 detached=True,
                 bytes_max=order.capacity.required_bytes or order.capacity.limit_bytes,
-                inodes_max=int(State.FILLING if order.source else State.READY),
+                inodes_max=int(VolumeState.FILLING if order.source else VolumeState.READY),
                 **order.parameters._asdict(),
             )
         finally:
@@ -73,18 +73,22 @@ class Provisioner:
             return volume
         try:
             self._copy(order.source, snapshot, volume, report)
-            return self._admin.set_volume(name, inodes_max=int(State.READY))
+            return self._admin.set_volume(name, inodes_max=int(VolumeState.READY))
         except (CallError, OSError):
             self._discard_unfinished(name)
             raise
 
-    def _source(self, source: SnapshotId) -> Snapshot:
+    def _source(self, source: CsiSnapshotId) -> Snapshot:
         if (snapshot := self._catalog.snapshot(source)) is None:
             raise CallError(StatusCode.NOT_FOUND, f"there is no snapshot {str(source)!r}")
         return snapshot
 
     def _copy(
-        self, source: SnapshotId, snapshot: Snapshot, volume: Volume, report: Callable[[str], None]
+        self,
+        source: CsiSnapshotId,
+        snapshot: Snapshot,
+        volume: Volume,
+        report: Callable[[str], None],
     ) -> None:
         def on_progress(files: int, copied_bytes: int) -> None:
             report(f"{count(files, 'file')} and {format_size(copied_bytes)} are copied")
@@ -111,7 +115,7 @@ class Provisioner:
 
     def _discard_unfinished(self, name: str) -> None:
         volume = self._catalog.find(name)
-        if volume is not None and self._catalog.state(volume) is State.FILLING:
+        if volume is not None and self._catalog.state(volume) is VolumeState.FILLING:
             self._remove(name)
 
     def _remove(self, name: str) -> None:
@@ -137,21 +141,21 @@ class Provisioner:
                 f"this driver has not created the volume {name}, and does not delete it: set the"
                 " reclaim policy Retain, or use `tidefs volume remove`",
             )
-        if self._catalog.state(volume) is not State.DELETED:
-            self._admin.set_volume(name, inodes_max=int(State.DELETED))
+        if self._catalog.state(volume) is not VolumeState.DELETED:
+            self._admin.set_volume(name, inodes_max=int(VolumeState.DELETED))
         if self._admin.list_schedules("/", volume=name):
             self._admin.set_schedule("/", hourly=0, daily=0, volume=name)
         self._remove_if_unneeded(name)
 
     def _remove_if_unneeded(self, name: str) -> None:
         volume = self._catalog.find(name)
-        is_deleted = volume is not None and self._catalog.state(volume) is State.DELETED
+        is_deleted = volume is not None and self._catalog.state(volume) is VolumeState.DELETED
         if is_deleted and not self._catalog.snapshots_of(name):
             self._remove(name)
 
     # --- snapshots
 
-    def create_snapshot(self, wanted: SnapshotId) -> Snapshot:
+    def create_snapshot(self, wanted: CsiSnapshotId) -> Snapshot:
         """Return a snapshot, and create it if necessary."""
         existing = self._catalog.snapshots()
         if wanted in existing:
@@ -171,7 +175,7 @@ class Provisioner:
             raise
         return snapshot
 
-    def delete_snapshot(self, snapshot: SnapshotId) -> None:
+    def delete_snapshot(self, snapshot: CsiSnapshotId) -> None:
         """Delete a snapshot, and a deleted volume with its last snapshot."""
         if self._catalog.snapshot(snapshot) is not None:
             if not self._names.is_own(snapshot.name):
@@ -185,7 +189,7 @@ class Provisioner:
         self._remove_if_unneeded(snapshot.volume)
 
 
-def _check_compatible(order: Order, volume: Volume, *, has_recipe: bool) -> None:
+def _check_compatible(order: VolumeOrder, volume: Volume, *, has_recipe: bool) -> None:
     if has_recipe and order.capacity.allows(volume.bytes_max):
         return
     difference = "another size" if has_recipe else "other parameters or another source"
@@ -227,7 +231,7 @@ class Controller:
     ) -> spec.CreateVolumeResponse:
         order = _order(request)
 
-        def work(job: Job) -> Volume:
+        def work(job: RequestJob) -> Volume:
             return self._provisioner.create_volume(order, job.report)
 
         subject = f"volume {self._names.stem(order.name)}"
@@ -256,7 +260,7 @@ class Controller:
         if request.HasField("volume_capability"):
             arguments.access(request.volume_capability)
 
-        def work(job: Job) -> int:
+        def work(job: RequestJob) -> int:
             return self._provisioner.expand_volume(name, capacity)
 
         size_bytes = self._jobs.run([self._subject(name)], request, wait_s, work)
@@ -284,7 +288,11 @@ class Controller:
         page = arguments.pager(request)
         own = [volume for volume in self._catalog.volumes() if self._names.parts(volume.name)]
         volumes, token = page(
-            {volume.name: volume for volume in own if self._catalog.state(volume) is State.READY}
+            {
+                volume.name: volume
+                for volume in own
+                if self._catalog.state(volume) is VolumeState.READY
+            }
         )
         return spec.ListVolumesResponse(
             entries=[{"volume": _volume(volume)} for volume in volumes], next_token=token
@@ -302,7 +310,7 @@ class Controller:
         arguments.require(request, "name", "source_volume_id")
         arguments.known_keys("parameter", request.parameters)
         name = self._names.snapshot(arguments.name(request.name))
-        wanted = SnapshotId(request.source_volume_id, name)
+        wanted = CsiSnapshotId(request.source_volume_id, name)
         snapshot = self._jobs.run(
             [f"snapshot {name}"],
             wanted,
@@ -315,11 +323,11 @@ class Controller:
         self, request: spec.DeleteSnapshotRequest, wait_s: float
     ) -> spec.DeleteSnapshotResponse:
         arguments.require(request, "snapshot_id")
-        snapshot = SnapshotId.parse(request.snapshot_id)
+        snapshot = CsiSnapshotId.parse(request.snapshot_id)
 
-        def work(job: Job) -> None:
+        def work(job: RequestJob) -> None:
             for running in self._jobs.requests():
-                if isinstance(running, Order) and running.source == snapshot:
+                if isinstance(running, VolumeOrder) and running.source == snapshot:
                     raise CallError(
                         StatusCode.FAILED_PRECONDITION,
                         f"the snapshot is being copied into the volume {running.name!r}: try again",
@@ -333,7 +341,7 @@ class Controller:
         self, request: spec.ListSnapshotsRequest, wait_s: float
     ) -> spec.ListSnapshotsResponse:
         page = arguments.pager(request)
-        volume = request.source_volume_id or SnapshotId.parse(request.snapshot_id).volume
+        volume = request.source_volume_id or CsiSnapshotId.parse(request.snapshot_id).volume
         found = self._catalog.snapshots_of(volume) if volume else self._catalog.snapshots()
         snapshots, token = page(
             {
@@ -347,7 +355,7 @@ class Controller:
         )
 
 
-def _order(request: spec.CreateVolumeRequest) -> Order:
+def _order(request: spec.CreateVolumeRequest) -> VolumeOrder:
     arguments.require(request, "name", "volume_capabilities")
     for capability in request.volume_capabilities:
         arguments.access(capability)
@@ -360,10 +368,10 @@ def _order(request: spec.CreateVolumeRequest) -> Order:
         if not content.HasField("snapshot"):
             raise invalid("the source of a volume must be a snapshot: create one of the volume")
         arguments.require(content.snapshot, "snapshot_id")
-        source = SnapshotId.parse(content.snapshot.snapshot_id)
+        source = CsiSnapshotId.parse(content.snapshot.snapshot_id)
     capacity = arguments.capacity(request.capacity_range)
     parameters = arguments.parameters(request.parameters)
-    return Order(arguments.name(request.name), capacity, parameters, source)
+    return VolumeOrder(arguments.name(request.name), capacity, parameters, source)
 
 
 def _check_supported(request: spec.ValidateVolumeCapabilitiesRequest, volume: Volume) -> None:
@@ -380,7 +388,7 @@ def _volume(volume: Volume) -> dict[str, Any]:
     return {"volume_id": volume.name, "capacity_bytes": volume.bytes_max}
 
 
-def _snapshot(key: SnapshotId, snapshot: Snapshot) -> dict[str, Any]:
+def _snapshot(key: CsiSnapshotId, snapshot: Snapshot) -> dict[str, Any]:
     seconds, nanos = divmod(snapshot.created_ns, 1_000_000_000)
     return {
         "snapshot_id": str(key),

@@ -20,7 +20,7 @@ from .mount_service import MountService
 from .names import Names
 from .node import Forwarder, NodeDescription, NodeMounts
 from .publishing import Publisher
-from .settings import Role, Settings
+from .settings import DriverSettings, Role
 from .targets import Probes, Targets
 
 log = logging.getLogger(__name__)
@@ -55,7 +55,7 @@ class Identity:
         return spec.ProbeResponse(ready={"value": True})
 
 
-def run_driver(settings: Settings, endpoint: Path) -> None:
+def run_driver(settings: DriverSettings, endpoint: Path) -> None:
     """Serve the calls of Kubernetes until SIGTERM or SIGINT."""
     stopped = threading.Event()
     for number in STOP_SIGNALS:
@@ -67,7 +67,7 @@ def run_driver(settings: Settings, endpoint: Path) -> None:
 
 
 @contextmanager
-def serving(settings: Settings, endpoint: Path) -> Iterator[None]:
+def serving(settings: DriverSettings, endpoint: Path) -> Iterator[None]:
     """Serve the calls of Kubernetes during the block."""
     services: list[object] = [Identity(settings.driver)]
     with ExitStack() as stack:
@@ -85,7 +85,7 @@ def serving(settings: Settings, endpoint: Path) -> Iterator[None]:
         yield
 
 
-def run_mount_service(settings: Settings, entry: roster.ServiceFiles) -> None:
+def run_mount_service(settings: DriverSettings, entry: roster.ServiceFiles) -> None:
     """Run the worker of a mount service."""
     with _connected(settings) as catalog:
         probes = Probes()
@@ -98,14 +98,14 @@ def run_mount_service(settings: Settings, entry: roster.ServiceFiles) -> None:
 
 
 @contextmanager
-def _connected(settings: Settings) -> Iterator[Catalog]:
+def _connected(settings: DriverSettings) -> Iterator[Catalog]:
     with command_errors():
         admin = connect(settings.source)
     with admin:
         yield Catalog(admin, Names(settings.driver))
 
 
-def _publisher(settings: Settings, catalog: Catalog, probes: Probes) -> Publisher:
+def _publisher(settings: DriverSettings, catalog: Catalog, probes: Probes) -> Publisher:
     source = Target(split_token(settings.source)[1]).source  # `connect` has redeemed the token
     targets = Targets(settings.driver, settings.caches)
     return Publisher(source, catalog, targets, probes, settings.disk_cache_options)

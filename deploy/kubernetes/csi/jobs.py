@@ -16,7 +16,7 @@ FAILURES_MAX = 1_000
 
 
 @dataclass
-class Job:
+class RequestJob:
     """The work for one request. ``progress`` describes its state to a caller that stops waiting."""
 
     request: object
@@ -40,8 +40,8 @@ class Jobs:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._running: dict[Hashable, Job] = {}
-        self._unreported: dict[Hashable, Job] = {}
+        self._running: dict[Hashable, RequestJob] = {}
+        self._unreported: dict[Hashable, RequestJob] = {}
 
     def requests(self) -> list[object]:
         """The requests of the running jobs."""
@@ -53,7 +53,7 @@ class Jobs:
         subjects: Collection[Hashable],
         request: object,
         wait_s: float,
-        work: Callable[[Job], T],
+        work: Callable[[RequestJob], T],
     ) -> T:
         """Return the result of ``work``. ABORTED if the work needs more than ``wait_s``, or if a
         different request is in progress for one of the subjects."""
@@ -70,7 +70,9 @@ class Jobs:
         result: T = job.result
         return result
 
-    def _job(self, key: frozenset[Hashable], request: object, work: Callable[[Job], Any]) -> Job:
+    def _job(
+        self, key: frozenset[Hashable], request: object, work: Callable[[RequestJob], Any]
+    ) -> RequestJob:
         with self._lock:
             for subject in key:
                 if (running := self._running.get(subject)) is not None:
@@ -82,12 +84,14 @@ class Jobs:
             failed = self._unreported.pop(key, None)
             if failed is not None and failed.request == request:
                 return failed
-            job = Job(request)
+            job = RequestJob(request)
             threading.Thread(target=self._work, args=(key, job, work), daemon=True).start()
             self._running.update(dict.fromkeys(key, job))
             return job
 
-    def _work(self, key: frozenset[Hashable], job: Job, work: Callable[[Job], Any]) -> None:
+    def _work(
+        self, key: frozenset[Hashable], job: RequestJob, work: Callable[[RequestJob], Any]
+    ) -> None:
         try:
             job.result = work(job)
         except Exception as error:

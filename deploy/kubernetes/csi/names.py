@@ -40,14 +40,14 @@ class VolumeName(NamedTuple):
     generation: int
 
 
-class SnapshotId(NamedTuple):
+class CsiSnapshotId(NamedTuple):
     """A snapshot of the root directory of a volume. Its text is VOLUME@NAME."""
 
     volume: str
     name: str
 
     @classmethod
-    def parse(cls, text: str) -> "SnapshotId":
+    def parse(cls, text: str) -> "CsiSnapshotId":
         """Split an id. Any text is valid, and may name no snapshot."""
         volume, _, name = text.partition("@")
         return cls(volume, name)

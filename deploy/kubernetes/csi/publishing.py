@@ -51,7 +51,7 @@ class Publisher:
     def __init__(
         self, source: str, catalog: Catalog, targets: Targets, probes: Probes, disk_cache: list[str]
     ) -> None:
-        """``disk_cache``: see ``Settings.disk_cache_options``."""
+        """``disk_cache``: see ``DriverSettings.disk_cache_options``."""
         self._disk_cache = disk_cache
         self.targets = targets
         self._source = source

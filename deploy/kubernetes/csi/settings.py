@@ -16,7 +16,7 @@ class Role(StrEnum):
     MOUNTS = "mounts"
 
 
-class Settings(NamedTuple):
+class DriverSettings(NamedTuple):
     """The checked options of the command. ``source`` is empty for a node driver that forwards its
     calls to the mount service in the directory ``mount_service``."""
 

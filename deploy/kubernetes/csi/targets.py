@@ -25,7 +25,7 @@ from ...admin.mounts.client import connection_of
 from ...admin.offline.connection_format import describe_backlog, describe_pause, unresolved
 from ...console import shell_word
 from .errors import CallError
-from .jobs import Job, Jobs
+from .jobs import Jobs, RequestJob
 
 ANSWER_S = 10.0
 """The time within which a mount must answer. It covers the election of a leader."""
@@ -65,7 +65,7 @@ class Probes:
         return Condition(None, f"the mount fails ({answer.strerror}): was the volume removed?")
 
     def _probe(self, mount: Mount, wait_s: float) -> os.statvfs_result | OSError | None:
-        def work(job: Job) -> os.statvfs_result | OSError:
+        def work(job: RequestJob) -> os.statvfs_result | OSError:
             try:
                 return os.statvfs(mount.point)
             except OSError as error:

@@ -10,8 +10,8 @@ from tidefs.deploy.fstest.semantics.model import (
     ERROR_PREFIX,
     FAILED,
     UNFORESEEN,
-    Result,
-    Run,
+    LitmusResult,
+    LitmusRun,
     outcome_of,
 )
 from tidefs.deploy.fstest.semantics.steps import (
@@ -33,7 +33,7 @@ def named(value):
 
 
 def result(test, mode, *outcomes):
-    return Result(test, mode, mode, [Run(outcome, {}, []) for outcome in outcomes])
+    return LitmusResult(test, mode, mode, [LitmusRun(outcome, {}, []) for outcome in outcomes])
 
 
 def steps_of(test):

@@ -9,8 +9,8 @@ from tidefs.deploy.fstest.semantics.calls import KernelCalls
 from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
 from tidefs.deploy.fstest.semantics.lanes import Lane, at_once
 from tidefs.deploy.fstest.semantics.machines import Machine
-from tidefs.deploy.fstest.semantics.model import FAILED, Result
-from tidefs.deploy.fstest.semantics.run import LEADER_DIES, Runner, between
+from tidefs.deploy.fstest.semantics.model import FAILED, LitmusResult
+from tidefs.deploy.fstest.semantics.run import LEADER_DIES, LitmusRunner, between
 from tidefs.deploy.fstest.semantics.steps import (
     A,
     B,
@@ -65,7 +65,7 @@ def on_local_disk(tmp_path):
 
     def make(faults=None, link=None):
         stop, link = threading.Event(), link or NoLink()
-        runner = Runner(
+        runner = LitmusRunner(
             [Machine(KernelCalls(tmp_path), link)] * 4, "here", faults or Deaths(), stop
         )
         runners.append(runner)
@@ -83,7 +83,7 @@ def test_a_local_disk_is_sequential(name, on_local_disk):
     if "strict" not in test.guarantees:
         assert {run.outcome for run in runs} == {test.outcomes[0].name}, runs
         return
-    result = Result(test, "local", "strict", runs)
+    result = LitmusResult(test, "local", "strict", runs)
     assert set(result.forbidden) <= LOCAL_DISKS_MAY.get(name, set()), runs
     if isinstance(test.program[-1], Until):
         assert result.stalest.stale_us == 0

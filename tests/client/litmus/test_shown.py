@@ -19,11 +19,11 @@ from tidefs.deploy.fstest.semantics.model import (
     RECALL,
     UNFORESEEN,
     UNSUPPORTED,
-    Event,
+    ExecutedStep,
     Guarantee,
+    LitmusResult,
+    LitmusRun,
     Message,
-    Result,
-    Run,
 )
 from tidefs.deploy.fstest.semantics.page import SIGNS, Heading, page
 from tidefs.deploy.fstest.semantics.style import SHEET
@@ -75,7 +75,9 @@ def read():
 
 def test_the_table_fits_a_terminal():
     everything = [
-        Result(test, mode, mode, [Run(name, {}, []) for name in names for _ in range(345)])
+        LitmusResult(
+            test, mode, mode, [LitmusRun(name, {}, []) for name in names for _ in range(345)]
+        )
         for test in CATALOGUE.values()
         for mode in MODES
         for names in [[one.name for one in test.outcomes] + [FAILED, UNFORESEEN]]
@@ -108,9 +110,9 @@ def test_steps_are_formatted_as_text():
 
 
 def test_an_unknown_value_is_shown_as_a_dash():
-    unknown = Result(OPEN, "nfs", "nfs", [UNMEASURED])
+    unknown = LitmusResult(OPEN, "nfs", "nfs", [UNMEASURED])
     assert (staleness(unknown), number_of(unknown.trips)) == ("-", "-")
-    endless = Result(OPEN, "nfs", "nfs", [STALE._replace(fresh=False)])
+    endless = LitmusResult(OPEN, "nfs", "nfs", [STALE._replace(fresh=False)])
     assert staleness(endless) == "> 3000 ms"
     assert [time_of(us) for us in (0, 1_234, 45_678, 2_345_678, 23_456_789)] == [
         "0.0 ms",
@@ -130,7 +132,7 @@ def test_the_staleness_measurement_is_excluded_from_the_cost():
 def test_the_diagram_shows_the_most_informative_run():
     assert ALL[1].representative is STALE, "what is forbidden, and measured"
     assert ALL[3].representative.outcome == "none sees", "the farthest from a local disk"
-    assert Result(BUFFERING, "uncached", "uncached", [RACE]).representative is RACE
+    assert LitmusResult(BUFFERING, "uncached", "uncached", [RACE]).representative is RACE
 
 
 def test_the_page_needs_no_other_file(read):
@@ -190,12 +192,17 @@ def first_table(results):
 
 def side_by_side(test):
     runs = {"afs": STALE, "nfs": FRESH, "strict": FRESH}
-    return [Result(test, mode, mode, [run]) for mode, run in runs.items()]
+    return [LitmusResult(test, mode, mode, [run]) for mode, run in runs.items()]
 
 
 def test_the_page_begins_with_the_comparison():
     costs = [
-        Result(BUILT_IN[COST.test], mode, "", [Run("", {}, [Event(0, "", "", 0, 1, {"Claim": n})])])
+        LitmusResult(
+            BUILT_IN[COST.test],
+            mode,
+            "",
+            [LitmusRun("", {}, [ExecutedStep(0, "", "", 0, 1, {"Claim": n})])],
+        )
         for mode, n in zip(SEMANTICS, (40, 1, 0), strict=True)
     ]
     heads, row, cost = first_table([*ALL[2:], *costs, *side_by_side(OPEN)])
@@ -216,7 +223,10 @@ def test_a_namesake_of_a_built_in_experiment_is_marked_but_not_explained():
 
 def test_a_wrong_prediction_is_unexpected_and_not_forbidden():
     mine = OPEN._replace(is_own=True)
-    results = [Result(mine, "nfs", "strict", [STALE]), Result(mine, "strict", "strict", [FRESH])]
+    results = [
+        LitmusResult(mine, "nfs", "strict", [STALE]),
+        LitmusResult(mine, "strict", "strict", [FRESH]),
+    ]
     reader = Reader(page(HEADING, results))
     assert "unexpected: B keeps seeing" in reader.text
     assert "Expected: new." in reader.text
@@ -229,7 +239,7 @@ def test_a_wrong_prediction_is_unexpected_and_not_forbidden():
 
 def test_a_long_page_shows_only_the_diagrams_of_forbidden_outcomes():
     others = (test for test in CATALOGUE.values() if test is not OPEN)
-    results = [Result(test, "coda", "", [Run("old", {}, [])]) for test in others]
+    results = [LitmusResult(test, "coda", "", [LitmusRun("old", {}, [])]) for test in others]
     text = page(HEADING, [*results, ALL[1]])
     assert not Reader(text).open
     unfolded = re.sub("<details>.*?</details>", "", text, flags=re.S)
@@ -239,7 +249,9 @@ def test_a_long_page_shows_only_the_diagrams_of_forbidden_outcomes():
 
 def test_chance_does_not_mark_a_race():
     seen = {"strict": "both see", "uncached": "one sees", "afs": "none sees"}
-    results = [Result(BUFFERING, mode, mode, [Run(one, {}, [])]) for mode, one in seen.items()]
+    results = [
+        LitmusResult(BUFFERING, mode, mode, [LitmusRun(one, {}, [])]) for mode, one in seen.items()
+    ]
     assert [one["differs"] for one in as_json(results)] == [False, False, True]
 
 
@@ -249,11 +261,14 @@ MAY_BLOCK = OPEN._replace(guarantees={"nfs": Guarantee(frozenset({BLOCKED}), "")
 @pytest.mark.parametrize(
     ("kind", "result"),
     [
-        (BLOCKED, Result(OPEN, "path", "", [FRESH._replace(outcome=BLOCKED)])),
-        (BLOCKED, Result(MAY_BLOCK, "nfs", "nfs", [FRESH._replace(outcome=BLOCKED)])),
-        (UNSUPPORTED, Result(OPEN, "path", "", [FRESH, FRESH._replace(outcome=UNSUPPORTED)])),
-        (NOT_EXERCISED, Result(OPEN, "nfs", "nfs", [FRESH], is_exercised=False)),
-        ("observed", Result(OPEN._replace(outcomes=(), guarantees={}), "nfs", "nfs", [FRESH])),
+        (BLOCKED, LitmusResult(OPEN, "path", "", [FRESH._replace(outcome=BLOCKED)])),
+        (BLOCKED, LitmusResult(MAY_BLOCK, "nfs", "nfs", [FRESH._replace(outcome=BLOCKED)])),
+        (UNSUPPORTED, LitmusResult(OPEN, "path", "", [FRESH, FRESH._replace(outcome=UNSUPPORTED)])),
+        (NOT_EXERCISED, LitmusResult(OPEN, "nfs", "nfs", [FRESH], is_exercised=False)),
+        (
+            "observed",
+            LitmusResult(OPEN._replace(outcomes=(), guarantees={}), "nfs", "nfs", [FRESH]),
+        ),
     ],
 )
 def test_a_result_that_confirms_nothing_gets_no_tick(kind, result):
@@ -271,9 +286,9 @@ def test_a_result_that_confirms_nothing_gets_no_tick(kind, result):
 def test_the_text_of_an_experiment_stays_text(text):
     allowed = {"nfs": Guarantee(frozenset({f"{text}!"}), text)}
     fields = dict.fromkeys(("name", "question", "source", "setup_description"), text)
-    events = [Event(0, text, text, 0, 9), Event(None, text, "", 10, 11)]
-    run = Run(text, {}, events, messages=[Message(1, 5, RECALL, "Recall", text)])
-    results = [Result(OPEN._replace(**fields, guarantees=allowed), "nfs", "nfs", [run])]
+    events = [ExecutedStep(0, text, text, 0, 9), ExecutedStep(None, text, "", 10, 11)]
+    run = LitmusRun(text, {}, events, messages=[Message(1, 5, RECALL, "Recall", text)])
+    results = [LitmusResult(OPEN._replace(**fields, guarantees=allowed), "nfs", "nfs", [run])]
     html = page(HEADING._replace(source=text, fit=[text]), results)
     reader = Reader(html)
     assert text not in html
@@ -286,7 +301,7 @@ def test_the_text_of_an_experiment_stays_text(text):
 
 @pytest.mark.parametrize("messages", [None, [], [Message(1, 5, RECALL, "Recall", "x")]])
 def test_unrecorded_messages_are_not_taken_for_none(messages):
-    results = [Result(OPEN, "nfs", "nfs", [FRESH._replace(messages=messages)])]
+    results = [LitmusResult(OPEN, "nfs", "nfs", [FRESH._replace(messages=messages)])]
     assert run_of(as_json(results)[0]).messages == messages
     assert ("not recorded" in page(HEADING, results)) == (messages is None)
 

@@ -4,7 +4,14 @@ from itertools import combinations, pairwise
 from xml.etree import ElementTree
 
 from hypothesis import given
-from tidefs.deploy.fstest.semantics.model import ANSWER, RECALL, REQUEST, Event, Message, Run
+from tidefs.deploy.fstest.semantics.model import (
+    ANSWER,
+    RECALL,
+    REQUEST,
+    ExecutedStep,
+    LitmusRun,
+    Message,
+)
 from tidefs.deploy.fstest.semantics.steps import disconnects, reconnects
 from tidefs.deploy.fstest.semantics.svg import drawn
 from tidefs.deploy.fstest.semantics.timeline import (
@@ -129,15 +136,15 @@ def test_a_disconnected_mount_has_a_different_line_until_it_reconnects():
         reconnects().description,
         "reads x",
     ]
-    events = [Event(1, text, "", at * 10, at * 10 + 5) for at, text in enumerate(words)]
-    timeline = lay_out(Run("old", {}, events), 2)
+    events = [ExecutedStep(1, text, "", at * 10, at * 10 + 5) for at, text in enumerate(words)]
+    timeline = lay_out(LitmusRun("old", {}, events), 2)
     (absence,) = timeline.absences
     _, leaves, writes, returns, _ = timeline.bars
     assert absence.x == timeline.lines[1].x
     assert leaves.bottom == absence.top < writes.top < writes.bottom < absence.bottom == returns.top
     assert drawn(timeline, "").count('class="away"') == 1
     assert not lay_out(STALE, 2).absences
-    for_good = lay_out(Run("old", {}, events[:3]), 2)
+    for_good = lay_out(LitmusRun("old", {}, events[:3]), 2)
     assert [one.bottom for one in for_good.absences] == [for_good.height]
 
 

@@ -12,7 +12,7 @@ from tidefs.deploy.fstest.bench import rounds as bench_rounds
 from tidefs.deploy.fstest.bench.caches import Caches, CacheState
 from tidefs.deploy.fstest.bench.cases import CASES
 from tidefs.deploy.fstest.bench.place import BenchDirectory
-from tidefs.deploy.fstest.bench.rounds import Plan, run_case, run_rounds
+from tidefs.deploy.fstest.bench.rounds import BenchPlan, run_case, run_rounds
 from tidefs.deploy.fstest.bench.sizes import QUICK, STANDARD
 from tidefs.deploy.fstest.bench.timer import Timer
 from tidefs.deploy.fstest.bench.trial import Missing, Sample
@@ -112,7 +112,9 @@ def test_a_full_disk_in_a_worker_process_is_explained(place, monkeypatch):
 def test_fast_and_slow_file_systems_take_about_the_duration(step_s, place):
     clock = SteppingClock(step_s)
     sizes = replace(STANDARD, files=300, directories=100, listed=300)
-    rounds = run_rounds([place], Plan(["files", "directories", "listing"], sizes, 30, None), clock)
+    rounds = run_rounds(
+        [place], BenchPlan(["files", "directories", "listing"], sizes, 30, None), clock
+    )
     assert 15 < clock.now_s < 40
     is_slow = step_s > 0.1
     assert place.samples["create_empty"][0].is_cut == is_slow

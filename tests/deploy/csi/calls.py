@@ -10,7 +10,7 @@ from pathlib import Path
 from tidefs.deploy.kubernetes.csi import driver, rpc, spec
 from tidefs.deploy.kubernetes.csi.errors import CallError
 from tidefs.deploy.kubernetes.csi.init_process import children
-from tidefs.deploy.kubernetes.csi.settings import DRIVER_NAME, Role, Settings
+from tidefs.deploy.kubernetes.csi.settings import DRIVER_NAME, DriverSettings, Role
 from tidefs.tests.capabilities import require
 from tidefs.tests.conftest import TIDEFS
 from tidefs.tests.inherited_mounts import without_foreign_mounts
@@ -102,7 +102,7 @@ def in_process(
     source, caches, *, name=DRIVER_NAME, role=Role.ALL, mount_service=None, disk_cache_bytes=None
 ):
     """Serve a driver in threads of this process, and yield its caller."""
-    settings = Settings(
+    settings = DriverSettings(
         role, str(source), name, "node-1", mount_service, caches, None, 0, disk_cache_bytes
     )
     with sockets() as directory, driver.serving(settings, directory / "csi.sock"):

@@ -2,8 +2,8 @@
 
 import pytest
 from tidefs.deploy.kubernetes.csi.names import (
+    CsiSnapshotId,
     Names,
-    SnapshotId,
     VolumeName,
     next_generation,
     recipe_of,
@@ -27,9 +27,9 @@ def test_any_requested_name_fits_the_limits(requested):
     assert len(name.encode()) <= VOLUME_NAME_MAX
     assert NAMES.parts(name) == parts
     assert NAMES.stem(requested + "x") != parts.stem
-    snapshot = SnapshotId(name, NAMES.snapshot(requested))
+    snapshot = CsiSnapshotId(name, NAMES.snapshot(requested))
     assert len(str(snapshot).encode()) <= 128
-    assert SnapshotId.parse(str(snapshot)) == snapshot
+    assert CsiSnapshotId.parse(str(snapshot)) == snapshot
 
 
 def test_other_names_are_foreign():

@@ -118,7 +118,7 @@ def test_a_ticket_is_valid_for_reading_one_url(guarded):
 
 def test_a_ticket_expires_and_fits_only_its_dashboard():
     clock = RealClock()
-    secret, other = (guard.Secret(RealRandomness(), clock) for _ in range(2))
+    secret, other = (guard.DashboardSecret(RealRandomness(), clock) for _ in range(2))
     url = secret.with_ticket("/api/x?a=1").encode()
     assert (secret.has_ticket(url), other.has_ticket(url)) == (True, False)
     later_ns = clock.monotonic_ns() + (guard.TICKET_MS + 1) * 10**6

@@ -16,7 +16,7 @@ from tidefs.client.servers.counters import Counters
 from tidefs.deploy.admin.leader.session import in_session
 from tidefs.deploy.admin.leader.target import Target
 from tidefs.deploy.cli import tidefs as main
-from tidefs.deploy.mirror.sites import Site
+from tidefs.deploy.mirror.sites import MirrorSite
 from tidefs.fs.messages.meta import Change
 from tidefs.fs.messages.own_snapshots import CreateOwnSnapshot
 from tidefs.fs.messages.roles import SetRole
@@ -143,7 +143,7 @@ def overwrite(fs, path, offset, data):
 @contextmanager
 def after_changes(hook):
     """Await ``hook`` with each change that a command of this process has made."""
-    real = Site.call
+    real = MirrorSite.call
 
     async def call(self, request, payload=()):
         reply = await real(self, request, payload)
@@ -152,7 +152,7 @@ def after_changes(hook):
         return reply
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Site, "call", call)
+        patch.setattr(MirrorSite, "call", call)
         yield
 
 

@@ -365,7 +365,7 @@ def test_a_full_target_fails_the_round(small_disk, make_cluster):  # noqa: F811
 
 
 async def test_concurrent_transfers_share_the_bandwidth(autojump_clock):
-    meter, began_s = contents.Meter("v", MIB), trio.current_time()
+    meter, began_s = contents.CopyMeter("v", MIB), trio.current_time()
     async with trio.open_nursery() as nursery:
         for _ in range(10):
             nursery.start_soon(meter.admit, MIB)

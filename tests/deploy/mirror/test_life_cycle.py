@@ -307,7 +307,7 @@ def test_a_volume_that_cannot_be_promoted_does_not_stop_the_others(own_pair, mon
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     with monkeypatch.context() as patch:
-        patch.setattr(contents.Contents, "update", full)
+        patch.setattr(contents.ContentCopier, "update", full)
         pair.promote(code=8, says="volume root has failed: /d/large: No space")
     assert (is_writable(pair.target, "inner"), is_writable(pair.target, "root")) == (True, False)
     pair.promote()

@@ -7,8 +7,8 @@ from tidefs.deploy.mirror.life_cycle import (
     Copy,
     Finding,
     Phase,
+    RoundVerdict,
     Standing,
-    Verdict,
     are_rivals,
     is_promotable,
     kinship_of,
@@ -31,7 +31,7 @@ def admitted_rounds():
     for source, target, is_empty, overwrite in product(sources, targets, *[(False, True)] * 2):
         kinship = kinship_of(source, target, [], is_empty=is_empty)
         verdict = round_verdict(source, target, kinship, overwrite=overwrite)
-        if verdict in (Verdict.CONTINUE, Verdict.TAKE_OVER):
+        if verdict in (RoundVerdict.CONTINUE, RoundVerdict.TAKE_OVER):
             yield source, target, is_empty, overwrite
 
 

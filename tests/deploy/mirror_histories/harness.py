@@ -28,7 +28,7 @@ from tidefs.deploy.api.files.clients import CLOSE_TO_OPEN, options_for
 from tidefs.deploy.commands.mirror import mirror
 from tidefs.deploy.commands.volume import volume
 from tidefs.deploy.exits import Exit, Failure, failure_of
-from tidefs.deploy.mirror.sites import Site
+from tidefs.deploy.mirror.sites import MirrorSite
 from tidefs.deploy.referrals import migration
 from tidefs.fs.errors import TideError
 from tidefs.fs.limits import CHECKSUM_BLOCK_BYTES, MIB
@@ -242,7 +242,7 @@ class World:
         return Result(None if self._is_killed else int(code), output.getvalue())
 
     async def send(self, send_request, site, request, payload=()):
-        """In place of ``Site.call``, which is ``send_request``."""
+        """In place of ``MirrorSite.call``, which is ``send_request``."""
         if self._is_killed:
             raise KilledError
         reply = await send_request(site, request, payload)
@@ -283,5 +283,5 @@ def _substitute(world, patch):
     patch.setattr(trio, "run", run_in_loop)
     patch.setattr(home_link, "TlsNetwork", lambda network, *_, **__: network)
     patch.setattr(migration, "member_target", lambda contact: Target(",".join(contact.addresses)))
-    send = partial(world.send, Site.call)
-    patch.setattr(Site, "call", lambda site, *arguments: send(site, *arguments))  # noqa: PLW0108
+    send = partial(world.send, MirrorSite.call)
+    patch.setattr(MirrorSite, "call", lambda site, *arguments: send(site, *arguments))  # noqa: PLW0108

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 import pytest
 from tidefs.deploy.mirror import admission, life_cycle, prospects, state, takeover, update
-from tidefs.deploy.mirror.life_cycle import Finding, Verdict
+from tidefs.deploy.mirror.life_cycle import Finding, RoundVerdict
 from tidefs.fs.messages.volumes import Role
 from tidefs.metaserver.state import rights
 from tidefs.metaserver.state.operations import moves
@@ -125,7 +125,7 @@ def counted_decisions():
 
 @pytest.mark.timeout(3_600)
 def test_the_histories_reach_each_step_assertion_verdict_and_finding():
-    wanted = {*EVENTS, *ASSERTIONS, *Verdict, *Finding} - AFTER_DAMAGE
+    wanted = {*EVENTS, *ASSERTIONS, *RoundVerdict, *Finding} - AFTER_DAMAGE
     with counted_decisions() as counts:
         for script in RARE_SCRIPTS:
             counts.update(play(1, script))
@@ -167,7 +167,7 @@ def missing_copy_is_no_finding(patch):
 
 
 def inherited_round_counts(patch):
-    patch.setattr(state.State, "has_own_round", property(lambda self: self.last is not None))
+    patch.setattr(state.MirrorState, "has_own_round", property(lambda self: self.last is not None))
 
 
 MUTATIONS = [

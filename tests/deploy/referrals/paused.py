@@ -6,7 +6,7 @@ import signal
 import warnings
 
 import trio
-from tidefs.deploy.mirror.sites import Site
+from tidefs.deploy.mirror.sites import MirrorSite
 from tidefs.tests.deploy.mirror.pairs import command
 
 FORK = multiprocessing.get_context("fork")
@@ -33,7 +33,7 @@ class PausedMigration:
 
     def __init__(self, step, *words):
         self._pipe, theirs = FORK.Pipe()
-        awaited, real = [*STEPS[step]], Site.call
+        awaited, real = [*STEPS[step]], MirrorSite.call
 
         async def call(site, request, payload=()):
             reply = await real(site, request, payload)
@@ -45,7 +45,7 @@ class PausedMigration:
             return reply
 
         def work():
-            Site.call = call
+            MirrorSite.call = call
             done = command("volume", "migrate", *words, code=None)
             theirs.send((done.exit_code, done.output))
 

@@ -6,7 +6,7 @@ import re
 import pytest
 import tidefs
 import trio
-from tidefs.deploy.mirror.contents import Contents
+from tidefs.deploy.mirror.contents import ContentCopier
 from tidefs.deploy.referrals import comparison
 from tidefs.deploy.referrals.incoming import IncomingCopy
 from tidefs.fs.limits import CHUNK_BYTES
@@ -35,7 +35,7 @@ def skip_data(patch):
     async def update(contents, then, now, basis):
         pass
 
-    patch.setattr(Contents, "update", update)
+    patch.setattr(ContentCopier, "update", update)
 
 
 def change_file(cluster):
@@ -55,8 +55,8 @@ def test_a_later_round_compares_only_the_changed_chunks(sites, monkeypatch, is_w
     migrate(home, one, "--max-pause=1ms", code=4)
     with files(home) as fs:
         overwrite(fs, "/d/file", CHUNK_BYTES, b"SECOND")
-    indexes, unmatched = [], Contents._unmatched
-    monkeypatch.setattr(Contents, "_unmatched", note)
+    indexes, unmatched = [], ContentCopier._unmatched
+    monkeypatch.setattr(ContentCopier, "_unmatched", note)
     if is_wrong:
         skip_data(monkeypatch)
     migrate(home, one, code=int(is_wrong), says=f"at byte {CHUNK_BYTES}" * is_wrong)

@@ -3,7 +3,7 @@
 import pytest
 import tidefs
 import trio
-from tidefs.deploy.mirror.sites import Site
+from tidefs.deploy.mirror.sites import MirrorSite
 from tidefs.fs.messages.referrals import FreezeVolume
 from tidefs.tests.conftest import call
 from tidefs.tests.deploy.mirror.pairs import command
@@ -29,7 +29,7 @@ def test_a_linked_volume_moves_home_and_away(stage):
 def test_a_move_includes_what_is_saved_until_the_freeze(stage, monkeypatch):
     home, member = start(stage)
     call("volume", "create", home.directory, "v")
-    saved, real_call = {}, Site.call
+    saved, real_call = {}, MirrorSite.call
 
     def save():
         name, content = f"/v/{len(saved)}", b"version %d" % len(saved)
@@ -43,7 +43,7 @@ def test_a_move_includes_what_is_saved_until_the_freeze(stage, monkeypatch):
             await trio.to_thread.run_sync(save)
         return await real_call(site, request, payload)
 
-    monkeypatch.setattr(Site, "call", call_after_a_save)
+    monkeypatch.setattr(MirrorSite, "call", call_after_a_save)
     command("volume", "migrate", home.directory, "v", "--to", member.directory, "--leave-history")
     assert states(home)["v"] == "referral"
     assert saved

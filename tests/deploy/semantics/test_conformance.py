@@ -6,13 +6,13 @@ from tidefs.deploy.console import ERASE_LINE
 from tidefs.deploy.fstest import status_line
 from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
 from tidefs.deploy.fstest.semantics.conformance import brief
-from tidefs.deploy.fstest.semantics.model import Result, Run
+from tidefs.deploy.fstest.semantics.model import LitmusResult, LitmusRun
 from tidefs.tests.client.litmus.results import ALL
 
 
 def test_a_pass_fits_one_screen_and_names_what_was_not_exercised():
     results = [
-        Result(test, mode, mode, [Run(min(guarantee.allowed), {}, [])])._replace(
+        LitmusResult(test, mode, mode, [LitmusRun(min(guarantee.allowed), {}, [])])._replace(
             skipped="not tried: give --kill-leader" * test.kills, is_exercised=test.repeats == 1
         )
         for test in CATALOGUE.values()

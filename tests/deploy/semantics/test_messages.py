@@ -5,7 +5,7 @@ from mmap import mmap
 
 import pytest
 from tidefs.deploy.fstest.semantics.messages import messages_of
-from tidefs.deploy.fstest.semantics.model import ANSWER, RECALL, REQUEST, Event, Message
+from tidefs.deploy.fstest.semantics.model import ANSWER, RECALL, REQUEST, ExecutedStep, Message
 from tidefs.deploy.fstest.testbed.recordings import RINGS
 from tidefs.fs.flight_recorder import (
     NAMED,
@@ -15,7 +15,7 @@ from tidefs.fs.flight_recorder import (
     Recorder,
 )
 
-STEPS = [Event(0, "writes", "", 10, 20), Event(1, "reads", "", 30, 40)]
+STEPS = [ExecutedStep(0, "writes", "", 10, 20), ExecutedStep(1, "reads", "", 30, 40)]
 
 
 def client(directory, *events):

@@ -2,7 +2,7 @@
 
 from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
 from tidefs.deploy.fstest.semantics.guarantees import MODES
-from tidefs.deploy.fstest.semantics.model import Result, Run
+from tidefs.deploy.fstest.semantics.model import LitmusResult, LitmusRun
 from tidefs.deploy.fstest.semantics.tables import overview
 from tidefs.tests.client.litmus.results import ALL
 
@@ -19,7 +19,7 @@ def test_the_signs():
 
 def test_all_tests_in_all_modes_fit_one_screen():
     results = [
-        Result(test, mode, mode, [Run(min(test.guarantees[mode].allowed), {}, [])])
+        LitmusResult(test, mode, mode, [LitmusRun(min(test.guarantees[mode].allowed), {}, [])])
         for test in CATALOGUE.values()
         for mode in MODES
         if mode in test.guarantees

@@ -18,7 +18,13 @@ from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
 from tidefs.deploy.fstest.semantics.fit import fit_of
 from tidefs.deploy.fstest.semantics.lesson import TOPICS
 from tidefs.deploy.fstest.semantics.machines import Machine
-from tidefs.deploy.fstest.semantics.model import BLOCKED, FAILED, UNSUPPORTED, Result, Run
+from tidefs.deploy.fstest.semantics.model import (
+    BLOCKED,
+    FAILED,
+    UNSUPPORTED,
+    LitmusResult,
+    LitmusRun,
+)
 
 LOCKS = "file x contains old\nA opens x\nB opens x\nA locks x\nB locks x"
 
@@ -55,7 +61,12 @@ def test_a_local_disk_fits_sequential_semantics(on_disk):
 
 @pytest.mark.parametrize("outcome", [BLOCKED, UNSUPPORTED, FAILED])
 def test_a_call_without_a_result_is_no_evidence(outcome):
-    fit = fit_of([Result(test, "path", "", [Run(outcome, {}, [])]) for test in CATALOGUE.values()])
+    fit = fit_of(
+        [
+            LitmusResult(test, "path", "", [LitmusRun(outcome, {}, [])])
+            for test in CATALOGUE.values()
+        ]
+    )
     assert (fit.fits, fit.ruled_out) == ([], {})
 
 
@@ -186,7 +197,7 @@ def test_a_run_waits_until_its_files_have_reached_the_other_mount(tmp_path, monk
             shutil.copytree(a, b, dirs_exist_ok=True)
 
     monkeypatch.setattr(run, "pause", pause)
-    runner = run.Runner(
+    runner = run.LitmusRunner(
         [Machine(KernelCalls(top)) for top in (a, b)], ".", None, threading.Event(), is_foreign=True
     )
     runs = [runner.run(CATALOGUE["read-after-close"], at, measure=False) for at in range(2)]

@@ -10,7 +10,7 @@ from tidefs.deploy.fstest.semantics import scratch_space
 from tidefs.deploy.fstest.semantics.catalogue import BUILT_IN, text_of
 from tidefs.deploy.fstest.semantics.lesson import WITHOUT_WRITE_BACK
 from tidefs.deploy.fstest.semantics.steps import Race
-from tidefs.deploy.fstest.testbed.spare_space import Spare
+from tidefs.deploy.fstest.testbed.spare_space import SpareCapacity
 from tidefs.fs.limits import MIB
 
 pytestmark = pytest.mark.timeout(400)
@@ -86,7 +86,9 @@ def test_each_close_is_published_only_on_the_temporary_cluster(either_way, make_
 
 
 def test_a_small_temporary_directory_is_named_with_the_remedy(without_fuse, monkeypatch):
-    monkeypatch.setattr(scratch_space, "spare_space", lambda *_: Spare(free_mib * MIB, 10_000))
+    monkeypatch.setattr(
+        scratch_space, "spare_space", lambda *_: SpareCapacity(free_mib * MIB, 10_000)
+    )
     options = "--only=own-write", "--modes=session", "--json"
     free_mib = 20
     said = without_fuse(*options, exit_code=Exit.MISSING_PREREQUISITE).stderr

@@ -8,16 +8,21 @@ from tidefs.deploy.fstest.semantics import run
 from tidefs.deploy.fstest.semantics.calls import KernelCalls
 from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
 from tidefs.deploy.fstest.semantics.machines import Machine
-from tidefs.deploy.fstest.semantics.model import NOT_EXERCISED, Event, Result, Run
+from tidefs.deploy.fstest.semantics.model import (
+    NOT_EXERCISED,
+    ExecutedStep,
+    LitmusResult,
+    LitmusRun,
+)
 from tidefs.deploy.fstest.semantics.races import delays_ms, is_exercised
-from tidefs.deploy.fstest.semantics.selection import Selection
+from tidefs.deploy.fstest.semantics.selection import LitmusSelection
 from tidefs.deploy.fstest.semantics.steps import A, B, C
 from tidefs.deploy.fstest.semantics.syntax import parse
 
 
 @pytest.fixture
 def runner(tmp_path):
-    runner = run.Runner([Machine(KernelCalls(tmp_path))] * 2, ".", None, threading.Event())
+    runner = run.LitmusRunner([Machine(KernelCalls(tmp_path))] * 2, ".", None, threading.Event())
     yield runner
     wait(runner.close())
 
@@ -51,13 +56,16 @@ def test_the_runner_delays_by_the_times_that_it_has_measured(runner, monkeypatch
     ],
 )
 def test_when_a_race_is_exercised(name, mode, outcomes, began_us, expected):
-    events = [Event(A, "", "", 0, 10, raced=True), Event(B, "", "", began_us, 20, raced=True)]
-    runs = [Run(outcome, {}, events) for outcome in outcomes]
-    assert is_exercised(Result(CATALOGUE[name], mode, mode, runs)) == expected
+    events = [
+        ExecutedStep(A, "", "", 0, 10, raced=True),
+        ExecutedStep(B, "", "", began_us, 20, raced=True),
+    ]
+    runs = [LitmusRun(outcome, {}, events) for outcome in outcomes]
+    assert is_exercised(LitmusResult(CATALOGUE[name], mode, mode, runs)) == expected
 
 
 def test_a_race_without_evidence_gets_another_round_and_stays_undecided(runner):
     text = b"together:\nA creates x\nB looks up y\nend\ninconclusive: absent\nrepeat: 2"
     test = parse("mine", text + b"\nexpect all: there or absent")
-    result = Selection([test], ["strict"], 1).trial(runner, test, "strict")
+    result = LitmusSelection([test], ["strict"], 1).trial(runner, test, "strict")
     assert (result.counts, result.undecided) == ({"absent": 4}, NOT_EXERCISED)

@@ -6,7 +6,7 @@ from tidefs.deploy.fstest.semantics.catalogue import BUILT_IN, CATALOGUE
 from tidefs.deploy.fstest.semantics.contents import summarised
 from tidefs.deploy.fstest.semantics.explanations import explanation
 from tidefs.deploy.fstest.semantics.lesson import COST, TOPICS
-from tidefs.deploy.fstest.semantics.model import ERROR_PREFIX, Result, Run, outcome_of
+from tidefs.deploy.fstest.semantics.model import ERROR_PREFIX, LitmusResult, LitmusRun, outcome_of
 from tidefs.deploy.fstest.semantics.orders import permuted
 from tidefs.deploy.fstest.semantics.steps import APPENDING, Race, counted
 from tidefs.deploy.fstest.semantics.syntax import parse
@@ -202,10 +202,10 @@ def explanations_of(test, mode):
     """Those of each outcome that the mode allows, for each other prediction."""
     guarantee = test.guarantees[mode]
     for seen in (outcome for outcome in test.outcomes if outcome.name in guarantee.allowed):
-        run = Run(seen.name, dict.fromkeys(test.observed, "") | seen.example, [])
+        run = LitmusRun(seen.name, dict.fromkeys(test.observed, "") | seen.example, [])
         for predicted in (outcome.name for outcome in test.outcomes if outcome is not seen):
             wrong = {mode: guarantee._replace(allowed=frozenset({predicted}))}
-            yield explanation(Result(test._replace(guarantees=wrong), mode, mode, [run]))
+            yield explanation(LitmusResult(test._replace(guarantees=wrong), mode, mode, [run]))
 
 
 @pytest.mark.parametrize("tests", [BUILT_IN, CATALOGUE], ids=["textbook", "default"])
@@ -230,7 +230,9 @@ def test_an_explanation_states_a_rule_only_with_the_exceptions_that_apply(tests)
 def explained(text, mode, value):
     test = parse("mine", f"file x contains old\n{text}".encode())
     seen = {test.observed[-1]: value}
-    return explanation(Result(test, mode, mode, [Run(outcome_of(test, seen), seen, [])]))
+    return explanation(
+        LitmusResult(test, mode, mode, [LitmusRun(outcome_of(test, seen), seen, [])])
+    )
 
 
 DELETED = "A opens x\nB deletes x\nA reads x\nexpect all: "

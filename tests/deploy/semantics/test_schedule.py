@@ -10,11 +10,11 @@ from tidefs.deploy.fstest.semantics import run
 from tidefs.deploy.fstest.semantics.calls import KernelCalls
 from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
 from tidefs.deploy.fstest.semantics.machines import Machine
-from tidefs.deploy.fstest.semantics.model import Result
-from tidefs.deploy.fstest.semantics.mounts import Site
+from tidefs.deploy.fstest.semantics.model import LitmusResult
+from tidefs.deploy.fstest.semantics.mounts import LitmusSite
 from tidefs.deploy.fstest.semantics.plan import plan_of
 from tidefs.deploy.fstest.semantics.run import StoppedError
-from tidefs.deploy.fstest.semantics.schedule import Schedule
+from tidefs.deploy.fstest.semantics.schedule import PlanExecution
 from tidefs.deploy.fstest.semantics.steps import A, B, Step, Until, looks_up
 
 MODES = ("nfs", "afs")
@@ -25,14 +25,14 @@ def execute(directory, trial, *, overlap=True):
     plans = [plan_of(mode, TESTS, overlap=overlap) for mode in MODES]
     for share in (share for plan in plans for share in plan.shares):
         (directory / "here" / share.directory).mkdir(parents=True)
-    site = Site({mode: [Machine(KernelCalls(directory))] * 4 for mode in MODES}, "here")
+    site = LitmusSite({mode: [Machine(KernelCalls(directory))] * 4 for mode in MODES}, "here")
     results = []
-    trio.run(partial(Schedule(site, None, trial, results.append).run, plans, overlap=overlap))
+    trio.run(partial(PlanExecution(site, None, trial, results.append).run, plans, overlap=overlap))
     return results
 
 
 def once(runner, test, mode):
-    return Result(test, mode, mode, [runner.run(test, 0, measure=True)])
+    return LitmusResult(test, mode, mode, [runner.run(test, 0, measure=True)])
 
 
 def test_all_pairs_run_concurrently_and_wide_tests_run_after_them(tmp_path):

@@ -4,7 +4,7 @@ import pytest
 from tidefs.deploy.fstest.semantics import screens, tables
 from tidefs.deploy.fstest.semantics.catalogue import text_of
 from tidefs.deploy.fstest.semantics.explanations import explanation
-from tidefs.deploy.fstest.semantics.model import Result, Run
+from tidefs.deploy.fstest.semantics.model import LitmusResult, LitmusRun
 from tidefs.deploy.fstest.semantics.syntax import parse
 
 CONFLICT = "remove/update conflict, in which the write takes precedence"
@@ -13,7 +13,9 @@ CONFLICT = "remove/update conflict, in which the write takes precedence"
 def result_of(text, mode, *outcomes):
     test = parse("mine", text.encode())
     examples = {one.name: one.example for one in test.outcomes}
-    return Result(test, mode, mode, [Run(name, examples[name], []) for name in outcomes])
+    return LitmusResult(
+        test, mode, mode, [LitmusRun(name, examples[name], []) for name in outcomes]
+    )
 
 
 @pytest.mark.parametrize(

@@ -6,8 +6,8 @@ from contextlib import contextmanager
 
 from tidefs.deploy.fstest.stress.checkers.costs import Cost, Costs
 from tidefs.deploy.fstest.stress.fault_log import FaultLog
-from tidefs.deploy.fstest.stress.model import Fault, Mount, Plan, Setting
-from tidefs.deploy.fstest.stress.worker import InterruptedByFaultError, Meter, Worker
+from tidefs.deploy.fstest.stress.model import Fault, Setting, StressMount, StressPlan
+from tidefs.deploy.fstest.stress.worker import InterruptedByFaultError, LatencyMeter, Worker
 from tidefs.deploy.fstest.stress.workloads.catalogue import load
 from tidefs.deploy.fstest.testbed.time_source import now_s
 
@@ -18,13 +18,16 @@ class LocalRound:
     def __init__(
         self, name, directory, guarantees="strict", mounts=2, seed=1, commands=(), mode=""
     ):
-        plan = Plan("", [], "", guarantees, mounts, [name], [], [*commands], 1, seed, os.getcwd())
-        points = [Mount(f"m{at + 1}", str(directory), mode) for at in range(mounts)]
+        plan = StressPlan(
+            "", [], "", guarantees, mounts, [name], [], [*commands], 1, seed, os.getcwd()
+        )
+        points = [StressMount(f"m{at + 1}", str(directory), mode) for at in range(mounts)]
         scratch, log = str(directory), str(directory / "faults")
         setting = Setting(plan, 1, points, None, "round", "", scratch, log)
         self.log = FaultLog(log, f"round/{name}")
         self.workers = [
-            Worker(name, mount, setting, self.log, Meter(), threading.Event()) for mount in points
+            Worker(name, mount, setting, self.log, LatencyMeter(), threading.Event())
+            for mount in points
         ]
         for worker in self.workers:
             worker.pause = lambda seconds: None

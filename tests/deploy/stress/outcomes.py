@@ -4,10 +4,10 @@ import errno
 import random
 
 from msgspec.structs import replace
-from tidefs.deploy.fstest.stress.checkers.excuses import Excuse, Usage
+from tidefs.deploy.fstest.stress.checkers.excuses import Excuse, ExcuseUsage
 from tidefs.deploy.fstest.stress.latencies import Histogram
-from tidefs.deploy.fstest.stress.model import Check, Fault, Plan, Step, Verdict
-from tidefs.deploy.fstest.stress.outcome import Outcome
+from tidefs.deploy.fstest.stress.model import Check, Fault, StressPlan, Verdict, WorkloadStep
+from tidefs.deploy.fstest.stress.outcome import StressOutcome
 from tidefs.deploy.fstest.stress.worker import NO_ERRORS
 from tidefs.deploy.fstest.stress.workloads.catalogue import REFERENCE, WORKLOADS
 
@@ -23,7 +23,7 @@ KINDS = [
     "power-loss",
 ]
 NAMES = [name for name in WORKLOADS if name != REFERENCE]
-PLAN = Plan("", [], "strict", "strict", 3, NAMES, KINDS, [], 60.0, 7)
+PLAN = StressPlan("", [], "strict", "strict", 3, NAMES, KINDS, [], 60.0, 7)
 BUG = Excuse("old-data", "a read is stale", "index.md#part", "tests/test_a.py::test_b")
 MARKUP = """<script>document.title = "ran"</script><img src="missing.png">"'&amp;"""
 CONTROLS = "\x1b[2J\r\x07\N{RIGHT-TO-LEFT OVERRIDE}"
@@ -31,7 +31,7 @@ CONTROLS = "\x1b[2J\r\x07\N{RIGHT-TO-LEFT OVERRIDE}"
 
 def empty(**plan):
     """An outcome of a test that ended before its first round."""
-    return Outcome(replace(PLAN, **plan), {}, START_S, 1_800_000_000)
+    return StressOutcome(replace(PLAN, **plan), {}, START_S, 1_800_000_000)
 
 
 def healthy(seconds=60, **plan):
@@ -72,11 +72,11 @@ def violated(text="read register-1", **plan):
         Fault("kill-leader", "afterwards", START_S + 40, START_S + 41),
     ]
     steps = (
-        Step("mount-1", "write 5 to register-1", START_S + 19, START_S + 19.002),
-        Step("mount-1", "write 7 to register-1", START_S + 20, START_S + 20.004),
-        Step("mount-3", "write 8 to register-1", START_S + 20.001),
-        Step("mount-2", text, START_S + 21, START_S + 21.0001, "5"),
-        Step("mount-1", "fsync", START_S + 22, START_S + 23, "EIO", errno.EIO),
+        WorkloadStep("mount-1", "write 5 to register-1", START_S + 19, START_S + 19.002),
+        WorkloadStep("mount-1", "write 7 to register-1", START_S + 20, START_S + 20.004),
+        WorkloadStep("mount-3", "write 8 to register-1", START_S + 20.001),
+        WorkloadStep("mount-2", text, START_S + 21, START_S + 21.0001, "5"),
+        WorkloadStep("mount-1", "fsync", START_S + 22, START_S + 23, "EIO", errno.EIO),
     )
     detail = f"{text} returned 5 after 7 was written"
     outcome.add(
@@ -89,8 +89,8 @@ def with_text(text):
     """An outcome that has ``text`` wherever a user or a program can supply text."""
     outcome = violated(text, source=text, commands=[text])
     outcome.omitted = {"workload fio": text}
-    step = Step(text, text, START_S + 1, START_S + 2, text)
+    step = WorkloadStep(text, text, START_S + 1, START_S + 2, text)
     check = Check("run", text, Verdict.UNKNOWN, 1, f"{text}\n{text}", (step,))
-    usage = Usage(BUG, 2, step.scope(text))
+    usage = ExcuseUsage(BUG, 2, step.scope(text))
     outcome.add([replace(check, paths=(text,), events=(f"recall {text}",), excuses=(usage,))])
     return outcome

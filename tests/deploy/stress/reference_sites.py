@@ -8,7 +8,11 @@ from functools import cached_property
 from itertools import product
 from pathlib import Path, PurePath
 
-from tidefs.deploy.fstest.stress.workloads.reference.comparison import Comparer, Site, View
+from tidefs.deploy.fstest.stress.workloads.reference.comparison import (
+    Comparer,
+    ComparisonSite,
+    MountView,
+)
 from tidefs.deploy.fstest.stress.workloads.reference.generation import OTHER_USER, random_program
 from tidefs.deploy.fstest.stress.workloads.reference.traveller import Traveller
 from tidefs.tests.capabilities import has
@@ -80,8 +84,8 @@ class Sites:
             for number, mode in enumerate(modes.split("+"))
         ]
         (points[0] / name).mkdir(exist_ok=True)
-        return Site(
-            [View(point.name, point / name) for point in points],
+        return ComparisonSite(
+            [MountView(point.name, point / name) for point in points],
             is_unleased=modes == "uncached+uncached",
         )
 
@@ -91,10 +95,11 @@ class Sites:
         )
         self._stack.callback(traveller.stop)
         traveller.start(name)
-        return Site([View(*traveller.on_mount)], traveller)
+        return ComparisonSite([MountView(*traveller.on_mount)], traveller)
 
     def check(self, name, programs, **fields):
-        """Raise DiffersError at the first difference. ``fields`` are those of ``Site``."""
+        """Raise DiffersError at the first difference. ``fields`` are those of
+        ``ComparisonSite``."""
         site = self[name]._replace(**fields)
         for start in range(0, len(programs), BATCH):
             for found in self.comparer.compare(site, programs[start : start + BATCH]):

@@ -2,7 +2,7 @@
 
 import pytest
 from tidefs.deploy.fstest.stress.checkers.close_to_open import CloseToOpenHistory
-from tidefs.deploy.fstest.stress.checkers.linearizability import Verdict, check
+from tidefs.deploy.fstest.stress.checkers.linearizability import SearchVerdict, check
 from tidefs.tests.sim.harness.checkers.objects import tree
 
 MINE, YOURS, THEIRS = 1, 2, 3
@@ -21,7 +21,7 @@ class OneRegister(CloseToOpenHistory):
         self.read(mount, "f/0", value, opened, at, at + 0.1)
 
     def is_right(self):
-        return not self.missed and check(self.operations(), tree()) is Verdict.OK
+        return not self.missed and check(self.operations(), tree()) is SearchVerdict.OK
 
 
 @pytest.fixture

@@ -17,9 +17,9 @@ from tidefs.deploy.fstest.stress.crash_states.model.crashes import Search
 from tidefs.deploy.fstest.stress.crash_states.model.persistence import changes_in_mode
 from tidefs.deploy.fstest.stress.crash_states.recording import record
 from tidefs.deploy.fstest.stress.crash_states.user_commands import UserCommands
-from tidefs.deploy.fstest.stress.model import Plan
+from tidefs.deploy.fstest.stress.model import StressPlan
 from tidefs.deploy.fstest.testbed.clients import Client
-from tidefs.deploy.fstest.testbed.layout import Layout
+from tidefs.deploy.fstest.testbed.layout import TestbedLayout
 from tidefs.tests.deploy.stress import random_calls
 from tidefs.tests.depth import deep
 
@@ -58,7 +58,7 @@ async def kill_during_run(client, other_point, seed):
 
 def plan_in(mode):
     prepare = shlex.join([*PROGRAM, "prepare"])
-    return Plan("", [], mode, mode, 1, [], [], [], 300, 0, crash_states=True, prepare=prepare)
+    return StressPlan("", [], mode, mode, 1, [], [], [], 300, 0, crash_states=True, prepare=prepare)
 
 
 def all_states(run, mode):
@@ -75,7 +75,7 @@ def all_states(run, mode):
 async def test_a_real_kill_leaves_one_of_the_enumerated_states(mode):
     plan, first_seed = plan_in(mode), 1_000 * [*MODES].index(mode)
     async with testbeds.open_testbed(plan, print) as testbed:
-        client = Client("killed", mode, testbed.source, Layout(testbed.scratch))
+        client = Client("killed", mode, testbed.source, TestbedLayout(testbed.scratch))
         await client.start()
         for seed in range(first_seed, first_seed + deep(KILLS_PER_MODE)):
             one_run = replace(plan, commands=[shlex.join([*PROGRAM, str(seed)])])
@@ -91,7 +91,7 @@ async def test_a_real_kill_leaves_one_of_the_enumerated_states(mode):
 async def file_after_kill(mode, script):
     """Kill the client at the end of a script, and read the file ``f`` on a new mount."""
     async with testbeds.open_testbed(plan_in(mode), print) as testbed:
-        client = Client("killed", mode, testbed.source, Layout(testbed.scratch))
+        client = Client("killed", mode, testbed.source, TestbedLayout(testbed.scratch))
         await client.start()
         source = f"import os, sys\n{script}\nprint(flush=True)\nsys.stdin.read()"
         line = ["env", "-C", client.point, sys.executable, "-ISc", source]

@@ -11,7 +11,11 @@ from tidefs.deploy.fstest.stress.crash_states.model.calls import NotModelledErro
 from tidefs.deploy.fstest.stress.crash_states.model.crashes import Crash
 from tidefs.deploy.fstest.stress.crash_states.model.edits import Resize
 from tidefs.deploy.fstest.stress.crash_states.model.explanation import explain
-from tidefs.deploy.fstest.stress.crash_states.model.trees import BLOCK_BYTES, Content, content_of
+from tidefs.deploy.fstest.stress.crash_states.model.trees import (
+    BLOCK_BYTES,
+    SparseContent,
+    content_of,
+)
 from tidefs.fs import acl
 from tidefs.fs.attributes import Kind
 from tidefs.tests.deploy.stress.crash_scripts import (
@@ -316,7 +320,7 @@ def test_a_trace_that_ends_early_is_refused():
 
 @pytest.mark.parametrize("seed", seeds(10, quick=2))
 def test_content_behaves_like_a_byte_array(seed):
-    rng, content, expected = random.Random(seed), Content(), bytearray()
+    rng, content, expected = random.Random(seed), SparseContent(), bytearray()
     for _ in range(30):
         start = rng.randrange(3 * BLOCK_BYTES)
         if rng.random() < 0.3:
@@ -327,7 +331,7 @@ def test_content_behaves_like_a_byte_array(seed):
             content.write(start, data)
             expected = expected.ljust(start, b"\0")
             expected[start : start + len(data)] = data
-        at_once = Content()
+        at_once = SparseContent()
         at_once.write(0, bytes(expected))
         assert (data_of(content), content.digest()) == (expected, at_once.digest())
 

@@ -7,8 +7,8 @@ import pytest
 import trio
 from tidefs.deploy.fstest.stress.crash_states import checking, report
 from tidefs.deploy.fstest.stress.crash_states.outcome import CrashOutcome
-from tidefs.deploy.fstest.stress.crash_states.user_commands import Result, UserCommands
-from tidefs.deploy.fstest.stress.model import CannotContinueError, Plan
+from tidefs.deploy.fstest.stress.crash_states.user_commands import CommandResult, UserCommands
+from tidefs.deploy.fstest.stress.model import CannotContinueError, StressPlan
 from tidefs.tests.deploy.stress.crash_programs import OUTPUT, daemon
 from tidefs.tests.deploy.stress.crash_scripts import Script
 from tidefs.tests.deploy.stress.liveness import is_alive
@@ -19,7 +19,7 @@ OWNER = os.geteuid(), os.getegid()
 
 
 def plan_of(check="true", run="true"):
-    return Plan("", [], "strict", "strict", 1, [], [], [run], 600, 1, check=check)
+    return StressPlan("", [], "strict", "strict", 1, [], [], [run], 600, 1, check=check)
 
 
 @pytest.fixture
@@ -57,7 +57,7 @@ def hanging_check(tmp_path, monkeypatch):
     """A command that hangs, and thereby lets the time limit pass."""
     marker, check = tmp_path / "hangs", UserCommands.check
 
-    def check_anew(self, reaper) -> Result:
+    def check_anew(self, reaper) -> CommandResult:
         marker.unlink(missing_ok=True)
         return check(self, reaper)
 

@@ -7,7 +7,7 @@ from contextlib import nullcontext
 import pytest
 from tidefs.deploy.fstest.stress.model import ViolationError
 from tidefs.deploy.fstest.stress.workloads import data_access, file_calls
-from tidefs.deploy.fstest.stress.workloads.data_access import READS, Access, FileModel
+from tidefs.deploy.fstest.stress.workloads.data_access import READS, FileAccess, FileModel
 from tidefs.deploy.fstest.stress.workloads.versions import contradiction
 from tidefs.tests.deploy.stress.local_round import local_round
 
@@ -74,7 +74,9 @@ def test_an_unsupported_call_is_skipped(tmp_path, monkeypatch):
 def test_a_fault_excuses_only_unsynced_writes_of_its_mount(tmp_path, fault, syncs, is_excused):
     with local_round("data", tmp_path) as round_:
         file, setting = FileModel("file-1", "m1"), round_.workload.setting
-        writer, reader = (Access(one, file, setting, syncs_locally=False) for one in round_.workers)
+        writer, reader = (
+            FileAccess(one, file, setting, syncs_locally=False) for one in round_.workers
+        )
         writer.append()
         if syncs:
             writer.sync()
@@ -113,7 +115,9 @@ def test_a_mapping_must_follow_another_mount(tmp_path, monkeypatch, results, is_
     monkeypatch.setattr(file_calls, "read_mapped", stale)
     with local_round("data", tmp_path, mode="strict") as round_:
         file, setting = FileModel("file-1", "m1"), round_.workload.setting
-        writer, reader = (Access(one, file, setting, syncs_locally=False) for one in round_.workers)
+        writer, reader = (
+            FileAccess(one, file, setting, syncs_locally=False) for one in round_.workers
+        )
         if is_open:
             reader.verify()
         writer.append()
@@ -128,7 +132,7 @@ def test_a_mapping_must_follow_another_mount(tmp_path, monkeypatch, results, is_
 def test_lost_data_that_reappears_in_a_hole_is_a_violation(tmp_path, monkeypatch, reappears):
     with local_round("data", tmp_path) as round_:
         file, path = FileModel("file-1", "m1"), round_.top / "file-1"
-        access = Access(round_.workers[0], file, round_.workload.setting, syncs_locally=False)
+        access = FileAccess(round_.workers[0], file, round_.workload.setting, syncs_locally=False)
         access.append()
         round_.fault(isolates=("m1",))
         os.truncate(path, 0)

@@ -3,9 +3,9 @@
 import errno
 
 import pytest
-from tidefs.deploy.fstest.stress.model import Step, ViolationError
+from tidefs.deploy.fstest.stress.model import ViolationError, WorkloadStep
 from tidefs.deploy.fstest.stress.workloads import durability
-from tidefs.deploy.fstest.stress.workloads.durability import GENUINE, SURVIVES, Record
+from tidefs.deploy.fstest.stress.workloads.durability import GENUINE, SURVIVES, SyncedFile
 from tidefs.tests.deploy.stress.local_round import local_round
 
 
@@ -26,8 +26,8 @@ from tidefs.tests.deploy.stress.local_round import local_round
     ],
 )
 def test_a_file_has_its_synced_version_or_a_later_one(synced, is_atomic, found, violated):
-    record = Record("file", "m1", 0, [b"", b"old", b"NEW!"], synced, is_atomic)
-    record.steps.append(Step("m2", "read file", 0))
+    record = SyncedFile("file", "m1", 0, [b"", b"old", b"NEW!"], synced, is_atomic)
+    record.steps.append(WorkloadStep("m2", "read file", 0))
     if violated is None:
         record.judge(found, synced)
         return

@@ -8,7 +8,7 @@ import tidefs
 from tidefs.deploy.fstest.stress import agreement_process
 from tidefs.deploy.fstest.stress.checkers import excused
 from tidefs.deploy.fstest.stress.checkers.excuses import Excuse
-from tidefs.deploy.fstest.stress.model import Mount, Setting, Verdict
+from tidefs.deploy.fstest.stress.model import Setting, StressMount, Verdict
 from tidefs.tests.deploy.stress.outcomes import PLAN
 from tidefs.tests.docs.pages import anchors_of
 
@@ -37,7 +37,7 @@ def test_a_bug_has_a_strict_xfail_test(name):
     ("contents", "verdict"), [("same", Verdict.PASSED), ("SAME", Verdict.VIOLATED)]
 )
 def test_mounts_may_not_differ_in_their_data(tmp_path, contents, verdict):
-    mounts = [Mount(name, str(tmp_path / name), "strict") for name in ("m1", "m2")]
+    mounts = [StressMount(name, str(tmp_path / name), "strict") for name in ("m1", "m2")]
     setting = Setting(PLAN, 1, mounts, None, "round", "", str(tmp_path), "")
     for mount, text in zip(mounts, ("same", contents), strict=True):
         Path(mount.point, "round").mkdir(parents=True)

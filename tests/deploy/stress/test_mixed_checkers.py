@@ -3,34 +3,36 @@
 from math import inf
 
 import pytest
-from tidefs.deploy.fstest.stress.checkers.delivery import Delivery, FileStates, State
-from tidefs.deploy.fstest.stress.checkers.offline_edits import Action, Document, Edit
+from tidefs.deploy.fstest.stress.checkers.delivery import ChangeResult, Delivery, FileStates
+from tidefs.deploy.fstest.stress.checkers.offline_edits import Document, Edit, EditAction
 from tidefs.deploy.fstest.stress.checkers.quota_usage import (
     Charge,
-    Quota,
+    CheckedQuota,
     check_limits,
     check_refusals,
     needs_excuse,
 )
-from tidefs.deploy.fstest.stress.model import Fault, Step, ViolationError
+from tidefs.deploy.fstest.stress.model import Fault, ViolationError, WorkloadStep
 
-END = Step("m1", "read", 100)
+END = WorkloadStep("m1", "read", 100)
 
 
 def direct(at_s, size=0):
-    step = Step("m1", f"change at {at_s}", at_s, at_s + 1)
+    step = WorkloadStep("m1", f"change at {at_s}", at_s, at_s + 1)
     return Delivery(step, at_s, size, at_s + 1, is_complete=True, is_direct=True)
 
 
 def offline(at_s, size=0):
     """A change of the laptop, which reintegrates from 20 to 22."""
-    return Delivery(Step("laptop", f"change at {at_s}", at_s, at_s), 20, size, 22, is_complete=True)
+    return Delivery(
+        WorkloadStep("laptop", f"change at {at_s}", at_s, at_s), 20, size, 22, is_complete=True
+    )
 
 
-def edited(ours_at_s, ours=Action.OVERWRITE, theirs=Action.OVERWRITE, stale_s=0):
+def edited(ours_at_s, ours=EditAction.OVERWRITE, theirs=EditAction.OVERWRITE, stale_s=0):
     """Both mounts have edited the first version. The laptop cached it at 5."""
-    first = Edit(Action.CREATE, direct(0), 0, None, b"first")
-    content = None if theirs is Action.REMOVE else b"theirs"
+    first = Edit(EditAction.CREATE, direct(0), 0, None, b"first")
+    content = None if theirs is EditAction.REMOVE else b"theirs"
     edits = [first, Edit(theirs, offline(10), 10, first, content, cached_s=5)]
     if ours_at_s is not None:
         edits.append(Edit(ours, direct(ours_at_s), ours_at_s, first, b"ours"))
@@ -44,18 +46,23 @@ def edited(ours_at_s, ours=Action.OVERWRITE, theirs=Action.OVERWRITE, stale_s=0)
         (edited(None), [b"first"], [], False),
         (edited(None), [b"first"], [b"theirs"], True),
         (edited(None), [b"theirs", b"thei"], [], False),
-        (edited(None, theirs=Action.REMOVE), [], [], True),
+        (edited(None, theirs=EditAction.REMOVE), [], [], True),
         (edited(12), [b"ours", b"theirs"], [], True),
         (edited(12), [b"theirs"], [], False),
         (edited(12), [b"ours"], [], False),
-        (edited(12, theirs=Action.REMOVE), [], [], False),
+        (edited(12, theirs=EditAction.REMOVE), [], [], False),
         (edited(21), [b"ours"], [], True),  # the last writer wins
         (edited(21), [b"theirs"], [], False),  # a reintegration never does
-        (edited(21, theirs=Action.REPLACE), [b"theirs"], [], True),  # written to an unlinked file
-        (edited(21, Action.REPLACE, Action.REPLACE), [b"theirs"], [], False),
+        (
+            edited(21, theirs=EditAction.REPLACE),
+            [b"theirs"],
+            [],
+            True,
+        ),  # written to an unlinked file
+        (edited(21, EditAction.REPLACE, EditAction.REPLACE), [b"theirs"], [], False),
         (edited(30), [b"ours"], [], False),
         (edited(30, stale_s=60), [b"ours"], [], False),
-        (edited(30, Action.REPLACE, Action.REPLACE, stale_s=60), [b"ours"], [], True),
+        (edited(30, EditAction.REPLACE, EditAction.REPLACE, stale_s=60), [b"ours"], [], True),
     ],
 )
 def test_versions_survive_unless_a_connected_mount_replaces_them(document, files, kept, is_allowed):
@@ -98,14 +105,14 @@ def test_only_a_concurrent_edit_explains_a_conflict(ours_at_s, expected):
 )
 def test_a_snapshot_has_the_changes_that_had_arrived(began_s, expected):
     states = [(direct(0), b"a", False), (direct(10), b"b", True), (offline(12), None, True)]
-    history = FileStates([State(*state) for state in states])
+    history = FileStates([ChangeResult(*state) for state in states])
     assert history.possible(began_s, began_s + 0.1) == expected
 
 
 def test_a_file_that_never_reached_the_servers_need_not_be_in_the_trash():
     removal = offline(12)
-    assert FileStates([State(direct(0), b"a", False)]).is_stored_before(removal)
-    assert not FileStates([State(offline(10), b"a", False)]).is_stored_before(removal)
+    assert FileStates([ChangeResult(direct(0), b"a", False)]).is_stored_before(removal)
+    assert not FileStates([ChangeResult(offline(10), b"a", False)]).is_stored_before(removal)
 
 
 @pytest.mark.parametrize(
@@ -135,7 +142,7 @@ def test_a_power_loss_makes_unsynced_data_doubtful_in_any_mode():
         assert delivery.is_doubtful != syncs_data
 
 
-QUOTAS = [Quota(None, 100), Quota(1, 50)]
+QUOTAS = [CheckedQuota(None, 100), CheckedQuota(1, 50)]
 
 
 def test_files_that_exist_at_once_must_fit_into_each_quota():
@@ -179,17 +186,17 @@ def test_an_interrupted_removal_may_have_freed_the_space():
     first.note_removal(direct(20))
     with pytest.raises(ViolationError):
         check_limits(QUOTAS, [first, second])
-    first.removal = Delivery(Step("m1", "remove", 5), 5)
+    first.removal = Delivery(WorkloadStep("m1", "remove", 5), 5)
     first.note_removal(direct(20))
     assert check_limits(QUOTAS, [first, second]) == 2
 
 
 def test_estale_needs_a_concurrent_removal_by_another_mount():
     with pytest.raises(ViolationError, match="ESTALE"):
-        edited(12, theirs=Action.REPLACE).check_stale(Step("m1", "read", 21, 22), 21)
-    document = edited(12, theirs=Action.REMOVE)
+        edited(12, theirs=EditAction.REPLACE).check_stale(WorkloadStep("m1", "read", 21, 22), 21)
+    document = edited(12, theirs=EditAction.REMOVE)
     for at_s in (12, 30):
         with pytest.raises(ViolationError, match="ESTALE"):
-            document.check_stale(Step("m1", "read", at_s, at_s + 1), at_s)
-    document.check_stale(Step("m1", "read", 21, 22), 21)
+            document.check_stale(WorkloadStep("m1", "read", at_s, at_s + 1), at_s)
+    document.check_stale(WorkloadStep("m1", "read", 21, 22), 21)
     assert [one.excuse.name for one in document.ledger.usages()] == ["removed-file"]

@@ -15,7 +15,7 @@ from tidefs.deploy.fstest.stress.workloads.namespace import (
     PrivateTree,
     Races,
 )
-from tidefs.deploy.fstest.stress.workloads.tree_model import Call
+from tidefs.deploy.fstest.stress.workloads.tree_model import TreeCall
 from tidefs.tests.deploy.stress.local_round import local_round
 
 
@@ -56,10 +56,10 @@ def test_a_killed_client_loses_only_a_suffix_after_fsync(tmp_path, guarantees, l
     with local_round("namespace", tmp_path, guarantees, mounts=1) as round_:
         [worker] = round_.workers
         tree = PrivateTree(worker, round_.workload.setting.plan)
-        tree.call(Call("mkdir", ("a",)))
+        tree.call(TreeCall("mkdir", ("a",)))
         tree.sync()
-        tree.call(Call("mkdir", ("b",)))
-        tree.call(Call("mkdir", ("c",)))
+        tree.call(TreeCall("mkdir", ("b",)))
+        tree.call(TreeCall("mkdir", ("c",)))
         round_.fault(restarts=("m1",))
         with pytest.raises(InterruptedByFaultError) as caught:
             tree.look()
@@ -83,7 +83,7 @@ def test_the_cache_of_a_restarted_coda_mount_does_not_decide_what_was_lost(tmp_p
     with local_round("namespace", tmp_path, "coda", mounts=1, mode="coda") as round_:
         [worker] = round_.workers
         tree = PrivateTree(worker, round_.workload.setting.plan)
-        tree.call(Call("mkdir", ("a",)))
+        tree.call(TreeCall("mkdir", ("a",)))
         round_.fault(restarts=("m1",))
         with pytest.raises(InterruptedByFaultError) as caught:
             tree.look()

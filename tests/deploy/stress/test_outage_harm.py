@@ -15,7 +15,13 @@ from tidefs.deploy.fstest.stress.checkers.costs import Harm
 from tidefs.deploy.fstest.stress.outage_harm import NotReturnedError, costs_of, costs_of_offline_log
 from tidefs.deploy.fstest.stress.workloads.file_calls import sync_directory
 from tidefs.deploy.fstest.testbed.time_source import now_s
-from tidefs.fs.flight_recorder import DIRECTORY_VARIABLE, NAMED, RING_SUFFIX, Event, events_in
+from tidefs.fs.flight_recorder import (
+    DIRECTORY_VARIABLE,
+    NAMED,
+    RING_SUFFIX,
+    RecordedEvent,
+    events_in,
+)
 from tidefs.fs.ids import ROOT
 from tidefs.tests.mount.lock_processes import SHORT_LEASE, client_pid, new_locker  # noqa: F401
 
@@ -36,8 +42,8 @@ def costs_of_a_lost_write(*meanwhile, names=("a", "b")):
         events += [(inode, kind, {"session": 1}) for inode in (10, 11)]
     events += [(0, "session ended", {"session": 1}), *meanwhile]
     events += [(0, "silence ended", {"session": 1, "heir": 3})]
-    of_leader = [Event(at, *event) for at, event in enumerate(events)]
-    of_client = [Event(0, 0, "session connected", {"session": 1})]
+    of_leader = [RecordedEvent(at, *event) for at, event in enumerate(events)]
+    of_client = [RecordedEvent(0, 0, "session connected", {"session": 1})]
     lost = SavedChange(10, 0, [b"a"], "write", b"", outcome=Outcome.LOST)
     return costs_of(0, of_client, [], of_leader, [lost])
 
@@ -61,9 +67,9 @@ def test_the_costs_are_unknown_without_the_name_of_a_harmed_file():
 
 def test_an_outage_of_a_coda_mount_loses_only_conflicts_and_locks():
     events = [
-        Event(1, 7, NAMED, {"parent": ROOT, "name": "locked"}),
-        Event(2, 8, "lock lost", {}),  # before the outage
-        Event(2 * 10**9, 7, "lock lost", {}),
+        RecordedEvent(1, 7, NAMED, {"parent": ROOT, "name": "locked"}),
+        RecordedEvent(2, 8, "lock lost", {}),  # before the outage
+        RecordedEvent(2 * 10**9, 7, "lock lost", {}),
     ]
     costs = costs_of_offline_log(1, events, [], ["/contested"])
     harms = [costs.harm_to(name) for name in ("contested", "locked", "other")]

@@ -1,15 +1,15 @@
 """The verdict of a test is the worst of its checks, and nothing unchecked counts as passed."""
 
 import pytest
-from tidefs.deploy.fstest.stress.model import Check, Plan, Verdict
-from tidefs.deploy.fstest.stress.outcome import Outcome
+from tidefs.deploy.fstest.stress.model import Check, StressPlan, Verdict
+from tidefs.deploy.fstest.stress.outcome import StressOutcome
 
 PASSED, UNKNOWN, VIOLATED = Verdict
 
 
 def outcome_of(*checks):
-    plan = Plan("", [], "strict", "strict", 3, ["data"], [], [], 60, 1)
-    outcome = Outcome(plan, {}, 0, 0)
+    plan = StressPlan("", [], "strict", "strict", 3, ["data"], [], [], 60, 1)
+    outcome = StressOutcome(plan, {}, 0, 0)
     outcome.add(checks)
     return outcome
 

@@ -11,11 +11,11 @@ import pytest
 from tidefs.deploy.fstest.stress.model import (
     CannotContinueError,
     Fault,
-    Mount,
+    StressMount,
     Verdict,
     ViolationError,
 )
-from tidefs.deploy.fstest.stress.outcome import Outcome
+from tidefs.deploy.fstest.stress.outcome import StressOutcome
 from tidefs.deploy.fstest.stress.report import text as text_report
 from tidefs.deploy.fstest.stress.report.as_json import as_json
 from tidefs.deploy.fstest.stress.report.page import page
@@ -127,7 +127,7 @@ def test_a_fault_excuses_a_coda_mount_only_if_it_was_offline(tmp_path, state):
     os.setxattr(tmp_path, STATS, json.dumps(status).encode())
     with commands(tmp_path, "false") as round_:
         for worker in round_.workers:
-            worker.mount = Mount(worker.mount.name, str(tmp_path), "coda")
+            worker.mount = StressMount(worker.mount.name, str(tmp_path), "coda")
         round_.fault()
         with pytest.raises(ViolationError) if state == "connected" else nullcontext():
             round_.run(1)
@@ -145,7 +145,7 @@ def test_a_program_that_stays_broken_fails_its_last_run(tmp_path, excused_runs):
 
 
 def test_a_program_that_recovers_passes_and_its_first_output_is_shown(tmp_path):
-    outcome = Outcome(PLAN, {}, 0, 0)
+    outcome = StressOutcome(PLAN, {}, 0, 0)
     with commands(tmp_path, f"! cat {tmp_path}/damage") as round_:
         round_.fault(loses_power=True)
         for text in "<FIRST>", "SECOND":

@@ -4,20 +4,20 @@ import re
 
 import pytest
 from tidefs.deploy.exits import Exit
-from tidefs.deploy.fstest.stress.model import Plan, Verdict
+from tidefs.deploy.fstest.stress.model import StressPlan, Verdict
 from tidefs.deploy.fstest.stress.testbed import NO_INTERNAL_ERROR
 from tidefs.deploy.fstest.stress.testbed import Testbed as Bed
 from tidefs.deploy.fstest.testbed import process
 from tidefs.deploy.fstest.testbed.clients import Client
 from tidefs.deploy.fstest.testbed.janitor import employed
 from tidefs.deploy.fstest.testbed.recordings import OF_FILES_MAX, RINGS, Recorded, around
-from tidefs.fs.flight_recorder import NAMED, NO_INODE, REQUEST_SENT, Event
+from tidefs.fs.flight_recorder import NAMED, NO_INODE, REQUEST_SENT, RecordedEvent
 from tidefs.tests.deploy.builds import changed_build
 from tidefs.tests.deploy.stress.runs import stress, violations
 
 
 def event(at_s, inode, kind, **details):
-    return Recorded(at_s, "meta-1", Event(int(at_s * 1e9), inode, kind, details))
+    return Recorded(at_s, "meta-1", RecordedEvent(int(at_s * 1e9), inode, kind, details))
 
 
 NAMES = [
@@ -71,7 +71,7 @@ async def test_a_traceback_survives_a_partial_scan_and_the_rotation(tmp_path, mo
 
 async def test_the_log_of_a_client_that_a_workload_starts_is_checked():
     async with employed("test", None, pytest.fail) as janitor:
-        bed = Bed(Plan("", [], "coda", "coda", 1, [], [], [], 1, 1), janitor, "")
+        bed = Bed(StressPlan("", [], "coda", "coda", 1, [], [], [], 1, 1), janitor, "")
         assert {check.verdict for check in bed.check_processes()} == {Verdict.PASSED}
         client = Client("further", "coda", "", janitor.layout)
         client.log.write_text("Traceback (most recent call last):\n")

@@ -10,8 +10,13 @@ import pytest
 from click.testing import CliRunner
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.fstest.stress.workloads.catalogue import REFERENCE, exclusion
-from tidefs.deploy.fstest.stress.workloads.reference.calls import Calls, Omission
-from tidefs.deploy.fstest.stress.workloads.reference.comparison import Comparer, Site, View, shrink
+from tidefs.deploy.fstest.stress.workloads.reference.calls import Omission, ProcessCalls
+from tidefs.deploy.fstest.stress.workloads.reference.comparison import (
+    Comparer,
+    ComparisonSite,
+    MountView,
+    shrink,
+)
 from tidefs.deploy.fstest.stress.workloads.reference.descriptions import Times, describe_times
 from tidefs.deploy.fstest.stress.workloads.reference.syntax import events_of, parse
 from tidefs.tests.deploy.stress.outcomes import empty
@@ -30,7 +35,7 @@ def comparer(tmp_path):
 
 
 def local_site(*directories):
-    return Site([View(one.name, one) for one in directories], is_foreign=True)
+    return ComparisonSite([MountView(one.name, one) for one in directories], is_foreign=True)
 
 
 @pytest.mark.full
@@ -56,7 +61,9 @@ def test_a_difference_shrinks_to_its_cause(comparer, tmp_path):
 
 def test_random_programs_use_every_call():
     used = {parse(line).method for one in random_programs(300) for line in one}
-    assert used | {"tree", "close_all", "exit"} == {one for one in vars(Calls) if one[0] != "_"}
+    assert used | {"tree", "close_all", "exit"} == {
+        one for one in vars(ProcessCalls) if one[0] != "_"
+    }
 
 
 def test_a_program_retains_the_order_of_its_events():

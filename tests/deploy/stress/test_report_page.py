@@ -4,7 +4,7 @@ import re
 
 import pytest
 from tidefs.deploy.fstest.stress.latencies import Histogram
-from tidefs.deploy.fstest.stress.model import Check, Fault, Step, Verdict
+from tidefs.deploy.fstest.stress.model import Check, Fault, Verdict, WorkloadStep
 from tidefs.deploy.fstest.stress.report.markup import SHEET, colour_of
 from tidefs.deploy.fstest.stress.report.page import page
 from tidefs.tests.deploy.stress.browser import check_in_browser
@@ -83,7 +83,7 @@ def test_only_a_long_table_of_faults_is_collapsed():
 
 def test_overlapping_steps_of_one_mount_do_not_hide_each_other():
     outcome = empty()
-    steps = (Step("mount-1", "read", START_S), Step("mount-1", "write", START_S))
+    steps = (WorkloadStep("mount-1", "read", START_S), WorkloadStep("mount-1", "write", START_S))
     outcome.add([Check("cluster", "calls return", Verdict.VIOLATED, 1, "stuck", steps)])
     assert page(outcome).count('class="track"') == 2
 

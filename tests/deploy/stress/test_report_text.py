@@ -11,9 +11,9 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 from tidefs.deploy.commands.stress import stress
 from tidefs.deploy.fstest.stress import rounds
-from tidefs.deploy.fstest.stress.checkers.excuses import Scope, Usage
+from tidefs.deploy.fstest.stress.checkers.excuses import ExcuseUsage, Scope
 from tidefs.deploy.fstest.stress.model import Check, Verdict
-from tidefs.deploy.fstest.stress.outcome import Outcome
+from tidefs.deploy.fstest.stress.outcome import StressOutcome
 from tidefs.deploy.fstest.stress.report.as_json import as_json
 from tidefs.deploy.fstest.stress.report.page import page
 from tidefs.deploy.fstest.stress.report.summary import command_line
@@ -39,7 +39,7 @@ def test_a_passed_test_fits_on_a_screen_whatever_it_has_omitted_or_excused():
     outcome = healthy()
     outcome.omitted = {f"fault number-{at}": f"reason {at}" for at in range(30)}
     scope = Scope("file", "mount-1", START_S, START_S + 1)
-    usages = tuple(Usage(replace(BUG, name=f"excuse-{at}"), 2, scope) for at in range(30))
+    usages = tuple(ExcuseUsage(replace(BUG, name=f"excuse-{at}"), 2, scope) for at in range(30))
     outcome.add([Check("data", "holds", Verdict.PASSED, 1, excuses=usages)])
     found = brief(outcome)
     assert len(found) <= 18
@@ -161,7 +161,7 @@ def test_the_command_line_repeats_the_plan(arguments, tmp_path, monkeypatch):
     outcomes = []
 
     async def record(plan, omitted, is_verbose):
-        outcomes.append(Outcome(plan, omitted, 0, 0))
+        outcomes.append(StressOutcome(plan, omitted, 0, 0))
         return outcomes[-1]
 
     monkeypatch.setattr(rounds, "run", record)
@@ -208,7 +208,7 @@ def test_all_reports_show_the_excuses_of_all_rounds():
     outcome = healthy(10)
     assert "No excuse was counted." in lines(outcome)
     for at in (1, 5):
-        usage = Usage(BUG, 2, Scope(f"file-{at}", "mount-1", START_S + at, START_S + at + 1))
+        usage = ExcuseUsage(BUG, 2, Scope(f"file-{at}", "mount-1", START_S + at, START_S + at + 1))
         outcome.add([Check("data", "holds", Verdict.PASSED, 1, excuses=(usage,))])
     assert "old-data known bug 4 1.00 mount-1 file-1" in words(outcome)
     assert lines(outcome)[-1].endswith(", apart from 1 known bug.")

@@ -5,8 +5,13 @@ from math import inf
 
 import pytest
 from tidefs.deploy.fstest.stress.checkers.counterexample import counterexample
-from tidefs.deploy.fstest.stress.checkers.exposure import Change, Exposure
-from tidefs.deploy.fstest.stress.checkers.linearizability import Model, Operation, Verdict, check
+from tidefs.deploy.fstest.stress.checkers.exposure import ExposedChange, Exposure
+from tidefs.deploy.fstest.stress.checkers.linearizability import (
+    Model,
+    Operation,
+    SearchVerdict,
+    check,
+)
 from tidefs.deploy.fstest.stress.checkers.register import OK, UNIQUE_VALUES, Read, Write
 from tidefs.deploy.fstest.stress.checkers.shared_register import (
     OpenFile,
@@ -15,7 +20,7 @@ from tidefs.deploy.fstest.stress.checkers.shared_register import (
     RegisterChecker,
     WriteCall,
 )
-from tidefs.deploy.fstest.stress.model import Fault, Mount, Step, ViolationError
+from tidefs.deploy.fstest.stress.model import Fault, StressMount, ViolationError, WorkloadStep
 
 
 class History:
@@ -29,14 +34,14 @@ class History:
         self.write("a", 1, 0, synced=0.3)
 
     def open(self, mount, at, closed=None, *, writable=True):
-        close = None if closed is None else Step(mount, "close", closed, closed + 0.1)
-        file = OpenFile(Step(mount, "open", at, at + 0.01), writable, close)
+        close = None if closed is None else WorkloadStep(mount, "close", closed, closed + 0.1)
+        file = OpenFile(WorkloadStep(mount, "open", at, at + 0.01), writable, close)
         return file if self.register.is_data else None
 
     def write(self, mount, value, at, file=None, *, synced=inf):
         file = file or self.open(mount, at - 0.05, at + 0.15)
-        change = Change(Mount(mount, "", self.mode), at, synced, synced)
-        call = WriteCall(value, Step(mount, f"write {value}", at, at + 0.1), change, file)
+        change = ExposedChange(StressMount(mount, "", self.mode), at, synced, synced)
+        call = WriteCall(value, WorkloadStep(mount, f"write {value}", at, at + 0.1), change, file)
         self.register.writes.append(call)
         if file:
             file.latest = call
@@ -44,8 +49,8 @@ class History:
     def read(self, mount, values, at, file=None):
         file = file or self.open(mount, at - 0.05)
         values = values if isinstance(values, tuple) else (values,)
-        step = Step(mount, f"read {values[0]}", at, at + 0.1)
-        call = ReadCall(values, step, Mount(mount, "", self.mode), file, file and file.latest)
+        step = WorkloadStep(mount, f"read {values[0]}", at, at + 0.1)
+        call = ReadCall(values, step, StressMount(mount, "", self.mode), file, file and file.latest)
         self.register.reads.append(call)
         if file:
             file.latest = call
@@ -292,7 +297,7 @@ def test_the_shortcuts_for_unique_values_change_no_verdict():
         history.append(Operation("", Read("r"), at := rng.uniform(0, 12), at + 1, rng.randrange(9)))
         verdicts.add(verdict := check(history, UNIQUE_VALUES))
         assert verdict is check(history, plain), history
-    assert verdicts == {Verdict.OK, Verdict.VIOLATION}
+    assert verdicts == {SearchVerdict.OK, SearchVerdict.VIOLATION}
 
 
 def test_a_long_history_has_a_short_counterexample():

@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 from tidefs.deploy.fstest.stress.checkers import appended, locked_counter, shared_register
-from tidefs.deploy.fstest.stress.checkers.exposure import SESSION_EXPIRY_S, Change, Exposure
+from tidefs.deploy.fstest.stress.checkers.exposure import SESSION_EXPIRY_S, ExposedChange, Exposure
 from tidefs.deploy.fstest.stress.checkers.locked_counter import Increment, check_counter
-from tidefs.deploy.fstest.stress.model import Fault, Mount, Step, ViolationError
-from tidefs.deploy.fstest.stress.worker import STATS, Connection, InterruptedByFaultError
+from tidefs.deploy.fstest.stress.model import Fault, StressMount, ViolationError, WorkloadStep
+from tidefs.deploy.fstest.stress.worker import STATS, ConnectedPeriods, InterruptedByFaultError
 from tidefs.deploy.fstest.stress.workloads import appends, counters, registers, transfers
 from tidefs.deploy.fstest.testbed.time_source import now_s
 from tidefs.tests.deploy.stress.local_round import local_round
@@ -77,19 +77,19 @@ def test_damaged_appends_are_detected(tmp_path, monkeypatch, damage, guarantee):
 
 
 def test_a_fault_excuses_a_missing_record_but_no_zeros():
-    mount, line = Mount("m1", "", "strict"), appended.record(1, 10)
-    step = Step("m1", "append", 1.0)
-    append = appended.Append(1, len(line), step, Change(mount, 1.0, failed=True))
+    mount, line = StressMount("m1", "", "strict"), appended.record(1, 10)
+    step = WorkloadStep("m1", "append", 1.0)
+    append = appended.Append(1, len(line), step, ExposedChange(mount, 1.0, failed=True))
     checker = appended.AppendChecker([append], "strict", Exposure())
-    assert checker.check(appended.Contents("log", b"", step)) == 0
+    assert checker.check(appended.ReadContents("log", b"", step)) == 0
     with pytest.raises(ViolationError, match="are no record"):
-        checker.check(appended.Contents("log", bytes(len(line)), step))
+        checker.check(appended.ReadContents("log", bytes(len(line)), step))
 
 
 @pytest.mark.parametrize(("mode", "is_retained"), [("strict", True), ("nfs", False)])
 def test_full_disks_excuse_no_loss_of_data_that_strict_has_accepted(mode, is_retained):
     full = Fault("disk-full", "", 0, 10, fills_disk=True)
-    change, step = Change(Mount("a", "", mode), 1), Step("a", "write", 1, 2)
+    change, step = ExposedChange(StressMount("a", "", mode), 1), WorkloadStep("a", "write", 1, 2)
     assert Exposure([full]).is_retained(change, step) is is_retained
     assert not Exposure([full, Fault("kill", "", 3, 4, restarts=("a",))]).is_retained(change, step)
 
@@ -115,9 +115,11 @@ def test_a_lost_increment_is_detected(tmp_path):
 
 
 def increment(mount, at, value, token, held_s=1):
-    lock, read, write = (Step(mount, "", at + 0.1 * n, at + 0.1 * n + 0.05) for n in range(3))
-    unlock = Step(mount, "", at + held_s, at + held_s + 0.05)
-    change = Change(Mount(mount, "", "strict"), at, unlock.ended_s, unlock.ended_s)
+    lock, read, write = (
+        WorkloadStep(mount, "", at + 0.1 * n, at + 0.1 * n + 0.05) for n in range(3)
+    )
+    unlock = WorkloadStep(mount, "", at + held_s, at + held_s + 0.05)
+    change = ExposedChange(StressMount(mount, "", "strict"), at, unlock.ended_s, unlock.ended_s)
     return Increment(change, lock, token, value, read, write, unlock)
 
 
@@ -240,7 +242,7 @@ def test_a_probe_proves_only_the_time_since_the_last_change_of_state(tmp_path):
     with local_round("counters", tmp_path, mounts=1) as round_:
         (worker,) = round_.workers
         worker.mount = replace(worker.mount, mode="coda")
-        probe, began_s = Connection(worker), now_s()
+        probe, began_s = ConnectedPeriods(worker), now_s()
 
         def report(state, state_ms):
             status = {"connection": {"state": state, "state_ms": state_ms}}
@@ -259,8 +261,8 @@ def test_a_probe_proves_only_the_time_since_the_last_change_of_state(tmp_path):
 
 def test_a_full_disk_endangers_writes_until_the_leader_learns_of_the_space():
     exposure = Exposure([Fault("disk-full", "", 0, 10, fills_disk=True)])
-    assert exposure.storage_faults(Change(Mount("a", "", "strict"), 11))
-    assert not exposure.storage_faults(Change(Mount("a", "", "strict"), 30))
+    assert exposure.storage_faults(ExposedChange(StressMount("a", "", "strict"), 11))
+    assert not exposure.storage_faults(ExposedChange(StressMount("a", "", "strict"), 30))
 
 
 @pytest.mark.parametrize("failures", [1, 2])

@@ -7,7 +7,7 @@ import pytest
 from tidefs.deploy.fstest.stress.checkers.costs import Harm
 from tidefs.deploy.fstest.stress.model import ViolationError
 from tidefs.deploy.fstest.stress.workloads import appends, counters
-from tidefs.deploy.fstest.stress.workloads.data_access import Access, FileModel
+from tidefs.deploy.fstest.stress.workloads.data_access import FileAccess, FileModel
 
 from .local_round import local_round
 
@@ -49,7 +49,9 @@ def test_lost_increments(tmp_path, file):
 def test_an_earlier_version(tmp_path, harmed):
     with local_round("data", tmp_path) as round_, excused_if(harmed == "file-1"):
         file, setting = FileModel("file-1", "m1"), round_.workload.setting
-        writer, reader = (Access(one, file, setting, syncs_locally=False) for one in round_.workers)
+        writer, reader = (
+            FileAccess(one, file, setting, syncs_locally=False) for one in round_.workers
+        )
         writer.append()
         writer.close()
         os.truncate(round_.top / file.name, 0)

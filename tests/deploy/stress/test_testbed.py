@@ -17,7 +17,7 @@ from tidefs.client.fuse.attach import process_ids
 from tidefs.client.fuse.mountinfo import mounts
 from tidefs.client.mount.status_file import began, runtime_directory
 from tidefs.deploy.exits import Exit, Failure
-from tidefs.deploy.fstest.stress.model import Plan, Verdict
+from tidefs.deploy.fstest.stress.model import StressPlan, Verdict
 from tidefs.deploy.fstest.stress.testbed import open_testbed
 from tidefs.deploy.fstest.testbed import bitflips, effects
 from tidefs.deploy.fstest.testbed.janitor import employed
@@ -28,7 +28,7 @@ from tidefs.fs.limits import MIB
 from tidefs.fs.messages.hello import CHUNKSERVER
 from tidefs.tests.waiting import wait_until
 
-PLAN = Plan("", [], "uncached", "uncached", 1, [], [], [], 1, 1)
+PLAN = StressPlan("", [], "uncached", "uncached", 1, [], [], [], 1, 1)
 needs_disks = pytest.mark.requires("loop")
 
 

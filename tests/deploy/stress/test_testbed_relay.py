@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 import pytest
 from tidefs.deploy.fstest.testbed import relay_process
-from tidefs.deploy.fstest.testbed.relay_process import QUEUE_MAX_BYTES, Routes
+from tidefs.deploy.fstest.testbed.relay_process import QUEUE_MAX_BYTES, RelayRoutes
 
 
 class Relay:
@@ -29,7 +29,7 @@ class Relay:
         for name, listener in self._listeners.items():
             listener.bind(routes[name][1])
             listener.listen()
-        self.order(Routes(routes, {os.getcwd(): "me"}))
+        self.order(RelayRoutes(routes, {os.getcwd(): "me"}))
 
     def _socket(self):
         return self._stack.enter_context(socket.socket(socket.AF_UNIX))

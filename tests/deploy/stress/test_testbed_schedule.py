@@ -10,13 +10,24 @@ import trio
 from msgspec.structs import replace
 from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.fstest.stress.fault_log import FaultLog
-from tidefs.deploy.fstest.stress.fault_schedule import Schedule
-from tidefs.deploy.fstest.stress.faults import FAULTS, ISOLATION_S, Injection, Part, obstacle
-from tidefs.deploy.fstest.stress.model import Fault, Plan
+from tidefs.deploy.fstest.stress.fault_schedule import FaultSchedule
+from tidefs.deploy.fstest.stress.faults import (
+    FAULTS,
+    ISOLATION_S,
+    DisturbedPart,
+    Injection,
+    obstacle,
+)
+from tidefs.deploy.fstest.stress.model import Fault, StressPlan
 from tidefs.deploy.local_cluster.cluster import open_or_create
 from tidefs.deploy.local_cluster.cluster_file import Shape
 
-PARTS = {"a": Part.METASERVERS, "b": Part.METASERVERS, "c": Part.CHUNKSERVERS, "d": Part.ALL}
+PARTS = {
+    "a": DisturbedPart.METASERVERS,
+    "b": DisturbedPart.METASERVERS,
+    "c": DisturbedPart.CHUNKSERVERS,
+    "d": DisturbedPart.ALL,
+}
 
 
 @pytest.fixture
@@ -64,7 +75,7 @@ class Faults:
 
 
 def schedule_of(variants, must_repair=False):
-    return Schedule(
+    return FaultSchedule(
         variants, recover=trio.lowlevel.checkpoint, is_broken=lambda: False, must_repair=must_repair
     )
 
@@ -90,14 +101,16 @@ async def test_an_impossible_fault_does_not_hold_up_the_others(log, autojump_clo
         return None
 
     faults = Faults(log)
-    await faults.round(schedule_of({"a": [impossible], "d": [faults.variant("d", Part.ALL)]}), 30)
+    await faults.round(
+        schedule_of({"a": [impossible], "d": [faults.variant("d", DisturbedPart.ALL)]}), 30
+    )
     assert len(faults.spans) > 4
 
 
 async def test_a_client_is_killed_once_a_round_and_its_session_may_expire(log, autojump_clock):
     faults = Faults(log)
-    kill = faults.variant("kill", Part.CLIENTS, restarts=("mount-1",))
-    schedule = schedule_of({"kill": [kill], "d": [faults.variant("d", Part.ALL)]})
+    kill = faults.variant("kill", DisturbedPart.CLIENTS, restarts=("mount-1",))
+    schedule = schedule_of({"kill": [kill], "d": [faults.variant("d", DisturbedPart.ALL)]})
     for rounds in (1, 2):
         await faults.round(schedule, 60)
         assert [kind for kind, _, _ in faults.spans].count("kill") == rounds
@@ -108,7 +121,7 @@ async def test_a_client_is_killed_once_a_round_and_its_session_may_expire(log, a
 @pytest.mark.parametrize("must_repair", [True, False])
 async def test_a_cancellation_repairs_only_an_existing_cluster(log, autojump_clock, must_repair):
     faults = Faults(log)
-    schedule = schedule_of({"d": [faults.variant("d", Part.ALL)]}, must_repair)
+    schedule = schedule_of({"d": [faults.variant("d", DisturbedPart.ALL)]}, must_repair)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(faults.round, schedule, 60)
         while not faults.active:  # noqa: ASYNC110
@@ -119,7 +132,7 @@ async def test_a_cancellation_repairs_only_an_existing_cluster(log, autojump_clo
 
 async def test_a_failed_repair_ends_the_round(log, autojump_clock):
     faults = Faults(log)
-    broken = faults.variant("d", Part.ALL, Failure(Exit.FAILURE, "meta-1 did not start"))
+    broken = faults.variant("d", DisturbedPart.ALL, Failure(Exit.FAILURE, "meta-1 did not start"))
     failures = await faults.round(schedule_of({"d": [broken]}), 60)
     assert failures == ["after the fault d: meta-1 did not start"]
     assert [fault.ended_s for fault in log.faults()] == [None], "it explains later errors"
@@ -128,7 +141,7 @@ async def test_a_failed_repair_ends_the_round(log, autojump_clock):
 @pytest.mark.full
 def test_an_existing_cluster_gets_only_the_faults_that_it_tolerates(tmp_path):
     def possible(**changes):
-        plan = replace(Plan("", [], "strict", "strict", 1, [], [], [], 1, 1), **changes)
+        plan = replace(StressPlan("", [], "strict", "strict", 1, [], [], [], 1, 1), **changes)
         return {name for name in FAULTS if not obstacle(name, plan)}
 
     def cluster(metaservers, replicas):

@@ -9,21 +9,27 @@ from math import inf
 
 import pytest
 from tidefs.deploy.fstest.stress.checkers import excused
-from tidefs.deploy.fstest.stress.checkers.call_errors import Call, CallErrors
+from tidefs.deploy.fstest.stress.checkers.call_errors import CallErrors, EndedCall
 from tidefs.deploy.fstest.stress.checkers.costs import Cost, Costs, Harm
 from tidefs.deploy.fstest.stress.fault_log import FaultLog
-from tidefs.deploy.fstest.stress.model import Fault, Mount, Plan, Setting, ViolationError
-from tidefs.deploy.fstest.stress.worker import STATS, InterruptedByFaultError, Meter, Worker
-from tidefs.deploy.fstest.stress.workloads.mixed.actor import Actor
+from tidefs.deploy.fstest.stress.model import (
+    Fault,
+    Setting,
+    StressMount,
+    StressPlan,
+    ViolationError,
+)
+from tidefs.deploy.fstest.stress.worker import STATS, InterruptedByFaultError, LatencyMeter, Worker
+from tidefs.deploy.fstest.stress.workloads.mixed.actor import MixedActor
 from tidefs.deploy.fstest.testbed.time_source import now_s
 
 
 @pytest.fixture
 def worker(tmp_path):
-    mount, log = Mount("mount-1", str(tmp_path), "strict"), FaultLog(str(tmp_path / "faults"))
-    plan = Plan("", [], "strict", "strict", 1, [], [], [], 1, 1)
+    mount, log = StressMount("mount-1", str(tmp_path), "strict"), FaultLog(str(tmp_path / "faults"))
+    plan = StressPlan("", [], "strict", "strict", 1, [], [], [], 1, 1)
     setting = Setting(plan, 1, [mount], None, "round", "", str(tmp_path), "")
-    yield Worker("test", mount, setting, log, Meter(), threading.Event())
+    yield Worker("test", mount, setting, log, LatencyMeter(), threading.Event())
     log.close()
 
 
@@ -60,15 +66,18 @@ def test_a_power_loss_excuses_eio_only_from_a_sync_of_earlier_writes(worker):
     ],
 )
 def test_a_repaired_fault_excuses_one_report_by_each_file_that_was_in_use(error, effects, excuse):
-    errors, faults = CallErrors(Mount("m", "", "strict")), [Fault("test", "", 10, 15, **effects)]
+    errors, faults = (
+        CallErrors(StressMount("m", "", "strict")),
+        [Fault("test", "", 10, 15, **effects)],
+    )
     for call, expected in [
-        (Call("old", 11), excuse),
-        (Call("other", 12), excuse),
-        (Call("old", 60), None),
-        (Call("new", 60, reports=True), None),
-        (Call("old", 60, reports=True), excused.LATE_ERROR),
-        (Call("old", 61, reports=True), None),
-        (Call("other", 62, reports=True), excused.LATE_ERROR),
+        (EndedCall("old", 11), excuse),
+        (EndedCall("other", 12), excuse),
+        (EndedCall("old", 60), None),
+        (EndedCall("new", 60, reports=True), None),
+        (EndedCall("old", 60, reports=True), excused.LATE_ERROR),
+        (EndedCall("old", 61, reports=True), None),
+        (EndedCall("other", 62, reports=True), excused.LATE_ERROR),
     ]:
         errors.note_use(call)
         assert errors.accept(error, call, faults) == expected, call
@@ -106,24 +115,24 @@ def test_an_outage_excuses_an_error_only_of_a_file_that_it_has_harmed(worker, co
 
 
 def test_the_end_of_a_session_excuses_only_the_calls_in_progress():
-    errors = CallErrors(Mount("m", "", "strict"))
+    errors = CallErrors(StressMount("m", "", "strict"))
     faults = [Fault("test", "", 10, 15, isolates=("m",), costs=Costs(ends_session=True))]
-    assert errors.accept(errno.EIO, Call("file", 14), faults) == excused.EXPIRED
-    assert errors.accept(errno.EIO, Call("file", 16), faults) is None
+    assert errors.accept(errno.EIO, EndedCall("file", 14), faults) == excused.EXPIRED
+    assert errors.accept(errno.EIO, EndedCall("file", 16), faults) is None
 
 
 def test_an_old_fault_does_not_explain_that_a_mount_is_offline():
-    errors, faults = CallErrors(Mount("m", "", "coda")), [Fault("test", "", 10, 15)]
-    assert errors.accept(errno.ENONET, Call("file", 16), faults) == excused.NOT_CACHED
-    assert errors.accept(errno.ENONET, Call("file", 60), faults) is None
+    errors, faults = CallErrors(StressMount("m", "", "coda")), [Fault("test", "", 10, 15)]
+    assert errors.accept(errno.ENONET, EndedCall("file", 16), faults) == excused.NOT_CACHED
+    assert errors.accept(errno.ENONET, EndedCall("file", 60), faults) is None
 
 
 @pytest.mark.parametrize(
     ("state", "outcome"), [("connected", ViolationError), ("disconnected", OSError)]
 )
 def test_a_connected_laptop_has_no_excuse_for_a_cache_miss(worker, tmp_path, state, outcome):
-    worker.mount = Mount("laptop", str(tmp_path), "coda")
+    worker.mount = StressMount("laptop", str(tmp_path), "coda")
     status = {"connection": {"state": state, "state_ms": 10**6}}
     os.setxattr(tmp_path, STATS, json.dumps(status).encode())
-    with pytest.raises(outcome), Actor(worker, is_laptop=True).calls("read", tmp_path):
+    with pytest.raises(outcome), MixedActor(worker, is_laptop=True).calls("read", tmp_path):
         raise OSError(errno.ENONET, "not cached")

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 from tidefs.fs import messages
-from tidefs.fs.access.guard import Guard
+from tidefs.fs.access.guard import AccessGuard
 from tidefs.fs.access.rights import (
     CHUNKSERVER_REQUESTS,
     CLIENT_REQUESTS,
@@ -121,7 +121,7 @@ def clock():
 
 @pytest.fixture
 def guard(clock):
-    return Guard("test", clock, admission)
+    return AccessGuard("test", clock, admission)
 
 
 class Peer:

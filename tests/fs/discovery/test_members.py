@@ -1,6 +1,6 @@
 """Discovery of the members of the metaserver group."""
 
-from tidefs.fs.discovery.members import Contact, Members
+from tidefs.fs.discovery.members import MemberContact, Members
 from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.raft import Configuration, MemberStatus
 
@@ -28,7 +28,7 @@ def status(
 
 def test_the_initial_contacts_are_the_configured_addresses() -> None:
     members = Members([*TOLD, TOLD[0]], "here", None)
-    assert members.contacts() == [Contact(0, (TOLD[0],)), Contact(0, (TOLD[1],))]
+    assert members.contacts() == [MemberContact(0, (TOLD[0],)), MemberContact(0, (TOLD[1],))]
 
 
 def test_a_configured_address_is_merged_into_the_member_that_answers_there() -> None:
@@ -36,12 +36,12 @@ def test_a_configured_address_is_merged_into_the_member_that_answers_there() -> 
     members.record_address("tcp:one:1", 7)
     members.record_status(status(7, place(7), place(8)))
     assert members.contacts() == [
-        Contact(7, ("tcp:one:1", "tcp:7:1")),
-        Contact(8, ("tcp:8:1",)),
-        Contact(0, ("tcp:two:1",)),
+        MemberContact(7, ("tcp:one:1", "tcp:7:1")),
+        MemberContact(8, ("tcp:8:1",)),
+        MemberContact(0, ("tcp:two:1",)),
     ]
     members.record_address("tcp:7:1", 7)
-    assert members.contact(7) == Contact(7, ("tcp:7:1", "tcp:one:1"))
+    assert members.contact(7) == MemberContact(7, ("tcp:7:1", "tcp:one:1"))
 
 
 def test_the_configured_addresses_can_be_replaced() -> None:
@@ -49,7 +49,7 @@ def test_the_configured_addresses_can_be_replaced() -> None:
     members.record_address("tcp:one:1", 7)
     members.record_status(status(7, place(7)))
     members.configure(["unix:/x", "tcp:7:1", "unix:/x"])
-    assert members.contacts() == [Contact(7, ("tcp:7:1",)), Contact(0, ("unix:/x",))]
+    assert members.contacts() == [MemberContact(7, ("tcp:7:1",)), MemberContact(0, ("unix:/x",))]
     assert members.any_unix
 
 
@@ -59,9 +59,9 @@ def test_removed_members_are_dropped_and_configured_addresses_are_kept() -> None
     members.record_status(status(7, place(7), place(8)))
     members.record_status(status(8, place(8), commit_index=2))
     assert members.contacts() == [
-        Contact(8, ("tcp:8:1",)),
-        Contact(0, ("tcp:one:1",)),
-        Contact(0, ("tcp:two:1",)),
+        MemberContact(8, ("tcp:8:1",)),
+        MemberContact(0, ("tcp:one:1",)),
+        MemberContact(0, ("tcp:two:1",)),
     ]
 
 
@@ -88,11 +88,11 @@ def test_unix_sockets_come_first_on_the_same_machine_and_nowhere_else() -> None:
     both = ("tcp:x:1", "unix:/x")
     members.record_status(status(1, place(1, "here", *both), place(2, "there", *both)))
     members.record_address("tcp:x:1", 1)
-    assert members.contact(1) == Contact(1, ("unix:/x", "tcp:x:1"))
-    assert members.contact(2) == Contact(2, ("tcp:x:1",))
+    assert members.contact(1) == MemberContact(1, ("unix:/x", "tcp:x:1"))
+    assert members.contact(2) == MemberContact(2, ("tcp:x:1",))
     told = Members(["unix:/x"], "here", None)
     told.record_status(status(2, place(2, "there", *both)))
-    assert told.contact(2) == Contact(2, ("unix:/x", "tcp:x:1"))
+    assert told.contact(2) == MemberContact(2, ("unix:/x", "tcp:x:1"))
 
 
 def test_only_the_leader_of_the_latest_term_with_a_leader_counts() -> None:

@@ -3,7 +3,7 @@
 import pytest
 import trio
 from tidefs.fs.access.keyring import Keyring
-from tidefs.fs.discovery.members import Contact, Members
+from tidefs.fs.discovery.members import MemberContact, Members
 from tidefs.fs.discovery.members_file import MembersFile, read_known_members
 from tidefs.fs.messages.access import Enrolled
 from tidefs.fs.messages.known_members import FILE, KnownMembers
@@ -57,7 +57,7 @@ def test_a_file_that_cannot_be_written_is_only_logged(tmp_path, caplog):
 def test_remembered_addresses_are_contacts_but_are_not_configured():
     members = Members(["tcp:1:1"], "here", None)
     members.remembered = ["tcp:2:1", "tcp:1:1"]
-    assert members.contacts() == [Contact(0, ("tcp:1:1",)), Contact(0, ("tcp:2:1",))]
+    assert members.contacts() == [MemberContact(0, ("tcp:1:1",)), MemberContact(0, ("tcp:2:1",))]
     assert members.configured == ("tcp:1:1",)
 
 

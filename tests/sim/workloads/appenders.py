@@ -12,9 +12,14 @@ from functools import partial
 from math import inf
 
 from tidefs.client.vfs.interface import FileSystem
-from tidefs.deploy.fstest.stress.checkers.appended import Append, AppendChecker, Contents, record
-from tidefs.deploy.fstest.stress.checkers.exposure import Change, Exposure
-from tidefs.deploy.fstest.stress.model import Mount
+from tidefs.deploy.fstest.stress.checkers.appended import (
+    Append,
+    AppendChecker,
+    ReadContents,
+    record,
+)
+from tidefs.deploy.fstest.stress.checkers.exposure import ExposedChange, Exposure
+from tidefs.deploy.fstest.stress.model import StressMount
 
 from ..harness.checkers.conditions import ViolationError
 from ..harness.checkers.model import Path
@@ -49,7 +54,7 @@ class Journal:
         number = len(self._appends)
         data = record(number, length - len(record(number, 0)))
         step = self._steps.now(writer, f"append {number}")
-        change = Change(Mount(writer, "", ""), step.began_s, failed=True)
+        change = ExposedChange(StressMount(writer, "", ""), step.began_s, failed=True)
         self._appends[data] = Append(number, length, step, change)
         return data
 
@@ -80,7 +85,7 @@ class Journal:
                 appends.append(append)
         # The records of different writers are ordered by their acknowledgements, as in mode nfs.
         checker = AppendChecker(appends, "nfs", exposure)
-        checker.check(Contents(name, data, self._steps.now("last", "read")))
+        checker.check(ReadContents(name, data, self._steps.now("last", "read")))
 
 
 class Appender(Sharer):

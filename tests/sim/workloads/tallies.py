@@ -10,9 +10,9 @@ from functools import partial
 
 from tidefs.client.vfs.interface import LockRange
 from tidefs.deploy.fstest.stress.checkers.excuses import ExcuseLedger
-from tidefs.deploy.fstest.stress.checkers.exposure import Change, Exposure
+from tidefs.deploy.fstest.stress.checkers.exposure import ExposedChange, Exposure
 from tidefs.deploy.fstest.stress.checkers.locked_counter import Increment, check_counter
-from tidefs.deploy.fstest.stress.model import Mount
+from tidefs.deploy.fstest.stress.model import StressMount
 from tidefs.fs.limits import INLINE_MAX_BYTES, LOCK_END
 
 from ..harness.checkers.conditions import ViolationError
@@ -61,7 +61,7 @@ class Tally:
     def begin(self, name: str) -> Increment:
         """Record a granted lock. The increment counts as failed until it is acknowledged."""
         lock = self.steps.now(name, "lock")
-        return Increment(Change(Mount(name, "", ""), lock.began_s, failed=True), lock)
+        return Increment(ExposedChange(StressMount(name, "", ""), lock.began_s, failed=True), lock)
 
     def see(self, increment: Increment, number: int | None, data: bytes) -> None:
         """Record the data that the holder of counter ``number`` has read."""

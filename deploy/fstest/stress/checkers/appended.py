@@ -6,9 +6,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from math import inf
 
-from ..model import Step, ViolationError
+from ..model import ViolationError, WorkloadStep
 from . import excused
-from .exposure import Change, Exposure
+from .exposure import ExposedChange, Exposure
 
 INTACT = "appended records are intact, and appear once"
 COMPLETE = "no appended record is lost"
@@ -29,18 +29,18 @@ class Append:
 
     number: int
     size: int
-    step: Step
-    change: Change
-    closed: Step | None = None
+    step: WorkloadStep
+    change: ExposedChange
+    closed: WorkloadStep | None = None
 
 
 @dataclass
-class Contents:
+class ReadContents:
     """A file as the step ``read`` has returned it."""
 
     name: str
     data: bytes
-    read: Step
+    read: WorkloadStep
 
 
 class AppendChecker:
@@ -51,7 +51,7 @@ class AppendChecker:
         self._mode = mode
         self._exposure = exposure
 
-    def check(self, file: Contents, conflict_copies: Sequence[Contents] = ()) -> int:
+    def check(self, file: ReadContents, conflict_copies: Sequence[ReadContents] = ()) -> int:
         """Return the number of records in the file, or raise ViolationError."""
         found = self._check_version(file)
         in_copies = {number for copy in conflict_copies for number in self._check_version(copy)}
@@ -68,7 +68,7 @@ class AppendChecker:
                 raise ViolationError(COMPLETE, detail, steps, [file.name])
         return len(found)
 
-    def _may_conflict(self, change: Change) -> bool:
+    def _may_conflict(self, change: ExposedChange) -> bool:
         return change.mount.mode == "coda" and not self._exposure.is_certain(change)
 
     def _may_be_lost(self, append: Append) -> bool:
@@ -82,7 +82,7 @@ class AppendChecker:
         # A lost session moves changes to the offline log.
         return bool(exposure.kills(change.mount, change.began_s, change.committed_s))
 
-    def _check_version(self, file: Contents) -> set[int]:
+    def _check_version(self, file: ReadContents) -> set[int]:
         found: dict[int, Append] = {}
         gaps, end = [], 0
         for match in _RECORD.finditer(file.data):
@@ -102,7 +102,7 @@ class AppendChecker:
         return set(found)
 
     def _check_gaps(
-        self, file: Contents, gaps: list[tuple[int, bytes]], missing: list[Append]
+        self, file: ReadContents, gaps: list[tuple[int, bytes]], missing: list[Append]
     ) -> None:
         """A failure of storage can leave a part of a record, but no fault leaves zeros."""
         lost = [append for append in missing if self._may_be_lost(append)]
@@ -118,7 +118,7 @@ class AppendChecker:
                 steps = [append.step for append in missing if b"<%d " % append.number in gap]
                 raise ViolationError(INTACT, detail, [*steps[:3], file.read], [file.name])
 
-    def _check_order(self, file: Contents, appends: Iterable[Append]) -> None:
+    def _check_order(self, file: ReadContents, appends: Iterable[Append]) -> None:
         """No record may follow the record of a write that began after it had taken effect."""
         last_of: dict[str, Append] = {}
         newest: Append | None = None
@@ -139,6 +139,8 @@ class AppendChecker:
                 newest = append
 
 
-def _reordered(file: Contents, steps: list[Step], first: Append, second: Append) -> ViolationError:
+def _reordered(
+    file: ReadContents, steps: list[WorkloadStep], first: Append, second: Append
+) -> ViolationError:
     detail = f"{file.name} has record {second.number} before the earlier record {first.number}"
     return ViolationError(ORDERED, detail, [*steps, second.step, file.read], [file.name])

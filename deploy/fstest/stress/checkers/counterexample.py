@@ -9,10 +9,10 @@ from collections.abc import Callable, Iterable
 from .linearizability import (
     NEVER,
     STEPS_MAX,
-    Found,
     Model,
     Operation,
-    Verdict,
+    SearchResult,
+    SearchVerdict,
     by_object,
     check,
     search,
@@ -30,7 +30,7 @@ def counterexample(
     """Return a minimal set of contradictory results, with the changes that may have taken effect
     among them. The list is empty if no violation is found."""
     for operations in by_object(history, model).values():
-        if check(operations, model, steps_max) is Verdict.VIOLATION:
+        if check(operations, model, steps_max) is SearchVerdict.VIOLATION:
             return _minimal(operations, model, steps_max)
     return []
 
@@ -43,7 +43,7 @@ def explain(history: Iterable[Operation], model: Model, steps_max: int = STEPS_M
 
 def _minimal(operations: list[Operation], model: Model, steps_max: int) -> list[Operation]:
     def violates(fewer: list[Operation], most: int = steps_max) -> bool:
-        return check(fewer, model, most) is Verdict.VIOLATION
+        return check(fewer, model, most) is SearchVerdict.VIOLATION
 
     kept = _shortest_violating_prefix(operations, violates)
     # Reads go first, because a contradiction among few reads is the easiest to follow.
@@ -92,7 +92,7 @@ def _shortest_violating_prefix(
     return until(moments[low])
 
 
-def _describe(kept: list[Operation], longest: Found) -> str:
+def _describe(kept: list[Operation], longest: SearchResult) -> str:
     answered = [each for each in kept if each.returned is not None]
     pending = [each for each in kept if each.returned is None]
     lines = [f"no order of these {len(answered)} operations explains their answers:"]

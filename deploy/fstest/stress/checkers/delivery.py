@@ -7,7 +7,7 @@ from math import inf
 from typing import NamedTuple
 
 from .....fs.limits import INLINE_MAX_BYTES
-from ..model import Fault, Step
+from ..model import Fault, WorkloadStep
 from .costs import Harm
 from .exposure import AFTERMATH_S, overlaps
 
@@ -26,7 +26,7 @@ class Delivery:
     directory. ``directory``: where the change is made.
     """
 
-    step: Step
+    step: WorkloadStep
     leaves_s: float
     size: int = 0
     arrived_s: float = inf
@@ -64,7 +64,7 @@ def faults_near(faults: Iterable[Fault], began_s: float, ended_s: float) -> list
     return [fault for fault in faults if overlaps(fault, began_s - AFTERMATH_S, ended_s)]
 
 
-class State(NamedTuple):
+class ChangeResult(NamedTuple):
     """The result of one change. ``content``: None if the file was removed. ``is_atomic``: no reader
     can see a part of the change."""
 
@@ -77,9 +77,9 @@ class State(NamedTuple):
 class FileStates:
     """The changes of one path, in order. Initially the file does not exist."""
 
-    states: list[State] = field(default_factory=list)
+    states: list[ChangeResult] = field(default_factory=list)
 
-    def effective(self) -> list[State]:
+    def effective(self) -> list[ChangeResult]:
         """The changes that may have had an effect."""
         return [state for state in self.states if not state.delivery.is_void]
 
@@ -121,7 +121,7 @@ class FileStates:
         ]
         return all(delivery.arrived_s <= removal.step.began_s for delivery in earlier)
 
-    def steps(self, until_s: float, count: int = 6) -> list[Step]:
+    def steps(self, until_s: float, count: int = 6) -> list[WorkloadStep]:
         """The last changes that began before a time."""
         steps = [state.delivery.step for state in self.effective()]
         return [step for step in steps if step.began_s <= until_s][-count:]

@@ -31,7 +31,7 @@ class Scope(Struct, frozen=True):
     ended_s: float
 
 
-class Usage(Struct, frozen=True):
+class ExcuseUsage(Struct, frozen=True):
     """How often an excuse was used, and where it was used first. ``outputs``: by program, the
     description of its first excused run."""
 
@@ -51,15 +51,15 @@ class ExcuseLedger:
         """Record a use. A check that is repeated for the same scope counts once."""
         self._uses[excuse, scope] = outputs or {}
 
-    def usages(self) -> list[Usage]:
+    def usages(self) -> list[ExcuseUsage]:
         """The excuses that were used, by name."""
         uses = self._uses.copy().items()
-        return summed(Usage(excuse, 1, scope, outputs) for (excuse, scope), outputs in uses)
+        return summed(ExcuseUsage(excuse, 1, scope, outputs) for (excuse, scope), outputs in uses)
 
 
-def summed(usages: Iterable[Usage]) -> list[Usage]:
+def summed(usages: Iterable[ExcuseUsage]) -> list[ExcuseUsage]:
     """One usage for each excuse, by name."""
-    totals: dict[str, Usage] = {}
+    totals: dict[str, ExcuseUsage] = {}
     for usage in usages:
         known = totals.get(usage.excuse.name) or replace(usage, count=0)
         totals[usage.excuse.name] = replace(

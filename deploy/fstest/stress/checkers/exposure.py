@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from math import inf
 
 from .....fs.limits import NFS_TTL_MAX_MS
-from ..model import Fault, Mount, Step
+from ..model import Fault, StressMount, WorkloadStep
 from . import excused
 from .costs import Harm
 from .excuses import Excuse, ExcuseLedger
@@ -25,7 +25,7 @@ STALE_MAX_S = NFS_TTL_MAX_MS / 1000 + 5
 
 
 @dataclass
-class Change:
+class ExposedChange:
     """The progress of a change to stable storage. A time is infinite until the state is reached.
 
     ``committed_s``: the change survives the failure of its client. ``synced_s``: it survives a
@@ -33,7 +33,7 @@ class Change:
     committed, and that error may have reported the loss of the change. ``file``: what it changes.
     """
 
-    mount: Mount
+    mount: StressMount
     began_s: float
     committed_s: float = inf
     synced_s: float = inf
@@ -57,12 +57,12 @@ class Exposure:
     ledger: ExcuseLedger = field(default_factory=ExcuseLedger)
     least: Harm = Harm.DELAY
 
-    def kills(self, mount: Mount, began_s: float, ended_s: float) -> list[Fault]:
+    def kills(self, mount: StressMount, began_s: float, ended_s: float) -> list[Fault]:
         """The faults that killed the client in the period."""
         killing = (fault for fault in self.faults if mount.name in fault.restarts)
         return [fault for fault in killing if overlaps(fault, began_s, ended_s)]
 
-    def isolations(self, change: Change) -> list[Fault]:
+    def isolations(self, change: ExposedChange) -> list[Fault]:
         """The outages that can have lost or delayed the change of a running client."""
         return [
             fault
@@ -71,12 +71,12 @@ class Exposure:
             and overlaps(fault, change.began_s - RECOVERY_S, change.committed_s)
         ]
 
-    def client_faults(self, change: Change) -> list[Fault]:
+    def client_faults(self, change: ExposedChange) -> list[Fault]:
         """The faults that hit the client before it had committed the change."""
         kills = self.kills(change.mount, change.began_s, change.committed_s)
         return kills + self.isolations(change)
 
-    def storage_faults(self, change: Change) -> list[Fault]:
+    def storage_faults(self, change: ExposedChange) -> list[Fault]:
         """The power losses and full disks before the change was synced. They endanger only data on
         chunkservers."""
         return [
@@ -88,11 +88,11 @@ class Exposure:
             )
         ]
 
-    def may_be_offline(self, change: Change) -> bool:
+    def may_be_offline(self, change: ExposedChange) -> bool:
         """Whether the change may have gone through an offline log."""
         return not self.was_connected(change.mount.name, change.began_s, change.committed_s)
 
-    def is_certain(self, change: Change, *, in_chunks: bool = False) -> bool:
+    def is_certain(self, change: ExposedChange, *, in_chunks: bool = False) -> bool:
         """Whether the change must have taken effect as it would have without faults."""
         return not (
             change.failed
@@ -101,17 +101,17 @@ class Exposure:
             or (in_chunks and self.storage_faults(change))
         )
 
-    def is_retained(self, change: Change, step: Step) -> bool:
+    def is_retained(self, change: ExposedChange, step: WorkloadStep) -> bool:
         """Whether a ``strict`` mount has accepted the change, and only full disks have hit it."""
         faults = self.client_faults(change) + self.storage_faults(change)
         was_accepted = change.mount.mode == "strict" and not (step.error or change.failed)
         return was_accepted and bool(faults) and all(fault.fills_disk for fault in faults)
 
-    def cause_of_loss(self, change: Change) -> Excuse:
+    def cause_of_loss(self, change: ExposedChange) -> Excuse:
         """Why an uncertain change can be missing or late."""
         is_offline = self.may_be_offline(change) and not change.failed
         return excused.OFFLINE if is_offline else excused.LOST_CHANGE
 
-    def excuse_loss(self, file: str, change: Change, step: Step) -> None:
+    def excuse_loss(self, file: str, change: ExposedChange, step: WorkloadStep) -> None:
         """Record that an uncertain change, which ``step`` has made, is missing or late."""
         self.ledger.use(self.cause_of_loss(change), step.scope(file))

@@ -76,7 +76,7 @@ class Model(NamedTuple):
     No valid order is missed, and the search becomes much shorter if many reads overlap."""
 
 
-class Verdict(Enum):
+class SearchVerdict(Enum):
     """The outcome of a search."""
 
     OK = "linearizable"
@@ -84,7 +84,7 @@ class Verdict(Enum):
     UNKNOWN = "not decided: the budget ran out"
 
 
-Known: TypeAlias = dict[tuple[Operation, ...], Verdict]
+Known: TypeAlias = dict[tuple[Operation, ...], SearchVerdict]
 
 
 def check(
@@ -92,7 +92,7 @@ def check(
     model: Model,
     steps_max: int = STEPS_MAX,
     known: Known | None = None,
-) -> Verdict:
+) -> SearchVerdict:
     """Check every object; a violation in any is a violation. ``steps_max`` applies per object.
     ``known``: a cache of verdicts, for callers that check many similar histories."""
     known = {} if known is None else known
@@ -102,10 +102,10 @@ def check(
         if key not in known:
             known[key] = _verdict(operations, model, steps_max)
         found.add(known[key])
-    for verdict in (Verdict.VIOLATION, Verdict.UNKNOWN):
+    for verdict in (SearchVerdict.VIOLATION, SearchVerdict.UNKNOWN):
         if verdict in found:
             return verdict
-    return Verdict.OK
+    return SearchVerdict.OK
 
 
 def by_object(history: Iterable[Operation], model: Model) -> dict[Hashable, list[Operation]]:
@@ -116,17 +116,17 @@ def by_object(history: Iterable[Operation], model: Model) -> dict[Hashable, list
     return objects
 
 
-def _verdict(operations: list[Operation], model: Model, steps_max: int) -> Verdict:
+def _verdict(operations: list[Operation], model: Model, steps_max: int) -> SearchVerdict:
     return search(model.simplified(operations), model, steps_max).verdict
 
 
 # --- the search ------------------------------------------------------------------------------
 
 
-class Found(NamedTuple):
+class SearchResult(NamedTuple):
     """The result of ``search``."""
 
-    verdict: Verdict
+    verdict: SearchVerdict
     order: Sequence[int] = ()  # the longest order that was found
     state: Any = None  # the state after that order
 
@@ -171,7 +171,7 @@ class _Events:
         self.previous[after] = before
 
 
-def search(operations: Sequence[Operation], model: Model, steps_max: int) -> Found:
+def search(operations: Sequence[Operation], model: Model, steps_max: int) -> SearchResult:
     """Search for an order of the operations on one object."""
     events = _Events(operations)
     returned = [each.returned is not None for each in operations]
@@ -181,7 +181,7 @@ def search(operations: Sequence[Operation], model: Model, steps_max: int) -> Fou
     state, done = model.initial, 0
     seen: set[tuple[int, Hashable]] = {(0, state)}
     path: list[tuple[int, Any]] = []  # operations done, and the state before each
-    longest = Found(Verdict.VIOLATION, (), state)
+    longest = SearchResult(SearchVerdict.VIOLATION, (), state)
     eager = [
         model.reads_first and owed[i] and model.is_read_only(each.what)
         for i, each in enumerate(operations)
@@ -199,7 +199,7 @@ def search(operations: Sequence[Operation], model: Model, steps_max: int) -> Fou
     event = first_choice()
     for _ in range(steps_max):
         if not left:
-            return Found(Verdict.OK, [i for i, _ in path], state)
+            return SearchResult(SearchVerdict.OK, [i for i, _ in path], state)
         i = event >> 1
         returns = event == events.end or bool(event & 1)  # of an operation not linearized yet
         never_was = returns and event != events.end and perhaps[i]
@@ -226,5 +226,5 @@ def search(operations: Sequence[Operation], model: Model, steps_max: int) -> Fou
         events.lift(2 * i, returned=returned[i])
         event = first_choice()
         if len(path) > len(longest.order):
-            longest = Found(Verdict.VIOLATION, [i for i, _ in path], state)
-    return Found(Verdict.UNKNOWN)
+            longest = SearchResult(SearchVerdict.VIOLATION, [i for i, _ in path], state)
+    return SearchResult(SearchVerdict.UNKNOWN)

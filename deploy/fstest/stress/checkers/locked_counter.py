@@ -8,9 +8,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import pairwise
 
-from ..model import Step, ViolationError
+from ..model import ViolationError, WorkloadStep
 from . import excused
-from .exposure import Change, Exposure
+from .exposure import ExposedChange, Exposure
 
 EXCLUSIVE = "an exclusive lock has one holder at a time"
 NO_LOST_UPDATE = "no update under a lock is lost"
@@ -23,13 +23,13 @@ class Increment:
     before the lock request. ``value``: the result of ``read``; the holder writes one more.
     ``token``: 0 if the file system has none."""
 
-    change: Change
-    lock: Step
+    change: ExposedChange
+    lock: WorkloadStep
     token: int = 0
     value: int | None = None
-    read: Step | None = None
-    write: Step | None = None
-    unlock: Step | None = None
+    read: WorkloadStep | None = None
+    write: WorkloadStep | None = None
+    unlock: WorkloadStep | None = None
 
     @property
     def granted_s(self) -> float:
@@ -37,7 +37,7 @@ class Increment:
         return self.lock.ended_s or self.lock.began_s
 
     @property
-    def steps(self) -> list[Step]:
+    def steps(self) -> list[WorkloadStep]:
         """The calls in order."""
         return [step for step in (self.lock, self.read, self.write, self.unlock) if step]
 
@@ -81,7 +81,9 @@ def _held_until_read(increment: Increment, exposure: Exposure) -> bool:
     if read is None or read.ended_s is None:
         return False
     # A fault can delay the reply to a lock request beyond the end of the session.
-    return exposure.is_certain(Change(change.mount, change.began_s, read.ended_s, file=change.file))
+    return exposure.is_certain(
+        ExposedChange(change.mount, change.began_s, read.ended_s, file=change.file)
+    )
 
 
 def _check_exclusion(name: str, first: Increment, second: Increment, exposure: Exposure) -> None:
@@ -107,7 +109,7 @@ def _check_values(
         for increment in ordered
         if increment.write and increment.value is not None
     }
-    least, proof = 0, list[Step]()
+    least, proof = 0, list[WorkloadStep]()
     for increment in held:
         value, mount = increment.value, increment.lock.mount
         if value is None or value not in written:

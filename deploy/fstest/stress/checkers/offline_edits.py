@@ -13,19 +13,19 @@ from functools import partial
 from math import inf
 from pathlib import PurePath
 
-from ..model import Step, ViolationError
+from ..model import ViolationError, WorkloadStep
 from . import excused
 from .call_errors import NO_ERRORS
 from .delivery import Delivery
 from .excuses import ExcuseLedger
-from .survival import Loss, lost_versions
+from .survival import VersionLoss, lost_versions
 
 SURVIVES = "every saved version survives offline periods"
 HAS_CAUSE = "a conflict has a concurrent change as its cause"
 STEPS_MAX = 10
 
 
-class Action(Enum):
+class EditAction(Enum):
     """What an edit does with the version that it has read."""
 
     CREATE = "create"
@@ -41,7 +41,7 @@ class Edit:
     None if the edit writes nothing. ``cached_s``: for an edit of the laptop, when its cache was
     last known to be current; otherwise None."""
 
-    action: Action
+    action: EditAction
     delivery: Delivery
     read_s: float
     seen: "Edit | None"
@@ -64,7 +64,9 @@ class Document:
         """The edit that wrote exactly this content."""
         return next((edit for edit in self.edits if edit.content == content), None)
 
-    def check_survival(self, files: Mapping[str, bytes], kept: Collection[bytes], end: Step) -> int:
+    def check_survival(
+        self, files: Mapping[str, bytes], kept: Collection[bytes], end: WorkloadStep
+    ) -> int:
         """Return the number of versions that were checked, or raise ViolationError.
 
         ``files``: the document's files at the end, under any name. ``kept``: the data of refused
@@ -85,7 +87,7 @@ class Document:
         accounted = {
             ancestor
             for edit in edits
-            if edit.content in contents or edit.action is Action.REMOVE
+            if edit.content in contents or edit.action is EditAction.REMOVE
             for ancestor in _lineage(edit)
         }
         raced = {ancestor for edit in edits if self._is_raced(edit) for ancestor in _lineage(edit)}
@@ -95,17 +97,19 @@ class Document:
             raise self._loss(lost, end)
         return len(versions)
 
-    def _explain(self, raced: set[Edit], doubtful: list[Edit], lost: Edit) -> Loss[Edit] | None:
+    def _explain(
+        self, raced: set[Edit], doubtful: list[Edit], lost: Edit
+    ) -> VersionLoss[Edit] | None:
         """A doubtful edit endangers the versions that precede its arrival, or are based on it."""
         path, bases = self.directory / self.name, [*_lineage(lost)]
         if lost in raced:
-            return Loss(excused.UNLOCKED_EDIT, lost.delivery.step.scope(path), bases)
+            return VersionLoss(excused.UNLOCKED_EDIT, lost.delivery.step.scope(path), bases)
         for edit in reversed(doubtful):
             if edit in bases or lost.read_s <= edit.delivery.arrived_s:
-                return Loss(excused.LOST_CHANGE, edit.delivery.step.scope(path), bases)
+                return VersionLoss(excused.LOST_CHANGE, edit.delivery.step.scope(path), bases)
         return None
 
-    def check_stale(self, call: Step, since_s: float) -> None:
+    def check_stale(self, call: WorkloadStep, since_s: float) -> None:
         """Raise ViolationError unless a removal by another mount explains that a call has failed
         with ESTALE. ``since_s``: when the names that the caller has cached were current."""
         scope = call.scope(self.directory / self.name)
@@ -115,7 +119,7 @@ class Document:
             if edit.delivery.step.mount != call.mount
             and edit.delivery.overlaps(since_s, scope.ended_s)
         }
-        if not actions & {Action.REMOVE, Action.RENAME}:
+        if not actions & {EditAction.REMOVE, EditAction.RENAME}:
             detail = f"{call.mount} got ESTALE for {self.name}, which no other mount was removing"
             raise ViolationError(NO_ERRORS, detail, [*self.last_steps(), call], [scope.file])
         self.ledger.use(excused.REMOVED_FILE, scope)
@@ -132,7 +136,7 @@ class Document:
             if ours.cached_s is None
         )
 
-    def last_steps(self) -> list[Step]:
+    def last_steps(self) -> list[WorkloadStep]:
         """The most recent edits."""
         return _steps(self._effective()[-STEPS_MAX:])
 
@@ -147,9 +151,9 @@ class Document:
                 ours.cached_s is None and ours.seen is not edit and self._meet(ours, edit)
                 for ours in self._effective()
             )
-        return edit.action is Action.OVERWRITE and any(
+        return edit.action is EditAction.OVERWRITE and any(
             theirs.cached_s is not None
-            and theirs.action in (Action.REPLACE, Action.REMOVE)
+            and theirs.action in (EditAction.REPLACE, EditAction.REMOVE)
             and self._meet(edit, theirs)
             for theirs in self._effective()
         )
@@ -162,12 +166,12 @@ class Document:
 
     def _stale_s(self) -> float:
         changes_name = any(
-            edit.cached_s is not None and edit.action is not Action.OVERWRITE
+            edit.cached_s is not None and edit.action is not EditAction.OVERWRITE
             for edit in self._effective()
         )
         return self.stale_s * changes_name
 
-    def _loss(self, lost: Edit, end: Step) -> ViolationError:
+    def _loss(self, lost: Edit, end: WorkloadStep) -> ViolationError:
         edits = self._effective()
         first = edits.index(lost.seen) if lost.seen in edits else edits.index(lost)
         others = [edit for edit in edits[first:] if edit is not lost][: STEPS_MAX - 1]
@@ -187,5 +191,5 @@ def _lineage(edit: Edit | None) -> Iterator[Edit]:
         edit = edit.seen
 
 
-def _steps(edits: list[Edit]) -> list[Step]:
+def _steps(edits: list[Edit]) -> list[WorkloadStep]:
     return sorted((edit.delivery.step for edit in edits), key=lambda step: step.began_s)

@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from math import inf
 
-from ..model import Fault, Step, ViolationError
+from ..model import Fault, ViolationError, WorkloadStep
 from .delivery import Delivery, faults_near
 
 WITHIN = "usage never exceeds a quota"
@@ -50,7 +50,7 @@ class Charge:
 
 
 @dataclass(frozen=True)
-class Quota:
+class CheckedQuota:
     """``user``: None for the quota of the volume."""
 
     user: int | None
@@ -65,7 +65,7 @@ class Quota:
         return self.user in (None, user)
 
 
-def check_limits(quotas: Sequence[Quota], charges: Sequence[Charge]) -> int:
+def check_limits(quotas: Sequence[CheckedQuota], charges: Sequence[Charge]) -> int:
     """Return the number of accepted writes, or raise ViolationError."""
     accepted = [charge for charge in charges if charge.surely_counts(charge.write.arrived_s)]
     for charge in accepted:
@@ -79,7 +79,7 @@ def check_limits(quotas: Sequence[Quota], charges: Sequence[Charge]) -> int:
 
 
 def check_refusals(
-    quotas: Sequence[Quota], charges: Sequence[Charge], faults: Sequence[Fault]
+    quotas: Sequence[CheckedQuota], charges: Sequence[Charge], faults: Sequence[Fault]
 ) -> int:
     """Return the number of refused writes, or raise ViolationError. During a fault, the session of
     a mount can hold removed files whose close it had not reported when the fault began."""
@@ -100,7 +100,9 @@ def check_refusals(
     return len(refused)
 
 
-def needs_excuse(quotas: Sequence[Quota], charges: Sequence[Charge], refused: Charge) -> bool:
+def needs_excuse(
+    quotas: Sequence[CheckedQuota], charges: Sequence[Charge], refused: Charge
+) -> bool:
     """Whether the files that can have existed during a refused write left room for it."""
     period = refused.write.step.began_s, refused.write.step.ended_s or inf
     others = [other for other in charges if other is not refused and other.may_count(*period)]
@@ -108,7 +110,10 @@ def needs_excuse(quotas: Sequence[Quota], charges: Sequence[Charge], refused: Ch
 
 
 def _exceeds(
-    quotas: Sequence[Quota], charge: Charge, others: list[Charge], size: Callable[[Charge], int]
+    quotas: Sequence[CheckedQuota],
+    charge: Charge,
+    others: list[Charge],
+    size: Callable[[Charge], int],
 ) -> bool:
     return any(
         sum(size(counted) for counted in [*others, charge] if quota.covers(counted.user))
@@ -125,5 +130,5 @@ def _bytes_max(charge: Charge) -> int:
     return write.size * (2 if is_repeated else 1)
 
 
-def _steps(writes: list[Delivery], *last: Step) -> list[Step]:
+def _steps(writes: list[Delivery], *last: WorkloadStep) -> list[WorkloadStep]:
     return [*(write.step for write in writes[-STEPS_MAX:]), *last]

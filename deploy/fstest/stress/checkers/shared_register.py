@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from math import inf
 
-from ..model import Fault, Mount, Step, ViolationError
+from ..model import Fault, StressMount, ViolationError, WorkloadStep
 from . import excused
 from .close_to_open import CloseToOpenHistory
 from .counterexample import counterexample
@@ -26,10 +26,10 @@ from .exposure import (
     RECOVERY_S,
     SESSION_EXPIRY_S,
     WHOLE_FILE_MODES,
-    Change,
+    ExposedChange,
     Exposure,
 )
-from .linearizability import Verdict, check
+from .linearizability import SearchVerdict, check
 from .register import UNIQUE_VALUES
 
 LATEST = "a read returns the latest write"
@@ -46,9 +46,9 @@ STEPS_MAX = 12
 class OpenFile:
     """``closed``: None until a close has succeeded. ``latest``: the last read or write."""
 
-    opened: Step
+    opened: WorkloadStep
     writable: bool
-    closed: Step | None = None
+    closed: WorkloadStep | None = None
     latest: "ReadCall | WriteCall | None" = None
 
 
@@ -57,8 +57,8 @@ class WriteCall:
     """``file``: None for a name or an attribute."""
 
     value: int
-    step: Step
-    change: Change
+    step: WorkloadStep
+    change: ExposedChange
     file: OpenFile | None = None
 
 
@@ -68,8 +68,8 @@ class ReadCall:
     preceding call on the open file."""
 
     values: tuple[int, ...]
-    step: Step
-    mount: Mount
+    step: WorkloadStep
+    mount: StressMount
     file: OpenFile | None = None
     previous: "ReadCall | WriteCall | None" = None
 
@@ -97,11 +97,11 @@ def guarantee_of(register: Register, mode: str) -> str:
     return CLOSE_TO_OPEN if mode == "nfs" else LATEST
 
 
-def _end(step: Step | None) -> float:
+def _end(step: WorkloadStep | None) -> float:
     return inf if step is None or step.ended_s is None else step.ended_s
 
 
-def _shown(steps: Iterable[Step]) -> list[Step]:
+def _shown(steps: Iterable[WorkloadStep]) -> list[WorkloadStep]:
     distinct = {id(step): step for step in steps}
     return sorted(distinct.values(), key=lambda step: step.began_s)[-STEPS_MAX:]
 
@@ -119,7 +119,7 @@ class RegisterChecker:
         withdrawn: Collection[tuple[Excuse, str]] = (),
     ) -> None:
         self._withdrawn = withdrawn
-        self._granted: dict[tuple[Excuse, str], list[Step]] = {}
+        self._granted: dict[tuple[Excuse, str], list[WorkloadStep]] = {}
         self._register = register
         self._mode = mode
         self._exposure = exposure
@@ -154,7 +154,7 @@ class RegisterChecker:
             else:
                 needless.append(grant)
 
-    def _grants(self, excuse: Excuse, step: Step) -> bool:
+    def _grants(self, excuse: Excuse, step: WorkloadStep) -> bool:
         self._granted.setdefault((excuse, step.mount), []).append(step)
         return (excuse, step.mount) not in self._withdrawn
 
@@ -280,9 +280,9 @@ class RegisterChecker:
     def _check_order_at(self, place: int) -> int | None:
         name, history = self._register.name, CloseToOpenHistory()
         numbers: dict[str, int] = {}
-        evidence: list[list[Step]] = []
+        evidence: list[list[WorkloadStep]] = []
 
-        def number(mount: Mount) -> int:
+        def number(mount: StressMount) -> int:
             return numbers.setdefault(mount.name, len(numbers) + 1)
 
         for write in self._register.writes:
@@ -316,11 +316,11 @@ class RegisterChecker:
         verdict = check(operations, UNIQUE_VALUES)
         if history.missed:
             raise self._stale([evidence[tag] for tag in history.missed[0].tags])
-        if verdict is Verdict.VIOLATION:
+        if verdict is SearchVerdict.VIOLATION:
             raise self._stale(
                 [evidence[operation.tag] for operation in counterexample(operations, UNIQUE_VALUES)]
             )
-        return count if verdict is Verdict.OK else None
+        return count if verdict is SearchVerdict.OK else None
 
     def _check_source(self, read: ReadCall, value: int) -> None:
         write, name = self._writes.get(value), self._register.name
@@ -335,7 +335,7 @@ class RegisterChecker:
                 SESSIONS, detail, _shown([write.step, read.step]), [self._register.name]
             )
 
-    def _stale(self, evidence: list[list[Step]]) -> ViolationError:
+    def _stale(self, evidence: list[list[WorkloadStep]]) -> ViolationError:
         steps = _shown(step for several in evidence for step in several)
         reads = [read.step for read in self._reads if any(read.step is step for step in steps)]
         last = max(reads, key=_end, default=steps[-1])

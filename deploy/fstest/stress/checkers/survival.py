@@ -10,7 +10,7 @@ V = TypeVar("V")
 
 
 @dataclass
-class Loss(Generic[V]):
+class VersionLoss(Generic[V]):
     """Why a version may be missing. ``bases``: the earlier versions that are lost with it."""
 
     excuse: Excuse
@@ -21,7 +21,7 @@ class Loss(Generic[V]):
 def lost_versions(
     versions: Sequence[V],
     surviving: Iterable[V],
-    explain: Callable[[V], Loss[V] | None],
+    explain: Callable[[V], VersionLoss[V] | None],
     ledger: ExcuseLedger,
 ) -> Iterator[V]:
     """The versions that are missing without an excuse, newest first. ``versions``: oldest first.

@@ -1,6 +1,7 @@
 """The rules of POSIX for the names in a directory tree. Pure.
 
-Every model of a tree derives its nodes from ``Node``, and adds the attributes that it predicts.
+Every model of a tree derives its nodes from ``ModelInode``, and adds the attributes that it
+predicts.
 """
 
 from collections.abc import Iterator
@@ -15,7 +16,7 @@ Name = Any
 """A model uses either text or bytes."""
 
 
-class RefusedError(TideError):
+class TreeRefusedError(TideError):
     """The call must fail with one of ``codes``. POSIX leaves open which; Linux gives the first."""
 
     def __init__(self, *codes: Code) -> None:
@@ -25,11 +26,11 @@ class RefusedError(TideError):
 
 def _refuse(*reasons: tuple[Code, bool]) -> None:
     if codes := [code for code, applies in reasons if applies]:
-        raise RefusedError(*codes)
+        raise TreeRefusedError(*codes)
 
 
 @dataclass(eq=False, kw_only=True)
-class Node:
+class ModelInode:
     """An inode. ``names``: the entries of a directory, in the order of their creation. ``links``:
     the number of its own names. ``mtime_ns``: known only if it was set, with no change since."""
 

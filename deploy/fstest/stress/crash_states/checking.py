@@ -15,14 +15,14 @@ from ...testbed.process_group import Reaper
 from ..model import CannotContinueError, Verdict
 from ..workloads.file_calls import remove_tree
 from . import directories
-from .model.calls import FILES, OUTPUT, Run
-from .model.crashes import Crash, Search, State
+from .model.calls import FILES, OUTPUT, TracedRun
+from .model.crashes import Crash, CrashState, Search
 from .model.explanation import explain
 from .model.persistence import changes_if_only_synced, changes_in_mode
-from .model.trees import Tree
+from .model.trees import ComparedTree
 from .outcome import ONLY_SYNCED, CrashOutcome, FailedState, Judgement
 from .recording import described
-from .user_commands import Result, UserCommands
+from .user_commands import CommandResult, UserCommands
 
 RETAINED_PREFIX = "tidefs-crash-state-"
 FAILURES_MAX = 10
@@ -30,7 +30,7 @@ FAILURES_MAX = 10
 
 
 def judge(
-    outcome: CrashOutcome, run: Run, commands: UserCommands, show: Callable[[str], None]
+    outcome: CrashOutcome, run: TracedRun, commands: UserCommands, show: Callable[[str], None]
 ) -> None:
     """Fill in the judgements. ``show`` replaces the line of progress. CannotContinueError."""
     in_mode, only_synced = outcome.judgements
@@ -69,8 +69,8 @@ class _Checker:
         self._commands = commands
         self._reaper = reaper
         self._show = show
-        self._results: dict[State, Result] = {}
-        self._retained: dict[State, str] = {}
+        self._results: dict[CrashState, CommandResult] = {}
+        self._retained: dict[CrashState, str] = {}
 
     def check_without_crash(self, search: Search) -> None:
         """CannotContinueError if the check fails after the whole run."""
@@ -104,7 +104,7 @@ class _Checker:
                 return
 
     def _note_failure(
-        self, failures: list[FailedState], search: Search, found: Crash, result: Result
+        self, failures: list[FailedState], search: Search, found: Crash, result: CommandResult
     ) -> None:
         """A failure is of a known kind if the check ends in the same way after the same damage, or
         after more. A hang is not simplified, because each trial could last the whole time limit."""
@@ -128,13 +128,13 @@ class _Checker:
             output, directory = self._results[state].output, self._retain(search, state, crash)
             failures.append(FailedState(explain(search, crash), ending, output, directory, hangs))
 
-    def _check(self, search: Search, state: State, crash: Crash) -> Result:
+    def _check(self, search: Search, state: CrashState, crash: Crash) -> CommandResult:
         if state not in self._results:
             output = search.run.output[: state.printed_bytes]
             self._results[state] = self._run_in(search.tree(crash), output)
         return self._results[state]
 
-    def _run_in(self, tree: Tree, output: bytes) -> Result:
+    def _run_in(self, tree: ComparedTree, output: bytes) -> CommandResult:
         top = self._commands.top
         try:
             top.mkdir()
@@ -144,7 +144,7 @@ class _Checker:
             if local_paths.exists(top, follow_symlinks=False, if_unknown=False):
                 remove_tree(top)
 
-    def _retain(self, search: Search, state: State, crash: Crash) -> str:
+    def _retain(self, search: Search, state: CrashState, crash: Crash) -> str:
         """Create the state again, because the check may have changed it."""
         if state not in self._retained:
             self._retained[state] = tempfile.mkdtemp(prefix=RETAINED_PREFIX)
@@ -153,6 +153,6 @@ class _Checker:
         return self._retained[state]
 
 
-def _create(tree: Tree, output: bytes, top: Path) -> None:
+def _create(tree: ComparedTree, output: bytes, top: Path) -> None:
     directories.create(tree, top / FILES)
     (top / OUTPUT).write_bytes(output)

@@ -9,7 +9,15 @@ from pathlib import Path
 from .....fs.attributes import Kind
 from .....fs.limits import MIB
 from .model.calls import is_modelled_xattr
-from .model.trees import ROOT_PATH, Content, Inode, Listing, Node, Tree, content_of
+from .model.trees import (
+    ROOT_PATH,
+    ComparedInode,
+    ComparedTree,
+    Inode,
+    Listing,
+    SparseContent,
+    content_of,
+)
 
 _FORMATS = {
     Kind.FILE: stat.S_IFREG,
@@ -23,7 +31,7 @@ _FORMATS = {
 _KINDS = {bits: kind for kind, bits in _FORMATS.items()}
 
 
-def create(tree: Tree, top: Path) -> None:
+def create(tree: ComparedTree, top: Path) -> None:
     """Create ``top`` with the files of a tree. OSError."""
     inodes = []
     for relative, entry in tree.paths.items():
@@ -86,7 +94,7 @@ def read(top: Path) -> Listing:
     return listing
 
 
-def _node(path: bytes, found: os.stat_result) -> Node:
+def _node(path: bytes, found: os.stat_result) -> ComparedInode:
     kind, mode = _KINDS[stat.S_IFMT(found.st_mode)], stat.S_IMODE(found.st_mode)
     needed = {Kind.FILE: stat.S_IRUSR, Kind.DIRECTORY: stat.S_IRUSR | stat.S_IXUSR}.get(kind, 0)
     if needed & ~mode:
@@ -98,12 +106,12 @@ def _node(path: bytes, found: os.stat_result) -> Node:
         content = os.readlink(path)
     elif kind is Kind.FILE:
         content = _content(path).digest()
-    return Node(kind, mode, found.st_uid, found.st_gid, found.st_rdev, xattrs, content)
+    return ComparedInode(kind, mode, found.st_uid, found.st_gid, found.st_rdev, xattrs, content)
 
 
-def _content(path: bytes) -> Content:
+def _content(path: bytes) -> SparseContent:
     with open(path, "rb", buffering=0) as file:
-        content = Content(file.seek(0, os.SEEK_END))
+        content = SparseContent(file.seek(0, os.SEEK_END))
         for start, end in _data_ranges(file.fileno()):
             for offset in range(start, end, MIB):
                 content.write(offset, os.pread(file.fileno(), min(MIB, end - offset), offset))

@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from ..model import Plan, Verdict, worst
+from ..model import StressPlan, Verdict, worst
 from .model.explanation import Explanation
 
 ONLY_SYNCED = "synced"
@@ -53,7 +53,7 @@ class CrashOutcome:
     file. ``misses_damage``: the check succeeds whatever has happened to the program's files.
     ``keeps_going``: the checks continue after a failure."""
 
-    plan: Plan
+    plan: StressPlan
     keeps_going: bool = False
     judgements: list[Judgement] = field(init=False)
     calls: int = 0

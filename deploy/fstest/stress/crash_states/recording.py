@@ -6,13 +6,13 @@ from pathlib import Path
 from .....client import call_trace
 from ..model import CannotContinueError
 from . import directories
-from .model.calls import FILES, OUTPUT, NotModelledError, Run, read_run
+from .model.calls import FILES, OUTPUT, NotModelledError, TracedRun, read_run
 from .model.persistence import changes_if_only_synced
 from .model.trees import Listing, Trees
 from .user_commands import UserCommands
 
 
-def record(commands: UserCommands, trace: Path) -> Run:
+def record(commands: UserCommands, trace: Path) -> TracedRun:
     """``trace``: the file of the mount that has ``commands.top``. CannotContinueError."""
     top = commands.top
     try:
@@ -34,7 +34,7 @@ def record(commands: UserCommands, trace: Path) -> Run:
     return run
 
 
-def _compare(run: Run, real: Listing) -> None:
+def _compare(run: TracedRun, real: Listing) -> None:
     """A replay of all calls must give the files on the mount, or else the model lacks an effect."""
     changes = changes_if_only_synced(run)
     modelled = Trees(run, changes).build(range(len(changes))).listing()

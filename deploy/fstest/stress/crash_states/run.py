@@ -8,7 +8,7 @@ from .....fs.ports.randomness import RealRandomness
 from ...testbed.time_source import now_s
 from ...testbed.together import until_signal
 from ..child import started
-from ..model import DIRECTORY_PREFIX, MOUNTS, CannotContinueError, Plan, Setting
+from ..model import DIRECTORY_PREFIX, MOUNTS, CannotContinueError, Setting, StressPlan
 from ..report.progress import ProgressDisplay
 from ..testbed import Testbed, open_testbed
 from .checking import judge
@@ -19,7 +19,7 @@ from .user_commands import OUTPUT_VARIABLE, UserCommands
 REMOVAL_MAX_S = 600
 
 
-async def run(plan: Plan, keeps_going: bool) -> CrashOutcome:
+async def run(plan: StressPlan, keeps_going: bool) -> CrashOutcome:
     """Run the test. A signal cancels it; further signals do not disturb the clean-up."""
     outcome, began_s = CrashOutcome(plan, keeps_going), now_s()
     display = ProgressDisplay(began_s)

@@ -9,7 +9,7 @@ import trio
 
 from ...testbed.process_group import Reaper, ending, with_output
 from ...testbed.time_source import now_s
-from ..model import CannotContinueError, Plan
+from ..model import CannotContinueError, StressPlan
 from ..workloads.commands import ORIGIN, advice_on_command, anchored
 from .model.calls import FILES, OUTPUT
 
@@ -18,7 +18,7 @@ OUTPUT_VARIABLE = "TIDEFS_STRESS_OUTPUT"
 _PRINTING_TO_FILE = f'exec sh -c "$0" >> ../{OUTPUT}'
 
 
-class Result(NamedTuple):
+class CommandResult(NamedTuple):
     """``status``: the exit code of a command; None if the command has not ended in time."""
 
     status: int | None
@@ -33,7 +33,7 @@ class Result(NamedTuple):
 class UserCommands:
     """The commands of a plan. ``top`` contains FILES, in which they run, and OUTPUT."""
 
-    def __init__(self, plan: Plan, top: Path) -> None:
+    def __init__(self, plan: StressPlan, top: Path) -> None:
         self.top = top
         self._plan = plan
         self._variables = _variables(plan, top)
@@ -49,19 +49,19 @@ class UserCommands:
         unbuffered = {**self._variables, "PYTHONUNBUFFERED": "1"}
         self._succeed(self._plan.commands[0], ["sh", "-c", _PRINTING_TO_FILE], unbuffered)
 
-    def check(self, reaper: Reaper) -> Result:
+    def check(self, reaper: Reaper) -> CommandResult:
         """Run the check. One reaper serves all checks, because its start costs more than a small
         check. CannotContinueError."""
         with_output_file = {**self._variables, OUTPUT_VARIABLE: str(self.top / OUTPUT)}
         return self._execute(reaper, self._plan.check, ["sh", "-c"], with_output_file)
 
-    def described(self, result: Result) -> str:
+    def described(self, result: CommandResult) -> str:
         """What a command did that has not succeeded."""
         if result.status is None:
             return f"did not end within {self._plan.duration_s:g} s"
         return f"failed ({ending(result.status)})"
 
-    def obstacle(self, subject: str, result: Result, advice: str) -> CannotContinueError:
+    def obstacle(self, subject: str, result: CommandResult, advice: str) -> CannotContinueError:
         """The error for a command that has not succeeded, although no crash has preceded it."""
         if result.status is None:
             advice = "Start a server in the background, or give a longer --duration."
@@ -78,7 +78,7 @@ class UserCommands:
 
     def _execute(
         self, reaper: Reaper, command: str, shell: list[str], variables: dict[str, str]
-    ) -> Result:
+    ) -> CommandResult:
         line = [*shell, anchored(command, self._plan.origin)]
         deadline_s = now_s() + self._plan.duration_s
         with reaper.running(line, self.top / FILES, variables) as program:
@@ -90,10 +90,10 @@ class UserCommands:
                 f" states: {', '.join(map(str, program.survivors))}. End them, and run the command"
                 " without sudo."
             )
-        return Result(status, program.output.decode(errors="replace"))
+        return CommandResult(status, program.output.decode(errors="replace"))
 
 
-def _variables(plan: Plan, top: Path) -> dict[str, str]:
+def _variables(plan: StressPlan, top: Path) -> dict[str, str]:
     """The variables that a test with faults sets too."""
     return {
         "TIDEFS_STRESS_SHARED": str(top / FILES),

@@ -6,17 +6,17 @@ The keys are stable, so they are spelled out here and not derived from the names
 import errno
 from typing import Any
 
-from ..checkers.excuses import Usage
+from ..checkers.excuses import ExcuseUsage
 from ..latencies import Histogram
-from ..model import Check, Plan, Step
-from ..outcome import Outcome
+from ..model import Check, StressPlan, WorkloadStep
+from ..outcome import StressOutcome
 from . import summary
 from .summary import command_line
 
 DIGITS = 6
 
 
-def as_json(outcome: Outcome) -> dict[str, Any]:
+def as_json(outcome: StressOutcome) -> dict[str, Any]:
     """The results. Times are seconds since the start of the test."""
     series = outcome.series
     return {
@@ -50,15 +50,15 @@ def as_json(outcome: Outcome) -> dict[str, Any]:
     }
 
 
-def _since_start(outcome: Outcome, moment_s: float | None) -> float | None:
+def _since_start(outcome: StressOutcome, moment_s: float | None) -> float | None:
     return None if moment_s is None else round(moment_s - outcome.began_s, DIGITS)
 
 
-def _period(outcome: Outcome, began_s: float, ended_s: float | None) -> dict[str, Any]:
+def _period(outcome: StressOutcome, began_s: float, ended_s: float | None) -> dict[str, Any]:
     return {"began_s": _since_start(outcome, began_s), "ended_s": _since_start(outcome, ended_s)}
 
 
-def _plan(plan: Plan) -> dict[str, Any]:
+def _plan(plan: StressPlan) -> dict[str, Any]:
     return {
         "source": plan.source or None,
         "paths": plan.paths,
@@ -77,7 +77,7 @@ def _plan(plan: Plan) -> dict[str, Any]:
     }
 
 
-def _check(outcome: Outcome, check: Check) -> dict[str, Any]:
+def _check(outcome: StressOutcome, check: Check) -> dict[str, Any]:
     return {
         "subject": check.subject,
         "guarantee": check.guarantee,
@@ -90,7 +90,7 @@ def _check(outcome: Outcome, check: Check) -> dict[str, Any]:
     }
 
 
-def _usage(outcome: Outcome, usage: Usage) -> dict[str, Any]:
+def _usage(outcome: StressOutcome, usage: ExcuseUsage) -> dict[str, Any]:
     excuse, first = usage.excuse, usage.first
     return {
         "name": excuse.name,
@@ -104,7 +104,7 @@ def _usage(outcome: Outcome, usage: Usage) -> dict[str, Any]:
     }
 
 
-def _step(outcome: Outcome, step: Step) -> dict[str, Any]:
+def _step(outcome: StressOutcome, step: WorkloadStep) -> dict[str, Any]:
     return {
         "mount": step.mount,
         "operation": step.what,

@@ -13,7 +13,7 @@ from .....fs.process.quantities import format_clock
 from ....console import count
 from ..latencies import SHORTEST_S, Histogram, combined
 from ..model import Fault
-from ..outcome import Outcome
+from ..outcome import StressOutcome
 from . import summary
 from .markup import as_text, colour_of, labelled
 
@@ -31,7 +31,7 @@ IDLE = "no load: set-up and checks"
 class Charts:
     """The charts of an outcome. A page can contain them only once."""
 
-    def __init__(self, outcome: Outcome) -> None:
+    def __init__(self, outcome: StressOutcome) -> None:
         self._outcome = outcome
         self._interval_s = outcome.series.interval_s
         self._span_s = max(outcome.ended_s - outcome.began_s, 1)

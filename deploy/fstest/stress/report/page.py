@@ -12,8 +12,8 @@ from itertools import pairwise
 
 from ....console import count
 from ...pages.document import document, section
-from ..model import Check, Fault, Step
-from ..outcome import Outcome
+from ..model import Check, Fault, WorkloadStep
+from ..outcome import StressOutcome
 from . import summary
 from .charts import Charts
 from .markup import SHEET, as_text, colour_of, html_table, labelled, verdict_sign
@@ -23,14 +23,14 @@ BUSY_WIDTH, IDLE_WIDTH = 4, 1
 """The relative distance between two events with and without a call in progress."""
 
 
-def _end_s(event: Step | Fault) -> float:
+def _end_s(event: WorkloadStep | Fault) -> float:
     return math.inf if event.ended_s is None else event.ended_s
 
 
 class _Axis:
     """Maps times to percentages of the width."""
 
-    def __init__(self, steps: Sequence[Step]) -> None:
+    def __init__(self, steps: Sequence[WorkloadStep]) -> None:
         moments = {
             moment_s
             for step in steps
@@ -51,13 +51,13 @@ class _Axis:
         fraction = max(0, moment_s - moments[at]) / (moments[at + 1] - moments[at])
         return 100 * (offsets[at] + fraction * (offsets[at + 1] - offsets[at])) / offsets[-1]
 
-    def placement(self, event: Step | Fault) -> str:
+    def placement(self, event: WorkloadStep | Fault) -> str:
         """The CSS that places the bar of an event."""
         left, right = min(self._percent(event.began_s), 99), self._percent(_end_s(event))
         return f"left:{left:.2f}%;width:{max(0, right - left):.2f}%"
 
 
-def timeline(steps: Sequence[Step], faults: Sequence[Fault]) -> Iterator[str]:
+def timeline(steps: Sequence[WorkloadStep], faults: Sequence[Fault]) -> Iterator[str]:
     """The figure. ``steps`` must not be empty."""
     axis = _Axis(steps)
     yield '<figure class="timeline">'
@@ -83,7 +83,7 @@ def _lane(label: str, tracks: Sequence[str]) -> str:
     return labelled(label, f"<div>{content}</div>", "steps")
 
 
-def _step_bar(axis: _Axis, number: int, step: Step) -> str:
+def _step_bar(axis: _Axis, number: int, step: WorkloadStep) -> str:
     what = as_text(step.what)
     result = f" \N{RIGHTWARDS ARROW} {as_text(step.result)}" if step.result else ""
     kind = "bar" + (" open" if step.ended_s is None else "") + (" failed" if step.error else "")
@@ -105,7 +105,7 @@ OPEN_FAULTS_MAX = 15
 """A longer table of faults is collapsed."""
 
 
-def page(outcome: Outcome) -> str:
+def page(outcome: StressOutcome) -> str:
     """The verdict, the checks that did not pass, the charts, and the tables."""
     body = [
         *_front(outcome),
@@ -125,7 +125,7 @@ def _paragraphs(sentences: Iterable[str]) -> list[str]:
     return [f"<p>{as_text(sentence)}</p>" for sentence in sentences if sentence]
 
 
-def _front(outcome: Outcome) -> Iterator[str]:
+def _front(outcome: StressOutcome) -> Iterator[str]:
     verdict = outcome.verdict
     yield f'<header><h1>{TITLE}</h1><p id="verdict" class="{verdict.value}">'
     yield f"{verdict_sign(verdict)} {summary.verdict_sentence(outcome)}</p>"
@@ -137,7 +137,7 @@ def _front(outcome: Outcome) -> Iterator[str]:
     yield f'<pre id="command">{as_text(command_line(outcome))}</pre></header>'
 
 
-def _finding(outcome: Outcome, check: Check) -> Iterator[str]:
+def _finding(outcome: StressOutcome, check: Check) -> Iterator[str]:
     verdict = check.verdict
     yield f'<section class="finding {verdict.value}"><span class="name">{verdict_sign(verdict)}'
     yield f"<b>{verdict.value}</b> \N{MIDDLE DOT} {as_text(check.subject)}</span>"
@@ -165,14 +165,14 @@ def _sentence_and_output(text: str) -> Iterator[str]:
         yield f"<pre>{output}</pre>"
 
 
-def _excuses(outcome: Outcome) -> Iterator[str]:
+def _excuses(outcome: StressOutcome) -> Iterator[str]:
     yield html_table(summary.excuse_table(outcome))
     yield from _paragraphs(summary.excuse_sentences(outcome))
     for text in summary.excused_outputs(outcome):
         yield from _sentence_and_output(text)
 
 
-def _over_time(outcome: Outcome) -> Iterator[str]:
+def _over_time(outcome: StressOutcome) -> Iterator[str]:
     yield (
         f"<p><small>Each point covers the operations that returned in one interval of"
         f" {outcome.series.interval_s} s. A gap in a latency line means that none returned. The"
@@ -181,7 +181,7 @@ def _over_time(outcome: Outcome) -> Iterator[str]:
     yield from Charts(outcome).parts()
 
 
-def _faults(outcome: Outcome) -> Iterator[str]:
+def _faults(outcome: StressOutcome) -> Iterator[str]:
     yield from _paragraphs(summary.fault_sentences(outcome))
     if faults := outcome.faults:
         yield f"<details{' open' if len(faults) <= OPEN_FAULTS_MAX else ''}>"

@@ -9,17 +9,17 @@ from .....fs.process.quantities import in_largest_unit
 from ....console import count
 from ..faults import FAULTS
 from ..latencies import Histogram, combined
-from ..model import Check, Fault, Plan, Step, Verdict
-from ..outcome import Outcome
+from ..model import Check, Fault, StressPlan, Verdict, WorkloadStep
+from ..outcome import StressOutcome
 from ..workloads.catalogue import RUN, WORKLOADS, exclusion
 
 
-def command_line(outcome: Outcome) -> str:
+def command_line(outcome: StressOutcome) -> str:
     """The command with the same plan and seed, on one line and quoted for a shell."""
     return " ".join(command_words(outcome))
 
 
-def command_words(outcome: Outcome) -> list[str]:
+def command_words(outcome: StressOutcome) -> list[str]:
     """The words of ``command_line``."""
     plan = outcome.plan
     words = [word for path in plan.paths for word in ("--path", path)]
@@ -47,7 +47,7 @@ def command_words(outcome: Outcome) -> list[str]:
     return shell_words(plan, words)
 
 
-def shell_words(plan: Plan, words: list[str]) -> list[str]:
+def shell_words(plan: StressPlan, words: list[str]) -> list[str]:
     """The quoted words of a command with these options, and with the plan's SOURCE."""
     if plan.source:
         words = [*words, "--", plan.source] if plan.source[0] == "-" else [plan.source, *words]
@@ -104,18 +104,18 @@ def duration_text(seconds: float) -> str:
     return f"{seconds * 1000:.{2 if seconds < 0.001 else 1 if seconds < 0.01 else 0}f} ms"
 
 
-def totals(outcome: Outcome) -> dict[str, Histogram]:
+def totals(outcome: StressOutcome) -> dict[str, Histogram]:
     """The operations of each workload."""
     return {name: outcome.series.total(name) for name in outcome.plan.workloads}
 
 
-def findings(outcome: Outcome) -> list[Check]:
+def findings(outcome: StressOutcome) -> list[Check]:
     """The checks that did not pass, violations first."""
     failed = [check for check in outcome.checks if check.verdict is not Verdict.PASSED]
     return sorted(failed, key=lambda check: check.verdict is not Verdict.VIOLATED)
 
 
-def verdict_sentence(outcome: Outcome) -> str:
+def verdict_sentence(outcome: StressOutcome) -> str:
     """The verdict of the whole test."""
     verdicts = Counter(check.verdict for check in outcome.checks)
     checks = count(verdicts.total(), "check")
@@ -135,7 +135,7 @@ def verdict_sentence(outcome: Outcome) -> str:
     return f"Passed: {checks} found no violation in {operations} with {faults}{ending}."
 
 
-def setup_sentence(outcome: Outcome) -> str:
+def setup_sentence(outcome: StressOutcome) -> str:
     """What was tested, and for how long."""
     plan = outcome.plan
     if plan.paths:
@@ -149,7 +149,7 @@ def setup_sentence(outcome: Outcome) -> str:
     return f"Tested {tested}: {count(len(outcome.rounds), 'round')} in {elapsed_s:,.0f} s."
 
 
-def as_if_note(outcome: Outcome) -> str:
+def as_if_note(outcome: StressOutcome) -> str:
     """What a violation means if the guarantees are those of another mode; otherwise empty."""
     plan = outcome.plan
     if plan.mode in ("", plan.guarantees):
@@ -161,7 +161,7 @@ def as_if_note(outcome: Outcome) -> str:
     )
 
 
-def blind_spot_note(outcome: Outcome) -> str:
+def blind_spot_note(outcome: StressOutcome) -> str:
     """What a test with ``--check`` cannot see, unless it has found a violation; otherwise empty."""
     if not outcome.plan.check or outcome.verdict is Verdict.VIOLATED:
         return ""
@@ -173,7 +173,7 @@ def blind_spot_note(outcome: Outcome) -> str:
     )
 
 
-def check_table(outcome: Outcome) -> Table:
+def check_table(outcome: StressOutcome) -> Table:
     """The checks. Workloads that passed the same check share a row."""
     groups: dict[tuple[str, str], list[Check]] = {}
     order = {name: at for at, name in enumerate(outcome.plan.workloads)}
@@ -194,7 +194,7 @@ def check_table(outcome: Outcome) -> Table:
     return Table(["subject", "guarantee", "verdict", "checked"], rows, (3,))
 
 
-def excuse_table(outcome: Outcome) -> Table:
+def excuse_table(outcome: StressOutcome) -> Table:
     """The excuses that the checks have needed."""
     rows = [
         [
@@ -210,14 +210,14 @@ def excuse_table(outcome: Outcome) -> Table:
     return Table(["excuse", "kind", "used", "first (s)", "mount", "file"], rows, (2, 3))
 
 
-def excuse_sentences(outcome: Outcome) -> list[str]:
+def excuse_sentences(outcome: StressOutcome) -> list[str]:
     """What each of those excuses accepts."""
     excuses = [usage.excuse for usage in outcome.excuses]
     sentences = [f"{excuse.name}: {excuse.allows} (docs/{excuse.source})." for excuse in excuses]
     return sentences or ["No excuse was counted."]
 
 
-def excused_outputs(outcome: Outcome) -> list[str]:
+def excused_outputs(outcome: StressOutcome) -> list[str]:
     """The first excused run of each program: a sentence, and then the lines of its output."""
     outputs = (text for usage in outcome.excuses for text in usage.outputs.values())
     return [f"First excused run: {text}" for text in sorted(outputs)]
@@ -233,7 +233,7 @@ def latencies_s(histogram: Histogram) -> tuple[float, float, float]:
     return histogram.quantile_s(MEDIAN), histogram.quantile_s(TAIL), histogram.longest_s
 
 
-def workload_table(outcome: Outcome) -> Table:
+def workload_table(outcome: StressOutcome) -> Table:
     """The operations and latencies of each workload."""
     rows = [
         [
@@ -248,19 +248,19 @@ def workload_table(outcome: Outcome) -> Table:
     return Table(heading, rows, (1, 2, 3, 4, 5))
 
 
-def fault_counts(outcome: Outcome) -> list[str]:
+def fault_counts(outcome: StressOutcome) -> list[str]:
     """Each kind of fault that was injected, as ``2 partition``."""
     kinds = Counter(fault.kind for fault in outcome.faults)
     return [f"{number:,} {kind}" for kind, number in sorted(kinds.items())]
 
 
-def missed_faults(outcome: Outcome) -> list[str]:
+def missed_faults(outcome: StressOutcome) -> list[str]:
     """The planned kinds of fault that were never injected."""
     injected = {fault.kind for fault in outcome.faults}
     return [kind for kind in outcome.plan.faults if kind not in injected]
 
 
-def fault_sentences(outcome: Outcome) -> list[str]:
+def fault_sentences(outcome: StressOutcome) -> list[str]:
     """The number of faults of each kind, and the planned kinds that were never injected."""
     injected, missed = ", ".join(fault_counts(outcome)), ", ".join(missed_faults(outcome))
     sentences = [f"Faults injected: {injected or 'none'}."]
@@ -269,7 +269,7 @@ def fault_sentences(outcome: Outcome) -> list[str]:
     return sentences
 
 
-def omission_sentences(outcome: Outcome) -> list[str]:
+def omission_sentences(outcome: StressOutcome) -> list[str]:
     """What was omitted, with one sentence for each reason."""
     names: dict[str, list[str]] = {}
     for name, reason in outcome.omitted.items():
@@ -277,7 +277,7 @@ def omission_sentences(outcome: Outcome) -> list[str]:
     return [f"Omitted {', '.join(group)}: {reason}." for reason, group in names.items()]
 
 
-def step_table(outcome: Outcome, steps: Sequence[Step]) -> Table:
+def step_table(outcome: StressOutcome, steps: Sequence[WorkloadStep]) -> Table:
     """The numbered steps, with their times in seconds since the start of the test."""
     rows = [
         [
@@ -294,7 +294,7 @@ def step_table(outcome: Outcome, steps: Sequence[Step]) -> Table:
     return Table(heading, rows, (0, 1, 2))
 
 
-def fault_table(outcome: Outcome, faults: Sequence[Fault]) -> Table:
+def fault_table(outcome: StressOutcome, faults: Sequence[Fault]) -> Table:
     """The faults, with their times in seconds since the start of the test."""
     rows = [
         [
@@ -308,7 +308,7 @@ def fault_table(outcome: Outcome, faults: Sequence[Fault]) -> Table:
     return Table(["began (s)", "ended (s)", "fault", "description"], rows, (0, 1))
 
 
-def faults_around(outcome: Outcome, steps: Sequence[Step]) -> list[Fault]:
+def faults_around(outcome: StressOutcome, steps: Sequence[WorkloadStep]) -> list[Fault]:
     """The faults that were active between the first and the last step, or shortly before."""
     if not steps:
         return []

@@ -4,12 +4,12 @@ from collections.abc import Iterable, Sequence
 
 from ....console import on_one_line
 from ..model import Check
-from ..outcome import Outcome
+from ..outcome import StressOutcome
 from . import summary
 from .layout import INDENT, command_lines, tabulated, wrapped
 
 
-def lines(outcome: Outcome) -> list[str]:
+def lines(outcome: StressOutcome) -> list[str]:
     """The tables, then the checks that did not pass. The last line is the verdict."""
     blocks = [
         wrapped([summary.setup_sentence(outcome)]),
@@ -24,7 +24,7 @@ def lines(outcome: Outcome) -> list[str]:
     return _joined(blocks)
 
 
-def brief(outcome: Outcome) -> list[str]:
+def brief(outcome: StressOutcome) -> list[str]:
     """What ran and what did not, in a few lines. The checks that did not pass are as in
     ``lines``, and so is the verdict."""
     overview = [
@@ -50,7 +50,7 @@ def _listed(title: str, names: Sequence[str]) -> str:
     return ""
 
 
-def _ending(outcome: Outcome) -> list[str]:
+def _ending(outcome: StressOutcome) -> list[str]:
     return [
         *wrapped([summary.as_if_note(outcome)]),
         *command_lines("To repeat the test:", summary.command_words(outcome)),
@@ -68,7 +68,7 @@ def _excused_run(text: str) -> list[str]:
     return wrapped([sentence]) + [INDENT + on_one_line(line) for line in output]
 
 
-def _finding(outcome: Outcome, check: Check) -> list[str]:
+def _finding(outcome: StressOutcome, check: Check) -> list[str]:
     """Later lines of the detail are output or a script, and are not wrapped."""
     sentences, *verbatim = check.detail.splitlines() or [""]
     body = wrapped([sentences], INDENT) + [INDENT + on_one_line(line) for line in verbatim]

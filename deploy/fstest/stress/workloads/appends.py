@@ -4,7 +4,15 @@ import os
 from dataclasses import replace
 from itertools import count
 
-from ..checkers.appended import COMPLETE, INTACT, ORDERED, Append, AppendChecker, Contents, record
+from ..checkers.appended import (
+    COMPLETE,
+    INTACT,
+    ORDERED,
+    Append,
+    AppendChecker,
+    ReadContents,
+    record,
+)
 from ..checkers.costs import Harm
 from ..checkers.exposure import WHOLE_FILE_MODES
 from ..model import Check, Setting, Verdict
@@ -88,8 +96,8 @@ class Appends(Workload):
         ]
 
 
-def _read(worker: Worker, name: str) -> Contents:
+def _read(worker: Worker, name: str) -> ReadContents:
     with worker.operation(f"read {name}", file=name) as step:
         data = (worker.directory / name).read_bytes()
         step.result = f"{len(data):,} bytes"
-    return Contents(name, data, step)
+    return ReadContents(name, data, step)

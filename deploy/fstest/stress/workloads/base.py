@@ -14,7 +14,7 @@ from ...testbed.time_source import now_s
 from ..checkers.costs import Harm
 from ..checkers.exposure import RECOVERY_S, STALE_MAX_S, WHOLE_FILE_MODES
 from ..fault_log import FaultLog
-from ..model import TAKEOVER, Check, Mount, Plan, Setting, ViolationError
+from ..model import TAKEOVER, Check, Setting, StressMount, StressPlan, ViolationError
 from ..worker import InterruptedByFaultError, Worker
 
 
@@ -35,7 +35,7 @@ class Workload(ABC):
         """The parts that ``prepare`` has found impossible, with the reason."""
 
     @classmethod
-    def mounts(cls, setting: Setting) -> list[Mount]:
+    def mounts(cls, setting: Setting) -> list[StressMount]:
         """The mounts that get a worker."""
         return setting.mounts
 
@@ -78,17 +78,17 @@ WITHHELD = "a fault can take a coda mount offline, where it withholds its change
 """Why a workload omits a part if ``may_go_offline``."""
 
 
-def has_sessions(plan: Plan) -> bool:
+def has_sessions(plan: StressPlan) -> bool:
     """Whether an open file is a local copy, which close(2) publishes."""
     return plan.guarantees in WHOLE_FILE_MODES
 
 
-def shows_writes_at_once(plan: Plan) -> bool:
+def shows_writes_at_once(plan: StressPlan) -> bool:
     """Whether other mounts see a write before the writer closes the file."""
     return plan.guarantees in ("strict", "uncached")
 
 
-def may_go_offline(plan: Plan) -> bool:
+def may_go_offline(plan: StressPlan) -> bool:
     """Whether a mount can be offline, and so withhold its changes until the end of the round."""
     return plan.guarantees == "coda" and any(kind != TAKEOVER for kind in plan.faults)
 
@@ -108,7 +108,7 @@ def may_lose(log: FaultLog, file: str, mount: str, since_s: float) -> bool:
     return lost_power or may_withhold(log, file, mount, since_s)
 
 
-def once_caches_expire(plan: Plan, verify: Callable[[], None]) -> None:
+def once_caches_expire(plan: StressPlan, verify: Callable[[], None]) -> None:
     """Call ``verify``, and repeat it after a violation for as long as ``nfs`` may cache names."""
     deadline_s = now_s() + (STALE_MAX_S if plan.guarantees == "nfs" else 0)
     while now_s() < deadline_s:

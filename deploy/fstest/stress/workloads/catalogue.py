@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from .....fs.limits import CHUNK_BYTES
 from ..checkers.exposure import WHOLE_FILE_MODES
-from ..model import Plan
+from ..model import StressPlan
 from .base import Workload
 
 RUN = "run"
@@ -66,7 +66,7 @@ WORKLOADS = {
 _OF_RUN = CatalogueEntry("the commands of --run", "commands:Commands")
 
 
-def obstacle(name: str, plan: Plan) -> str:
+def obstacle(name: str, plan: StressPlan) -> str:
     """Why the workload cannot run; empty if it can."""
     program = WORKLOADS[name].program
     if program and shutil.which(program) is None:
@@ -80,7 +80,7 @@ def obstacle(name: str, plan: Plan) -> str:
     return ""
 
 
-def exclusion(name: str, plan: Plan) -> str:
+def exclusion(name: str, plan: StressPlan) -> str:
     """Why the workload runs only if the user names it; empty if it is among ``all``."""
     if name != REFERENCE:
         return ""

@@ -21,7 +21,7 @@ from .....fs.messages.own_snapshots import NONCE_BYTES, CreateOwnSnapshot, Remov
 from .....fs.permissions import SUPERUSER
 from ...testbed.time_source import now_s
 from ..checkers.call_errors import NO_ERRORS
-from ..model import Check, Setting, Step, Verdict, ViolationError
+from ..model import Check, Setting, Verdict, ViolationError, WorkloadStep
 from ..worker import Worker
 from .base import Workload, once_caches_expire
 from .catalogue import CLONES
@@ -41,24 +41,24 @@ CLONES_PER_SNAPSHOT = 5
 STEPS_SHOWN = 10
 
 
-class Content(NamedTuple):
+class CloneContent(NamedTuple):
     """The data of a file, and the last operations that led to it."""
 
     data: bytes
-    steps: tuple[Step, ...] = ()
+    steps: tuple[WorkloadStep, ...] = ()
 
-    def after(self, step: Step, data: bytes) -> "Content":
+    def after(self, step: WorkloadStep, data: bytes) -> "CloneContent":
         """The content after a change."""
-        return Content(data, (*self.steps, step)[-STEPS_SHOWN:])
+        return CloneContent(data, (*self.steps, step)[-STEPS_SHOWN:])
 
 
 @dataclass
 class _Directory:
     """The files of one worker, and those of its snapshot, by their paths in the workload."""
 
-    files: dict[str, Content] = field(default_factory=dict)
+    files: dict[str, CloneContent] = field(default_factory=dict)
     snapshot: str = ""
-    frozen: dict[str, Content] = field(default_factory=dict)
+    frozen: dict[str, CloneContent] = field(default_factory=dict)
     clones_left: int = 0
     snapshot_due_s: float = 0.0
     numbers: Iterator[int] = field(default_factory=count)
@@ -101,7 +101,7 @@ class Clones(Workload):
     # --- files ---------------------------------------------------------------------------------
 
     @contextmanager
-    def _changing(self, worker: Worker, name: str, what: str, new: Content) -> Iterator[int]:
+    def _changing(self, worker: Worker, name: str, what: str, new: CloneContent) -> Iterator[int]:
         """Yield a descriptor of a file, which is then synced. ``new``: the resulting data, and the
         operations before this one."""
         files = self._directories[worker].files
@@ -117,13 +117,13 @@ class Clones(Workload):
     def _new_name(self, worker: Worker) -> str:
         return f"{worker.mount.name}/file-{next(self._directories[worker].numbers)}"
 
-    def _choose(self, worker: Worker) -> tuple[str, Content]:
+    def _choose(self, worker: Worker) -> tuple[str, CloneContent]:
         return worker.rng.choice([*self._directories[worker].files.items()])
 
     def _create(self, worker: Worker) -> None:
         name, data = self._new_name(worker), worker.rng.randbytes(worker.rng.randint(*SIZES))
         what = f"create {name} with {len(data)} bytes"
-        with self._changing(worker, name, what, Content(data)) as descriptor:
+        with self._changing(worker, name, what, CloneContent(data)) as descriptor:
             write_all(descriptor, data, 0)
 
     def _clone(self, worker: Worker) -> None:
@@ -163,7 +163,7 @@ class Clones(Workload):
         own = self._directories[worker]
         self._verify(worker, *worker.rng.choice([*own.files.items(), *own.frozen.items()]))
 
-    def _verify(self, reader: Worker, name: str, content: Content) -> None:
+    def _verify(self, reader: Worker, name: str, content: CloneContent) -> None:
         length = len(content.data) + 1
         with (
             reader.operation(f"read {name}", file=name) as step,
@@ -214,7 +214,9 @@ class Clones(Workload):
             remove_snapshots(directory)
 
 
-def _relay(worker: Worker, what: str, request: CreateOwnSnapshot | RemoveOwnSnapshot) -> Step:
+def _relay(
+    worker: Worker, what: str, request: CreateOwnSnapshot | RemoveOwnSnapshot
+) -> WorkloadStep:
     try:
         return relay(worker, Path(worker.mount.name), what, request)
     except TideError as error:

@@ -17,8 +17,8 @@ from .programs import (
     NOT_EXECUTABLE,
     NOT_FOUND,
     SHARED,
-    Job,
     JobRunner,
+    ProgramJob,
     execute,
     violation,
     wait_for_recovery,
@@ -86,7 +86,7 @@ class UserCheck:
     def _run(self, *, is_after_fault: bool) -> None:
         run, directory = self._runner.retained[self._worker]
         line = ["sh", "-c", anchored(self._plan.check, self._plan.origin)]
-        job = Job(self.guarantee, f"`{self._plan.check}`", line, run.variables)
+        job = ProgramJob(self.guarantee, f"`{self._plan.check}`", line, run.variables)
         with self._worker.operation(f"check {directory.name}", counted=False) as step:
             status, output = execute(self._worker, job, directory, LAST_S)
         if status is None:
@@ -104,7 +104,7 @@ class UserCheck:
         raise violation(job, step, output, advice)
 
 
-class Commands(Workload):
+class RunCommands(Workload):
     """The commands of ``--run``. Each mount runs them in turn, and starts with another one."""
 
     STEPS_PER_S = 5
@@ -151,7 +151,7 @@ class Commands(Workload):
             for check in self._checks.values()
         ]
 
-    def job(self, worker: Worker, number: int) -> Job:
+    def job(self, worker: Worker, number: int) -> ProgramJob:
         """See ``JobRunner``."""
         plan = self.setting.plan
         turn = self.setting.number - 1 + self.workers.index(worker) + number
@@ -163,7 +163,7 @@ class Commands(Workload):
             "TIDEFS_STRESS_SEED": str(worker.rng.randrange(1, 1 << 31)),
             ORIGIN: self.setting.plan.origin,
         }
-        return Job(
+        return ProgramJob(
             _exits_with_0(command),
             f"`{command}`",
             line,

@@ -13,7 +13,7 @@ from .....fs.limits import CHECKSUM_BLOCK_BYTES, CHUNK_BYTES
 from ..model import Check, Setting, Verdict
 from ..worker import InterruptedByFaultError, Worker
 from .base import WITHHELD, Workload, has_sessions, may_go_offline, shows_writes_at_once
-from .data_access import OPERATIONS, READS, SIZE_MAX_BYTES, Access, FileModel
+from .data_access import OPERATIONS, READS, SIZE_MAX_BYTES, FileAccess, FileModel
 from .file_calls import opened
 
 FILES_PER_MOUNT = 3
@@ -40,7 +40,8 @@ class Data(Workload):
         syncs_locally = has_sessions(plan) and self._shares
         self._accesses = {
             worker: [
-                Access(worker, file, setting, syncs_locally=syncs_locally) for file in self._files
+                FileAccess(worker, file, setting, syncs_locally=syncs_locally)
+                for file in self._files
             ]
             for worker in workers
         }
@@ -72,7 +73,7 @@ class Data(Workload):
             finally:
                 access.file.lock.release()
 
-    def _use(self, worker: Worker, access: Access) -> None:
+    def _use(self, worker: Worker, access: FileAccess) -> None:
         file, mount = access.file, worker.mount.name
         is_handover = file.writer != mount and not file.holder
         if is_handover and not shows_writes_at_once(self.setting.plan):
@@ -117,7 +118,7 @@ class Data(Workload):
         return [Check("data", READS, Verdict.PASSED, sum(access.reads for access in accesses))]
 
 
-def _attempt(access: Access, action: Callable[[], None]) -> None:
+def _attempt(access: FileAccess, action: Callable[[], None]) -> None:
     """Call ``action``. An error can report that any buffered change of the file was lost."""
     try:
         action()

@@ -15,9 +15,9 @@ from .....fs.linux import fallocate
 from ...testbed.time_source import now_s
 from ..checkers import excused
 from ..checkers.costs import Harm
-from ..checkers.exposure import RECOVERY_S, Change, Exposure
+from ..checkers.exposure import RECOVERY_S, ExposedChange, Exposure
 from ..fault_log import FaultLog
-from ..model import Fault, Mount, Setting, Step, ViolationError
+from ..model import Fault, Setting, StressMount, ViolationError, WorkloadStep
 from ..worker import Worker
 from . import file_calls
 from .base import has_sessions, may_lose, shows_writes_at_once
@@ -44,7 +44,7 @@ class FileModel:
         self.in_doubt = False
         self.informed: set[str] = set()
         self.lock = threading.Lock()
-        self.steps: deque[Step] = deque(maxlen=STEPS_SHOWN)
+        self.steps: deque[WorkloadStep] = deque(maxlen=STEPS_SHOWN)
         self.versions = [b""]
         self._synced = 0
         self._at_risk_since_s: dict[str, float] = {}
@@ -73,11 +73,11 @@ class FileModel:
         if self.in_doubt and len(shortest) < end:
             self.versions.insert(-1, resized(shortest, end))
 
-    def at_risk(self, mounts: list[Mount]) -> list[Change]:
+    def at_risk(self, mounts: list[StressMount]) -> list[ExposedChange]:
         """The oldest unsynced change of each mount that has one."""
         since_s = self._at_risk_since_s
         return [
-            Change(mount, since_s[mount.name], file=self.name)
+            ExposedChange(mount, since_s[mount.name], file=self.name)
             for mount in mounts
             if mount.name in since_s
         ]
@@ -138,7 +138,7 @@ FLAGS = {
 }
 
 
-class Access:
+class FileAccess:
     """One worker's descriptors of a file. The caller holds the lock of ``file``.
 
     ``syncs_locally``: fsync does not publish, and other mounts read the file during the load.
@@ -244,7 +244,7 @@ class Access:
 
     def _read_mapping(
         self, offset: int, length: int, expected: Collection[int]
-    ) -> tuple[Step, bytes]:
+    ) -> tuple[WorkloadStep, bytes]:
         descriptor, found = self._open("O_RDONLY"), b""
         what = f"read {self._range(offset, length)} through a mapping"
         with suppress(OSError), self._operation(what, [*UNSUPPORTED, *expected]) as step:
@@ -380,7 +380,13 @@ class Access:
         return found
 
     def _compare(
-        self, step: Step, found: bytes, offset: int, length: int, *, is_settled: bool = False
+        self,
+        step: WorkloadStep,
+        found: bytes,
+        offset: int,
+        length: int,
+        *,
+        is_settled: bool = False,
     ) -> None:
         step.result = f"{len(found)} bytes"
         versions = self._allowed(is_settled=is_settled)
@@ -388,7 +394,7 @@ class Access:
         if found != self.file.contents[offset : offset + length]:
             self._excuse_loss(step)
 
-    def _excuse_loss(self, read: Step) -> None:
+    def _excuse_loss(self, read: WorkloadStep) -> None:
         exposure = Exposure(self._worker.log.faults())
         retained = {
             exposure.is_retained(change, read) for change in self.file.at_risk(self._mounts)
@@ -420,7 +426,7 @@ class Access:
         self.file.note_faults(self._worker.log)
         return self.file.allowed(sees_synced=is_settled or self.file.writer == self._mount)
 
-    def _judge(self, step: Step, wrong: str) -> None:
+    def _judge(self, step: WorkloadStep, wrong: str) -> None:
         self.reads += 1
         if wrong:
             step.result = wrong
@@ -435,7 +441,7 @@ class Access:
         *,
         reports: bool = False,
         syncs: bool = False,
-    ) -> Iterator[Step]:
+    ) -> Iterator[WorkloadStep]:
         what, since_s = f"{self.file.name}: {what}", 0 if syncs else inf
         with self._worker.operation(
             what, expected, file=self.file.name, reports=reports, syncs_since_s=since_s
@@ -489,20 +495,20 @@ class Access:
         return self._offset(), self._length()
 
 
-OPERATIONS: dict[Callable[[Access], None], int] = {
-    Access.write: 20,
-    Access.write_locked: 2,
-    Access.write_mapped: 4,
-    Access.append: 7,
-    Access.truncate: 8,
-    Access.allocate: 2,
-    Access.punch: 3,
-    Access.read: 22,
-    Access.read_mapped: 4,
-    Access.verify: 6,
-    Access.stat: 4,
-    Access.change_attributes: 1,
-    Access.sync: 7,
-    Access.close_some: 10,
+OPERATIONS: dict[Callable[[FileAccess], None], int] = {
+    FileAccess.write: 20,
+    FileAccess.write_locked: 2,
+    FileAccess.write_mapped: 4,
+    FileAccess.append: 7,
+    FileAccess.truncate: 8,
+    FileAccess.allocate: 2,
+    FileAccess.punch: 3,
+    FileAccess.read: 22,
+    FileAccess.read_mapped: 4,
+    FileAccess.verify: 6,
+    FileAccess.stat: 4,
+    FileAccess.change_attributes: 1,
+    FileAccess.sync: 7,
+    FileAccess.close_some: 10,
 }
 """The relative frequency of each operation."""

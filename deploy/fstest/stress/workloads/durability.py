@@ -17,8 +17,8 @@ from functools import partial
 from .....fs.limits import INLINE_MAX_BYTES
 from ...testbed.time_source import now_s
 from ..checkers import excused
-from ..model import Check, Setting, Step, Verdict, ViolationError
-from ..worker import Connection, InterruptedByFaultError, Worker
+from ..model import Check, Setting, Verdict, ViolationError, WorkloadStep
+from ..worker import ConnectedPeriods, InterruptedByFaultError, Worker
 from .base import Workload, has_sessions, may_go_offline, may_withhold, once_caches_expire
 from .file_calls import opened, read_all, sync_directory, write_all
 from .versions import contradiction, first_foreign_byte, overwritten
@@ -41,7 +41,7 @@ READ_AFTER_S = 3.0
 
 
 @dataclass
-class Record:
+class SyncedFile:
     """One file. ``synced``: the index of the last acknowledged version; the first version stands
     for the missing file. ``is_atomic``: the last change was a rename. ``readers``: the mounts that
     have the file in their cache."""
@@ -54,7 +54,7 @@ class Record:
     is_atomic: bool = False
     due_s: float = 0.0
     readers: set[str] = field(default_factory=set)
-    steps: list[Step] = field(default_factory=list)
+    steps: list[WorkloadStep] = field(default_factory=list)
 
     def judge(self, found: bytes | None, oldest: int) -> None:
         """Raise ViolationError unless the read of ``steps[-1]`` may return ``found``, which is None
@@ -87,7 +87,7 @@ class Record:
         return max(map(len, self.versions)) + 1
 
 
-Change = Callable[[Worker, Record, bytes], None]
+Change = Callable[[Worker, SyncedFile, bytes], None]
 
 
 @dataclass
@@ -97,8 +97,8 @@ class _WorkerState:
 
     directory: str = ""
     created: int = 0
-    changeable: list[Record] = field(default_factory=list)
-    unread: deque[Record] = field(default_factory=deque)
+    changeable: list[SyncedFile] = field(default_factory=list)
+    unread: deque[SyncedFile] = field(default_factory=deque)
     reads: int = 0
 
 
@@ -110,9 +110,9 @@ class Durability(Workload):
     def __init__(self, setting: Setting, workers: list[Worker]) -> None:
         super().__init__(setting, workers)
         self._states = {worker: _WorkerState() for worker in workers}
-        self._records: list[Record] = []
-        self._old_reads: list[tuple[Record, Step, ViolationError]] = []
-        self._connections = {worker.mount.name: Connection(worker) for worker in workers}
+        self._records: list[SyncedFile] = []
+        self._old_reads: list[tuple[SyncedFile, WorkloadStep, ViolationError]] = []
+        self._connections = {worker.mount.name: ConnectedPeriods(worker) for worker in workers}
 
     def step(self, worker: Worker) -> None:
         state, rng = self._states[worker], worker.rng
@@ -128,7 +128,7 @@ class Durability(Workload):
         # A mount can buffer a small new file entirely, so one is the last write before each pause.
         self._write(worker, self._new_record(worker), self._create, rng.randint(1, SMALL_BYTES))
 
-    def _write(self, worker: Worker, record: Record, change: Change, size: int) -> None:
+    def _write(self, worker: Worker, record: SyncedFile, change: Change, size: int) -> None:
         source = random.Random(f"{self.setting.plan.seed} {record.name} {len(record.versions)}")
         with self._reporting_loss(record):
             change(worker, record, source.randbytes(size))
@@ -144,7 +144,7 @@ class Durability(Workload):
             self._hand_to_reader(worker, state.changeable.pop())
 
     @contextmanager
-    def _reporting_loss(self, record: Record) -> Iterator[None]:
+    def _reporting_loss(self, record: SyncedFile) -> Iterator[None]:
         """Report an unexcused error as a loss if it denies access to something that was synced."""
         was_synced = bool(record.synced)
         try:
@@ -162,40 +162,48 @@ class Durability(Workload):
     def _has_synced_in(self, directory: str) -> bool:
         return any(record.synced and record.directory == directory for record in self._records)
 
-    def _new_record(self, worker: Worker) -> Record:
+    def _new_record(self, worker: Worker) -> SyncedFile:
         state, mount = self._states[worker], worker.mount.name
         state.created += 1
         if not state.directory or state.created % FILES_PER_DIRECTORY == 0:
             state.directory = f"{mount}.{state.created}"
             with worker.operation(f"mkdir {state.directory}"):
                 (worker.directory / state.directory).mkdir()
-        record = Record(f"{state.directory}/file-{state.created}", mount, now_s(), readers={mount})
+        record = SyncedFile(
+            f"{state.directory}/file-{state.created}", mount, now_s(), readers={mount}
+        )
         self._records.append(record)
         return record
 
-    def _hand_to_reader(self, worker: Worker, record: Record) -> None:
+    def _hand_to_reader(self, worker: Worker, record: SyncedFile) -> None:
         others = [other for other in self.workers if other is not worker]
         if len(others) > 1 or (others and worker.rng.random() < 0.5):
             record.due_s = now_s() + READ_AFTER_S
             self._states[worker.rng.choice(others)].unread.append(record)
 
-    def _create(self, worker: Worker, record: Record, data: bytes) -> None:
+    def _create(self, worker: Worker, record: SyncedFile, data: bytes) -> None:
         record.versions.append(data)
         self._store(worker, record, f"create {record.name} with", os.O_CREAT | os.O_EXCL, data, 0)
 
-    def _overwrite(self, worker: Worker, record: Record, data: bytes) -> None:
+    def _overwrite(self, worker: Worker, record: SyncedFile, data: bytes) -> None:
         old = record.versions[-1]
         offset = worker.rng.randrange(len(old))
         data = data[: len(old) - offset]
         record.versions.append(overwritten(old, offset, data))
         self._store(worker, record, f"overwrite {record.name} at {offset} with", 0, data, offset)
 
-    def _append(self, worker: Worker, record: Record, data: bytes) -> None:
+    def _append(self, worker: Worker, record: SyncedFile, data: bytes) -> None:
         record.versions.append(record.versions[-1] + data)
         self._store(worker, record, f"append to {record.name}", os.O_APPEND, data, None)
 
     def _store(
-        self, worker: Worker, record: Record, verb: str, flags: int, data: bytes, offset: int | None
+        self,
+        worker: Worker,
+        record: SyncedFile,
+        verb: str,
+        flags: int,
+        data: bytes,
+        offset: int | None,
     ) -> None:
         record.is_atomic = False
         with worker.operation(
@@ -207,7 +215,7 @@ class Durability(Workload):
                 os.fsync(descriptor)
                 _acknowledge(record, step)
 
-    def _replace(self, worker: Worker, record: Record, data: bytes) -> None:
+    def _replace(self, worker: Worker, record: SyncedFile, data: bytes) -> None:
         path = worker.directory / record.name
         temporary = path.with_suffix(".new")
         record.versions.append(data)
@@ -224,7 +232,7 @@ class Durability(Workload):
             sync_directory(path.parent)
             _acknowledge(record, step)
 
-    def _read_early(self, worker: Worker, record: Record) -> None:
+    def _read_early(self, worker: Worker, record: SyncedFile) -> None:
         """Read during the load, when the name or a local copy may not have reached this mount."""
         plan = self.setting.plan
         found = self._read(worker, record)
@@ -258,7 +266,7 @@ class Durability(Workload):
                 raise error
             self.workers[0].ledger.use(excused.OFFLINE, scope)
 
-    def _read(self, worker: Worker, record: Record) -> bytes | None:
+    def _read(self, worker: Worker, record: SyncedFile) -> bytes | None:
         record.readers.add(worker.mount.name)
         found = None
         with (
@@ -287,7 +295,7 @@ class Durability(Workload):
             Check("durability", GENUINE, Verdict.PASSED, reads),
         ]
 
-    def _read_at_end(self, worker: Worker, record: Record) -> None:
+    def _read_at_end(self, worker: Worker, record: SyncedFile) -> None:
         found = self._read(worker, record)
         if found is None and record.synced:
             once_caches_expire(self.setting.plan, partial(self._read_again, worker, record))
@@ -298,11 +306,11 @@ class Durability(Workload):
             if (found or b"") not in record.versions[record.synced :]:
                 worker.ledger.use(excused.LOST_CHANGE, step.scope(record.name))
 
-    def _read_again(self, worker: Worker, record: Record) -> None:
+    def _read_again(self, worker: Worker, record: SyncedFile) -> None:
         record.steps.pop()
         record.judge(self._read(worker, record), record.synced)
 
 
-def _acknowledge(record: Record, step: Step) -> None:
+def _acknowledge(record: SyncedFile, step: WorkloadStep) -> None:
     record.synced = len(record.versions) - 1
     step.result = f"version {record.synced}"

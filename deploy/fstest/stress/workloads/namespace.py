@@ -18,13 +18,13 @@ from itertools import pairwise
 
 from ...testbed.time_source import now_s
 from ..checkers import excused
-from ..model import Check, Plan, Setting, Step, Verdict, ViolationError
-from ..worker import Connection, InterruptedByFaultError, Worker
+from ..model import Check, Setting, StressPlan, Verdict, ViolationError, WorkloadStep
+from ..worker import ConnectedPeriods, InterruptedByFaultError, Worker
 from . import tree_calls
 from .base import WITHHELD, Workload, may_go_offline, may_withhold, once_caches_expire
 from .file_calls import sync_directory
 from .tree_calls import perform, show_call, show_entry, show_path, unsupported_verbs
-from .tree_model import DIRECTORY, Call, ModelEntry, Names, RefusedError, Tree
+from .tree_model import DIRECTORY, CallRefusedError, ModelEntry, Names, TreeCall, TreeState
 
 PREDICTED = "names and attributes behave as on a local disk"
 PREFIX = "a fault leaves all durable changes of names, and a prefix of the others"
@@ -38,28 +38,28 @@ class PrivateTree:
     have left; empty if the state is known. ``results``: how many results were compared.
     """
 
-    def __init__(self, owner: Worker, plan: Plan) -> None:
+    def __init__(self, owner: Worker, plan: StressPlan) -> None:
         self.owner = owner
         self.name = f"tree-{owner.mount.name}"
         self.lock = threading.Lock()
         self.omitted: Collection[str] = ()
-        self.candidates: list[Tree] = []
+        self.candidates: list[TreeState] = []
         self.results = 0
         self._top = owner.directory / self.name
         self._buffers = plan.guarantees not in ("nfs", "uncached")
-        self._states = [Tree()]
+        self._states = [TreeState()]
         """The last durable state, and each later one."""
-        self._pending: list[Tree] = []
+        self._pending: list[TreeState] = []
         """The state that the current call produces."""
-        self._lossless: list[Tree] = []
+        self._lossless: list[TreeState] = []
         """The candidates that have every change whose call has returned."""
         self._synced_s = now_s()
-        self._connection = Connection(owner)
+        self._connection = ConnectedPeriods(owner)
         self._was_killed = False
-        self._steps: deque[Step] = deque(maxlen=STEPS_SHOWN)
+        self._steps: deque[WorkloadStep] = deque(maxlen=STEPS_SHOWN)
 
     @property
-    def state(self) -> Tree:
+    def state(self) -> TreeState:
         """The state if nothing was lost."""
         return self._states[-1]
 
@@ -67,12 +67,12 @@ class PrivateTree:
         """Make a random call."""
         self.call(tree_calls.choose(self.state, self.owner.rng, self.omitted))
 
-    def call(self, call: Call) -> None:
+    def call(self, call: TreeCall) -> None:
         """Make a call, and compare its result."""
         errors: Collection[int] = ()
         try:
             self._pending = [self.state.after(call)]
-        except RefusedError as refusal:
+        except CallRefusedError as refusal:
             errors = refusal.errors
         what = show_call(self.name, call)
         with suppress(OSError), self._operation(self.owner, what, errors) as step:
@@ -177,7 +177,7 @@ class PrivateTree:
         return found
 
     def _violation(
-        self, guarantee: str, worker: Worker, state: Tree, found: dict[Names, ModelEntry]
+        self, guarantee: str, worker: Worker, state: TreeState, found: dict[Names, ModelEntry]
     ) -> ViolationError:
         path = state.differences(found)[0]
         expected = show_entry(state.entry(path) if path in state.names else None)
@@ -193,7 +193,7 @@ class PrivateTree:
     @contextmanager
     def _operation(
         self, worker: Worker, what: str, expected: Collection[int] = (), *, reports: bool = False
-    ) -> Iterator[Step]:
+    ) -> Iterator[WorkloadStep]:
         try:
             with worker.operation(what, expected, file=self.name, reports=reports) as step:
                 self._steps.append(step)
@@ -206,7 +206,7 @@ def _show_names(names: list[str]) -> str:
     return ", ".join(show_path((name,)) for name in names) or "no names"
 
 
-def _predicted_times(state: Tree) -> int:
+def _predicted_times(state: TreeState) -> int:
     return sum(state.entry(path).mtime_s is not None for path in state.names)
 
 
@@ -226,9 +226,11 @@ class Races:
     def __init__(self, workers: list[Worker]) -> None:
         self._workers = workers
         self._began_s = now_s()
-        self._attempts: defaultdict[str, list[Step]] = defaultdict(list)
+        self._attempts: defaultdict[str, list[WorkloadStep]] = defaultdict(list)
         self._winners: dict[str, str] = {}
-        self._renames: list[deque[Step]] = [deque(maxlen=RENAMES_SHOWN) for _ in range(TOKENS)]
+        self._renames: list[deque[WorkloadStep]] = [
+            deque(maxlen=RENAMES_SHOWN) for _ in range(TOKENS)
+        ]
         self._moves = dict.fromkeys(workers, 0)
 
     def prepare(self) -> None:
@@ -256,7 +258,7 @@ class Races:
         try:
             with worker.operation(what, [errno.EEXIST], file=SHARED, reports=True) as step:
                 self._attempts[name].append(step)
-                perform(top, Call(verb, (name,)))
+                perform(top, TreeCall(verb, (name,)))
                 sync_directory(top)
         except FileExistsError:
             return
@@ -289,7 +291,7 @@ class Races:
             Check("namespace", CONSERVED, Verdict.PASSED, sum(self._moves.values())),
         ]
 
-    def _check_tokens(self, names: list[str], listing: Step) -> None:
+    def _check_tokens(self, names: list[str], listing: WorkloadStep) -> None:
         for token, renames in enumerate(self._renames):
             found = sorted(name for name in names if name.startswith(f"token-{token}."))
             if len(found) != 1:
@@ -297,7 +299,7 @@ class Races:
                 detail = f"token-{token} has {len(found)} names on {listing.mount}"
                 raise ViolationError(CONSERVED, detail, [*renames, listing], [SHARED])
 
-    def _check_claims(self, names: list[str], listing: Step) -> None:
+    def _check_claims(self, names: list[str], listing: WorkloadStep) -> None:
         for name, attempts in self._attempts.items():
             if name in self._winners and names.count(name) != 1:
                 listing.result = f"{name} {names.count(name)} times"

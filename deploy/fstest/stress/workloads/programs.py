@@ -24,13 +24,13 @@ from ..model import (
     CannotContinueError,
     Check,
     Fault,
-    Mount,
     Setting,
-    Step,
+    StressMount,
     Verdict,
     ViolationError,
+    WorkloadStep,
 )
-from ..worker import POLL_S, Connection, InterruptedByFaultError, Worker
+from ..worker import POLL_S, ConnectedPeriods, InterruptedByFaultError, Worker
 from .base import Workload
 from .file_calls import remove_tree, sync_directory
 
@@ -54,7 +54,7 @@ NOT_EXECUTABLE, NOT_FOUND = 126, 127
 """The exit codes of the shell (POSIX, Shell Command Language, 2.8.2)."""
 
 
-class Job(NamedTuple):
+class ProgramJob(NamedTuple):
     """One run of a program. ``title``: its name in reports. ``variables``: its additional
     environment."""
 
@@ -88,12 +88,12 @@ class JobRunner:
     def __init__(
         self,
         workers: list[Worker],
-        job_of: Callable[[Worker, int], Job],
+        job_of: Callable[[Worker, int], ProgramJob],
         scratch: str,
         *,
         retains: bool = False,
     ) -> None:
-        self.retained: dict[Worker, tuple[Job, Path]] = {}
+        self.retained: dict[Worker, tuple[ProgramJob, Path]] = {}
         self._retains = retains
         self._workers = workers
         self._job_of = job_of
@@ -193,7 +193,7 @@ class JobRunner:
         if status == 0:
             self._passed[worker][job.guarantee] += 1
 
-    def _check_usable(self, worker: Worker, job: Job) -> None:
+    def _check_usable(self, worker: Worker, job: ProgramJob) -> None:
         """CannotContinueError if the job also fails outside the file system under test."""
         with tempfile.TemporaryDirectory(
             dir=self._scratch, ignore_cleanup_errors=True
@@ -219,7 +219,9 @@ class JobRunner:
                 self._leftovers[worker].remove(directory)
 
 
-def can_cause_errors(fault: Fault, mount: Mount, began_s: float, *directories: str | Path) -> bool:
+def can_cause_errors(
+    fault: Fault, mount: StressMount, began_s: float, *directories: str | Path
+) -> bool:
     """Whether a correct program on the mount can fail because of the fault, if it began then and
     uses these directories. A power loss can undo unsynced writes."""
     is_affected = mount.name in fault.restarts or any(
@@ -230,12 +232,12 @@ def can_cause_errors(fault: Fault, mount: Mount, began_s: float, *directories: s
 
 def _was_offline(worker: Worker, since_s: float) -> bool:
     """Whether a ``coda`` mount can have refused uncached files since then."""
-    connection, until_s = Connection(worker), now_s()
+    connection, until_s = ConnectedPeriods(worker), now_s()
     connection.probe()
     return not connection.was_connected(since_s, until_s)
 
 
-def _excuse(worker: Worker, step: Step, directory: Path, failure: ViolationError) -> None:
+def _excuse(worker: Worker, step: WorkloadStep, directory: Path, failure: ViolationError) -> None:
     """InterruptedByFaultError if a fault explains the failure of a run."""
     recent = [
         fault for fault in worker.log.since(step.began_s - AFTERMATH_S) if fault.kind != COMMAND
@@ -266,7 +268,9 @@ def wait_for_recovery(worker: Worker) -> None:
     worker.wait_until_mounted()
 
 
-def execute(worker: Worker, job: Job, directory: Path, finish_s: float) -> tuple[int | None, str]:
+def execute(
+    worker: Worker, job: ProgramJob, directory: Path, finish_s: float
+) -> tuple[int | None, str]:
     """Return the exit code and the output. The code is None if the program had to be terminated,
     because it ran for ``finish_s`` after the end of the load."""
     with running(job.line, directory, job.variables, job.decisive) as program:
@@ -281,7 +285,7 @@ def _ending(status: int | None) -> str:
     return "terminated at the end of the round" if status is None else ending(status)
 
 
-def violation(job: Job, step: Step, output: str, advice: str) -> ViolationError:
+def violation(job: ProgramJob, step: WorkloadStep, output: str, advice: str) -> ViolationError:
     """The error for a failed run."""
     sentences = f"{job.title} failed on {step.mount} ({step.result}). {advice}".rstrip()
     return ViolationError(job.guarantee, with_output(sentences, output), [step])
@@ -310,7 +314,7 @@ class Fio(Workload):
     def check(self) -> list[Check]:
         return self._runner.check([self.VERIFIES])
 
-    def job(self, worker: Worker, number: int) -> Job:
+    def job(self, worker: Worker, number: int) -> ProgramJob:
         """See ``JobRunner``."""
         line = [
             "fio",
@@ -332,7 +336,7 @@ class Fio(Workload):
             "--output=/dev/null",
             f"--randseed={worker.rng.randrange(1 << 31)}",
         ]
-        return Job(
+        return ProgramJob(
             self.VERIFIES, "fio", line, runs_anywhere=True, is_corruption=self._is_corruption
         )
 
@@ -360,7 +364,7 @@ class StressNg(Workload):
     """``link`` and ``symlink`` are left out: one of their operations creates thousands of names."""
 
     @classmethod
-    def mounts(cls, setting: Setting) -> list[Mount]:
+    def mounts(cls, setting: Setting) -> list[StressMount]:
         return [setting.mounts[(setting.number - 1) % len(setting.mounts)]]
 
     def __init__(self, setting: Setting, workers: list[Worker]) -> None:
@@ -379,7 +383,7 @@ class StressNg(Workload):
     def check(self) -> list[Check]:
         return self._runner.check([self.SUCCEEDS])
 
-    def job(self, worker: Worker, number: int) -> Job:
+    def job(self, worker: Worker, number: int) -> ProgramJob:
         """See ``JobRunner``."""
         turn = self.setting.plan.seed + self.setting.number + number
         name, *options = self.STRESSORS[turn % len(self.STRESSORS)].split()
@@ -394,7 +398,7 @@ class StressNg(Workload):
             "--temp-path",
             ".",
         ]
-        return Job(
+        return ProgramJob(
             self.SUCCEEDS,
             f"stress-ng --{name}",
             line,

@@ -13,7 +13,7 @@ from itertools import count, groupby
 
 from .....fs.limits import INLINE_MAX_BYTES
 from ...testbed.time_source import now_s
-from ..checkers.exposure import WHOLE_FILE_MODES, Change
+from ..checkers.exposure import WHOLE_FILE_MODES, ExposedChange
 from ..checkers.shared_register import (
     UNCHANGING,
     UNTORN,
@@ -83,7 +83,7 @@ class Registers(Workload):
             name: Register(name, is_data=True, in_chunks=size > INLINE_MAX_BYTES)
             for name, (size, _) in FILES.items()
         } | {name: Register(name) for name in (RENAMED, SYMLINK, XATTR)}
-        self._unsynced_names: dict[Worker, list[Change]] = {worker: [] for worker in workers}
+        self._unsynced_names: dict[Worker, list[ExposedChange]] = {worker: [] for worker in workers}
         self._began_s: float | None = None
         self._review_after_s = FIRST_REVIEW_S
 

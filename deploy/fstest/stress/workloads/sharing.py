@@ -8,10 +8,10 @@ from pathlib import Path
 
 from ...testbed.time_source import now_s
 from ..checkers.costs import Harm
-from ..checkers.exposure import WHOLE_FILE_MODES, Change, Exposure
+from ..checkers.exposure import WHOLE_FILE_MODES, ExposedChange, Exposure
 from ..checkers.shared_register import OpenFile
-from ..model import Step
-from ..worker import Connection, Worker
+from ..model import WorkloadStep
+from ..worker import ConnectedPeriods, Worker
 from .file_calls import sync_directory
 
 
@@ -21,7 +21,7 @@ class Handle:
 
     descriptor: int
     file: OpenFile
-    changes: list[Change] = field(default_factory=list)
+    changes: list[ExposedChange] = field(default_factory=list)
     is_synced: bool = False
 
 
@@ -31,9 +31,9 @@ class SharedFiles:
 
     def __init__(self, workers: list[Worker]) -> None:
         self._first = workers[0]
-        self._connections = {worker.mount.name: Connection(worker) for worker in workers}
+        self._connections = {worker.mount.name: ConnectedPeriods(worker) for worker in workers}
         self.handles: dict[Worker, dict[str, Handle]] = {worker: {} for worker in workers}
-        self._changes: dict[Worker, list[Change]] = {worker: [] for worker in workers}
+        self._changes: dict[Worker, list[ExposedChange]] = {worker: [] for worker in workers}
 
     def abandon(self, worker: Worker) -> None:
         """Close the descriptors of an interrupted worker. Its error may concern any uncommitted
@@ -65,14 +65,16 @@ class SharedFiles:
             least,
         )
 
-    def begin_change(self, worker: Worker, name: str, handle: Handle | None = None) -> Change:
+    def begin_change(
+        self, worker: Worker, name: str, handle: Handle | None = None
+    ) -> ExposedChange:
         """Return the record of a change that the worker is about to make.
 
         In ``coda``, a change through a descriptor is exposed to every fault since the open: after a
         conflict, the open file and its locks belong to the conflict copy
         (docs/spec/offline.md).
         """
-        change = Change(worker.mount, now_s(), file=name)
+        change = ExposedChange(worker.mount, now_s(), file=name)
         if handle is not None:
             handle.changes.append(change)
             if worker.mount.mode == "coda":
@@ -111,7 +113,7 @@ class SharedFiles:
             commit(handle.changes, synced=False)
         return handle
 
-    def create(self, name: str, data: bytes) -> Step:
+    def create(self, name: str, data: bytes) -> WorkloadStep:
         """Create a file durably, through the first worker."""
         with self._first.operation(f"create {name}") as step:
             with (self._first.directory / name).open("xb", buffering=0) as file:
@@ -137,7 +139,7 @@ class SharedFiles:
         )
 
 
-def commit(changes: list[Change], *, synced: bool) -> None:
+def commit(changes: list[ExposedChange], *, synced: bool) -> None:
     """Record that the changes are committed by now, and perhaps synced."""
     moment_s = now_s()
     for change in changes:

@@ -14,11 +14,11 @@ from ....exits import Failure
 from ...testbed.time_source import now_s
 from ..checkers import excused
 from ..checkers.delivery import faults_near
-from ..model import Step
+from ..model import WorkloadStep
 from ..worker import InterruptedByFaultError, Worker
 
 
-def relay(worker: Worker, directory: Path, what: str, request: Request[Any]) -> Step:
+def relay(worker: Worker, directory: Path, what: str, request: Request[Any]) -> WorkloadStep:
     """Send a request for a directory of the workload through the mount. It can fail while servers
     are unavailable. Raises TideError if they refuse it while no fault is active."""
     try:

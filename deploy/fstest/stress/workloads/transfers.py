@@ -17,9 +17,9 @@ from pathlib import Path
 
 from ...testbed.time_source import now_s
 from ..checkers import excused
-from ..checkers.call_errors import Call
-from ..checkers.exposure import SESSION_EXPIRY_S, Change
-from ..model import Check, Setting, Step, Verdict, ViolationError
+from ..checkers.call_errors import EndedCall
+from ..checkers.exposure import SESSION_EXPIRY_S, ExposedChange
+from ..model import Check, Setting, Verdict, ViolationError, WorkloadStep
 from ..worker import InterruptedByFaultError, Worker
 from .base import Workload, after_late_error
 from .sharing import SharedFiles, commit
@@ -57,8 +57,8 @@ class _Transfer:
     """``change`` begins when the transaction has the lock, and is committed with it."""
 
     number: int
-    step: Step
-    change: Change
+    step: WorkloadStep
+    change: ExposedChange
 
 
 class Transfers(Workload):
@@ -71,7 +71,7 @@ class Transfers(Workload):
         self._shared = SharedFiles(workers)
         self._transfers: list[_Transfer] = []
         self._numbers = count(1)
-        self._audits: list[Step] = []
+        self._audits: list[WorkloadStep] = []
         self._journal = JOURNAL_MODES[(setting.plan.seed + setting.number) % len(JOURNAL_MODES)]
         self._is_suspect = False
 
@@ -130,13 +130,13 @@ class Transfers(Workload):
             raise ViolationError(BALANCED, detail, [*self._last_transfers(name), step], [name])
         self._audits.append(step)
 
-    def _last_transfers(self, name: str) -> list[Step]:
+    def _last_transfers(self, name: str) -> list[WorkloadStep]:
         return [transfer.step for transfer in self._transfers[-3:] if name == DATABASE]
 
     @contextmanager
     def _connected(
         self, worker: Worker, name: str, what: str, *, is_final: bool = False
-    ) -> Iterator[tuple[sqlite3.Connection, Step]]:
+    ) -> Iterator[tuple[sqlite3.Connection, WorkloadStep]]:
         """One operation on a new connection. Raises BlockingIOError if the database stays
         locked, except in the final check."""
         expected = () if is_final else (errno.EAGAIN,)
@@ -159,7 +159,7 @@ class Transfers(Workload):
             raise ViolationError(INTACT, f"{name}: {error}", steps, [name]) from None
 
     @contextmanager
-    def _noting_failed_read(self, worker: Worker, name: str, step: Step) -> Iterator[None]:
+    def _noting_failed_read(self, worker: Worker, name: str, step: WorkloadStep) -> Iterator[None]:
         """SQLite reports EIO from a read as damage (SQLITE_IOERR_CORRUPTFS). If its descriptor
         does give EIO, that error needs a fault like any other, and the database is inspected."""
         try:
@@ -243,7 +243,7 @@ def _read_fails(path: Path) -> bool:
 
 
 @contextmanager
-def _as_os_errors(worker: Worker, name: str, step: Step) -> Iterator[None]:
+def _as_os_errors(worker: Worker, name: str, step: WorkloadStep) -> Iterator[None]:
     """Translate the I/O errors of SQLite, which hide the errno. Any other error indicates damage,
     and remains a DatabaseError."""
     try:
@@ -259,7 +259,7 @@ def _as_os_errors(worker: Worker, name: str, step: Step) -> Iterator[None]:
         if code == sqlite3.SQLITE_FULL:
             raise OSError(errno.ENOSPC, str(error)) from None
         call, errors = (
-            Call(name, step.began_s, reports=True),
+            EndedCall(name, step.began_s, reports=True),
             (errno.ENONET, errno.EIO, errno.ENOSPC),
         )
         causes = (number for number in errors if worker.errors.explains(number, call, faults))

@@ -14,10 +14,10 @@ from .tree_model import (
     FILE,
     FILE_MODE,
     SYMLINK,
-    Call,
     ModelEntry,
     Names,
-    Tree,
+    TreeCall,
+    TreeState,
     target_of,
 )
 
@@ -56,7 +56,7 @@ _CALLS: dict[str, Callable[[Path, Path, int], None]] = {
 }
 
 
-def perform(top: Path, call: Call) -> None:
+def perform(top: Path, call: TreeCall) -> None:
     """Make the call in the tree below ``top``."""
     _CALLS[call.verb](top.joinpath(*call.path), top.joinpath(*call.other), call.number)
 
@@ -64,16 +64,16 @@ def perform(top: Path, call: Call) -> None:
 def unsupported_verbs(top: Path) -> set[str]:
     """Try the calls that some file systems lack, in the empty directory ``top``."""
     first, second, lacking = ("one",), ("two",), set()
-    perform(top, Call("create", first))
+    perform(top, TreeCall("create", first))
     for call in (
-        Call("setxattr", first),
-        Call("removexattr", first),
-        Call("rename_noreplace", first, second),
-        Call("create", first),
-        Call("create", second),
-        Call("rename_exchange", first, second),
-        Call("link", first, ("three",)),
-        Call("symlink", ("four",)),
+        TreeCall("setxattr", first),
+        TreeCall("removexattr", first),
+        TreeCall("rename_noreplace", first, second),
+        TreeCall("create", first),
+        TreeCall("create", second),
+        TreeCall("rename_exchange", first, second),
+        TreeCall("link", first, ("three",)),
+        TreeCall("symlink", ("four",)),
     ):
         try:
             perform(top, call)
@@ -86,7 +86,7 @@ def unsupported_verbs(top: Path) -> set[str]:
     return lacking
 
 
-def choose(tree: Tree, rng: random.Random, omitted: Collection[str]) -> Call:
+def choose(tree: TreeState, rng: random.Random, omitted: Collection[str]) -> TreeCall:
     """A random call, which usually succeeds."""
     growing = ADDING if len(tree.names) < ENTRIES_MAX else {}
     weights = growing | NAMING | REMOVING | SETTING
@@ -94,14 +94,14 @@ def choose(tree: Tree, rng: random.Random, omitted: Collection[str]) -> Call:
     verb = rng.choices(verbs, [weights[verb] for verb in verbs])[0]
     path = _choose_path(tree, rng, 0.1 if verb in ADDING else 0.9)
     if verb in NAMING:
-        return Call(verb, path, _choose_path(tree, rng, 0.9 if "exchange" in verb else 0.3))
+        return TreeCall(verb, path, _choose_path(tree, rng, 0.9 if "exchange" in verb else 0.3))
     if verb == "chmod":
-        return Call(verb, path, number=0o700 | rng.randrange(0o100))
+        return TreeCall(verb, path, number=0o700 | rng.randrange(0o100))
     has_number = verb in ("symlink", "utimens", "truncate", "setxattr")
-    return Call(verb, path, number=rng.randint(1, 999) if has_number else 0)
+    return TreeCall(verb, path, number=rng.randint(1, 999) if has_number else 0)
 
 
-def _choose_path(tree: Tree, rng: random.Random, existing_share: float) -> Names:
+def _choose_path(tree: TreeState, rng: random.Random, existing_share: float) -> Names:
     if tree.names and rng.random() < existing_share:
         return rng.choice([*tree.names])
     any_kind = rng.random() < 0.05
@@ -142,7 +142,7 @@ def show_path(path: Names) -> str:
     return "/".join(name if name.isalnum() else repr(name) for name in short)
 
 
-def show_call(top: str, call: Call) -> str:
+def show_call(top: str, call: TreeCall) -> str:
     """A call in words."""
     words = [call.verb.replace("_", " "), f"{top}/{show_path(call.path)}"]
     if call.other:

@@ -41,7 +41,7 @@ class ModelEntry(NamedTuple):
         return self == (found._replace(mtime_s=None) if self.mtime_s is None else found)
 
 
-class Call(NamedTuple):
+class TreeCall(NamedTuple):
     """``verb``: the name of the call. ``other``: the new name. ``number``: the other argument."""
 
     verb: str
@@ -50,7 +50,7 @@ class Call(NamedTuple):
     number: int = 0
 
 
-class RefusedError(Exception):
+class CallRefusedError(Exception):
     """The call must fail with one of ``errors``. POSIX leaves open which, if several apply."""
 
     def __init__(self, *errors: int) -> None:
@@ -64,7 +64,7 @@ def target_of(number: int) -> str:
 
 
 @dataclass(eq=False)
-class _Node(tree.Node):
+class _Node(tree.ModelInode):
     shows: ModelEntry
 
 
@@ -72,30 +72,32 @@ def _new(entry: ModelEntry) -> _Node:
     return _Node(Kind[entry.kind.upper()], entry)
 
 
-class Tree:
+class TreeState:
     """One state of the tree, which never changes. ``names``: all paths below the top."""
 
     def __init__(self, top: _Node | None = None) -> None:
         self._top = top or _new(ModelEntry(DIRECTORY))
         self.names = {path: node for path, node in self._top.walk() if path}
 
-    def after(self, call: Call) -> "Tree":
+    def after(self, call: TreeCall) -> "TreeState":
         """The state after the call. RefusedError."""
         paths = (call.path, call.other) if call.other else (call.path,)
         if errors := [error for path in paths if (error := self._error_of_parent(path))]:
-            raise RefusedError(*errors, *[ENOENT] * (bool(call.other) and not self.kind(call.path)))
+            raise CallRefusedError(
+                *errors, *[ENOENT] * (bool(call.other) and not self.kind(call.path))
+            )
         copies = {node: copy(node) for node in (self._top, *self.names.values())}
         for node in copies.values():
             node.names = {name: copies[below] for name, below in node.names.items()}
         try:
             _apply(copies[self._top], call)
-        except tree.RefusedError as refusal:
+        except tree.TreeRefusedError as refusal:
             errors = [TideError(code).errno for code in refusal.codes]
             # POSIX allows these errors in place of those of Linux.
             errors += [EEXIST] * (ENOTEMPTY in errors)
             errors += [EPERM] * (EISDIR in errors and call.verb == "unlink")
-            raise RefusedError(*errors) from None
-        return Tree(copies[self._top])
+            raise CallRefusedError(*errors) from None
+        return TreeState(copies[self._top])
 
     def kind(self, path: Names) -> str:
         """The kind of an entry; empty if it is missing."""
@@ -125,7 +127,7 @@ class Tree:
         return next((ENOTDIR if kind == FILE else ENOENT for kind in kinds if kind != DIRECTORY), 0)
 
 
-def _apply(top: _Node, call: Call) -> None:
+def _apply(top: _Node, call: TreeCall) -> None:
     parent, name = top.find(*call.path[:-1]), call.path[-1]
     match call.verb:
         case "create" | "create_exclusive" if call.verb != "create" or name not in parent.names:
@@ -147,14 +149,14 @@ def _apply(top: _Node, call: Call) -> None:
             node.shows = _changed(node.shows, call)
 
 
-def _changed(entry: ModelEntry, call: Call) -> ModelEntry:
+def _changed(entry: ModelEntry, call: TreeCall) -> ModelEntry:
     """The result of a call that follows symbolic links."""
     if entry.kind == SYMLINK:
-        raise RefusedError(ENOENT)
+        raise CallRefusedError(ENOENT)
     if entry.kind == DIRECTORY and call.verb in ("create", "truncate"):
-        raise RefusedError(EISDIR)
+        raise CallRefusedError(EISDIR)
     if entry.xattr is None and call.verb == "removexattr":
-        raise RefusedError(ENODATA)
+        raise CallRefusedError(ENODATA)
     return {
         "create": entry,
         "chmod": entry._replace(mode=call.number),

@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 from ...testbed.time_source import now_s
 from ..checkers import excused
 from ..checkers.excuses import Scope
-from ..model import CannotContinueError, Check, Setting, Step, Verdict, ViolationError
+from ..model import CannotContinueError, Check, Setting, Verdict, ViolationError, WorkloadStep
 from ..worker import STATS, InterruptedByFaultError, Worker
 from .base import Workload, after_late_error
 from .file_calls import sync_directory
@@ -45,7 +45,7 @@ _EFFECTS = {
 class _Change(NamedTuple):
     """A durable change, with each name that it affects, and the effect."""
 
-    step: Step
+    step: WorkloadStep
     effects: list[tuple[str, str]]
 
 

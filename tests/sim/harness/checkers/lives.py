@@ -23,12 +23,17 @@ from math import inf
 from typing import NamedTuple
 
 from tidefs.client.salvage import Outcome
-from tidefs.deploy.fstest.stress.checkers.linearizability import NEVER, PERHAPS, Operation, Verdict
+from tidefs.deploy.fstest.stress.checkers.linearizability import (
+    NEVER,
+    PERHAPS,
+    Operation,
+    SearchVerdict,
+)
 
 from .expiries import Loss
 from .late_objects import as_late, is_optional, names_of
 
-Judge = Callable[[Sequence[Operation]], Verdict]
+Judge = Callable[[Sequence[Operation]], SearchVerdict]
 DONE = "ok"
 """The result of a successful change."""
 
@@ -124,13 +129,13 @@ class Lives:
         """Assign the operation that was called at ``called`` to ``life``."""
         self._of[called] = life
 
-    def judge(self, history: Sequence[Operation], judge: Judge) -> Verdict:
+    def judge(self, history: Sequence[Operation], judge: Judge) -> SearchVerdict:
         """The verdict, if each dead client lost the suffix that best explains the other results."""
         history = [self._as_told(each) for each in self._delayed(history)]
         verdict = judge(history)
         return (
             verdict
-            if verdict is not Verdict.VIOLATION
+            if verdict is not SearchVerdict.VIOLATION
             else self._search(history, self._dead, judge)
         )
 
@@ -143,18 +148,20 @@ class Lives:
         dead = {life for life in self._of.values() if life.died < inf}
         return sorted(dead, key=lambda life: (life.died, life.synced))
 
-    def _search(self, history: Sequence[Operation], dead: Sequence[Life], judge: Judge) -> Verdict:
+    def _search(
+        self, history: Sequence[Operation], dead: Sequence[Life], judge: Judge
+    ) -> SearchVerdict:
         """Choose the cut-off points in order of death; undecided clients may lose any unsynced
         change."""
         verdict = judge(list(self._without(history, dead, None)))
-        if verdict is Verdict.VIOLATION or not dead:
+        if verdict is SearchVerdict.VIOLATION or not dead:
             return verdict
         first, *rest = dead
         for end in self._possible_ends(history, first):
             verdict = self._search(list(self._without(history, [first], end)), rest, judge)
-            if verdict is not Verdict.VIOLATION:
+            if verdict is not SearchVerdict.VIOLATION:
                 return verdict
-        return Verdict.VIOLATION
+        return SearchVerdict.VIOLATION
 
     def _possible_ends(self, history: Sequence[Operation], life: Life) -> list[float]:
         """The cut-off points that give different histories, the latest first."""

@@ -7,7 +7,7 @@ below the tree's root. Failures are TideErrors with the code that the real file 
 from dataclasses import dataclass, field
 
 from tidefs.deploy.fstest.stress.checkers import tree
-from tidefs.deploy.fstest.stress.checkers.tree import RefusedError
+from tidefs.deploy.fstest.stress.checkers.tree import TreeRefusedError
 from tidefs.fs.attributes import Attributes, Kind
 from tidefs.fs.errors import Code
 from tidefs.fs.messages.meta import XattrFlags
@@ -18,7 +18,7 @@ Path = tuple[bytes, ...]
 
 
 @dataclass(eq=False)
-class Node(tree.Node):
+class Node(tree.ModelInode):
     """One inode. ``inode`` is learnt at the first observation and must not change afterwards."""
 
     mode: int
@@ -92,16 +92,16 @@ class Tree:
         """setxattr(2). Errors: EXISTS with CREATE, NO_ATTRIBUTE with REPLACE."""
         node = self.find(path)
         if flags & XattrFlags.CREATE and name in node.xattrs:
-            raise RefusedError(Code.EXISTS)
+            raise TreeRefusedError(Code.EXISTS)
         if flags & XattrFlags.REPLACE and name not in node.xattrs:
-            raise RefusedError(Code.NO_ATTRIBUTE)
+            raise TreeRefusedError(Code.NO_ATTRIBUTE)
         node.xattrs[name] = value
 
     def get_xattr(self, path: Path, name: bytes) -> bytes:
         """getxattr(2). Errors: NO_ATTRIBUTE."""
         node = self.find(path)
         if name not in node.xattrs:
-            raise RefusedError(Code.NO_ATTRIBUTE)
+            raise TreeRefusedError(Code.NO_ATTRIBUTE)
         return node.xattrs[name]
 
     def remove_xattr(self, path: Path, name: bytes) -> None:

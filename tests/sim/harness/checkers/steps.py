@@ -3,7 +3,7 @@
 from math import inf, nextafter
 
 import trio
-from tidefs.deploy.fstest.stress.model import Step
+from tidefs.deploy.fstest.stress.model import WorkloadStep
 
 
 class Steps:
@@ -12,7 +12,7 @@ class Steps:
     def __init__(self) -> None:
         self._last_s = 0.0
 
-    def now(self, name: str, what: str) -> Step:
+    def now(self, name: str, what: str) -> WorkloadStep:
         """A step of the application ``name``, without a duration."""
         self._last_s = max(trio.current_time(), nextafter(self._last_s, inf))
-        return Step(name, what, self._last_s, self._last_s)
+        return WorkloadStep(name, what, self._last_s, self._last_s)

@@ -10,9 +10,14 @@ from enum import Enum, auto
 from math import inf
 
 from tidefs.client.salvage import Outcome
-from tidefs.deploy.fstest.stress.checkers.appended import Append, AppendChecker, Contents, record
-from tidefs.deploy.fstest.stress.checkers.exposure import Change, Exposure
-from tidefs.deploy.fstest.stress.model import Mount, Step
+from tidefs.deploy.fstest.stress.checkers.appended import (
+    Append,
+    AppendChecker,
+    ReadContents,
+    record,
+)
+from tidefs.deploy.fstest.stress.checkers.exposure import ExposedChange, Exposure
+from tidefs.deploy.fstest.stress.model import StressMount, WorkloadStep
 
 from ..user import as_text
 from .conditions import ViolationError
@@ -57,7 +62,7 @@ class SyncedLog:
         self._steps = Steps()
         self._appends: dict[bytes, Append] = {}
         self._rotations: list[Rotation] = []
-        self._sizes: list[tuple[Step, int]] = []
+        self._sizes: list[tuple[WorkloadStep, int]] = []
 
     def now_s(self) -> float:
         """The time. Each call returns a later one."""
@@ -69,7 +74,7 @@ class SyncedLog:
         """A record that is about to be appended. It counts as failed until it is acknowledged."""
         number = len(self._appends)
         data, step = record(number, padding), self._steps.now(writer, f"append {number}")
-        change = Change(Mount(host, "", ""), step.began_s, failed=True)
+        change = ExposedChange(StressMount(host, "", ""), step.began_s, failed=True)
         self._appends[data] = Append(number, len(data), step, change)
         self.written_bytes += len(data)
         return data
@@ -111,7 +116,7 @@ class SyncedLog:
                     f" {step.ended_s:.3f} s, and {host} sees {size}"
                 )
         if not self._has_unsynced(host, began_s):  # a crash can take back what a mount buffers
-            self._sizes.append((Step(host, "fstat", began_s, now_s), size))
+            self._sizes.append((WorkloadStep(host, "fstat", began_s, now_s), size))
 
     def check(self, name: str, data: bytes, period: tuple[float, float], faults: Exposure) -> None:
         """Check the contents that the log has had at some time in a period."""
@@ -129,8 +134,10 @@ class SyncedLog:
             elif append.step.began_s < ended_s and not _is_acknowledged(append, rotated_s):
                 possible.append(append)
         # The records of different writers are ordered by their acknowledgements, as in mode nfs.
-        read = Step(name, "read", began_s, ended_s)
-        AppendChecker(possible, "nfs", faults).check(Contents(name, data[len(self.header) :], read))
+        read = WorkloadStep(name, "read", began_s, ended_s)
+        AppendChecker(possible, "nfs", faults).check(
+            ReadContents(name, data[len(self.header) :], read)
+        )
 
     def check_reports(self, expiries: Expiries) -> None:
         """No mount may have reported synced data as lost."""
@@ -173,5 +180,5 @@ def _is_acknowledged(append: Append, by_s: float) -> bool:
     return append.closed is not None and append.closed.began_s < by_s
 
 
-def _synced(change: Change) -> Change:
+def _synced(change: ExposedChange) -> ExposedChange:
     return replace(change, failed=False, synced_s=-inf)

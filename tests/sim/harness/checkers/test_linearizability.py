@@ -11,7 +11,7 @@ from tidefs.deploy.fstest.stress.checkers.linearizability import (
     NEVER,
     PERHAPS,
     Operation,
-    Verdict,
+    SearchVerdict,
     check,
 )
 from tidefs.deploy.fstest.stress.checkers.register import (
@@ -51,7 +51,7 @@ def line(text_of, *operations):
 
 
 def test_an_empty_history():
-    assert verdict() is Verdict.OK
+    assert verdict() is SearchVerdict.OK
 
 
 def test_a_sequential_history():
@@ -74,35 +74,35 @@ def test_a_sequential_history():
                 (Unlink("e/y"), NO_ENTRY),
             )
         )
-        is Verdict.OK
+        is SearchVerdict.OK
     )
 
 
 def test_during_a_write_a_read_may_see_either_value():
     write = Operation("a", Write("r", 1), 1, 10, OK)
-    assert verdict(write, Operation("b", Read("r"), 2, 3, 1)) is Verdict.OK
-    assert verdict(write, Operation("b", Read("r"), 2, 3, NO_ATTRIBUTE)) is Verdict.OK
+    assert verdict(write, Operation("b", Read("r"), 2, 3, 1)) is SearchVerdict.OK
+    assert verdict(write, Operation("b", Read("r"), 2, 3, NO_ATTRIBUTE)) is SearchVerdict.OK
 
 
 def test_an_unanswered_operation_may_take_effect_later_or_never():
     lost = Operation("a", Create("d/x", 1), 1)
-    assert verdict(lost, *line("b", (Look("d/x"), NO_ENTRY))) is Verdict.OK
+    assert verdict(lost, *line("b", (Look("d/x"), NO_ENTRY))) is SearchVerdict.OK
     late = Operation("b", Look("d/x"), 90, 91, 1)
     early = Operation("b", Look("d/x"), 80, 81, NO_ENTRY)
-    assert verdict(lost, early, late) is Verdict.OK
+    assert verdict(lost, early, late) is SearchVerdict.OK
     taken_back = Operation("b", Look("d/x"), 95, 96, NO_ENTRY)
-    assert verdict(lost, late, taken_back) is Verdict.VIOLATION
+    assert verdict(lost, late, taken_back) is SearchVerdict.VIOLATION
 
 
 def test_an_optional_operation_takes_effect_before_its_return_or_never():
     perhaps = Operation("a", Write("r", 1), 1, 50, PERHAPS)
     seen = Operation("b", Read("r"), 10, 11, 1)
     other = Operation("b", Write("r", 2), 60, 61, OK)
-    assert verdict(perhaps, other, Operation("b", Read("r"), 70, 71, 2)) is Verdict.OK
-    assert verdict(perhaps, seen, other, Operation("b", Read("r"), 70, 71, 2)) is Verdict.OK
-    assert verdict(perhaps, other, Operation("b", Read("r"), 70, 71, 1)) is Verdict.VIOLATION
+    assert verdict(perhaps, other, Operation("b", Read("r"), 70, 71, 2)) is SearchVerdict.OK
+    assert verdict(perhaps, seen, other, Operation("b", Read("r"), 70, 71, 2)) is SearchVerdict.OK
+    assert verdict(perhaps, other, Operation("b", Read("r"), 70, 71, 1)) is SearchVerdict.VIOLATION
     gone = Operation("b", Read("r"), 12, 13, NO_ATTRIBUTE)
-    assert verdict(perhaps, seen, gone) is Verdict.VIOLATION
+    assert verdict(perhaps, seen, gone) is SearchVerdict.VIOLATION
 
 
 def test_herlihy_and_wings_queue_example_in_registers():
@@ -112,9 +112,9 @@ def test_herlihy_and_wings_queue_example_in_registers():
         Operation("r", Read("r"), 10 * at, 10 * at + 1, value)
         for at, value in enumerate((2, 2, 3, 1), 1)
     ]
-    assert verdict(*writes, *reads) is Verdict.OK
+    assert verdict(*writes, *reads) is SearchVerdict.OK
     again = Operation("r", Read("r"), 60, 61, 2)
-    assert verdict(*writes, *reads, again) is Verdict.VIOLATION
+    assert verdict(*writes, *reads, again) is SearchVerdict.VIOLATION
 
 
 # --- known to be wrong -------------------------------------------------------------------------
@@ -159,7 +159,7 @@ WRONG = {
 
 @pytest.mark.parametrize("name", sorted(WRONG))
 def test_a_known_violation_is_detected_and_explained(name):
-    assert verdict(*WRONG[name]) is Verdict.VIOLATION
+    assert verdict(*WRONG[name]) is SearchVerdict.VIOLATION
     assert "no order of these" in explain(WRONG[name], tree())
 
 
@@ -182,15 +182,15 @@ def test_an_exhausted_budget_gives_an_unknown_verdict():
     """Many overlapping writes, and an answer that none of them explains."""
     crowd = [Operation(f"w{i}", Write("r", i), i, 1_000 + i, OK) for i in range(1, 30)]
     impossible = Operation("r", Read("r"), 500, 501, 77)
-    assert verdict(*crowd, impossible, steps_max=5_000) is Verdict.UNKNOWN
-    assert verdict(*crowd, steps_max=5_000) is Verdict.OK
+    assert verdict(*crowd, impossible, steps_max=5_000) is SearchVerdict.UNKNOWN
+    assert verdict(*crowd, steps_max=5_000) is SearchVerdict.OK
 
 
 def test_one_wrong_object_among_many_is_found_though_another_is_too_hard():
     crowd = [Operation(f"w{i}", Write("hard", i), i, 1_000 + i, OK) for i in range(1, 30)]
     impossible = Operation("r", Read("hard"), 500, 501, 77)
     history = [*crowd, impossible, *WRONG["stale read"]]
-    assert verdict(*history, steps_max=5_000) is Verdict.VIOLATION
+    assert verdict(*history, steps_max=5_000) is SearchVerdict.VIOLATION
 
 
 # --- random histories ----------------------------------------------------------------------------
@@ -265,7 +265,7 @@ def played(chance: random.Random, count: int, clients: int) -> list[Operation]:
 @settings(max_examples=deep(60), deadline=None)
 @given(st.integers(0, 1 << 32), st.integers(1, 60), st.integers(1, 6))
 def test_histories_of_the_reference_model_are_linearizable(seed, count, clients):
-    assert verdict(*played(random.Random(seed), count, clients)) is Verdict.OK
+    assert verdict(*played(random.Random(seed), count, clients)) is SearchVerdict.OK
 
 
 def possible_by_trying_all(history: list[Operation]) -> bool:
@@ -305,7 +305,9 @@ def test_the_search_agrees_with_the_definition_on_altered_results(seed, count, c
                 wrong = chance.choice([1, 2, 3, 4, OK, NO_ATTRIBUTE, EXISTS])
                 history[at] = history[at]._replace(answer=wrong)
     found = verdict(*history)
-    assert found is (Verdict.OK if possible_by_trying_all(history) else Verdict.VIOLATION)
+    assert found is (
+        SearchVerdict.OK if possible_by_trying_all(history) else SearchVerdict.VIOLATION
+    )
 
 
 def is_about_register(each: Operation) -> bool:
@@ -333,7 +335,7 @@ def test_a_stale_read_is_always_caught(seed, count, clients):
             if any(old.returned < newer.called for newer in before):
                 stale = reading._replace(answer=old.what.value)
                 wrong = [each for each in history if each is not reading] + [stale]
-                assert verdict(*wrong) is Verdict.VIOLATION
+                assert verdict(*wrong) is SearchVerdict.VIOLATION
 
 
 @settings(max_examples=deep(60), deadline=None)
@@ -344,8 +346,8 @@ def test_a_lost_create_is_always_caught(seed, count, clients):
     end = max(each.returned or each.called for each in history)
     made = Operation("z", Create("f/only", 999), end + 1, end + 2, OK)
     looked = Operation("z", Look("f/only"), end + 3, end + 4, NO_ENTRY)
-    assert verdict(*history, made, looked) is Verdict.VIOLATION
-    assert verdict(*history, made, looked._replace(answer=999)) is Verdict.OK
+    assert verdict(*history, made, looked) is SearchVerdict.VIOLATION
+    assert verdict(*history, made, looked._replace(answer=999)) is SearchVerdict.OK
 
 
 @settings(max_examples=deep(60), deadline=None)
@@ -359,4 +361,4 @@ def test_a_create_applied_twice_is_always_caught(seed, count, clients):
         if isinstance(each.what, Create) and each.answer == OK and each.what.tag in seen:
             wrong = [*history]
             wrong[at] = each._replace(answer=EXISTS)
-            assert verdict(*wrong) is Verdict.VIOLATION
+            assert verdict(*wrong) is SearchVerdict.VIOLATION

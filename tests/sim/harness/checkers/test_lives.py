@@ -1,7 +1,7 @@
 """A client that died may have lost a suffix of its changes, and nothing else."""
 
 from tidefs.client.salvage import LostChange, Outcome
-from tidefs.deploy.fstest.stress.checkers.linearizability import Operation, Verdict, check
+from tidefs.deploy.fstest.stress.checkers.linearizability import Operation, SearchVerdict, check
 from tidefs.deploy.fstest.stress.checkers.register import NO_ATTRIBUTE, OK, Read, Write
 from tidefs.tests.sim.harness.checkers.attribute_objects import SetAttributes, Show, Shown
 from tidefs.tests.sim.harness.checkers.expiries import Loss
@@ -33,20 +33,20 @@ def verdict(found, *, synced=0.0, deaths=1):
 
 def test_any_prefix_may_survive():
     for found in ("", "a", "ab", "abc"):
-        assert verdict(found) is Verdict.OK
-        assert verdict(found, deaths=3) is Verdict.OK
+        assert verdict(found) is SearchVerdict.OK
+        assert verdict(found, deaths=3) is SearchVerdict.OK
 
 
 def test_no_change_survives_without_its_predecessors():
     for found in ("b", "c", "bc", "ac"):
-        assert verdict(found) is Verdict.VIOLATION
-        assert verdict(found, deaths=2) is Verdict.VIOLATION
+        assert verdict(found) is SearchVerdict.VIOLATION
+        assert verdict(found, deaths=2) is SearchVerdict.VIOLATION
 
 
 def test_synced_changes_survive():
-    assert verdict("a", synced=7) is Verdict.OK
-    assert verdict("", synced=7) is Verdict.VIOLATION
-    assert verdict("a", synced=17) is Verdict.VIOLATION
+    assert verdict("a", synced=7) is SearchVerdict.OK
+    assert verdict("", synced=7) is SearchVerdict.VIOLATION
+    assert verdict("a", synced=17) is SearchVerdict.VIOLATION
 
 
 def test_changes_seen_by_other_clients_survive():
@@ -61,11 +61,11 @@ def test_changes_seen_by_other_clients_survive():
     def judge(*history):
         return lives.judge(history, lambda some: check(some, tree()))
 
-    assert judge(write, gone) is Verdict.OK
-    assert judge(write, seen, gone) is Verdict.VIOLATION
+    assert judge(write, gone) is SearchVerdict.OK
+    assert judge(write, seen, gone) is SearchVerdict.VIOLATION
     own = Operation("dying", Read("r"), 10, 12, 1)
     lives.note(10, life)
-    assert judge(write, own, gone) is Verdict.OK
+    assert judge(write, own, gone) is SearchVerdict.OK
 
 
 def test_an_unordered_change_may_be_lost_on_its_own():
@@ -82,9 +82,9 @@ def test_an_unordered_change_may_be_lost_on_its_own():
     def judge(some):
         return lives.judge(some, lambda some: check(some, tree()))
 
-    assert judge(history) is Verdict.OK
+    assert judge(history) is SearchVerdict.OK
     life.synced = 7
-    assert judge(history) is Verdict.VIOLATION
+    assert judge(history) is SearchVerdict.VIOLATION
 
 
 def test_a_close_may_report_lost_data():
@@ -103,9 +103,9 @@ def test_a_close_may_report_lost_data():
         gone = Operation("other", Read(name), 50, 52, NO_ATTRIBUTE)
         return lives.judge([write, gone], lambda some: check(some, tree()))
 
-    assert judge(lost, "b") is Verdict.OK
-    assert judge(synced, "a") is Verdict.VIOLATION
-    assert judge(later, "c") is Verdict.VIOLATION, "it was written afterwards"
+    assert judge(lost, "b") is SearchVerdict.OK
+    assert judge(synced, "a") is SearchVerdict.VIOLATION
+    assert judge(later, "c") is SearchVerdict.VIOLATION, "it was written afterwards"
 
 
 def is_possible(late, others, *, expiries=1, reported=()):
@@ -124,7 +124,7 @@ def is_possible(late, others, *, expiries=1, reported=()):
     for moment in 5, 10, 30:
         lives.look(moment)
     history += [Operation("other", what, at, at + 1, answer) for at, what, answer in others]
-    return lives.judge(history, lambda some: check(some, tree())) is Verdict.OK
+    return lives.judge(history, lambda some: check(some, tree())) is SearchVerdict.OK
 
 
 def test_an_expiry_delays_a_buffered_change_and_only_its_own_reported_loss_drops_it():

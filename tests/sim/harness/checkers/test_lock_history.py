@@ -1,6 +1,6 @@
 """Tests of the lock model, on histories known to be valid or invalid."""
 
-from tidefs.deploy.fstest.stress.checkers.linearizability import Operation, Verdict, check
+from tidefs.deploy.fstest.stress.checkers.linearizability import Operation, SearchVerdict, check
 from tidefs.tests.sim.harness.checkers.history import History
 from tidefs.tests.sim.harness.checkers.lock_objects import (
     BLOCKED,
@@ -31,11 +31,11 @@ def line(*operations):
 
 
 def right(*operations):
-    return check(operations, tree()) is Verdict.OK
+    return check(operations, tree()) is SearchVerdict.OK
 
 
 def wrong(*operations):
-    return check(operations, tree()) is Verdict.VIOLATION
+    return check(operations, tree()) is SearchVerdict.VIOLATION
 
 
 def test_a_sequential_history():

@@ -5,7 +5,7 @@ import random
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tidefs.deploy.fstest.stress.checkers.linearizability import Operation, Verdict, check
+from tidefs.deploy.fstest.stress.checkers.linearizability import Operation, SearchVerdict, check
 from tidefs.deploy.fstest.stress.checkers.register import EXISTS, OK
 from tidefs.tests.depth import deep
 from tidefs.tests.sim.harness.checkers.attribute_objects import SetAttributes, Show, Shown
@@ -47,11 +47,11 @@ def verdict(history, *, in_parts=False):
 
 
 def right(*operations, in_parts=False):
-    return verdict(operations, in_parts=in_parts) is Verdict.OK
+    return verdict(operations, in_parts=in_parts) is SearchVerdict.OK
 
 
 def wrong(*operations, in_parts=False):
-    return verdict(operations, in_parts=in_parts) is Verdict.VIOLATION
+    return verdict(operations, in_parts=in_parts) is SearchVerdict.VIOLATION
 
 
 # --- bytes -------------------------------------------------------------------------------------

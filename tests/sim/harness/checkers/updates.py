@@ -22,7 +22,7 @@ from math import inf
 
 from tidefs.deploy.fstest.stress.checkers.excused import LOST_CHANGE, UNLOCKED_EDIT
 from tidefs.deploy.fstest.stress.checkers.excuses import ExcuseLedger, Scope
-from tidefs.deploy.fstest.stress.checkers.survival import Loss, lost_versions
+from tidefs.deploy.fstest.stress.checkers.survival import VersionLoss, lost_versions
 
 from .timeline import SETTLED_S, Timeline
 
@@ -174,16 +174,16 @@ class Updates:
             for one in self.changes[: self.changes.index(change)]
         )
 
-    def _explain(self, cut: Collection[Change], lost: Change) -> Loss[Change] | None:
+    def _explain(self, cut: Collection[Change], lost: Change) -> VersionLoss[Change] | None:
         if lost.is_volatile or lost in cut:
-            return Loss(LOST_CHANGE, lost.scope)
+            return VersionLoss(LOST_CHANGE, lost.scope)
         for other in self.changes:
             if other.host == lost.host or not self._is_same_file(other, lost):
                 continue
             # As in POSIX, a connected client's writes to a file without a name are discarded.
             unlinks = not other.number and self._arrives_during(other, lost)
             if unlinks or self._arrives_during(lost, other):
-                return Loss(UNLOCKED_EDIT, lost.scope)
+                return VersionLoss(UNLOCKED_EDIT, lost.scope)
         return None
 
     def _is_same_file(self, other: Change, lost: Change) -> bool:

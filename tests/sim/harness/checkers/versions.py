@@ -27,7 +27,7 @@ from tidefs.client.coda.disconnected.conflicts import Kind
 from tidefs.client.coda.disconnected.phases import State
 from tidefs.deploy.fstest.stress.checkers.excused import LOST_CHANGE, UNLOCKED_EDIT
 from tidefs.deploy.fstest.stress.checkers.excuses import Excuse, ExcuseLedger, Scope
-from tidefs.deploy.fstest.stress.checkers.survival import Loss, lost_versions
+from tidefs.deploy.fstest.stress.checkers.survival import VersionLoss, lost_versions
 
 from .excused import INTERRUPTED_SAVE, LACK_OF_SPACE, RETAINED_CHANGE
 from .timeline import SETTLED_S, Span, Timeline
@@ -305,15 +305,15 @@ class Versions:
             if is_saved and not self._excuse_vacancy(replacers.get(number, ())):
                 yield f"version {number} is lost: {version}"
 
-    def _explain(self, number: int) -> Loss[int] | None:
+    def _explain(self, number: int) -> VersionLoss[int] | None:
         version = self.versions[number]
         edit = version.edit
         if self._is_overwritten(version):
-            return Loss(UNLOCKED_EDIT, edit.scope, version.ancestors)
+            return VersionLoss(UNLOCKED_EDIT, edit.scope, version.ancestors)
         if not version.is_volatile:
             return None
         in_place = edit.style in (Style.IN_PLACE, Style.DATABASE)  # as on a local disk
-        return Loss(
+        return VersionLoss(
             LOST_CHANGE, edit.scope, self._own(edit.host, version.ancestors) if in_place else ()
         )
 

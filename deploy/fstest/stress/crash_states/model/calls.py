@@ -38,7 +38,7 @@ class NotModelledError(Exception):
     """The crash states of the run are unknown. The argument tells the user why."""
 
 
-class Call(NamedTuple):
+class TracedCall(NamedTuple):
     """One record of the trace.
 
     ``record``: None if it concerns no file of the program. ``text``: empty if reports omit the
@@ -58,11 +58,11 @@ class Call(NamedTuple):
     prints: bool = False
 
 
-class Run(NamedTuple):
+class TracedRun(NamedTuple):
     """``calls[start]`` starts the program; the earlier calls have prepared its directory ``root``.
     ``inodes``: the index of the call that has created each inode."""
 
-    calls: list[Call]
+    calls: list[TracedCall]
     start: int
     root: int
     inodes: dict[int, int]
@@ -84,13 +84,15 @@ class Run(NamedTuple):
         return [at for at in range(self.start, len(self.calls)) if self.calls[at].text]
 
 
-def read_run(records: Iterable[tuple[int, Record]], directory: str) -> Run:
+def read_run(records: Iterable[tuple[int, Record]], directory: str) -> TracedRun:
     """The run in ``directory``, a name in the root of the mount. NotModelledError."""
     reader = _Reader(directory.encode())
     for time_ns, record in records:
         if record == trace.Removed(reader.top, OUTPUT.encode()):
             names = reader.names
-            return Run(reader.calls, reader.start, names.root, reader.inodes, bytes(reader.output))
+            return TracedRun(
+                reader.calls, reader.start, names.root, reader.inodes, bytes(reader.output)
+            )
         reader.add(time_ns, record)
     raise NotModelledError(
         "The mount could not record all calls. Check the free space in $TMPDIR, and the mount's"
@@ -136,7 +138,7 @@ class _Reader:
     """Follows the trace. ``calls`` has one item for each record, so that ``covers`` is an index."""
 
     def __init__(self, directory: bytes) -> None:
-        self.calls: list[Call] = []
+        self.calls: list[TracedCall] = []
         self.inodes: dict[int, int] = {}
         self.output = bytearray()
         self.names = _Names()
@@ -151,7 +153,7 @@ class _Reader:
 
     def add(self, time_ns: int, record: Record) -> None:
         """Add the call of the next record."""
-        call = Call(record, time_ns, len(self.output))
+        call = TracedCall(record, time_ns, len(self.output))
         if isinstance(record, trace.Unrecorded):
             raise NotModelledError(record.reason)
         if not self.names.root or (not self.start and self._is_start(record)):
@@ -178,7 +180,7 @@ class _Reader:
         place = self.top, OUTPUT.encode()
         return isinstance(record, trace.Created) and (record.parent, record.name) == place
 
-    def _set_up(self, call: Call, record: Record) -> Call:
+    def _set_up(self, call: TracedCall, record: Record) -> TracedCall:
         """Recognise the inodes that the test has created."""
         if isinstance(record, trace.Created):
             if record.name == self._directory:
@@ -195,7 +197,7 @@ class _Reader:
         self.inodes[record.inode] = len(self.calls)
         self._attributes[record.inode] = {MODE: record.mode, UID: record.uid, GID: record.gid}
 
-    def _print(self, call: Call, data: bytes) -> Call:
+    def _print(self, call: TracedCall, data: bytes) -> TracedCall:
         """Consecutive writes count as one call, because a program can print a line in pieces."""
         if self.calls[-1].prints:
             self.calls[-1] = self.calls[-1]._replace(text="", prints=False)
@@ -205,11 +207,13 @@ class _Reader:
         first = self._printed_before
         text = self.output[first : first + SHOWN_OUTPUT_BYTES].decode(errors="replace").rstrip("\n")
         more = "..." if len(self.output) - first > SHOWN_OUTPUT_BYTES else ""
-        return Call(None, call.time_ns, len(self.output), text=f'print "{text}{more}"', prints=True)
+        return TracedCall(
+            None, call.time_ns, len(self.output), text=f'print "{text}{more}"', prints=True
+        )
 
     def _change_names(
-        self, call: Call, record: trace.Created | trace.Linked | trace.Removed | trace.Renamed
-    ) -> Call:
+        self, call: TracedCall, record: trace.Created | trace.Linked | trace.Removed | trace.Renamed
+    ) -> TracedCall:
         names, at, place = self.names, len(self.calls), (record.parent, record.name)
         if isinstance(record, trace.Created):
             self._note_inode(record)
@@ -240,7 +244,7 @@ class _Reader:
             names.bind(edit)
         return call._replace(edits=tuple(edits), text=text, path=names.path(edits[0].directory))
 
-    def _use_inode(self, call: Call) -> Call:
+    def _use_inode(self, call: TracedCall) -> TracedCall:
         at, path, text = len(self.calls), call.path, ""
         edits: list[Edit] = []
         match record := call.record:

@@ -16,7 +16,7 @@ PAGE_BYTES = 4096
 
 
 @dataclass(slots=True)
-class Change:
+class AtomicChange:
     """Edits that survive together or not at all.
 
     The change can survive from the call ``call`` on, but only with the earlier changes ``needs``.
@@ -35,7 +35,7 @@ class Ledger:
     """The changes of a run so far."""
 
     def __init__(self) -> None:
-        self.changes: list[Change] = []
+        self.changes: list[AtomicChange] = []
         self.uncertain: set[int] = set()
         self._by_inode: defaultdict[int, set[int]] = defaultdict(set)
 
@@ -43,7 +43,7 @@ class Ledger:
         """Add a change, and return its number."""
         number = len(self.changes)
         needed = self.losable_at(call, needs)
-        self.changes.append(Change(call, inode, tuple(edits), tuple(needed)))
+        self.changes.append(AtomicChange(call, inode, tuple(edits), tuple(needed)))
         self.uncertain.add(number)
         self._by_inode[inode].add(number)
         return number

@@ -14,9 +14,9 @@ from itertools import chain
 from operator import attrgetter
 from typing import Any, NamedTuple
 
-from .calls import Run
-from .changes import Change
-from .trees import Tree, Trees
+from .calls import TracedRun
+from .changes import AtomicChange
+from .trees import ComparedTree, Trees
 
 STATES_MAX = 1_000
 CRASHES_PER_STATE_MAX = 10
@@ -39,7 +39,7 @@ class Crash(NamedTuple):
         return [number for number in range(self.last + 1) if number not in lost]
 
 
-class State(NamedTuple):
+class CrashState(NamedTuple):
     """Identifies what a check sees: the digest of the tree, and the length of the output."""
 
     files: bytes
@@ -53,25 +53,25 @@ class Search:
     another state.
     """
 
-    def __init__(self, run: Run, changes: list[Change]) -> None:
+    def __init__(self, run: TracedRun, changes: list[AtomicChange]) -> None:
         self.run = run
         self.changes = changes
-        self.found: dict[State, Crash] = {}
+        self.found: dict[CrashState, Crash] = {}
         self.is_complete = False
         self.first = next(at for at, change in enumerate(changes) if change.call >= run.start)
         """The change that stands for the start of the program."""
         self._trees = Trees(run, changes)
 
-    def tree(self, crash: Crash) -> Tree:
+    def tree(self, crash: Crash) -> ComparedTree:
         """The files after a crash."""
         return self._trees.build(crash.survivors())
 
-    def state(self, crash: Crash) -> State:
+    def state(self, crash: Crash) -> CrashState:
         """The state after a crash."""
         printed_bytes = self.run.calls[self.changes[crash.last].call].printed_bytes
-        return State(self.tree(crash).digest(), printed_bytes)
+        return CrashState(self.tree(crash).digest(), printed_bytes)
 
-    def simplest_first(self) -> list[tuple[State, Crash]]:
+    def simplest_first(self) -> list[tuple[CrashState, Crash]]:
         """What was found, by the number of lost calls, and then by time."""
         return sorted(self.found.items(), key=lambda item: self._complexity(item[1]))
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from ......client import call_trace as trace
-from .calls import Call, Run
+from .calls import TracedCall, TracedRun
 from .crashes import Crash, Search
 from .edits import NO_INODE, Bind, Edit, Grow, Put, Resize, Zero
 
@@ -114,13 +114,15 @@ def explain(search: Search, crash: Crash) -> Explanation:
     return Explanation(tuple(calls), is_during, remedy, damage)
 
 
-def _renamed(call: Call) -> int:
+def _renamed(call: TracedCall) -> int:
     """The inode that a call renames, or NO_INODE."""
     edit = call.edits[0] if isinstance(call.record, trace.Renamed) else None
     return edit.inode if isinstance(edit, Bind) else NO_INODE
 
 
-def _syncs(calls: list[Call], lost: Iterable[Edit], number: int, renamed_by: dict[int, int]) -> str:
+def _syncs(
+    calls: list[TracedCall], lost: Iterable[Edit], number: int, renamed_by: dict[int, int]
+) -> str:
     targets = dict.fromkeys(_target(calls[edit.call].path, edit, renamed_by) for edit in lost)
     named = " and on ".join([*targets][:REMEDIES_MAX])
     others = ", and on the other changed files" if len(targets) > REMEDIES_MAX else ""
@@ -134,7 +136,7 @@ def _target(path: str, edit: Edit, renamed_by: dict[int, int]) -> str:
     return "the working directory" if path == "." else f"the directory {path}"
 
 
-def _without_loss(run: Run, call: Call) -> str:
+def _without_loss(run: TracedRun, call: TracedCall) -> str:
     """The remedy for a state that the calls pass through, by the call that has made it."""
     if call.prints:
         return _PRINT

@@ -12,20 +12,20 @@ from typing import Protocol
 from ......client import call_trace as trace
 from ......client.modes import Mode
 from ......fs.limits import INLINE_MAX_BYTES
-from .calls import Call, Run
-from .changes import NEVER, PAGE_BYTES, Change, Ledger, PageOrder, WriteBehind
+from .calls import TracedCall, TracedRun
+from .changes import NEVER, PAGE_BYTES, AtomicChange, Ledger, PageOrder, WriteBehind
 from .edits import NO_INODE, Bind, DataEdit, Edit, Grow, Put, Resize, Zero
 
 
 class _Rules(Protocol):
-    def add(self, at: int, call: Call) -> None:
+    def add(self, at: int, call: TracedCall) -> None:
         """Add the changes of the call with this index, and settle those that it makes certain."""
 
     def finish(self, at: int) -> None:
         """Add the edits that no change has yet, because all processes have ended."""
 
 
-def changes_in_mode(run: Run, mode: Mode) -> list[Change]:
+def changes_in_mode(run: TracedRun, mode: Mode) -> list[AtomicChange]:
     """The changes of a run on a TideFS mount."""
     if mode.sessions:
         return _changes(run, _Sessions)
@@ -34,14 +34,14 @@ def changes_in_mode(run: Run, mode: Mode) -> list[Change]:
     return _changes(run, lambda ledger: _Unbuffered(ledger, writes_through=mode.write_through))
 
 
-def changes_if_only_synced(run: Run) -> list[Change]:
+def changes_if_only_synced(run: TracedRun) -> list[AtomicChange]:
     """The changes of a run on a file system that guarantees only what fsync(2) does."""
     changes = _changes(run, lambda ledger: _OnlySynced(ledger, run))
     _ignore_removed_files(changes)
     return changes
 
 
-def _changes(run: Run, new_rules: Callable[[Ledger], _Rules]) -> list[Change]:
+def _changes(run: TracedRun, new_rules: Callable[[Ledger], _Rules]) -> list[AtomicChange]:
     """The start of the program and its output are changes without edits, and always certain."""
     ledger = Ledger()
     rules = new_rules(ledger)
@@ -57,7 +57,7 @@ def _changes(run: Run, new_rules: Callable[[Ledger], _Rules]) -> list[Change]:
     return ledger.changes
 
 
-def _ignore_removed_files(changes: list[Change]) -> None:
+def _ignore_removed_files(changes: list[AtomicChange]) -> None:
     """The data of a file that certainly has no name is in no state. Counting it as certain spares
     the search many equal states."""
     entries: dict[tuple[int, bytes], int] = {}
@@ -79,15 +79,15 @@ def _subject(edits: tuple[Edit, ...]) -> int:
     return edits[0].directory if isinstance(edits[0], Bind) else edits[0].inode
 
 
-def _is_paged(call: Call) -> bool:
+def _is_paged(call: TracedCall) -> bool:
     return isinstance(call.record, trace.Written) and call.record.owner is None
 
 
-def _size_after(edit: DataEdit, call: Call) -> int:
+def _size_after(edit: DataEdit, call: TracedCall) -> int:
     return edit.size if isinstance(edit, Resize) else max(call.old_size, edit.end)
 
 
-def _data_edits(call: Call) -> list[DataEdit]:
+def _data_edits(call: TracedCall) -> list[DataEdit]:
     """All edits of a call, or none."""
     return [edit for edit in call.edits if isinstance(edit, DataEdit)]
 
@@ -130,7 +130,7 @@ class _OnlySynced:
     guarantees nothing (fs/sync.c, ``ksys_sync_file_range``), and sends no sync to a mount.
     """
 
-    def __init__(self, ledger: Ledger, run: Run) -> None:
+    def __init__(self, ledger: Ledger, run: TracedRun) -> None:
         self._ledger = ledger
         cuts: defaultdict[int, set[int]] = defaultdict(set)
         for call in run.calls:
@@ -142,7 +142,7 @@ class _OnlySynced:
         self._latest: dict[tuple[int, bytes], int] = {}
         """By directory and name, the latest change. The empty name stands for the attributes."""
 
-    def add(self, at: int, call: Call) -> None:
+    def add(self, at: int, call: TracedCall) -> None:
         ledger, record = self._ledger, call.record
         if isinstance(record, trace.Synced):
             numbers = ledger.before(record.covers, ledger.uncertain_of(record.inode))
@@ -160,7 +160,7 @@ class _OnlySynced:
             self._latest.update(dict.fromkeys(keys, number))
 
     @staticmethod
-    def _covers(record: trace.Synced, change: Change) -> bool:
+    def _covers(record: trace.Synced, change: AtomicChange) -> bool:
         match edit := change.edits[0]:
             case Put():
                 return _is_in_range(record, edit)
@@ -182,7 +182,7 @@ class _Unbuffered:
         self._writes_through = writes_through
         self._behind = WriteBehind(ledger)
 
-    def add(self, at: int, call: Call) -> None:
+    def add(self, at: int, call: TracedCall) -> None:
         ledger = self._ledger
         match record := call.record:
             case trace.Synced():
@@ -198,7 +198,7 @@ class _Unbuffered:
             case _ if call.edits:
                 ledger.settle(at, [ledger.add(at, _subject(call.edits), call.edits)])
 
-    def _write(self, at: int, call: Call, edit: DataEdit) -> None:
+    def _write(self, at: int, call: TracedCall, edit: DataEdit) -> None:
         ledger, inode = self._ledger, edit.inode
         if isinstance(edit, Resize) or (self._writes_through and not _is_paged(call)):
             is_resize = isinstance(edit, Resize)
@@ -249,7 +249,7 @@ class _WriteBack:
         self._resized_at: dict[int, int] = {}
         """By inode, the latest call with any other edit of its data."""
 
-    def add(self, at: int, call: Call) -> None:
+    def add(self, at: int, call: TracedCall) -> None:
         match record := call.record:
             case trace.Synced():
                 self._sync(at, record)
@@ -265,7 +265,7 @@ class _WriteBack:
         data, self._unordered = self._unordered, []
         return self._log.append(at, _subject(edits), edits, data)
 
-    def _write(self, at: int, call: Call, edit: DataEdit) -> None:
+    def _write(self, at: int, call: TracedCall, edit: DataEdit) -> None:
         inode, size = edit.inode, _size_after(edit, call)
         if size > INLINE_MAX_BYTES:
             self._large.add(inode)
@@ -328,7 +328,7 @@ class _Sessions:
         self._lockers: set[tuple[int, int | None]] = set()
         """Each inode and process whose close(2) can release a lock."""
 
-    def add(self, at: int, call: Call) -> None:
+    def add(self, at: int, call: TracedCall) -> None:
         match record := call.record:
             case trace.Opened():
                 self._open(at, call, record)
@@ -348,7 +348,7 @@ class _Sessions:
             case _ if call.edits:
                 self._log.append(at, _subject(call.edits), call.edits)
 
-    def _open(self, at: int, call: Call, record: trace.Opened) -> None:
+    def _open(self, at: int, call: TracedCall, record: trace.Opened) -> None:
         if record.truncates and record.appends:
             self._truncate_by_name(at, call, record.inode)
         elif record.truncates:
@@ -356,7 +356,7 @@ class _Sessions:
             self._emptied.add(record.handle)
         self._opened[record.inode][record.handle] = record
 
-    def _write(self, at: int, call: Call, record: trace.Written) -> None:
+    def _write(self, at: int, call: TracedCall, record: trace.Written) -> None:
         """Appends to an otherwise unchanged copy are published soon, in the background."""
         inode = record.inode
         self._writers[record.handle].add(record.owner)
@@ -366,7 +366,7 @@ class _Sessions:
         else:
             self._change_copy(call)
 
-    def _resize(self, at: int, call: Call, record: trace.Resized | trace.Allocated) -> None:
+    def _resize(self, at: int, call: TracedCall, record: trace.Resized | trace.Allocated) -> None:
         opened = None if record.handle is None else self._opened[record.inode][record.handle]
         if opened is None or (opened.appends and isinstance(record, trace.Resized)):
             self._truncate_by_name(at, call, record.inode)
@@ -374,7 +374,7 @@ class _Sessions:
             self._writers[opened.handle].add(None)
             self._change_copy(call)
 
-    def _truncate_by_name(self, at: int, call: Call, inode: int) -> None:
+    def _truncate_by_name(self, at: int, call: TracedCall, inode: int) -> None:
         is_in_use = self._is_rewritten(inode) and self._opened[inode]
         self._change_copy(call)
         if not is_in_use:
@@ -383,7 +383,7 @@ class _Sessions:
     def _is_rewritten(self, inode: int) -> bool:
         return bool(self._unpublished[inode]) or inode in self._synced_copies
 
-    def _change_copy(self, call: Call) -> None:
+    def _change_copy(self, call: TracedCall) -> None:
         for edit in _data_edits(call):
             self._changed.add(edit.inode)
             if edit.inode in self._synced_copies:
@@ -399,7 +399,7 @@ class _Sessions:
         self._behind.follow(edit.inode, edit.size, number)
         return [number]
 
-    def _close(self, at: int, call: Call, record: trace.Closed) -> None:
+    def _close(self, at: int, call: TracedCall, record: trace.Closed) -> None:
         writers, locker = self._writers[record.handle], (record.inode, record.owner)
         has_written = record.owner in writers or (None in writers and not record.inherited)
         if call.is_named and (has_written or locker in self._lockers):
@@ -408,7 +408,7 @@ class _Sessions:
             self._emptied.discard(record.handle)
         self._lockers.discard(locker)
 
-    def _release(self, at: int, call: Call, record: trace.Released) -> None:
+    def _release(self, at: int, call: TracedCall, record: trace.Released) -> None:
         others = self._opened[record.inode]
         del others[record.handle]
         has_written = self._writers.pop(record.handle, None) or record.handle in self._emptied
@@ -429,7 +429,7 @@ class _Sessions:
         self._changed.remove(inode)
         self._synced_copies.discard(inode)
 
-    def _sync(self, at: int, call: Call, record: trace.Synced) -> None:
+    def _sync(self, at: int, call: TracedCall, record: trace.Synced) -> None:
         """The client publishes a file that may yet get a name (`client/wholefile/connected.py`)."""
         ledger, inode = self._ledger, record.inode
         if not call.is_named:

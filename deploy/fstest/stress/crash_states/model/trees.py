@@ -8,8 +8,8 @@ from typing import NamedTuple
 import xxhash
 
 from ......fs.attributes import Kind
-from .calls import Run
-from .changes import Change
+from .calls import TracedRun
+from .changes import AtomicChange
 from .edits import (
     GID,
     MODE,
@@ -30,7 +30,7 @@ ROOT_PATH = b"."
 GARBAGE = b"\xa5"
 
 
-class Content:
+class SparseContent:
     """The data of a sparse file."""
 
     def __init__(self, size: int = 0) -> None:
@@ -79,7 +79,7 @@ class Content:
         return digest.digest()
 
 
-class Node(NamedTuple):
+class ComparedInode(NamedTuple):
     """What two trees are compared by, of one inode. ``content``: the digest of a file's data, or
     the target of a symbolic link."""
 
@@ -95,17 +95,17 @@ class Node(NamedTuple):
 class Inode(NamedTuple):
     """``is_time_set``: a call has chosen ``mtime_ns``, so that the time is part of the state."""
 
-    node: Node
+    node: ComparedInode
     mtime_ns: int
     is_time_set: bool
     edits: list[InodeEdit]
 
 
-Listing = dict[bytes, Node | bytes]
+Listing = dict[bytes, ComparedInode | bytes]
 """The nodes of a tree by path. A further hard link has the first path of its inode instead."""
 
 
-class Tree(NamedTuple):
+class ComparedTree(NamedTuple):
     """A state of the program's directory. ``paths``: depth first and sorted, each with its inode,
     or with the first path of that inode."""
 
@@ -125,16 +125,16 @@ class Tree(NamedTuple):
         listing = [(path, *entry) for path, entry in self.listing().items()]
         return xxhash.xxh3_128_digest(ascii((listing, times)).encode())
 
-    def without_changes_since(self, first: "Tree") -> "Tree":
+    def without_changes_since(self, first: "ComparedTree") -> "ComparedTree":
         """The tree without the paths that differ from those of ``first``."""
         old, paths = first.listing(), {ROOT_PATH: self.paths[ROOT_PATH]}
         for path, entry in self.listing().items():
             needs = [path.rpartition(b"/")[0], *([entry] if isinstance(entry, bytes) else [])]
             if old.get(path) == entry and all(needed in paths for needed in needs):
                 paths[path] = self.paths[path]
-        return Tree(paths)
+        return ComparedTree(paths)
 
-    def garbled_since(self, call: int) -> "Tree":
+    def garbled_since(self, call: int) -> "ComparedTree":
         """The tree with GARBAGE in place of the data that was written from a call on."""
 
         def garbled(edit: InodeEdit) -> InodeEdit:
@@ -146,19 +146,19 @@ class Tree(NamedTuple):
         for path, inode in paths.items():
             if isinstance(inode, Inode):
                 paths[path] = inode._replace(edits=[*map(garbled, inode.edits)])
-        return Tree(paths)
+        return ComparedTree(paths)
 
 
 class Trees:
     """Builds trees from the changes of one run."""
 
-    def __init__(self, run: Run, changes: list[Change]) -> None:
+    def __init__(self, run: TracedRun, changes: list[AtomicChange]) -> None:
         self._run = run
         self._changes = changes
         self._digests: dict[bytes, bytes] = {}
         """The digest of a file's content, by the digest of the numbers of its changes."""
 
-    def build(self, survivors: Iterable[int]) -> Tree:
+    def build(self, survivors: Iterable[int]) -> ComparedTree:
         """The tree of these ascending changes."""
         entries: defaultdict[int, dict[bytes, int]] = defaultdict(dict)
         numbers: defaultdict[int, list[int]] = defaultdict(list)
@@ -180,7 +180,7 @@ class Trees:
             paths[path] = self._inode(inode, numbers[inode])
             children = sorted(entries[inode].items(), reverse=True)
             waiting += [(path + b"/" + name, child) for name, child in children if child]
-        return Tree(paths)
+        return ComparedTree(paths)
 
     def _inode(self, inode: int, numbers: list[int]) -> Inode:
         created, calls = self._run.creation(inode), self._run.calls
@@ -205,7 +205,9 @@ class Trees:
         present = sorted((name, value) for name, value in xattrs.items() if value is not None)
         content = self._digest(numbers, edits) if created.kind is Kind.FILE else created.target
         owner = values[UID], values[GID]
-        node = Node(created.kind, values[MODE], *owner, created.device, tuple(present), content)
+        node = ComparedInode(
+            created.kind, values[MODE], *owner, created.device, tuple(present), content
+        )
         return Inode(node, values.get(MTIME, written_ns), MTIME in values, edits)
 
     def _digest(self, numbers: list[int], edits: list[InodeEdit]) -> bytes:
@@ -215,9 +217,9 @@ class Trees:
         return self._digests[key]
 
 
-def content_of(edits: Iterable[InodeEdit]) -> Content:
+def content_of(edits: Iterable[InodeEdit]) -> SparseContent:
     """The data of a file with these edits."""
-    content = Content()
+    content = SparseContent()
     for edit in edits:
         if isinstance(edit, DataEdit | Grow):
             content.apply(edit)

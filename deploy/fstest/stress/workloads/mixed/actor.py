@@ -16,8 +16,8 @@ from ....testbed.time_source import now_s
 from ...checkers import excused
 from ...checkers.call_errors import NO_ERRORS
 from ...checkers.delivery import Delivery, faults_near
-from ...model import Step, ViolationError
-from ...worker import Connection, Worker
+from ...model import ViolationError, WorkloadStep
+from ...worker import ConnectedPeriods, Worker
 from .. import file_calls
 from . import control
 
@@ -43,7 +43,7 @@ def any_size(rng: random.Random) -> int:
     return rng.randint(100, 2_000) + INLINE_MAX_BYTES * (rng.randrange(4) == 0)
 
 
-class Directory:
+class OpenDirectory:
     """Calls relative to an open directory. Other users may be unable to reach the mount point."""
 
     def __init__(self, descriptor: int) -> None:
@@ -87,7 +87,7 @@ class Directory:
         self.has_changed = True
 
 
-class Actor:
+class MixedActor:
     """A worker, and the state of its connection.
 
     ``is_offline``: the workload has disconnected the mount. ``cached_s``: when the mount last
@@ -120,7 +120,7 @@ class Actor:
         user: int | None = None,
         expected: Collection[int] = (),
         syncs_since_s: float = inf,
-    ) -> Iterator[Directory]:
+    ) -> Iterator[OpenDirectory]:
         """As ``operation``. The laptop also expects ENONET."""
         errors = [*expected, *[errno.ENONET] * self.is_laptop]
         try:
@@ -139,7 +139,7 @@ class Actor:
         user: int | None,
         expected: Collection[int],
         syncs_since_s: float,
-    ) -> Iterator[Directory]:
+    ) -> Iterator[OpenDirectory]:
         """One operation of the worker in ``directory``, which is relative to the workload's."""
         file = self._relative(directory)
         with (
@@ -147,15 +147,15 @@ class Actor:
             file_calls.opened(self.worker.directory / directory, os.O_DIRECTORY) as descriptor,
             acting_as(user),
         ):
-            yield Directory(descriptor)
+            yield OpenDirectory(descriptor)
 
     def _relative(self, directory: Path) -> str:
         return os.path.relpath(self.worker.directory / directory, self.worker.directory)
 
-    def _check_disconnection(self, step: Step, file: str) -> None:
+    def _check_disconnection(self, step: WorkloadStep, file: str) -> None:
         """ENONET needs a mount that was not connected, or a fault."""
         worker, scope = self.worker, step.scope(file)
-        period, connection = (scope.began_s, scope.ended_s), Connection(worker)
+        period, connection = (scope.began_s, scope.ended_s), ConnectedPeriods(worker)
         if not (self.is_offline or faults_near(worker.log.faults(), *period)):
             connection.probe()
             if connection.was_connected(*period):
@@ -165,7 +165,7 @@ class Actor:
 
     def plan(self, what: str, size: int = 0) -> Delivery:
         """Return the record of a change that ``change`` is about to make."""
-        step = Step(self.name, what + " while offline" * self.is_offline, now_s())
+        step = WorkloadStep(self.name, what + " while offline" * self.is_offline, now_s())
         delivery = Delivery(step, inf if self.is_offline else step.began_s, size)
         self.deliveries.append(delivery)
         self._underway.append(delivery)
@@ -179,10 +179,10 @@ class Actor:
         user: int | None = None,
         expected: Collection[int] = (),
         since_s: float = inf,
-    ) -> Iterator[Directory]:
+    ) -> Iterator[OpenDirectory]:
         """As ``calls``, and sync the directory afterwards. ``since_s``: when the reads began on
         which the change depends."""
-        opened: Directory | None = None
+        opened: OpenDirectory | None = None
         delivery.directory = self._relative(directory)
         try:
             with self.calls(delivery.step.what, directory, user, expected, now_s()) as opened:

@@ -23,7 +23,7 @@ from ......fs.messages.mount import (
 from .....admin.mounts.call import call_mount
 from .....admin.mounts.client import REPEATABLE, RETRY_S, may_get_successor
 from ....testbed.time_source import now_s
-from ...model import Mount
+from ...model import StressMount
 
 R = TypeVar("R", bound=Message)
 
@@ -33,7 +33,7 @@ TIMEOUT_MS = 600_000
 """A paused client answers when it is resumed."""
 
 
-def ask(mount: Mount, request: Request[R]) -> R:
+def ask(mount: StressMount, request: Request[R]) -> R:
     """Send a request, and return the reply."""
     found = mountinfo.mount_at(mount.point)
     if found is None:
@@ -50,12 +50,12 @@ def ask(mount: Mount, request: Request[R]) -> R:
         Event().wait(RETRY_S)
 
 
-def order(mount: Mount, wanted: Order) -> None:
+def order(mount: StressMount, wanted: Order) -> None:
     """Disconnect the mount, or let it reconnect."""
     ask(mount, OrderConnection(wanted.value))
 
 
-def hoard(mount: Mount, path: str) -> None:
+def hoard(mount: StressMount, path: str) -> None:
     """Add a directory to the hoard, and wait until all its files are available."""
     ask(mount, AddToHoard(path, HOARD_PRIORITY, recursive=True))
     while True:
@@ -79,7 +79,7 @@ def was_connected_for(status: ConnectionStatus, seconds: float) -> bool:
     return status.state == State.CONNECTED.value and status.state_ms >= seconds * 1000
 
 
-def conflicts_of(mount: Mount) -> list[ConflictEntry]:
+def conflicts_of(mount: StressMount) -> list[ConflictEntry]:
     """The unresolved conflicts of a mount, the oldest first."""
     found: list[ConflictEntry] = []
     while mount.mode == OFFLINE_MODE:

@@ -16,11 +16,11 @@ from ....testbed.time_source import now_s
 from ...checkers import excused
 from ...checkers.delivery import faults_near
 from ...checkers.exposure import STALE_MAX_S
-from ...checkers.offline_edits import HAS_CAUSE, Action, Document, Edit
-from ...model import Setting, Step, ViolationError
+from ...checkers.offline_edits import HAS_CAUSE, Document, Edit, EditAction
+from ...model import Setting, ViolationError, WorkloadStep
 from ..catalogue import MIXED
 from . import control
-from .actor import Actor, Directory, any_size, content_of, label_of
+from .actor import MixedActor, OpenDirectory, any_size, content_of, label_of
 from .layout import DOCUMENTS, FILES
 
 PLACE = FILES / DOCUMENTS
@@ -28,7 +28,12 @@ ACTIVE = 6
 """The number of documents that are edited at a time."""
 EDITS_MAX = 10
 """A document is then left alone, so that a fault makes only a short history undecidable."""
-ACTIONS = {Action.OVERWRITE: 10, Action.REPLACE: 5, Action.REMOVE: 2, Action.RENAME: 1}
+ACTIONS = {
+    EditAction.OVERWRITE: 10,
+    EditAction.REPLACE: 5,
+    EditAction.REMOVE: 2,
+    EditAction.RENAME: 1,
+}
 RACES = errno.ENOENT, errno.EEXIST, errno.ESTALE
 """The errors of a call whose name the other mount has just changed."""
 _NAME = re.compile(r"doc-\d+")
@@ -43,15 +48,15 @@ def document_in(path: str) -> str:
 class Documents:
     """The documents of a round. ``owners``: the ordinary mounts."""
 
-    def __init__(self, owners: list[Actor]) -> None:
+    def __init__(self, owners: list[MixedActor]) -> None:
         self.all: list[Document] = []
-        self._stale: list[tuple[Document, Step, float]] = []
+        self._stale: list[tuple[Document, WorkloadStep, float]] = []
         self._numbers = count(1)
         self._versions = count(1)
         self._owners = [owners[at % len(owners)] for at in range(max(ACTIVE, len(owners)))]
         self._active = [self._new(owner) for owner in self._owners]
 
-    def _new(self, owner: Actor) -> Document:
+    def _new(self, owner: MixedActor) -> Document:
         stale_s = STALE_MAX_S if owner.worker.mount.mode == "nfs" else 0
         document = Document(f"doc-{next(self._numbers)}", stale_s, [], owner.worker.ledger, PLACE)
         self.all.append(document)
@@ -62,12 +67,12 @@ class Documents:
         for owner, document in zip(self._owners, self._active, strict=True):
             self._edit(owner, document)
 
-    def cache(self, laptop: Actor) -> None:
+    def cache(self, laptop: MixedActor) -> None:
         """Read the documents, so that the laptop can edit them offline."""
         for document in [*self._active]:
             self._read(laptop, document)
 
-    def edit(self, actor: Actor) -> None:
+    def edit(self, actor: MixedActor) -> None:
         """Edit one document. The laptop must be offline."""
         slots = [at for at, owner in enumerate(self._owners) if actor.is_laptop or owner is actor]
         slot = actor.rng.choice(slots)
@@ -87,7 +92,7 @@ class Documents:
             document.check_stale(step, since_s)
 
     @contextmanager
-    def _noting_estale(self, actor: Actor, document: Document) -> Iterator[None]:
+    def _noting_estale(self, actor: MixedActor, document: Document) -> Iterator[None]:
         try:
             yield
         except OSError as error:
@@ -100,7 +105,7 @@ class Documents:
                 self._stale.append((document, step, since_s))
             raise
 
-    def _read(self, actor: Actor, document: Document) -> bytes | None:
+    def _read(self, actor: MixedActor, document: Document) -> bytes | None:
         content = None
         with (
             suppress(FileNotFoundError),
@@ -111,7 +116,7 @@ class Documents:
         actor.worker.recent[-1].result = label_of(content)
         return content
 
-    def _edit(self, actor: Actor, document: Document) -> None:
+    def _edit(self, actor: MixedActor, document: Document) -> None:
         read_s = now_s()
         old = self._read(actor, document)
         seen = None if old is None else document.writer_of(old)
@@ -119,10 +124,10 @@ class Documents:
             if not actor.is_laptop:  # the file may be damaged: leave it for the check
                 self._active[self._active.index(document)] = self._new(actor)
             return  # the read has overlapped a write
-        action = actor.rng.choices([*ACTIONS], [*ACTIONS.values()])[0] if old else Action.CREATE
+        action = actor.rng.choices([*ACTIONS], [*ACTIONS.values()])[0] if old else EditAction.CREATE
         number = next(self._versions)
         content = None
-        if action not in (Action.REMOVE, Action.RENAME):
+        if action not in (EditAction.REMOVE, EditAction.RENAME):
             content = content_of(f"version {number}", any_size(actor.rng))
         what = f"{action.value} {document.name}"
         what += f", which holds {_version(old)}" + "," * bool(content) if old else ""
@@ -141,28 +146,30 @@ def _version(content: bytes) -> str:
     return content.partition(b"\n")[0].decode()
 
 
-def _apply(directory: Directory, action: Action, name: str, unique: str, content: bytes) -> None:
+def _apply(
+    directory: OpenDirectory, action: EditAction, name: str, unique: str, content: bytes
+) -> None:
     match action:
-        case Action.CREATE:
+        case EditAction.CREATE:
             directory.write(name, content, 0o666)
-        case Action.OVERWRITE:
+        case EditAction.OVERWRITE:
             directory.write(name, content)
-        case Action.REPLACE:
+        case EditAction.REPLACE:
             directory.write(unique, content, 0o666)
             directory.rename(unique, name)
-        case Action.REMOVE:
+        case EditAction.REMOVE:
             directory.unlink(name)
-        case Action.RENAME:
+        case EditAction.RENAME:
             directory.rename(name, unique)
 
 
 class Listed(NamedTuple):
     """A conflict in the workload's directory. ``path`` is relative to that directory."""
 
-    actor: Actor
+    actor: MixedActor
     path: str
     entry: ConflictEntry
-    step: Step
+    step: WorkloadStep
 
     @property
     def kept(self) -> list[bytes]:
@@ -171,7 +178,7 @@ class Listed(NamedTuple):
         return [file.read_bytes()] if self.entry.file and local_paths.is_file(file) else []
 
 
-def listed_by(actor: Actor, setting: Setting) -> list[Listed]:
+def listed_by(actor: MixedActor, setting: Setting) -> list[Listed]:
     """The conflicts of one mount."""
     prefix = f"/{setting.directory}/{MIXED}/"
     with actor.worker.operation("list the conflicts") as step:

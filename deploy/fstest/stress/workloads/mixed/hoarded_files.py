@@ -12,7 +12,7 @@ from ....testbed.time_source import now_s
 from ...model import Setting, ViolationError
 from ..catalogue import MIXED
 from . import control
-from .actor import Actor, Directory, any_size, content_of, label_of
+from .actor import MixedActor, OpenDirectory, any_size, content_of, label_of
 
 AVAILABLE = "a hoarded file stays readable, and has its last saved version"
 FILES_PER_MOUNT = 4
@@ -31,7 +31,7 @@ def hoard_path(setting: Setting, mount_name: str) -> str:
 class HoardedFiles:
     """The hoarded files of one mount. ``reads``: how many reads were checked."""
 
-    def __init__(self, actor: Actor) -> None:
+    def __init__(self, actor: MixedActor) -> None:
         self.reads = 0
         self._actor = actor
         self._directory = directory_of(actor.name)
@@ -50,7 +50,7 @@ class HoardedFiles:
         with actor.worker.operation(f"hoard {self._directory}"):
             control.hoard(actor.worker.mount, hoard_path(setting, actor.name))
 
-    def act(self, actor: Actor) -> None:
+    def act(self, actor: MixedActor) -> None:
         """Save one file, or read all."""
         if actor.rng.randrange(3):
             save = actor.rng.choice([self._replace, self._overwrite])
@@ -93,7 +93,7 @@ class HoardedFiles:
         return version, content_of(f"version {version}", any_size(self._actor.rng))
 
     @contextmanager
-    def _calls(self, what: str, name: str) -> Iterator[Directory]:
+    def _calls(self, what: str, name: str) -> Iterator[OpenDirectory]:
         worker = self._actor.worker
         try:
             with self._actor.operation(

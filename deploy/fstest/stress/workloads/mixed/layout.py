@@ -21,8 +21,8 @@ from .....admin.leader.target import Target
 from .....exits import Failure
 from .....user_ids import MADE_UP
 from ....testbed.time_source import now_s
-from ...checkers.quota_usage import Quota
-from ...model import Mount, Setting, ViolationError
+from ...checkers.quota_usage import CheckedQuota
+from ...model import Setting, StressMount, ViolationError
 from ...worker import POLL_S, Worker
 from ..catalogue import MIXED
 from ..file_calls import sync_directory
@@ -63,7 +63,7 @@ def _in_cluster(setting: Setting, directory: Path) -> str:
     return f"/{setting.directory}/{MIXED}/{directory}"
 
 
-class Layout:
+class WorkloadLayout:
     """What the cluster has allowed the workload to create.
 
     ``quotas``: empty without the volume LIMITED. ``has_volume``: FILES is a volume.
@@ -72,7 +72,7 @@ class Layout:
     def __init__(self, setting: Setting, omitted: dict[str, str]) -> None:
         self.setting = setting
         self.users = [os.geteuid()]
-        self.quotas: list[Quota] = []
+        self.quotas: list[CheckedQuota] = []
         self.has_volume = False
         self._omitted = omitted
 
@@ -131,12 +131,12 @@ class Layout:
         self.has_volume = True
         settings = Settings(bytes_max=VOLUME_BYTES)
         await volumes.create(session, limited, _in_cluster(self.setting, LIMITED), settings)
-        self.quotas.append(Quota(None, VOLUME_BYTES))
+        self.quotas.append(CheckedQuota(None, VOLUME_BYTES))
         # A single user's quota would hide that of the volume in every round.
         if len(self.users) > 1 or self.setting.number % 2 == 0:
             user = self.users[0]
             await quotas.change(session, limited, (OwnerKind.USER, user), USER_BYTES, None)
-            self.quotas.append(Quota(user, USER_BYTES))
+            self.quotas.append(CheckedQuota(user, USER_BYTES))
 
 
 def remove(setting: Setting) -> None:
@@ -159,7 +159,7 @@ def remove(setting: Setting) -> None:
         raise OSError(0, str(error), names) from None
 
 
-def _drain(mount: Mount) -> None:
+def _drain(mount: StressMount) -> None:
     """Changes that arrived after the removal would create their directories again."""
     deadline_s = now_s() + REINTEGRATE_MAX_S
     while not control.has_sent_all(control.ask(mount, FlushLog())) and now_s() < deadline_s:

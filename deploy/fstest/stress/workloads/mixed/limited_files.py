@@ -22,8 +22,8 @@ from ...checkers.quota_usage import (
 from ...model import Check, Verdict, ViolationError
 from ...worker import InterruptedByFaultError
 from ..catalogue import MIXED
-from .actor import Actor, content_of, label_of
-from .layout import LIMITED, VOLUME_BYTES, Layout, on_leader, volume_name
+from .actor import MixedActor, content_of, label_of
+from .layout import LIMITED, VOLUME_BYTES, WorkloadLayout, on_leader, volume_name
 
 ACCOUNTED = "the reported usage equals the sum of the files"
 BLOCK_BYTES = 4096
@@ -40,14 +40,14 @@ this multiple of that time, so that the other parts of the workload proceed."""
 class LimitedFiles:
     """Files that are written once, and removed by the same mount."""
 
-    def __init__(self, actors: list[Actor], layout: Layout) -> None:
+    def __init__(self, actors: list[MixedActor], layout: WorkloadLayout) -> None:
         self._layout = layout
         self.charges: list[Charge] = []
-        self._live: dict[Actor, list[Charge]] = {actor: [] for actor in actors}
+        self._live: dict[MixedActor, list[Charge]] = {actor: [] for actor in actors}
         self._numbers = count(1)
         self._rest_until_s = 0.0
 
-    def change(self, actor: Actor) -> None:
+    def change(self, actor: MixedActor) -> None:
         """Write a file, or remove one. A file whose write has failed is removed first."""
         live = self._live[actor]
         if live and not live[-1].write.is_complete:
@@ -57,7 +57,7 @@ class LimitedFiles:
         elif now_s() >= self._rest_until_s:
             self.write(actor, BLOCK_BYTES * actor.rng.randint(1, BLOCKS_MAX))
 
-    def end_pause(self, actor: Actor) -> None:
+    def end_pause(self, actor: MixedActor) -> None:
         """Remove the file that has paused the mount's offline log, as
         docs/recipes/work-offline.md advises."""
         actor.poll(now_s())
@@ -65,7 +65,7 @@ class LimitedFiles:
             if f"/{LIMITED}/{charge.name}:" in actor.paused:
                 self._remove(actor, charge)
 
-    def drain(self, actor: Actor) -> None:
+    def drain(self, actor: MixedActor) -> None:
         """End pauses until the mount has sent its files. The testbed reports a log that remains."""
         deadline_s = now_s() + DRAIN_MAX_S
         while now_s() < deadline_s:
@@ -75,12 +75,12 @@ class LimitedFiles:
                 return
             threading.Event().wait(RETRY_S)
 
-    def exceed(self, actor: Actor) -> None:
+    def exceed(self, actor: MixedActor) -> None:
         """Write a file that fits, and one that cannot fit."""
         self.write(actor, BLOCK_BYTES)
         self.write(actor, VOLUME_BYTES)
 
-    def write(self, actor: Actor, size: int) -> None:
+    def write(self, actor: MixedActor, size: int) -> None:
         """Create a file. Without fsync(2), ``afs`` quarantines the data that the servers refuse."""
         user, name = actor.rng.choice(self._layout.users), f"file-{next(self._numbers)}"
         delivery = actor.plan(f"write {size} bytes to {LIMITED}/{name} as user {user}", size)
@@ -96,7 +96,7 @@ class LimitedFiles:
             self._rest_until_s = now_s() + REST_FACTOR * (now_s() - delivery.step.began_s)
             self._remove(actor, charge)
 
-    def _remove(self, actor: Actor, charge: Charge) -> None:
+    def _remove(self, actor: MixedActor, charge: Charge) -> None:
         removal = actor.plan(f"remove {LIMITED}/{charge.name}")
         charge.note_removal(removal)
         with (
@@ -106,7 +106,7 @@ class LimitedFiles:
             directory.unlink(charge.name)
         self._live[actor].remove(charge)
 
-    def check(self, reader: Actor) -> list[Check]:
+    def check(self, reader: MixedActor) -> list[Check]:
         """Check the history and the final usage."""
         limits, faults = self._layout.quotas, reader.worker.log.faults()
         refusals = check_refusals(limits, self.charges, faults)
@@ -121,7 +121,7 @@ class LimitedFiles:
             Check(MIXED, ACCOUNTED, Verdict.PASSED, self._check_usage(reader)),
         ]
 
-    def _check_survival(self, reader: Actor) -> int:
+    def _check_survival(self, reader: MixedActor) -> int:
         files = reader.read_tree(LIMITED)
         saved = [
             charge for charge in self.charges if charge.write.is_complete and charge.removal is None
@@ -141,7 +141,7 @@ class LimitedFiles:
                 )
         return len(saved)
 
-    def _check_usage(self, reader: Actor) -> int:
+    def _check_usage(self, reader: MixedActor) -> int:
         deadline_s = now_s() + RELEASE_MAX_S
         while True:
             with reader.calls(f"sum the sizes in {LIMITED}", LIMITED):

@@ -7,10 +7,10 @@ from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
 
-from ...checkers.delivery import Delivery, FileStates, State
+from ...checkers.delivery import ChangeResult, Delivery, FileStates
 from ...model import ViolationError
-from .actor import Actor, any_size, content_of, label_of
-from .layout import DIRECTORIES, FILES, SHARED, Layout, private
+from .actor import MixedActor, any_size, content_of, label_of
+from .layout import DIRECTORIES, FILES, SHARED, WorkloadLayout, private
 
 PRIVATE = "another user cannot read a private file"
 LIVE_MAX = 4
@@ -52,15 +52,15 @@ class Deletion:
 class OwnFiles:
     """The files of all mounts. ``denials``: the reads that were rightly denied."""
 
-    def __init__(self, actors: list[Actor], layout: Layout) -> None:
+    def __init__(self, actors: list[MixedActor], layout: WorkloadLayout) -> None:
         self.all: list[OwnFile] = []
-        self.deletions: dict[Actor, list[Deletion]] = {actor: [] for actor in actors}
+        self.deletions: dict[MixedActor, list[Deletion]] = {actor: [] for actor in actors}
         self.denials: list[str] = []
         self._layout = layout
-        self._live: dict[Actor, list[OwnFile]] = {actor: [] for actor in actors}
+        self._live: dict[MixedActor, list[OwnFile]] = {actor: [] for actor in actors}
         self._numbers = count(1)
 
-    def change(self, actor: Actor) -> None:
+    def change(self, actor: MixedActor) -> None:
         """Change one file. A file whose change fails is left alone from then on."""
         live = self._live[actor]
         if len(live) <= actor.rng.randrange(LIVE_MAX):
@@ -69,31 +69,31 @@ class OwnFiles:
         file = live.pop(actor.rng.randrange(len(live)))
         actor.rng.choice([self.remove, self.remove, self.replace, self._overwrite])(actor, file)
 
-    def create(self, actor: Actor) -> None:
+    def create(self, actor: MixedActor) -> None:
         """Create a file in a shared or private directory."""
         user = actor.rng.choice(self._layout.users)
         file = self._new(actor, actor.rng.choice([SHARED, private(user)]), user)
         self._write(actor, file)
         self._live[actor].append(file)
 
-    def take(self, actor: Actor) -> OwnFile:
+    def take(self, actor: MixedActor) -> OwnFile:
         """Return the mount's newest file, for ``remove`` or ``replace``."""
         return self._live[actor].pop()
 
-    def remove(self, actor: Actor, file: OwnFile) -> None:
+    def remove(self, actor: MixedActor, file: OwnFile) -> None:
         """Remove a file."""
         place, name = file.place
         delivery = actor.plan(f"remove {file.path}")
-        file.history.states.append(State(delivery, None, is_atomic=True))
+        file.history.states.append(ChangeResult(delivery, None, is_atomic=True))
         self.deletions[actor].append(Deletion(file, file.content, delivery))
         with actor.change(delivery, place, file.user) as directory:
             directory.unlink(name)
 
-    def replace(self, actor: Actor, file: OwnFile) -> None:
+    def replace(self, actor: MixedActor, file: OwnFile) -> None:
         """Rename a new file over a file."""
         (place, name), content = file.place, self._content(actor)
         delivery = actor.plan(f"rename {label_of(content)} over {file.path}", len(content))
-        file.history.states.append(State(delivery, content, is_atomic=True))
+        file.history.states.append(ChangeResult(delivery, content, is_atomic=True))
         self.deletions[actor].append(Deletion(file, file.content, delivery))
         with actor.change(delivery, place, file.user) as directory:
             directory.write(f"{name}.new", content, file.mode)
@@ -101,7 +101,7 @@ class OwnFiles:
         file.content = content
         self._live[actor].append(file)
 
-    def unprotect_directory(self, actor: Actor) -> None:
+    def unprotect_directory(self, actor: MixedActor) -> None:
         """Remove the only file of a private directory, and then let everyone enter the directory.
         The file must remain private in the trash."""
         user, name = actor.rng.choice(self._layout.users), f"opened-{next(self._numbers)}"
@@ -114,7 +114,7 @@ class OwnFiles:
             os.chmod(name, 0o755, dir_fd=directory.descriptor)
 
     def restore(
-        self, actor: Actor, deletion: Deletion, source: Path, expected: tuple[int, ...]
+        self, actor: MixedActor, deletion: Deletion, source: Path, expected: tuple[int, ...]
     ) -> None:
         """Move a file out of the trash, under a new name."""
         user = deletion.file.user
@@ -124,19 +124,19 @@ class OwnFiles:
         file.content, (place, name) = deletion.content, file.place
         what = f"restore {deletion.file.path} from the trash as {file.path}"
         deletion.restore = actor.plan(what)
-        file.history.states.append(State(deletion.restore, file.content, is_atomic=True))
+        file.history.states.append(ChangeResult(deletion.restore, file.content, is_atomic=True))
         with actor.change(deletion.restore, place, None, expected) as directory:
             directory.rename(source, name)
         self._live[actor].append(file)
 
-    def read_as_other_user(self, actor: Actor) -> None:
+    def read_as_other_user(self, actor: MixedActor) -> None:
         """Try to read a recent file of any mount as another user."""
         file = actor.rng.choice(self.all[-4 * LIVE_MAX :])
         self.expect_denial(actor, file, FILES, file.path, "", (errno.ENOENT,))
 
     def expect_denial(
         self,
-        actor: Actor,
+        actor: MixedActor,
         file: OwnFile,
         top: Path,
         path: str,
@@ -159,24 +159,24 @@ class OwnFiles:
                     PRIVATE, detail, [*file.history.steps(step.began_s), step], [FILES / file.path]
                 )
 
-    def _new(self, actor: Actor, directory: str, user: int) -> OwnFile:
+    def _new(self, actor: MixedActor, directory: str, user: int) -> OwnFile:
         file = OwnFile(f"{directory}/file-{next(self._numbers)}", user, b"")
         self.all.append(file)
         return file
 
-    def _content(self, actor: Actor) -> bytes:
+    def _content(self, actor: MixedActor) -> bytes:
         return content_of(f"data {next(self._numbers)}", any_size(actor.rng))
 
-    def _write(self, actor: Actor, file: OwnFile) -> None:
+    def _write(self, actor: MixedActor, file: OwnFile) -> None:
         """Create the file, or overwrite it in place."""
         (place, name), content = file.place, self._content(actor)
         what = f"write {label_of(content)} to {file.path} as user {file.user}"
         delivery = actor.plan(what, len(content))
-        file.history.states.append(State(delivery, content, is_atomic=False))
+        file.history.states.append(ChangeResult(delivery, content, is_atomic=False))
         with actor.change(delivery, place, file.user) as directory:
             directory.write(name, content, None if file.content else file.mode)
         file.content = content
 
-    def _overwrite(self, actor: Actor, file: OwnFile) -> None:
+    def _overwrite(self, actor: MixedActor, file: OwnFile) -> None:
         self._write(actor, file)
         self._live[actor].append(file)

@@ -13,10 +13,10 @@ from ....testbed.time_source import now_s
 from ...checkers import excused
 from ...checkers.call_errors import NO_ERRORS
 from ...checkers.delivery import UNSYNCED_S, faults_near
-from ...model import Check, Step, Verdict, ViolationError
+from ...model import Check, Verdict, ViolationError, WorkloadStep
 from ..catalogue import MIXED
 from ..snapshot_calls import relay
-from .actor import Actor, label_of
+from .actor import MixedActor, label_of
 from .layout import FILES
 from .own_files import OwnFile, OwnFiles
 
@@ -31,16 +31,16 @@ FILES_READ = 8
 class Reading(NamedTuple):
     """What a mount has read of a snapshot; None stands for a missing file."""
 
-    step: Step
+    step: WorkloadStep
     contents: dict[str, bytes | None]
 
 
 @dataclass(eq=False)
-class Snapshot:
+class CreatedSnapshot:
     """``creation`` has succeeded."""
 
     name: str
-    creation: Step
+    creation: WorkloadStep
     readings: list[Reading] = field(default_factory=list)
 
     @property
@@ -54,21 +54,21 @@ class Snapshots:
 
     def __init__(self, files: OwnFiles) -> None:
         self._files = files
-        self._all: list[Snapshot] = []
-        self._idle: deque[Snapshot] = deque()
+        self._all: list[CreatedSnapshot] = []
+        self._idle: deque[CreatedSnapshot] = deque()
         self._numbers = count(1)
         self._due_s = 0.0
 
-    def create(self, actor: Actor) -> None:
+    def create(self, actor: MixedActor) -> None:
         """Create a snapshot. Raises TideError if the servers refuse while no fault is active."""
         self._due_s = now_s() + INTERVAL_S
         name = f"snapshot-{next(self._numbers)}"
         request = CreateOwnSnapshot(0, SUPERUSER, name.encode(), actor.rng.randbytes(NONCE_BYTES))
-        snapshot = Snapshot(name, relay(actor.worker, FILES, f"create {name}", request))
+        snapshot = CreatedSnapshot(name, relay(actor.worker, FILES, f"create {name}", request))
         self._all.append(snapshot)
         self._idle.append(snapshot)
 
-    def act(self, actor: Actor) -> None:
+    def act(self, actor: MixedActor) -> None:
         """Create a snapshot if one is due; otherwise read or remove one."""
         try:
             if now_s() >= self._due_s:
@@ -80,7 +80,7 @@ class Snapshots:
             detail = f"{step.what} on {step.mount} failed: {error}"
             raise ViolationError(NO_ERRORS, detail, actor.worker.recent) from None
 
-    def visit(self, actor: Actor) -> None:
+    def visit(self, actor: MixedActor) -> None:
         """Read the files that changed around the creation of a snapshot."""
         try:
             snapshot = self._idle.popleft()
@@ -95,7 +95,7 @@ class Snapshots:
         finally:
             self._idle.append(snapshot)
 
-    def _read_some(self, actor: Actor, snapshot: Snapshot) -> None:
+    def _read_some(self, actor: MixedActor, snapshot: CreatedSnapshot) -> None:
         files = sorted(self._files.all[:], key=lambda file: _distance_s(file, snapshot.creation))
         contents: dict[str, bytes | None] = {}
         began_s = now_s()
@@ -105,13 +105,13 @@ class Snapshots:
                     contents[file.path] = directory.read(file.path)
                 except FileNotFoundError:
                     contents[file.path] = None
-        snapshot.readings.append(Reading(Step(actor.name, "", began_s, now_s()), contents))
+        snapshot.readings.append(Reading(WorkloadStep(actor.name, "", began_s, now_s()), contents))
         if present := [file for file in files[:FILES_READ] if contents[file.path] is not None]:
             file = actor.rng.choice(present)
             where = f" in {snapshot.name}"
             self._files.expect_denial(actor, file, snapshot.top, file.path, where, ())
 
-    def check(self, reader: Actor) -> list[Check]:
+    def check(self, reader: MixedActor) -> list[Check]:
         """Read the remaining snapshots completely, and check all readings."""
         for snapshot in self._idle:
             tree = reader.read_tree(snapshot.top)
@@ -128,7 +128,9 @@ class Snapshots:
             Check(MIXED, CONSTANT, Verdict.PASSED, compared),
         ]
 
-    def _check_contents(self, snapshot: Snapshot, reading: Reading, reader: Actor) -> int:
+    def _check_contents(
+        self, snapshot: CreatedSnapshot, reading: Reading, reader: MixedActor
+    ) -> int:
         creation, decided = snapshot.creation, 0
         for file in self._files.all:
             if file.path not in reading.contents:
@@ -152,7 +154,7 @@ class Snapshots:
                 )
         return decided
 
-    def _check_constancy(self, snapshot: Snapshot, reader: Actor) -> int:
+    def _check_constancy(self, snapshot: CreatedSnapshot, reader: MixedActor) -> int:
         """A power loss can change data that was unsynced at the creation, as in the live file."""
         creation, compared = snapshot.creation, 0
         ended_s = creation.ended_s or now_s()
@@ -182,11 +184,13 @@ class Snapshots:
         return compared
 
 
-def _distance_s(file: OwnFile, creation: Step) -> float:
+def _distance_s(file: OwnFile, creation: WorkloadStep) -> float:
     times = [state.delivery.step.began_s for state in file.history.states]
     return min((abs(time_s - creation.began_s) for time_s in times), default=float("inf"))
 
 
-def _read_step(snapshot: Snapshot, reading: Reading, path: str) -> Step:
+def _read_step(snapshot: CreatedSnapshot, reading: Reading, path: str) -> WorkloadStep:
     step, result = reading.step, label_of(reading.contents[path])
-    return Step(step.mount, f"read {path} in {snapshot.name}", step.began_s, step.ended_s, result)
+    return WorkloadStep(
+        step.mount, f"read {path} in {snapshot.name}", step.began_s, step.ended_s, result
+    )

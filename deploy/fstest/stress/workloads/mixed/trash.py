@@ -12,9 +12,9 @@ from .....exits import Failure
 from ...checkers import excused
 from ...checkers.excuses import Excuse
 from ...checkers.exposure import AFTERMATH_S, overlaps
-from ...model import Check, Fault, Step, Verdict, ViolationError
+from ...model import Check, Fault, Verdict, ViolationError, WorkloadStep
 from ..catalogue import MIXED
-from .actor import Actor, label_of
+from .actor import MixedActor, label_of
 from .layout import FILES
 from .own_files import Deletion, OwnFiles
 
@@ -32,7 +32,7 @@ class Trash:
         self._files = files
         self._found: set[Deletion] = set()
 
-    def visit(self, actor: Actor, *, restores: bool) -> bool:
+    def visit(self, actor: MixedActor, *, restores: bool) -> bool:
         """Read a file that the mount has recently deleted, as its owner and as another user. Return
         whether it was there; ``check`` decides whether it had to be."""
         recent = [
@@ -58,7 +58,9 @@ class Trash:
                 return True
         return False
 
-    def _search(self, actor: Actor, below: Path, errors: Sequence[int]) -> dict[str, list[Path]]:
+    def _search(
+        self, actor: MixedActor, below: Path, errors: Sequence[int]
+    ) -> dict[str, list[Path]]:
         """The deleted versions of each path, which is relative to FILES."""
         top = actor.worker.directory
         with actor.calls(f"search the trash for {below}", FILES, None, errors):
@@ -72,7 +74,7 @@ class Trash:
                 found.setdefault(str(item.original.relative_to(top / FILES)), []).append(item.path)
         return found
 
-    def check(self, reader: Actor, *, may_be_full: bool) -> list[Check]:
+    def check(self, reader: MixedActor, *, may_be_full: bool) -> list[Check]:
         """Check that the trash has all that it must have. ``may_be_full``: the disks may be so full
         that the trash is purged without a fault."""
         deletions = [
@@ -121,7 +123,7 @@ def _purges(fault: Fault) -> bool:
     return fault.fills_disk or fault.kind == "disk-full"
 
 
-def _purge_errors(actor: Actor) -> tuple[int, ...]:
+def _purge_errors(actor: MixedActor) -> tuple[int, ...]:
     """The errors of a call on an entry that has left the trash."""
     was_full = any(map(_purges, actor.worker.log.faults()))
     return errno.ENOENT, errno.ESTALE, *[errno.EIO] * was_full
@@ -148,7 +150,7 @@ def _excuse_for(deletion: Deletion, faults: Sequence[Fault]) -> Excuse | None:
     return excused.LOST_CHANGE if any(previous.is_doubtful for previous in earlier) else None
 
 
-def _missing(deletion: Deletion, contents: list[bytes], look: Step) -> ViolationError:
+def _missing(deletion: Deletion, contents: list[bytes], look: WorkloadStep) -> ViolationError:
     look.result = ", ".join(map(label_of, contents)) or "not there"
     step = deletion.delivery.step
     detail = (

@@ -9,16 +9,16 @@ from ......fs.errors import TideError
 from ....testbed.time_source import now_s
 from ...checkers import excused
 from ...checkers.offline_edits import HAS_CAUSE, SURVIVES
-from ...model import Check, Mount, Setting, Verdict, ViolationError
+from ...model import Check, Setting, StressMount, Verdict, ViolationError
 from ...worker import InterruptedByFaultError, Worker
 from ..base import Workload
 from ..catalogue import MIXED
 from . import layout
-from .actor import Actor, label_of
+from .actor import MixedActor, label_of
 from .control import OFFLINE_MODE
 from .documents import Documents, check_cause, document_in, listed_by
 from .hoarded_files import AVAILABLE, HoardedFiles
-from .layout import DOCUMENTS, FILES, LIMITED, Layout
+from .layout import DOCUMENTS, FILES, LIMITED, WorkloadLayout
 from .limited_files import LimitedFiles
 from .own_files import PRIVATE, OwnFiles
 from .snapshots import Snapshots
@@ -38,10 +38,11 @@ class Mixed(Workload):
     def __init__(self, setting: Setting, workers: list[Worker]) -> None:
         super().__init__(setting, workers)
         self._actors = {
-            worker: Actor(worker, is_laptop=worker.mount == setting.laptop) for worker in workers
+            worker: MixedActor(worker, is_laptop=worker.mount == setting.laptop)
+            for worker in workers
         }
         *self._ordinary, self._laptop = self._actors.values()
-        self._layout = Layout(setting, self.omitted)
+        self._layout = WorkloadLayout(setting, self.omitted)
         self._documents = Documents(self._ordinary)
         self._limited = LimitedFiles([*self._actors.values()], self._layout)
         self._files = OwnFiles([*self._actors.values()], self._layout)
@@ -53,11 +54,11 @@ class Mixed(Workload):
         self._switch_s = 0.0
         """When the laptop disconnects or reconnects next."""
         self._is_order_unknown = False
-        self._restarted: set[Actor] = set()
+        self._restarted: set[MixedActor] = set()
         """The killed mounts that have not read their hoarded files since."""
 
     @classmethod
-    def mounts(cls, setting: Setting) -> list[Mount]:
+    def mounts(cls, setting: Setting) -> list[StressMount]:
         assert setting.laptop is not None
         return [*setting.mounts, setting.laptop]
 
@@ -83,7 +84,7 @@ class Mixed(Workload):
         if self._layout.quotas:
             self._limited.exceed(first)
 
-    def _try_snapshots(self, actor: Actor) -> None:
+    def _try_snapshots(self, actor: MixedActor) -> None:
         assert self._snapshots is not None
         try:
             self._snapshots.create(actor)
@@ -104,9 +105,9 @@ class Mixed(Workload):
             actions = self._actions(actor)
             actor.rng.choices([*actions], [*actions.values()])[0](actor)
 
-    def _actions(self, actor: Actor) -> dict[Callable[[Actor], object], float]:
+    def _actions(self, actor: MixedActor) -> dict[Callable[[MixedActor], object], float]:
         """What the mount can do now, with weights."""
-        actions: dict[Callable[[Actor], object], float] = {
+        actions: dict[Callable[[MixedActor], object], float] = {
             self._files.change: 6,
             self._files.unprotect_directory: 0.3,
             self._files.read_as_other_user: 1,
@@ -128,7 +129,7 @@ class Mixed(Workload):
                 actions[self._snapshots.act] = 1
         return actions
 
-    def _switch(self, laptop: Actor) -> None:
+    def _switch(self, laptop: MixedActor) -> None:
         """Reconnect the laptop, or disconnect it once it has reintegrated."""
         if laptop.is_offline or self._is_order_unknown:
             laptop.reconnect()
@@ -145,7 +146,7 @@ class Mixed(Workload):
         laptop.disconnect()
         self._switch_s = now_s() + laptop.rng.uniform(*OFFLINE_S)
 
-    def _fill_cache(self, laptop: Actor) -> None:
+    def _fill_cache(self, laptop: MixedActor) -> None:
         with laptop.calls("list the directories", FILES):
             top = laptop.worker.directory
             for directory in (top / FILES).iterdir():
@@ -204,7 +205,7 @@ class Mixed(Workload):
             checks += self._limited.check(reader)
         return checks
 
-    def _check_survival(self, reader: Actor, tree: dict[str, bytes], kept: set[bytes]) -> int:
+    def _check_survival(self, reader: MixedActor, tree: dict[str, bytes], kept: set[bytes]) -> int:
         end, count = reader.worker.recent[-1], 0
         for document in self._documents.all:
             files = {

@@ -8,7 +8,7 @@ import subprocess
 import sys
 import tempfile
 
-from .calls import Calls, LeftOutError, ProgramSite
+from .calls import LeftOutError, ProcessCalls, ProgramSite
 from .descriptions import Times, describe_error
 from .syntax import parse
 
@@ -44,7 +44,7 @@ class Caller:
             self._process.kill()
 
 
-def _result(calls: Calls, place: ProgramSite, line: str) -> Result:
+def _result(calls: ProcessCalls, place: ProgramSite, line: str) -> Result:
     _, method, arguments = parse(line)
     try:
         result = getattr(calls, method)(*arguments)
@@ -58,12 +58,12 @@ def _result(calls: Calls, place: ProgramSite, line: str) -> Result:
 
 
 def _serve(bounce: int) -> None:
-    programs: dict[ProgramSite, Calls] = {}
+    programs: dict[ProgramSite, ProcessCalls] = {}
     for request in sys.stdin:
         fields, line = json.loads(request)
         place = ProgramSite(*fields)
         if place not in programs:
-            programs[place] = Calls(place, bounce)
+            programs[place] = ProcessCalls(place, bounce)
         result = _result(programs[place], place, line)
         if parse(line).method == "exit":
             del programs[place]

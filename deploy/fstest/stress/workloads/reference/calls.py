@@ -1,4 +1,5 @@
-"""The calls of a program. Each public method of ``Calls`` is one, and returns what is compared.
+"""The calls of a program. Each public method of ``ProcessCalls`` is one, and returns what is
+compared.
 
 ``Omission`` lists all that the workload leaves out. Each entry is a difference that the kernel
 causes (docs/spec/posix.md and locks.md), or a call for which local disks have no single
@@ -72,7 +73,7 @@ class ProgramSite(NamedTuple):
     maps_appenders: bool = True
 
 
-class Calls:
+class ProcessCalls:
     """One process of one program. ``bounce``: a descriptor of a local file."""
 
     def __init__(self, place: ProgramSite, bounce: int) -> None:

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from ......client.fuse.notifications import linux_version
 from ....testbed.time_source import now_s
-from ...model import Step
+from ...model import WorkloadStep
 from ..file_calls import remove_tree
 from .caller import Caller, Result
 from .calls import ProgramSite
@@ -28,20 +28,20 @@ TREE = "p0 tree"
 TURN_CALLS = 4
 
 
-class View(NamedTuple):
+class MountView(NamedTuple):
     """A directory, as the mount with the name ``mount`` shows it."""
 
     mount: str
     directory: Path
 
 
-class Site(NamedTuple):
+class ComparisonSite(NamedTuple):
     """Where programs are tested: one directory on one or two mounts. ``traveller``: it executes the
     events. ``is_foreign``: the site may be another file system, such as a local disk. For
     ``is_unleased``, see ``ProgramSite``. ``linux``: the release whose features the mounts use.
     ``takes_turns``: programs alternate every few calls, so that an outage meets many of them."""
 
-    views: Sequence[View]
+    views: Sequence[MountView]
     traveller: Traveller | None = None
     is_foreign: bool = False
     is_unleased: bool = False
@@ -49,13 +49,13 @@ class Site(NamedTuple):
     takes_turns: bool = False
 
 
-class Difference(NamedTuple):
+class ResultDifference(NamedTuple):
     """The last of the ``steps`` had a result other than ``expected``. ``name``: the directory of
     the program within the site."""
 
     program: Program
     name: str
-    steps: list[Step]
+    steps: list[WorkloadStep]
     expected: str
 
     @property
@@ -85,7 +85,7 @@ def _except(lines: list[str], others: list[str]) -> list[str]:
 class _Run:
     """One program. ``lines``: with the calls that close its files and read its tree."""
 
-    def __init__(self, program: Program, name: str, site: Site) -> None:
+    def __init__(self, program: Program, name: str, site: ComparisonSite) -> None:
         self.program, self.name = program, name
         used = sorted({line.split()[0] for line in program if line not in EVENTS})
         self.lines: list[str] = []
@@ -97,10 +97,10 @@ class _Run:
             self.lines += [RECONNECT, TREE]
         self.places: set[tuple[str, ProgramSite]] = set()
         self.local: dict[int, Result] = {}
-        self.steps: list[Step] = []
+        self.steps: list[WorkloadStep] = []
         self.own_steps = 0
         self.returned_ns = 0
-        self.difference: Difference | None = None
+        self.difference: ResultDifference | None = None
         self._times: dict[int, tuple[Times, Times]] = {}
 
     def stages(self) -> Iterator[list[tuple["_Run", int]]]:
@@ -109,7 +109,7 @@ class _Run:
         for start, end in zip([-1, *ends], [*ends, len(self.lines)], strict=True):
             yield [(self, at) for at in range(start + 1, end)]
 
-    def compare(self, step: Step, local: Result, found: Result) -> None:
+    def compare(self, step: WorkloadStep, local: Result, found: Result) -> None:
         """Record a step that has just returned, unless an earlier one has differed."""
         if self.difference is not None:
             return
@@ -120,7 +120,7 @@ class _Run:
         step.ended_s, step.result = now_s(), str(found)
         self.steps.append(step)
         if local != found:
-            self.difference = Difference(self.program, self.name, self.steps, str(local))
+            self.difference = ResultDifference(self.program, self.name, self.steps, str(local))
 
 
 class Comparer:
@@ -128,12 +128,12 @@ class Comparer:
     for the user of this process."""
 
     def __init__(self, local: Path, other_user: int | None) -> None:
-        self._local = View("local disk", local)
+        self._local = MountView("local disk", local)
         self._callers = {
             name: Caller(other_user if name in OF_OTHER_USER else None) for name in PROCESSES
         }
         self._numbers = count(1)
-        self.calls: list[list[Step]] = []
+        self.calls: list[list[WorkloadStep]] = []
         """The calls of each program of the latest comparison, without the final cleanup."""
 
     def close(self) -> None:
@@ -141,7 +141,7 @@ class Comparer:
         for caller in self._callers.values():
             caller.close()
 
-    def compare(self, site: Site, programs: Sequence[Program]) -> list[Difference]:
+    def compare(self, site: ComparisonSite, programs: Sequence[Program]) -> list[ResultDifference]:
         """Run each program in a directory of its own, which remains after a difference. Events take
         seconds, so programs with equal events share them. OSError: a directory is unusable."""
         batches: dict[Program, list[_Run]] = {}
@@ -160,7 +160,7 @@ class Comparer:
         self.calls = [run.steps[: run.own_steps] for run in chain(*batches.values())]
         return [run.difference for runs in batches.values() for run in runs if run.difference]
 
-    def _ask_oracle(self, site: Site, runs: list[_Run]) -> None:
+    def _ask_oracle(self, site: ComparisonSite, runs: list[_Run]) -> None:
         """The programs take turns, so that they share the waits for the kernel's tick."""
         for run in runs:
             _make_directory(self._local.directory / run.name)
@@ -168,7 +168,7 @@ class Comparer:
         for run, at in filter(None, chain(*turns)):
             run.local[at] = self._call(site, self._local, run, run.lines[at])
 
-    def _test(self, site: Site, events: Program, runs: list[_Run]) -> None:
+    def _test(self, site: ComparisonSite, events: Program, runs: list[_Run]) -> None:
         for run in runs:
             _make_directory(site.views[0].directory / run.name)
         stages = [run.stages() for run in runs]
@@ -180,7 +180,7 @@ class Comparer:
                 line = run.lines[at]
                 view = site.views[PROCESSES.index(line.split()[0]) % len(site.views)]
                 if run.local[at] is not None:
-                    step = Step(view.mount, line, now_s())
+                    step = WorkloadStep(view.mount, line, now_s())
                     run.compare(step, run.local[at], self._call(site, view, run, line))
                     if at < len(run.program):
                         run.own_steps += 1
@@ -188,20 +188,20 @@ class Comparer:
                 assert site.traveller is not None, "only such a site gets events"
                 began_s, result = now_s(), site.traveller.execute(event)
                 for run in runs:
-                    run.compare(Step(site.views[0].mount, event, began_s), "ok", result)
+                    run.compare(WorkloadStep(site.views[0].mount, event, began_s), "ok", result)
         if site.traveller is not None:
             self._check_servers(site, site.traveller, runs)
 
-    def _check_servers(self, site: Site, traveller: Traveller, runs: list[_Run]) -> None:
-        servers, conflicts = View(*traveller.on_servers), traveller.take_conflicts()
+    def _check_servers(self, site: ComparisonSite, traveller: Traveller, runs: list[_Run]) -> None:
+        servers, conflicts = MountView(*traveller.on_servers), traveller.take_conflicts()
         names = {run.name for run in runs}
         for run in runs:
             own = [text for name, text in conflicts if name == run.name or name not in names]
-            run.compare(Step(site.views[0].mount, "conflicts", now_s()), "", "\n".join(own))
-            step, tree = Step(servers.mount, TREE, now_s()), run.local[len(run.lines) - 1]
+            run.compare(WorkloadStep(site.views[0].mount, "conflicts", now_s()), "", "\n".join(own))
+            step, tree = WorkloadStep(servers.mount, TREE, now_s()), run.local[len(run.lines) - 1]
             run.compare(step, tree, self._call(site, servers, run, TREE))
 
-    def _call(self, site: Site, view: View, run: _Run, line: str) -> Result:
+    def _call(self, site: ComparisonSite, view: MountView, run: _Run, line: str) -> Result:
         is_oracle, process = view is self._local, line.split(maxsplit=1)[0]
         is_foreign = is_oracle or site.is_foreign
         if is_foreign and any("times " in call for call in run.program):
@@ -227,7 +227,7 @@ class Comparer:
                 remove_tree(self._local.directory / run.name)
 
 
-def spans(steps: Sequence[Step], moment_s: float) -> bool:
+def spans(steps: Sequence[WorkloadStep], moment_s: float) -> bool:
     """Whether the first of the calls had begun at that moment, and the last had not returned."""
     return bool(steps) and steps[0].began_s <= moment_s <= (steps[-1].ended_s or moment_s)
 
@@ -246,16 +246,16 @@ def _wait_for_tick(after_ns: int) -> None:
         threading.Event().wait(TICK_POLL_S)
 
 
-Trial = Callable[[list[Program]], list[Difference]]
+Trial = Callable[[list[Program]], list[ResultDifference]]
 """Runs programs, and returns their differences; nothing, once the time for shrinking is over."""
 
 
-def shrink(difference: Difference, trial: Trial) -> Difference:
+def shrink(difference: ResultDifference, trial: Trial) -> ResultDifference:
     """Return the difference of a program that no single edit makes simpler. The candidates of a
     pass form one trial, so that they can share their events."""
     symptom = difference.symptom
 
-    def similar(programs: Iterable[Program]) -> list[Difference]:
+    def similar(programs: Iterable[Program]) -> list[ResultDifference]:
         """Otherwise a rare bug would shrink to a frequent one."""
         return [candidate for candidate in trial([*programs]) if candidate.symptom == symptom]
 
@@ -289,5 +289,5 @@ def _edited(program: Program, lines: dict[int, str]) -> Program:
     return tuple(filter(None, (lines.get(at, line) for at, line in enumerate(program))))
 
 
-def _size(difference: Difference) -> tuple[int, int]:
+def _size(difference: ResultDifference) -> tuple[int, int]:
     return len(difference.program), sum(map(len, difference.program))

@@ -1,6 +1,7 @@
 """The text of a program. Each line is a call, as in ``p0 open f1 a O_RDWR|O_TRUNC``, or an event.
 
-A call has its process, a method of ``Calls`` and the arguments. An event acts on a ``coda`` mount.
+A call has its process, a method of ``ProcessCalls`` and the arguments. An event acts on a ``coda``
+mount.
 """
 
 import fcntl
@@ -14,7 +15,7 @@ from itertools import chain
 from operator import or_
 from typing import NamedTuple, TypeAlias
 
-from .calls import Calls, Name, Slot
+from .calls import Name, ProcessCalls, Slot
 
 Program: TypeAlias = tuple[str, ...]
 
@@ -40,12 +41,12 @@ _CONSTANTS = {
 } | {"KEEP_SIZE": 1, "PUNCH_HOLE": 2, "ZERO_RANGE": 16, "NOREPLACE": 1, "EXCHANGE": 2}
 _PARAMETERS = {
     name: [*inspect.signature(method).parameters.values()][1:]
-    for name, method in vars(Calls).items()
+    for name, method in vars(ProcessCalls).items()
     if not name.startswith("_")
 }
 
 
-class Call(NamedTuple):
+class ParsedCall(NamedTuple):
     """A parsed line."""
 
     process: str
@@ -84,7 +85,7 @@ def names_in(program: Program) -> list[str]:
 
 
 @lru_cache(maxsize=64)
-def parse(line: str) -> Call:
+def parse(line: str) -> ParsedCall:
     """Parse a call. ValueError, with the expected form."""
     process, method, *words = line.split() if " " in line.strip() else [line.strip(), ""]
     if not line.isascii():
@@ -102,7 +103,7 @@ def parse(line: str) -> Call:
         names = (parameter.name.upper() for parameter in parameters)
         raise ValueError(" ".join(["the form is", process, method, *names]))
     pairs = zip(parameters, words, strict=False)
-    return Call(
+    return ParsedCall(
         process, method, tuple(_PARSERS[parameter.annotation](word) for parameter, word in pairs)
     )
 

@@ -23,8 +23,8 @@ from ...model import (
     CannotContinueError,
     Check,
     Fault,
-    Mount,
     Setting,
+    StressMount,
     Verdict,
     ViolationError,
 )
@@ -34,7 +34,7 @@ from ..catalogue import REFERENCE
 from ..file_calls import remove_tree, sync_directory
 from ..mixed.control import OFFLINE_MODE
 from ..mixed.layout import on_leader, remove_volumes
-from .comparison import Comparer, Difference, Site, View, shrink, spans
+from .comparison import Comparer, ComparisonSite, MountView, ResultDifference, shrink, spans
 from .generation import OTHER_USER, random_events, random_program
 from .syntax import Program, events_of, names_in, without_unopened
 from .traveller import Traveller
@@ -57,7 +57,7 @@ class Reference(Workload):
     STEPS_PER_S = 1_000
 
     @classmethod
-    def mounts(cls, setting: Setting) -> list[Mount]:
+    def mounts(cls, setting: Setting) -> list[StressMount]:
         """The worker also uses the second mount."""
         return setting.mounts[:1]
 
@@ -65,11 +65,13 @@ class Reference(Workload):
         """Start the processes, and in mode ``coda`` the traveller."""
         setting, plan, (worker,) = self.setting, self.setting.plan, self.workers
         top = PurePath(setting.directory, REFERENCE)
-        views = [View(mount.name, Path(mount.point, top, PROGRAMS)) for mount in setting.mounts[:2]]
+        views = [
+            MountView(mount.name, Path(mount.point, top, PROGRAMS)) for mount in setting.mounts[:2]
+        ]
         self._local = Path(setting.scratch, f"{REFERENCE}-{setting.number}")
-        self._sites = {ONE_MOUNT: Site(views[:1], is_foreign=bool(plan.paths))}
+        self._sites = {ONE_MOUNT: ComparisonSite(views[:1], is_foreign=bool(plan.paths))}
         if len(views) > 1 and shows_writes_at_once(plan):
-            self._sites[TWO_MOUNTS] = Site(
+            self._sites[TWO_MOUNTS] = ComparisonSite(
                 views, is_foreign=bool(plan.paths), is_unleased=plan.guarantees == "uncached"
             )
         if events_of(plan.calls):
@@ -113,7 +115,7 @@ class Reference(Workload):
                 raise CannotContinueError(f"events need a volume: {error}") from None
             self.omitted[f"offline periods of the workload {REFERENCE}"] = f"refused: {error}"
         else:
-            self._sites[OFFLINE] = Site([View(*traveller.on_mount)], traveller)
+            self._sites[OFFLINE] = ComparisonSite([MountView(*traveller.on_mount)], traveller)
 
     def step(self, worker: Worker) -> None:
         """Test the next site. Beside other workloads, pause for as long as that took."""
@@ -135,7 +137,7 @@ class Reference(Workload):
             raise self._violation(guarantee, shrunk)
         self._counts[guarantee] += len(programs)
 
-    def _compare(self, site: Site, programs: list[Program]) -> list[Difference]:
+    def _compare(self, site: ComparisonSite, programs: list[Program]) -> list[ResultDifference]:
         """Compare programs with equal events; one in each operation, unless they share events or
         take turns."""
         batches = (
@@ -145,7 +147,7 @@ class Reference(Workload):
         )
         return [found for batch in batches for found in self._undisturbed(site, batch)]
 
-    def _undisturbed(self, site: Site, programs: list[Program]) -> list[Difference]:
+    def _undisturbed(self, site: ComparisonSite, programs: list[Program]) -> list[ResultDifference]:
         (worker,) = self.workers
         while True:
             while self._is_disturbed(site, now_s()):
@@ -165,7 +167,7 @@ class Reference(Workload):
                         return found
                 raise InterruptedByFaultError(step, restarted=False)
 
-    def _is_disturbed(self, site: Site, since_s: float) -> bool:
+    def _is_disturbed(self, site: ComparisonSite, since_s: float) -> bool:
         log = self.workers[0].log
         return any(fault.fills_disk for fault in log.since(since_s - RECOVERY_S)) or any(
             fault.loses_power or view.mount in fault.restarts
@@ -173,13 +175,13 @@ class Reference(Workload):
             for view in site.views
         )
 
-    def _outages(self, site: Site, since_s: float) -> list[Fault]:
+    def _outages(self, site: ComparisonSite, since_s: float) -> list[Fault]:
         faults = self.workers[0].log.since(since_s)
         return [
             fault for fault in faults if any(view.mount in fault.isolates for view in site.views)
         ]
 
-    def _is_explained(self, site: Site, began_s: float, names: list[str]) -> bool:
+    def _is_explained(self, site: ComparisonSite, began_s: float, names: list[str]) -> bool:
         """Whether faults explain a difference in each of these directories of the site. Only a
         second mount can notice a delay. The programs share their processes, so a lost lock can fail
         any of them."""
@@ -204,23 +206,23 @@ class Reference(Workload):
             for name in names
         )
 
-    def _count_outages(self, site: Site, since_s: float) -> None:
+    def _count_outages(self, site: ComparisonSite, since_s: float) -> None:
         for outage in self._outages(site, since_s):
             expired_s = outage.began_s + SESSION_EXPIRY_S
             if expired_s < (outage.ended_s or now_s()):
                 self._in_outages += sum(spans(call, expired_s) for call in self._comparer.calls)
 
-    def _shrunk(self, site: Site, difference: Difference) -> Difference:
+    def _shrunk(self, site: ComparisonSite, difference: ResultDifference) -> ResultDifference:
         deadline_s = now_s() + SHRINK_MAX_S
 
-        def trial(programs: list[Program]) -> list[Difference]:
+        def trial(programs: list[Program]) -> list[ResultDifference]:
             batches = groupby(sorted(programs, key=events_of), events_of)
             due = ([*batch] for _, batch in batches if now_s() < deadline_s)
             return [found for batch in due for found in self._compare(site, batch)]
 
         return shrink(difference, trial)
 
-    def _violation(self, guarantee: str, difference: Difference) -> ViolationError:
+    def _violation(self, guarantee: str, difference: ResultDifference) -> ViolationError:
         plan, site = self.setting.plan, self._sites[guarantee]
         words = [word for path in plan.paths[: len(site.views)] for word in ("--path", path)]
         words = words or ["--mode", plan.mode, "--mounts", str(len(site.views))]
