@@ -353,12 +353,14 @@ class Committer:
 
 
 def _unsynced_growth(file: File, attempt: _Attempt) -> list[UnsyncedChunk]:
-    """The chunks to sync before a Commit, each with the oldest version of its uncommitted data."""
+    """The chunks to sync before a Commit, each with the oldest version of its uncommitted data.
+    ``unsynced`` may still have the chunk that a truncation has removed from the same index."""
     unsynced = file.writes.unsynced
     return [
         UnsyncedChunk(unsynced.chunks[index].location, written.version)
         for index, written in attempt.written.items()
         if index in unsynced.chunks
+        and unsynced.chunks[index].location.handle == written.handle
         and unsynced.ranges.intersects(file.growth_start(index), (index + 1) * CHUNK_BYTES)
     ]
 

@@ -450,6 +450,28 @@ async def test_growth_is_synced_before_its_commit(autojump_clock, cluster, on):
         assert chunk.synced == b"a" * 3 * MIB
 
 
+@pytest.mark.parametrize("mode", ["nfs", "strict"])
+async def test_growth_waits_for_no_sync_of_a_chunk_that_was_truncated(
+    autojump_clock, cluster, on, mode
+):
+    piece = 64 * KIB
+    async with on(mode, mode) as (first, second):
+        inode, handle = await new_file(first)
+        await first.write(handle, 0, b"a" * 3 * piece)
+        await first.fsync(handle, False)
+        await first.write(handle, 0, b"b" * 3 * piece)  # an overwrite, which stays unsynced
+        await first.flush(handle)
+        await second.setattr(inode, NewAttributes(size=0), None)
+        await trio.sleep(90)  # the cached attributes expire
+        await first.getattr(inode, None)
+        await first.write(handle, piece, b"c" * piece)
+        with trio.fail_after(30):
+            await first.flush(handle)
+            await second.getattr(inode, None)  # a recall
+            await first.fsync(handle, False)
+        assert cluster.content(inode) == bytes(piece) + b"c" * piece
+
+
 async def test_fsync_syncs_what_was_pushed_before(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         inode, handle = await synced_file(cluster, mount)
