@@ -20,10 +20,11 @@ LITMUS_TESTS = (
 )
 COMPARE = """
 import pathlib, random, tempfile
-from tidefs.deploy.fstest.stress.workloads.reference.comparison import Comparer, Site, View
+from tidefs.deploy.fstest.stress.workloads.reference import comparison
 from tidefs.deploy.fstest.stress.workloads.reference.generation import random_program
-comparer = Comparer(pathlib.Path(tempfile.mkdtemp()), None)
-site = Site([View("mount", pathlib.Path(tempfile.mkdtemp(dir="/home/ann/m")))])
+comparer = comparison.Comparer(pathlib.Path(tempfile.mkdtemp()), None)
+view = comparison.MountView("mount", pathlib.Path(tempfile.mkdtemp(dir="/home/ann/m")))
+site = comparison.ComparisonSite([view])
 for first in range(0, 100, 20):
     programs = [random_program(random.Random(seed), ()) for seed in range(first, first + 20)]
     for found in comparer.compare(site, programs):
