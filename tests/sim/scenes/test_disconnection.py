@@ -69,6 +69,15 @@ def test_a_connected_writer_may_win_during_a_reintegration():
     assert "update 2 of c0 is nowhere" in next(book.wrong({"/a": [1, 3]}))
 
 
+def test_a_removal_at_the_instant_of_the_disconnection_arrives_with_the_reintegration():
+    book = updates(("c1", 1, 2, ()), ("c0", 3, None, (1,)), ("c1", 21, 23, (1,)))
+    book.timeline.states = [(3, "c0", State.DISCONNECTED), (20, "c0", State.REINTEGRATING)]
+    book.timeline.states += [(22, "c0", State.CONNECTED)]
+    assert not list(book.wrong({}))
+    book.changes[2].since = 22.5
+    assert "update 2 of c1 is nowhere" in next(book.wrong({}))
+
+
 def test_a_power_loss_drops_only_an_unsynced_suffix():
     book = updates(("c0", 1, 2, ()), ("c0", 3, 4, ()), ("c0", 5, 6, ()), ("c1", 7, 8, ()))
     book.sync(book.changes[0], 2)

@@ -198,7 +198,9 @@ class Updates:
     def _arrives_during(self, arriving: Change, change: Change) -> bool:
         """Whether ``arriving`` may reach the servers while a connected client makes ``change``."""
         timeline, host, until = self.timeline, arriving.host, arriving.until
-        sent = next((span.start for span in timeline.connected(host, until, inf)), inf)
+        # A call that waited for the disconnection returns at that instant, but was made offline.
+        spans = timeline.connected(host, until, inf)
+        sent = next((span.start for span in spans if span.end > until), inf)
         arrival = timeline.online(host, arriving.since, sent)
         return timeline.is_connected_in(arrival, change.host, change.since, change.until)
 
