@@ -31,7 +31,7 @@ from ...local_cluster.cluster_directory import Echo
 from ...local_cluster.processes import last_log_line
 from ..testbed.clients import STARTS_PER_CPU, Client, unwritable_root
 from ..testbed.janitor import environment
-from ..testbed.layout import TestbedLayout
+from ..testbed.layout import ScratchLayout
 from ..testbed.network import Network
 from ..testbed.recordings import RINGS
 from ..testbed.together import together
@@ -82,7 +82,7 @@ class Fleet:
     """
 
     def __init__(
-        self, source: str, plans: Sequence[ModePlan], layout: TestbedLayout, equipment: Equipment
+        self, source: str, plans: Sequence[ModePlan], layout: ScratchLayout, equipment: Equipment
     ) -> None:
         self._plans = plans
         self._equipment = equipment
@@ -137,7 +137,7 @@ class Fleet:
 
 
 def _client(
-    letter: str, mode: str, source: str, layout: TestbedLayout, equipment: Equipment
+    letter: str, mode: str, source: str, layout: ScratchLayout, equipment: Equipment
 ) -> AnyClient:
     name, disk_cache = f"{mode}-{letter}", equipment.disk_cache
     options = equipment.options(mode)

@@ -26,7 +26,7 @@ from ...admin.tasks import background
 from ...exits import Failure
 from ...local_cluster.cluster_directory import os_failures
 from ...local_cluster.processes import exit_code_of, last_log_line
-from ..testbed.layout import TestbedLayout
+from ..testbed.layout import ScratchLayout
 from ..testbed.process import STOP_POLL_S, Process
 from ..testbed.recordings import RINGS
 from .calls import StatResult
@@ -66,7 +66,7 @@ class UnmountedClient(Process):
     """A client of ``source`` with these mount options. Its cache survives a restart."""
 
     def __init__(
-        self, name: str, source: str, options: Sequence[str], layout: TestbedLayout
+        self, name: str, source: str, options: Sequence[str], layout: ScratchLayout
     ) -> None:
         super().__init__(name, layout.clients / name)
         self._source = source

@@ -19,7 +19,7 @@ from ..testbed import bitflips, effects
 from ..testbed.clients import Client
 from ..testbed.health import GROUP_MIN, Health
 from ..testbed.network import CUT, Links
-from ..testbed.servers import Servers, TestbedServer
+from ..testbed.servers import ScratchServer, Servers
 from ..testbed.time_source import now_s
 from .model import COMMAND, TAKEOVER, Fault, StressPlan
 
@@ -70,7 +70,7 @@ LEADER, FOLLOWER = "leader", "follower"
 _fault = partial(Fault, "", began_s=0)
 
 
-def _part_of(server: TestbedServer) -> DisturbedPart:
+def _part_of(server: ScratchServer) -> DisturbedPart:
     return (
         DisturbedPart.METASERVERS
         if server.member.role == METASERVER
@@ -159,7 +159,7 @@ class ServerChoices:
             "power-loss": [*[self._cut_all_power] * 3, self._cut_power],
         }
 
-    async def _victim(self, role: str, rng: random.Random) -> tuple[TestbedServer, str] | None:
+    async def _victim(self, role: str, rng: random.Random) -> tuple[ScratchServer, str] | None:
         """A server that the cluster can do without, and its description."""
         spare = await self._health.spare()
         if spare is None or not (spare.chunkserver if role == CHUNKSERVER else spare.metaserver):
@@ -258,7 +258,7 @@ class ServerChoices:
         fault = _fault(f"drain of {victim.name}, with a lower replica count")
         return await self._fewer_replicas(fault, [victim])
 
-    async def _fewer_replicas(self, fault: Fault, drained: list[TestbedServer]) -> Injection | None:
+    async def _fewer_replicas(self, fault: Fault, drained: list[ScratchServer]) -> Injection | None:
         """Beside flipped bits, one replica less could leave a single intact one."""
         spare = await self._health.spare()
         if spare is None or not spare.chunkserver or self._servers.damaged is not None:

@@ -18,7 +18,7 @@ from ...admin.mounts.client import MountClient, with_mount
 from ...admin.offline.reintegration import POLL_S, send_all
 from ...exits import Exit, Failure
 from ...local_cluster.processes import exit_code_of, last_log_line, spawn
-from .layout import TestbedLayout
+from .layout import ScratchLayout
 from .process import STOP_POLL_S, Process
 from .recordings import RINGS
 from .together import together
@@ -39,7 +39,7 @@ class Client(Process):
         name: str,
         mode: str,
         source: str,
-        layout: TestbedLayout,
+        layout: ScratchLayout,
         *,
         uses_cache_home: bool = False,
         disk_cache: bool = False,

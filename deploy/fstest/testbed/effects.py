@@ -23,7 +23,7 @@ from .clients import Client
 from .health import Health
 from .janitor import Janitor
 from .process import Process
-from .servers import Servers, TestbedServer
+from .servers import ScratchServer, Servers
 from .time_source import now_s
 from .together import together
 
@@ -37,14 +37,14 @@ async def paused(process: Process) -> AsyncIterator[None]:
 
 
 @asynccontextmanager
-async def server_paused(servers: Servers, victim: TestbedServer) -> AsyncIterator[None]:
+async def server_paused(servers: Servers, victim: ScratchServer) -> AsyncIterator[None]:
     """Pause a server."""
     async with servers.disturbed([victim]), paused(victim):
         yield
 
 
 @asynccontextmanager
-async def servers_killed(servers: Servers, victims: Sequence[TestbedServer]) -> AsyncIterator[None]:
+async def servers_killed(servers: Servers, victims: Sequence[ScratchServer]) -> AsyncIterator[None]:
     """Kill servers, and start them again."""
     async with servers.disturbed(victims):
         await together(victim.kill for victim in victims)
@@ -91,7 +91,7 @@ async def taken_over(client: Client) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def fewer_replicas(
-    servers: Servers, health: Health, drained: Sequence[TestbedServer]
+    servers: Servers, health: Health, drained: Sequence[ScratchServer]
 ) -> AsyncIterator[None]:
     """Lower the replica count by one, which lets a cluster without a spare chunkserver drain one.
     TideError."""
@@ -110,7 +110,7 @@ async def fewer_replicas(
 
 
 @asynccontextmanager
-async def power_lost(servers: Servers, victims: Sequence[TestbedServer]) -> AsyncIterator[None]:
+async def power_lost(servers: Servers, victims: Sequence[ScratchServer]) -> AsyncIterator[None]:
     """Cut the power of servers. All of them are paused first, so that none acknowledges a request
     or reacts to a failed disk in between."""
     disks = [servers.disks[victim.name] for victim in victims]
@@ -127,7 +127,7 @@ async def power_lost(servers: Servers, victims: Sequence[TestbedServer]) -> Asyn
 
 @asynccontextmanager
 async def disks_full(
-    servers: Servers, victims: Sequence[TestbedServer], spare_bytes: int
+    servers: Servers, victims: Sequence[ScratchServer], spare_bytes: int
 ) -> AsyncIterator[None]:
     """Fill the disks of servers."""
     disks = [servers.disks[victim.name] for victim in victims]
@@ -140,7 +140,7 @@ async def disks_full(
 
 @asynccontextmanager
 async def bits_flipped(
-    servers: Servers, victim: TestbedServer, blocks: dict[int, list[int]], rng: random.Random
+    servers: Servers, victim: ScratchServer, blocks: dict[int, list[int]], rng: random.Random
 ) -> AsyncIterator[None]:
     """Damage blocks, given by chunk handle. The cluster must repair them by itself."""
 

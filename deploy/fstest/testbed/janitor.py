@@ -13,7 +13,7 @@ import trio
 
 from ....fs.ports.randomness import RealRandomness
 from ...exits import Exit, Failure
-from .layout import TestbedLayout
+from .layout import ScratchLayout
 
 MARKER_PREFIX = "TIDEFS_STRESS_"
 
@@ -60,7 +60,7 @@ class Greeting(msgspec.Struct):
 class Janitor:
     """A running janitor."""
 
-    def __init__(self, pipe: int, duties: Duties, layout: TestbedLayout) -> None:
+    def __init__(self, pipe: int, duties: Duties, layout: ScratchLayout) -> None:
         self.layout = layout
         self.duties = duties
         self._pipe = pipe
@@ -109,7 +109,7 @@ async def employed(
         greeting = _greeting(output)
         if not greeting.scratch:
             raise Failure(Exit(greeting.exit_code), greeting.failure)
-        layout = TestbedLayout(Path(greeting.scratch))
+        layout = ScratchLayout(Path(greeting.scratch))
         with environment({marker: "1", "XDG_CACHE_HOME": str(layout.cache_home)}):
             yield Janitor(writer, duties, layout)
     finally:

@@ -31,7 +31,7 @@ from ...local_cluster.mount_refs import remove_stale_refs, use_cluster
 from ...local_cluster.processes import is_server_process
 from . import recordings
 from .janitor import Duties, Greeting, as_line
-from .layout import TestbedLayout
+from .layout import ScratchLayout
 from .process import has_ended
 from .time_source import now_s
 from .user_command import run_user_command
@@ -126,7 +126,7 @@ def _reported(what: str) -> Iterator[None]:
 class CleanUp:
     """The removal of one testbed."""
 
-    def __init__(self, layout: TestbedLayout, duties: Duties, cluster: Cluster | None) -> None:
+    def __init__(self, layout: ScratchLayout, duties: Duties, cluster: Cluster | None) -> None:
         self._layout = layout
         self._duties = duties
         self._cluster = cluster
@@ -250,7 +250,7 @@ def _orders() -> Iterator[Duties]:
             yield msgspec.convert(json.loads(line), Duties)
 
 
-def _prepare(stack: ExitStack, duties: Duties) -> tuple[TestbedLayout, Cluster | None]:
+def _prepare(stack: ExitStack, duties: Duties) -> tuple[ScratchLayout, Cluster | None]:
     stack.enter_context(status_file.runtime_directory_restored())
     cluster = None
     if duties.cluster:
@@ -258,7 +258,7 @@ def _prepare(stack: ExitStack, duties: Duties) -> tuple[TestbedLayout, Cluster |
         cluster = stack.enter_context(use_cluster(directory, Path(duties.name), lambda text: None))
     with os_failures(Path("the temporary directory")):
         scratch = Path(tempfile.mkdtemp(prefix=f"{duties.name}-")).resolve()
-    return TestbedLayout(scratch), cluster
+    return ScratchLayout(scratch), cluster
 
 
 def main() -> None:

@@ -6,7 +6,7 @@ LOG = "log"
 """The name of the log in the directory of a server or a client."""
 
 
-class TestbedLayout:
+class ScratchLayout:
     """The paths below ``scratch``, an absolute path without links."""
 
     def __init__(self, scratch: Path) -> None:

@@ -24,7 +24,7 @@ TEMPORARY = Shape(metaservers=3, chunkservers=3, replicas=3, tcp=False)
 LOCK_POLL_S = 0.05
 
 
-class TestbedServer(Process):
+class ScratchServer(Process):
     """One member of a cluster directory."""
 
     def __init__(self, member: Member, directory: Path) -> None:
@@ -40,12 +40,12 @@ class Servers:
     def __init__(self, cluster: Cluster, janitor: Janitor) -> None:
         self.cluster = cluster
         self.all = [
-            TestbedServer(member, cluster.member_directory(member))
+            ScratchServer(member, cluster.member_directory(member))
             for member in cluster.file.members
         ]
         self.disks: dict[str, Disk] = {}
         self.network: Network | None = None
-        self.damaged: TestbedServer | None = None
+        self.damaged: ScratchServer | None = None
         """The chunkserver with flipped bits, until fsck has confirmed their repair."""
         self.powered_s = -math.inf
         """When the last power loss ended."""
@@ -78,15 +78,15 @@ class Servers:
             await together(disk.create for disk in servers.disks.values())
         return servers
 
-    def of(self, role: str) -> list[TestbedServer]:
+    def of(self, role: str) -> list[ScratchServer]:
         """The servers with a role."""
         return [server for server in self.all if server.member.role == role]
 
-    async def start(self, servers: Sequence[TestbedServer]) -> None:
+    async def start(self, servers: Sequence[ScratchServer]) -> None:
         """Start servers, and wait until they listen. Failure if one of them does not."""
         await together(partial(self._start, server) for server in servers)
 
-    async def _start(self, server: TestbedServer) -> None:
+    async def _start(self, server: ScratchServer) -> None:
         async with nullcontext() if self.network is None else self.network.starting(server.member):
             async with self._launching:
                 [spawned] = await trio.to_thread.run_sync(self.cluster.launch, [server.member])
@@ -98,7 +98,7 @@ class Servers:
                 raise failures[server.name]
 
     @asynccontextmanager
-    async def disturbed(self, servers: Sequence[TestbedServer]) -> AsyncIterator[None]:
+    async def disturbed(self, servers: Sequence[ScratchServer]) -> AsyncIterator[None]:
         """The block pauses or kills servers, and restores them. If the block fails, the janitor
         restores them. The lock of the cluster directory keeps supervisors and new mounts from
         starting the servers meanwhile."""

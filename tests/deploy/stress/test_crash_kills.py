@@ -19,7 +19,7 @@ from tidefs.deploy.fstest.stress.crash_states.recording import record
 from tidefs.deploy.fstest.stress.crash_states.user_commands import UserCommands
 from tidefs.deploy.fstest.stress.model import StressPlan
 from tidefs.deploy.fstest.testbed.clients import Client
-from tidefs.deploy.fstest.testbed.layout import TestbedLayout
+from tidefs.deploy.fstest.testbed.layout import ScratchLayout
 from tidefs.tests.deploy.stress import random_calls
 from tidefs.tests.depth import deep
 
@@ -75,7 +75,7 @@ def all_states(run, mode):
 async def test_a_real_kill_leaves_one_of_the_enumerated_states(mode):
     plan, first_seed = plan_in(mode), 1_000 * [*MODES].index(mode)
     async with testbeds.open_testbed(plan, print) as testbed:
-        client = Client("killed", mode, testbed.source, TestbedLayout(testbed.scratch))
+        client = Client("killed", mode, testbed.source, ScratchLayout(testbed.scratch))
         await client.start()
         for seed in range(first_seed, first_seed + deep(KILLS_PER_MODE)):
             one_run = replace(plan, commands=[shlex.join([*PROGRAM, str(seed)])])
@@ -91,7 +91,7 @@ async def test_a_real_kill_leaves_one_of_the_enumerated_states(mode):
 async def file_after_kill(mode, script):
     """Kill the client at the end of a script, and read the file ``f`` on a new mount."""
     async with testbeds.open_testbed(plan_in(mode), print) as testbed:
-        client = Client("killed", mode, testbed.source, TestbedLayout(testbed.scratch))
+        client = Client("killed", mode, testbed.source, ScratchLayout(testbed.scratch))
         await client.start()
         source = f"import os, sys\n{script}\nprint(flush=True)\nsys.stdin.read()"
         line = ["env", "-C", client.point, sys.executable, "-ISc", source]

@@ -35,7 +35,7 @@ from tidefs.metaserver.state.effects import ChunksDropped, Orphaned
 from tidefs.metaserver.state.entries import CutTail, GrantChunk, Reap, ReserveHandles
 from tidefs.tests.depth import deep
 
-from ..tree_model import Model, RefusedError
+from ..tree_model import Model, TreeRefusedError
 
 NAMES = st.sampled_from([b"a", b"b", b"c"])
 PLACES = st.integers(0, 99)
@@ -76,7 +76,7 @@ class Pair(RuleBasedStateMachine):
         result, code = None, None
         try:
             result = expected()
-        except RefusedError as refused:
+        except TreeRefusedError as refused:
             code = refused.code
         assert code == (reply.code if isinstance(reply, TideError) else None), reply
         assert code is None or effects == []
@@ -273,9 +273,9 @@ class NamesMachine(Pair):
         def put():
             xattrs = self.model.node(inode).xattrs
             if flags == 1 and name in xattrs:
-                raise RefusedError(Code.EXISTS)
+                raise TreeRefusedError(Code.EXISTS)
             if flags == 2 and name not in xattrs:
-                raise RefusedError(Code.NO_ATTRIBUTE)
+                raise TreeRefusedError(Code.NO_ATTRIBUTE)
             xattrs[name] = value
 
         self.both(SetXattr(inode, b"trusted." + name, value, flags), put)
@@ -286,7 +286,7 @@ class NamesMachine(Pair):
 
         def remove():
             if self.model.node(inode).xattrs.pop(name, None) is None:
-                raise RefusedError(Code.NO_ATTRIBUTE)
+                raise TreeRefusedError(Code.NO_ATTRIBUTE)
 
         self.both(RemoveXattr(inode, b"trusted." + name), remove)
 

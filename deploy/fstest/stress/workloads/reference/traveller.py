@@ -15,7 +15,7 @@ from .....admin.leader.session import in_session
 from .....admin.leader.target import Target
 from .....exits import Failure
 from ....testbed.clients import Client
-from ....testbed.layout import TestbedLayout
+from ....testbed.layout import ScratchLayout
 from ...model import StressMount
 from ..mixed import control
 from . import syntax
@@ -34,8 +34,8 @@ class Traveller:
     def __init__(self, source: str, scratch: Path, directory: PurePath, number: int) -> None:
         self._source = source
         self._directory = directory
-        self._client = Client(f"traveller-{number}", "coda", source, TestbedLayout(scratch))
-        self._observer = Client(f"servers-{number}", "uncached", source, TestbedLayout(scratch))
+        self._client = Client(f"traveller-{number}", "coda", source, ScratchLayout(scratch))
+        self._observer = Client(f"servers-{number}", "uncached", source, ScratchLayout(scratch))
         self._mount = StressMount(self._client.name, self._client.point, self._client.mode)
         self.on_mount = self._client.name, Path(self._client.point, directory)
         self.on_servers = self._observer.name, Path(self._observer.point, directory)
