@@ -63,7 +63,7 @@ WORKLOADS = {
         "the file system stressors of stress-ng, if installed", "programs:StressNg", "stress-ng"
     ),
 }
-_OF_RUN = CatalogueEntry("the commands of --run", "commands:Commands")
+_OF_RUN = CatalogueEntry("the commands of --run", "commands:RunCommands")
 
 
 def obstacle(name: str, plan: StressPlan) -> str:
