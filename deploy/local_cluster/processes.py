@@ -12,18 +12,23 @@ import sys
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from ...client.mount.sd_notify import extend_start
 from ...fs import linux, local_paths
+from ...fs.imports import on_demand
 from ...fs.limits import START_TIMEOUT_MS
 from ...fs.ports import ballast
 from ...fs.ports.clock import RealClock
-from ...fs.process.log_rotation import PATH_VARIABLE
 from ...fs.process.start_progress import StartProgress
 from ..exits import Exit, Failure
 from ..waits import report_wait
 from .cluster_directory import CLUSTER_FILE, Echo, os_failures
+
+if TYPE_CHECKING:
+    from ...fs.process import log_rotation
+else:
+    log_rotation = on_demand("...fs.process.log_rotation", __package__)
 
 STOP_TIMEOUT_MS = 60_000
 PROGRESS_AFTER_MS = 2_000
@@ -68,7 +73,7 @@ def spawn(
         process = subprocess.Popen(
             command_line(*arguments),
             cwd=directory,
-            env={**os.environ, PATH_VARIABLE: str(log.absolute())},
+            env={**os.environ, log_rotation.PATH_VARIABLE: str(log.absolute())},
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=output,

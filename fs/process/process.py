@@ -14,18 +14,24 @@ import signal
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import trio
 
 from ..errors import Code, TideError
 from ..flight_recorder import DIRECTORY_VARIABLE, RING_BYTES, RING_SUFFIX, recorder
+from ..imports import on_demand
 from ..internal_errors import count_internal_errors
 from ..log import set_up
 from ..ports import ballast
 from ..ports.clock import Clock
 from .identity import LOCK
 from .local_mounts import sync_mounts
-from .log_rotation import rotate_log_file
+
+if TYPE_CHECKING:
+    from . import log_rotation
+else:
+    log_rotation = on_demand(".log_rotation", __package__)
 
 log = logging.getLogger(__name__)
 
@@ -49,7 +55,7 @@ def set_up_diagnostics(log_level: str = "info") -> None:
     """Set up the log of a server or a mount, and count its internal errors."""
     set_up(log_level)
     count_internal_errors()
-    rotate_log_file()
+    log_rotation.rotate_log_file()
 
 
 def start_flight_recorder(clock: Clock) -> None:
