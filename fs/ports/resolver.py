@@ -108,5 +108,7 @@ def _is_numeric(host: str) -> bool:
 
 
 async def _look_up(host: str) -> Found:
-    found = await trio.socket.getaddrinfo(host, 0, 0, socket.SOCK_STREAM, socket.IPPROTO_TCP)
+    # For a str, getaddrinfo imports the IDNA codec (Modules/socketmodule.c): three modules.
+    name = host.encode() if _is_numeric(host) else host
+    found = await trio.socket.getaddrinfo(name, 0, 0, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     return list(dict.fromkeys((int(family), where) for family, _, _, _, where in found))
