@@ -450,7 +450,7 @@ def test_the_mount_resumes_if_the_successor_dies_at_any_step(mounted, both):
     steps = [
         ("after", "successor:Successor.check_machine"),
         ("after", "successor:Successor.check_servers"),
-        ("after", "channel:Channel.send"),
+        ("after", "channel:TakeoverChannel.send"),
         ("after", "successor:Successor.receive"),
         ("before", "successor:Successor.commit"),
     ]
