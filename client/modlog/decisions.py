@@ -1,15 +1,20 @@
-"""The questions and the answers of the rule for late changes (`rule.py`). Pure."""
+"""The questions and the answers of the replay rule (`rule.py`). Pure."""
 
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ...fs.attributes import Attributes
-from ...fs.errors import TideError
+from ...fs.errors import Code, TideError
 from ...fs.messages.meta import Change, Create, GetAttributes, GetXattr, Lookup
 from ..append_merges import Shape
 from ..cache.dentries import Places
-from ..salvage import LostChange
+from ..salvage import LostChange, Outcome
 from .log import EntryKey
+
+CHANGED = "another client has changed it meanwhile"
+REMOVED = "another client has removed it meanwhile"
+UNMERGED = f"{CHANGED}, and only appended lines of text merge"
+OPENED = "another client has given it more readers meanwhile"
 
 
 class DirectoriesOf(NamedTuple):
@@ -121,3 +126,14 @@ class Drop(NamedTuple):
 
 
 Decision = Send | Write | Detach | MakeCopy | Merge | Drop
+
+
+def conflict(detail: str) -> Drop:
+    """The decision that a change is lost to the work of another client."""
+    return Drop(TideError(Code.STALE_VERSION, detail))
+
+
+def notice(inode: int, outcome: Outcome, cause: str, entry: EntryKey | None) -> LostChange:
+    """Tells the user that a change was applied, but not as it was made."""
+    error = TideError(Code.STALE_VERSION, cause)
+    return LostChange(inode, outcome.label, error, entry=entry, outcome=outcome)

@@ -20,6 +20,7 @@ from .enclosures import LastSeen
 from .log import Record, WriteBackLog
 from .rule import Rule
 from .stale_locks import StaleLocks
+from .versions import Versions
 
 NAMES_LISTED = 5
 
@@ -65,11 +66,13 @@ class Claims:
         self,
         log: WriteBackLog,
         rule: Rule,
+        versions: Versions,
         cached_names: Callable[[int], CachedNames],
         last_seen: LastSeen,
     ) -> None:
         """The caches must still have the state that the programs saw."""
         self._rule = rule
+        self._versions = versions
         self._directories: dict[int, _Directory] = {}
         claimed = {record.directories[-1].inode for record in log if record.excludes}
         for record in log:
@@ -115,7 +118,7 @@ class Claims:
             directory.yielded.add(name)
         elif send is not None and send.name != name:
             directory.late[name], directory.has_collided = subject, True
-        elif inode in self._rule.versions.rewritten:
+        elif inode in self._versions.rewritten:
             directory.late[name] = subject
             directory.held.add(name)
 

@@ -14,6 +14,12 @@ class Outlook:
     def __init__(self, records: Iterable[Record]) -> None:
         self._positions: dict[Record, int] = {}
         self._uses: dict[Hashable, list[Record]] = {}
+        """By inode and by directory entry, the changes that concern it, in the order of the log."""
+        self.index(records)
+
+    def index(self, records: Iterable[Record]) -> None:
+        """Replace the index. Call this after the log has given inodes other numbers."""
+        self._positions, self._uses = {}, {}
         for position, record in enumerate(records):
             self._positions[record] = position
             inodes = (before.inode for before in record.subjects)
@@ -38,6 +44,14 @@ class Outlook:
         """The next change of the contents of the same file."""
         later = self.after(record, record.after[0].inode)
         return next((change for change in later if change.changes_contents), None)
+
+    def only_empties(self, record: Record) -> bool:
+        """Whether a change empties a file that is at most appended to afterwards, as logrotate(8)
+        does with ``copytruncate``. The appends belong in the shared file, not in a copy."""
+        if record.after[0].size:
+            return False
+        following = self.next_write(record)
+        return following is None or following.is_append
 
     def entry_of(
         self,

@@ -1,4 +1,4 @@
-"""Gathers the facts for the rule for late changes (`rule.py`), and prepares what it decides.
+"""Gathers the facts for the replay rule (`rule.py`), and prepares what it decides.
 
 A *replay* begins when the log becomes late, or a change is lost or parked. It ends when the log is
 empty, its claims are reviewed (`lock_files.py`) and its losses are saved. Its batches are
@@ -10,7 +10,7 @@ recall waits for the replay, so it cannot deadlock with a reader or with another
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import cache
 from itertools import takewhile
 from typing import Any, TypeVar
@@ -18,6 +18,7 @@ from typing import Any, TypeVar
 import trio
 from msgspec.structs import replace
 
+from ...fs.attributes import Attributes
 from ...fs.concurrent_calls import each
 from ...fs.errors import Code, TideError
 from ...fs.limits import CHUNK_BYTES, READDIR_ENTRIES_MAX, REINTEGRATED_AT_ONCE_MAX
@@ -43,12 +44,14 @@ from ..salvage import LostChange, is_volume_closed
 from ..servers.future import then
 from ..servers.interface import MetaServers
 from ..servers.retry import request_until
+from .aftermath import Aftermath
 from .decisions import (
     Decision,
     DecisionFacts,
     DirectoriesOf,
     MakeCopy,
     Question,
+    Send,
     ShapeOf,
     UnknownFactError,
     Write,
@@ -56,9 +59,10 @@ from .decisions import (
 from .enclosures import Enclosures, LastSeen
 from .lock_files import Claims
 from .log import Detached, EntryKey, Record, Staged, WriteBackLog
-from .rule import Rule
+from .rule import Rule, seen_by
 from .stale_locks import StaleLocks
 from .tails import Tails
+from .versions import Versions
 
 R = TypeVar("R", bound=Message)
 
@@ -83,8 +87,11 @@ class Replay:
         cached_names: Callable[[int], CachedNames],
         last_seen: LastSeen,
     ) -> None:
-        self.rule = Rule(log, host, Enclosures(log, last_seen))
-        self.claims = Claims(log, self.rule, cached_names, last_seen)
+        enclosures = Enclosures(log, last_seen)
+        seen = (before for record in log for before in seen_by(record, enclosures))
+        self._versions = Versions(seen, log.is_new)
+        self._rule = Rule(log, host, enclosures, self._versions)
+        self._claims = Claims(log, self._rule, self._versions, cached_names, last_seen)
         self.requests: list[Request[Any]] = []
         """The requests in progress, which must not wait for the log."""
         self.mispredicted: set[int] = set()
@@ -110,14 +117,14 @@ class Replay:
         batch = self._guardable(together) or [records[0]]
         if self._log.is_late:
             await self._observe(batch, session)
-        return list(takewhile(self.rule.is_plain, batch))
+        return list(takewhile(self._rule.is_plain, batch))
 
     def _guardable(self, records: Iterable[Record]) -> list[Record]:
         """The first of these records whose guards fit into one transaction."""
         guarded: set[int] = set()
 
         def fits(record: Record) -> bool:
-            guarded.update(self.rule.inodes_of(record))
+            guarded.update(self._rule.inodes_of(record))
             return len(guarded) <= GUARDS_MAX
 
         return list(takewhile(fits, records))
@@ -137,17 +144,17 @@ class Replay:
         """``Reintegrate.guards`` for a batch."""
         if self._meta.cluster_version < TRANSACTIONS_VERSION:
             return None
-        inodes = (inode for record in batch for inode in self.rule.inodes_of(record))
-        return self.rule.versions.guards(inodes)
+        inodes = (inode for record in batch for inode in self._rule.inodes_of(record))
+        return self._versions.guards(inodes)
 
-    def note_batch(self, length: int, *, is_refused: bool) -> None:
+    def _note_batch(self, length: int, *, is_refused: bool) -> None:
         """Adapt the size of batches. Each refusal has its whole batch staged and sent again, so
         many conflicts would otherwise take quadratic time."""
         grown = min(REINTEGRATED_AT_ONCE_MAX, 2 * self._batch_max)
         self._batch_max = max(1, length) if is_refused else grown
 
     async def _observe(self, batch: Sequence[Record], session: int) -> None:
-        versions = self.rule.versions
+        versions = self._versions
         if self._meta.cluster_version < TRANSACTIONS_VERSION:
             versions.outdate()
         if self._tails.late:
@@ -164,7 +171,7 @@ class Replay:
             else:
                 versions.observe(inode, reply.attributes)
 
-        inodes = (inode for record in batch for inode in self.rule.inodes_of(record))
+        inodes = (inode for record in batch for inode in self._rule.inodes_of(record))
         await each(observe, versions.unobserved(inodes), cancels=False)
 
     async def _learn_tails(self, batch: Sequence[Record], session: int) -> None:
@@ -173,7 +180,7 @@ class Replay:
 
         Raises NO_REPLICA if the recovery waits, and the log has only writes to that file. The batch
         then consists of the first of those."""
-        for inode in (inode for record in batch for inode in self.rule.inodes_of(record)):
+        for inode in (inode for record in batch for inode in self._rule.inodes_of(record)):
             if (tail := self._tails.late.get(inode)) is not None and tail.kept is None:
                 nowait = self._needs_lease(batch[0]) and batch[0].file.inode == inode
                 nowait = nowait and not self._log.requests_for(inode)
@@ -183,14 +190,14 @@ class Replay:
                     if error.code not in _GONE and not is_volume_closed(error):
                         raise
                     tail.closed(KeptTail())
-                self.rule.versions.rebase(inode, tail.rebased)
+                self._versions.rebase(inode, tail.rebased)
 
     def _is_gone(self, inode: int, error: TideError) -> bool:
         """Whether an error shows that an inode is out of reach. If so, that is recorded."""
         if is_volume_closed(error):
-            self.rule.versions.observe_move(inode, error)
+            self._versions.observe_move(inode, error)
         elif error.code in _GONE:
-            self.rule.versions.observe(inode, None)
+            self._versions.observe(inode, None)
         return is_volume_closed(error) or error.code in _GONE
 
     # --- changes that need a decision
@@ -198,12 +205,12 @@ class Replay:
     async def decide(self, record: Record, detached: Detached, session: int) -> Decision | None:
         """See ``Rule.decide``. A ``Write`` is decided under the write lease of its file, and
         the data of a file is read under it."""
-        self.rule.versions.outdate()  # after a batch, the attributes are only predictions
+        self._versions.outdate()  # after a batch, the attributes are only predictions
         await self._observe([record], session)
         facts = DecisionFacts(self._places)
         while True:
             try:
-                decision = self.rule.decide(record, facts)
+                decision = self._rule.decide(record, facts)
             except UnknownFactError as unknown:
                 question = unknown.question
                 if isinstance(question, ShapeOf) and self._leased != question.inode:
@@ -258,9 +265,9 @@ class Replay:
         except TideError as error:
             if error.code not in _REFUSALS:
                 raise
-            self.rule.refused(record, error)
+            self._rule.refused(record, error)
             return False
-        self.rule.copied(record, decision, reply.attributes)
+        self._rule.copied(record, decision, reply.attributes)
         return True
 
     async def stage(
@@ -279,7 +286,7 @@ class Replay:
         except TideError as error:
             if error.code not in _REFUSALS:
                 raise
-            self.rule.refused(record, error)
+            self._rule.refused(record, error)
             return None
         return replace(staged, request=replace(staged.request, mtime_ns=mtime_ns, written_ns=None))
 
@@ -290,12 +297,53 @@ class Replay:
         finally:
             self.requests.remove(request)
 
+    # --- what has become of the first changes: see ``Rule``
+
+    def loss(self, record: Record) -> TideError | None:
+        return self._rule.loss(record)
+
+    def applied(
+        self,
+        records: Sequence[Record],
+        versions: Mapping[int, tuple[int, int]],
+        decision: Send | Write | None,
+    ) -> list[LostChange]:
+        notices = self._rule.applied(records, versions, decision)
+        self._claims.applied(records, decision)
+        self._note_batch(len(records), is_refused=False)
+        return notices
+
+    def refused(self, record: Record, error: TideError, position: int) -> None:
+        """Record that the servers have refused the change at this position of a batch."""
+        self._rule.refused(record, error)
+        self._note_batch(position, is_refused=True)
+
+    def guard_failed(self) -> None:
+        """Record that an inode has changed since it was observed."""
+        self._versions.outdate()
+
+    def merge(self, record: Record, theirs: Attributes) -> None:
+        self._rule.merge(record, theirs)
+
+    def dropped(self, record: Record, error: TideError | None) -> list[LostChange]:
+        return self._rule.dropped(record, error)
+
+    def renumbered(self) -> None:
+        self._rule.renumbered()
+
     # --- the end
+
+    @property
+    def has_unreviewed_claims(self) -> bool:
+        return bool(self._claims.unreviewed())
+
+    def aftermath(self, *, is_given_up: bool) -> Aftermath:
+        return self._rule.aftermath(is_given_up=is_given_up)
 
     async def review_next(self, stale: StaleLocks, session: int) -> list[LostChange]:
         """Review the claims of one directory, and return what the user must be told. The log must
         be empty: other clients can take a lock until its claim is applied."""
-        claims, inode = self.claims, self.claims.unreviewed()[0]
+        claims, inode = self._claims, self._claims.unreviewed()[0]
         try:
             now = (await self._call(GetAttributes(inode), session)).attributes
             entries = await self._entries(inode, session) if claims.needs_entries(now) else []
@@ -324,7 +372,7 @@ class Replay:
         request = Claim(inode)
 
         def learn(reply: Claimed) -> None:
-            self.rule.versions.observe(inode, reply.attributes)
+            self._versions.observe(inode, reply.attributes)
             if reply.leased:
                 self._leased, self._returned = inode, trio.Event()
                 self._leases.granted_write(inode, reply.leased)

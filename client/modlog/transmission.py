@@ -205,7 +205,7 @@ class Transmission:
     def must_review(self) -> bool:
         """Whether a replay has emptied the log, and has claims left to review (`lock_files.py`)."""
         replay = self.replay
-        return replay is not None and not self._log.count and bool(replay.claims.unreviewed())
+        return replay is not None and not self._log.count and replay.has_unreviewed_claims
 
     async def wait_saved(self, replay: Replay) -> None:
         """Wait until the losses of a replay are durable, and end it if the log is empty. No change
@@ -218,9 +218,7 @@ class Transmission:
             detail = "an earlier change was neither applied nor saved on the local disk"
             self._log.give_up(TideError(Code.DEVICE_ERROR, detail))
         if not self._log.count and self.replay is replay and not self.must_review:
-            rule, self.replay = replay.rule, None
-            inodes = frozenset((*rule.damaged, *rule.copies))
-            self.aftermath = Aftermath(frozenset(rule.disputed), inodes, is_given_up)
+            self.replay, self.aftermath = None, replay.aftermath(is_given_up=is_given_up)
 
     async def _send_next(self) -> None:
         # The session is read before any wait, and the batch is sent only in it. A batch that was
@@ -233,7 +231,7 @@ class Transmission:
             return
         if replay is None:
             await self._send_plain(_Batch(records, {}, None, is_of_replay=False), session)
-        elif replay.rule.loss(records[0]):
+        elif replay.loss(records[0]):
             self._drop_lost(replay, records)
         elif records[0].request is None and records[0].file.inode in replay.set_aside:
             self._drop(replay, [(records[0], None)])
@@ -315,7 +313,7 @@ class Transmission:
         self._notify(decision.notices)
         self._closes.begin_batch(self._log.taken, 0)
         self._log.done([record])
-        replay.rule.merge(record, decision.directory)
+        replay.merge(record, decision.directory)
         self.merged.add(record.created_inode)
         self._after_batch(
             {after.inode for after in record.after} | {decision.directory.inode}, set()
@@ -445,15 +443,14 @@ class Transmission:
         """Handle a transaction that was not applied."""
         changes = batch.decision.requests if isinstance(batch.decision, Send) else batch.records
         if refused.at == len(changes):  # a guard
-            replay.rule.versions.outdate()
+            replay.guard_failed()
         # The chunks are out of date, which is no conflict. The data is pushed again, but only once,
         # so that the replay makes progress.
         elif refused.code == Code.LAYOUT_CHANGED and not self.writes_again:
             self.writes_again = True
         else:
             at = 0 if batch.decision else refused.at
-            replay.rule.refused(batch.records[at], TideError(Code(refused.code), refused.detail))
-            replay.note_batch(at, is_refused=True)
+            replay.refused(batch.records[at], TideError(Code(refused.code), refused.detail), at)
 
     def _applied(self, batch: _Batch, reply: Reintegrated) -> None:
         records, was_exact = batch.records, self.replay is None
@@ -462,9 +459,7 @@ class Transmission:
         }
         versions = {inode: (change, data) for inode, change, data in reply.versions}
         if self.replay is not None:
-            self._notify(self.replay.rule.applied(records, versions, batch.decision))
-            self.replay.claims.applied(records, batch.decision)
-            self.replay.note_batch(len(records), is_refused=False)
+            self._notify(self.replay.applied(records, versions, batch.decision))
         notices = batch.decision.notices if isinstance(batch.decision, Send) else ()
         if any(notice.outcome is Outcome.COPIED for notice in notices) and records[0].claims_name:
             self._users.yielded(records[0])
@@ -508,7 +503,7 @@ class Transmission:
     def _drop_lost(self, replay: Replay, records: Sequence[Record]) -> None:
         """Remove the lost changes at the front of the log."""
         # Each verdict is computed after the previous change has been dropped.
-        verdicts = ((record, replay.rule.loss(record)) for record in records)
+        verdicts = ((record, replay.loss(record)) for record in records)
         self._drop(replay, takewhile(lambda verdict: verdict[1] is not None, verdicts))
 
     def _drop(self, replay: Replay, verdicts: Iterable[tuple[Record, TideError | None]]) -> None:
@@ -525,7 +520,7 @@ class Transmission:
         """Report a change that has left the log without being applied."""
         if record.request is None:
             self._tails.retire(record.after[0].inode)
-        self._notify(replay.rule.dropped(record, cause))
+        self._notify(replay.dropped(record, cause))
         if cause is not None:
             self._users.lost(record, cause)
 

@@ -9,14 +9,24 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from ...fs.attributes import Attributes, was_rewritten
+from ...fs.attributes import Attributes, Kind, was_rewritten
 from ...fs.errors import TideError
 from ...fs.messages.modlog import Guard
 from .log import Record
+from .readers import has_more_readers
 
 
 class Versions:
-    """The versions of one replay. An inode never leaves ``revised`` or ``rewritten``."""
+    """The versions of one replay.
+
+    ``_latest`` begins with what the programs saw, and follows this mount's own batches. If
+    ``observe`` finds another version, the inode enters ``revised``, ``rewritten`` or both, and
+    never leaves them. A ``moved`` inode counts as deleted. ``_observed`` has the inodes of
+    ``_latest`` that need no further request to the servers.
+
+    An argument ``before`` is the version on which a change was made. If its file has a conflict
+    copy, the question is about that copy.
+    """
 
     def __init__(self, seen: Iterable[Attributes], is_new: Callable[[int], bool]) -> None:
         """``seen``: the versions on which the changes were made, the oldest first. ``is_new``:
@@ -27,6 +37,8 @@ class Versions:
         """The files whose contents, and the directories whose entries, others have changed."""
         self.moved: dict[int, TideError] = {}
         """The inodes whose volume has moved to another cluster, or has refused a write lease."""
+        self.copies: dict[int, int] = {}
+        """By file of the log, the conflict copy to which its remaining changes go."""
         self._latest: dict[int, Attributes | None] = {}
         """None: the inode no longer exists."""
         self._observed: set[int] = set()
@@ -61,20 +73,45 @@ class Versions:
         self.observe(inode, None)
         self.moved[inode] = error
 
-    def adopt(self, now: Attributes, *, is_foreign: bool) -> None:
-        """Track an inode that takes the place of one in the log."""
-        self._latest[now.inode] = now
-        if is_foreign:
-            self.revised.add(now.inode)
-            self.rewritten.add(now.inode)
+    def copied(self, file: int, copy: Attributes) -> None:
+        """Record that a conflict copy takes the place of a file of the log."""
+        self.copies[file] = copy.inode
+        self._latest[copy.inode] = copy
+
+    def merged(self, theirs: Attributes) -> None:
+        """Record that another client's directory takes the place of a new one of the log."""
+        self._latest[theirs.inode] = theirs
+        self.revised.add(theirs.inode)
+        self.rewritten.add(theirs.inode)
 
     def outdate(self) -> None:
         """Record that the observed versions may not be current."""
         self._observed.clear()
 
-    def latest(self, inode: int, predicted: Attributes) -> Attributes | None:
-        """The attributes on the servers; the ``predicted`` ones until the inode is created."""
-        return self._latest.get(inode, predicted)
+    def number(self, before: Attributes) -> int:
+        """The inode on the servers to which a change applies."""
+        return self.copies.get(before.inode, before.inode)
+
+    def now(self, before: Attributes) -> Attributes | None:
+        """The attributes on the servers; the predicted ones until the inode is created."""
+        return self._latest.get(self.number(before), before)
+
+    def is_removed(self, before: Attributes) -> bool:
+        now = self.now(before)
+        is_revised = self.number(before) in self.revised
+        return now is None or (is_revised and before.links > 0 and not now.links)
+
+    def has_gained_readers(self, before: Attributes) -> bool:
+        now = self.now(before)
+        is_revised = self.number(before) in self.revised
+        return is_revised and now is not None and has_more_readers(now, before)
+
+    def is_changed(self, before: Attributes) -> bool:
+        """Whether a removal would destroy something that its caller did not see. The servers
+        themselves refuse to remove a directory with entries."""
+        inode = self.number(before)
+        is_rewritten = before.kind is not Kind.DIRECTORY and inode in self.rewritten
+        return is_rewritten or inode in self.revised
 
     def guards(self, inodes: Iterable[int]) -> list[Guard]:
         """The conditions under which nothing new has happened to these inodes. The servers have

@@ -6,10 +6,13 @@ import pytest
 from tidefs.client import private_directories
 from tidefs.client.modlog import enclosures, late_appends, rule
 from tidefs.client.modlog.decisions import Drop
+from tidefs.client.modlog.dependencies import Dependencies
+from tidefs.client.modlog.exposure import Exposure
 from tidefs.client.modlog.lock_files import Claims
 from tidefs.client.modlog.log import Record, WriteBackLog
 from tidefs.client.modlog.rule import Rule
 from tidefs.client.modlog.transmission import Transmission
+from tidefs.client.modlog.versions import Versions
 from tidefs.metaserver.state.operations import reintegrate
 from tidefs.tests.tiers import exhaustive, full, seeds
 
@@ -111,7 +114,10 @@ DEFECTS = {
         "an unrelated call suffers",
     ),
     "data arrives without the chmod before it": (
-        [(Rule, "_set_attributes", returns(Drop())), (Rule, "_is_opened", returns(False))],
+        [
+            (Exposure, "set_attributes", returns(Drop())),
+            (Versions, "has_gained_readers", returns(False)),
+        ],
         case_of("chmod a 600; append a", "ln a n"),
         "access widens",
     ),
@@ -121,7 +127,7 @@ DEFECTS = {
         "access widens",
     ),
     "a save on full disks leaves no file": (
-        [(Rule, "_replacement_lacks", returns(None))],
+        [(Dependencies, "_replacement_lacks", returns(None))],
         case_of("fill n; mv a b; mv n a", full=FULL_CLUSTER),
         "no file is left",
     ),
@@ -161,7 +167,7 @@ DEFECTS = {
         "access widens",
     ),
     "a chmod opens what it has not seen": (
-        [(Rule, "_opens_their_work", returns(False))],
+        [(Exposure, "opens_their_work", returns(False))],
         case_of("chmod d 755", "write d/c"),
         "access widens",
     ),
