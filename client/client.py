@@ -148,7 +148,7 @@ class Client:
     @property
     def lacks_space(self) -> bool:
         """Whether written data waits for free space on the chunkservers."""
-        errors = self.vfs.core.write_back.log.parked.values()
+        errors = self.vfs.core.changes.parked.values()
         return any(error.code is Code.NO_SPACE for error in errors)
 
     @property

@@ -22,6 +22,7 @@ from ...fs.log import WarningLimiter
 from ...fs.messages.feed import ReportCloses
 from ..cache.attributes import AttributesCache
 from ..file_io.file_table import FileTable
+from ..modlog.log import WriteBackLog
 from ..modlog.write_back import WriteBack
 from ..servers.metaserver import MetaClient
 
@@ -56,6 +57,7 @@ class CloseReports:
         files: FileTable,
         attributes: AttributesCache,
         write_back: WriteBack,
+        changes: WriteBackLog,
         is_unpublished: Callable[[int], bool],
     ) -> None:
         """``is_unpublished``: whether the file cache has changes of a file."""
@@ -66,6 +68,7 @@ class CloseReports:
         self._files = files
         self._attributes = attributes
         self._write_back = write_back
+        self._changes = changes
         self._is_unpublished = is_unpublished
         self._waiting: dict[int, None] = {}
         self._ready: dict[int, None] = {}
@@ -90,7 +93,7 @@ class CloseReports:
                 self._remember(self._waiting, inode)
             elif not write_back.is_any:
                 self._remember(self._ready, inode)
-            elif len(write_back.closes) < FEED_CLOSES_PENDING_MAX:
+            elif write_back.close_count < FEED_CLOSES_PENDING_MAX:
                 write_back.log_close(inode)
         self._send()
 
@@ -156,7 +159,7 @@ class CloseReports:
         self._is_retrying = False
 
     def _is_behind(self, inode: int) -> bool:
-        return self._write_back.log.touches(inode) or self._has_unsent_data(inode)
+        return self._changes.touches(inode) or self._has_unsent_data(inode)
 
     def _finished(self, inodes: list[int], outcome: object) -> None:
         """A report that is in doubt is repeated: a second event does less harm than none."""

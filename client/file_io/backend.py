@@ -11,12 +11,15 @@ from ...fs.limits import CHUNK_BYTES, LAYOUT_CHUNKS_MAX
 from ...fs.messages.meta import Extents, GetExtents, GetLayout, Layout
 from ...fs.ports.clock import Clock
 from ...fs.round_trip import FIRST_CALL_ROUND_TRIPS
+from ..modlog.log import WriteBackLog
+from ..modlog.tails import Tails
 from ..modlog.write_back import WriteBack
 from ..salvage import Salvage
 from ..servers.chunkserver import ChunkClient
 from ..servers.inflight import UnansweredError
 from ..servers.interface import MetaServers
 from ..servers.retry import Retry
+from ..servers.write_window import WriteWindow
 from .file import File
 
 T = TypeVar("T")
@@ -39,6 +42,9 @@ class Backend(NamedTuple):
     timeout_ms: int | None
     """The timeout of a soft mount; None for a hard mount."""
     write_back: WriteBack
+    changes: WriteBackLog
+    tails: Tails
+    window: WriteWindow
     buffers: bool
     """Whether a write returns before its data is committed. If so, other clients may see part of
     the data before the rest."""
@@ -96,12 +102,7 @@ async def fetch_layout(
     volume = backend.write_back.volume_of_new(inode)
     nowait = write and backend.write_back.may_park(inode)
     request = GetLayout(inode, first, count, write, volume, grows_to, exclusive, nowait)
-    reply, is_new = None, write and session is None and backend.write_back.log.is_new(inode)
-    if write and not first:
-        is_alone = is_new and backend.write_back.transmission.staging.inodes == {inode}
-        reply = await backend.write_back.ahead.layout(request, is_alone=is_alone)
-    if is_new and reply is None:
-        reply = await backend.write_back.transmission.staging.layout(request)
+    reply = await backend.write_back.early_layout(request, session) if write else None
     if reply is None:
         reply = await backend.meta.call(request, session=session)
     backend.chunks.learn(reply, write=write)

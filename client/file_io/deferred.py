@@ -41,6 +41,7 @@ class DeferredWrites:
         """``park`` retains data for which the chunkservers have no space."""
         self._backend = backend
         self._write_back = backend.write_back
+        self._changes = backend.changes
         self._writer = writer
         self._park = park
 
@@ -84,7 +85,7 @@ class DeferredWrites:
         if reply is None:
             return False
         if appends:
-            self._write_back.log.note_append()
+            self._changes.note_append()
         file.patched(offset, data, reply.attributes)
         self._backend.absorb(reply.attributes, own=1)
         return True
@@ -101,7 +102,7 @@ class DeferredWrites:
     ) -> bool:
         """Defer a write to a file that is too large for its inode and so needs chunks."""
         write_back, now_ns = self._write_back, self._backend.clock.wall_ns()
-        is_new = write_back.log.is_new(file.inode)
+        is_new = self._changes.is_new(file.inode)
         was_deferred = file.has_deferred
         # Inline data that a new file moves to chunks must be cached.
         is_whole = was_deferred or file.data.valid.covers(0, file.server_size)
@@ -123,7 +124,9 @@ class DeferredWrites:
             now_ns = ctime_after_write(known.ctime_ns, written_ns, now_ns)
         file.write(offset, data, now_ns)
         if is_new:  # the log is full when it has the backlog that the link allows
-            cost_bytes = -(-len(data) * WRITE_BACK_LOG_MAX_BYTES // write_back.window.backlog_bytes)
+            cost_bytes = -(
+                -len(data) * WRITE_BACK_LOG_MAX_BYTES // self._backend.window.backlog_bytes
+            )
         else:
             cost_bytes = 0 if is_sequential else SCATTERED_COST_BYTES
         written = write_back.wrote(file, known, cost_bytes, now_ns, mtime_ns, appends=appends)
@@ -167,12 +170,12 @@ class DeferredWrites:
             await file.lost.over.wait()
         if file.parked is not None:
             return None
-        if not self._write_back.log.is_new(file.inode):
+        if not self._changes.is_new(file.inode):
             file.writes.hold_in(session)
         try:
             return await self._stage_patiently(file, before.data_version, again, session)
         except TideError as error:
-            if error.is_deleted and self._write_back.log.is_new(file.inode):
+            if error.is_deleted and self._changes.is_new(file.inode):
                 # The inode number belongs to the log, and is valid as long as the log is.
                 detail = f"no server knows that inode {file.inode} is about to be created"
                 raise TideError(Code.INVALID, detail) from error
@@ -200,7 +203,7 @@ class DeferredWrites:
                 if retry is None:
                     retry = self._backend.retry()
                     until_s = trio.current_time() + PARKED_AFTER_MS / 1000
-                requests = self._write_back.log.requests_for(file.inode)
+                requests = self._changes.requests_for(file.inode)
                 is_named = any(isinstance(request, Rename | Link) for request in requests)
                 if trio.current_time() >= until_s and not is_named:
                     raise

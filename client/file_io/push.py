@@ -82,7 +82,7 @@ class HeldGrants:
     def abandoned(self, file: File) -> None:
         """Have the chunks of a file settled, because some replicas may have discarded changes."""
         if file.inode in self._files:
-            self._backend.write_back.tails.retire(file.inode)  # no grant cuts an open tail
+            self._backend.tails.retire(file.inode)  # no grant cuts an open tail
             self._failed.add(file.inode)
             self._backend.nursery.start_soon(self._report_failed)
 
@@ -97,7 +97,7 @@ class HeldGrants:
                         # Before the request: it promises that the grants are not used again, so a
                         # write that begins meanwhile must request a new one.
                         self._files[inode].layout.forget_granted()
-                        self._backend.write_back.tails.retire(inode)
+                        self._backend.tails.retire(inode)
                     await self._send(idle, failed=False)
                     for inode in idle:
                         del self._files[inode]
@@ -151,7 +151,7 @@ class Pusher:
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self._window = backend.write_back.window
+        self._window = backend.window
         self.grants = HeldGrants(backend)
 
     async def push(self, file: File, ranges: Sequence[Range], *, is_last: bool = False) -> None:
@@ -650,12 +650,12 @@ class _SyncedPush:
         logged = write_back.extension(file.inode)
         if logged is None:
             return None
-        (base_version, after), tail = logged, write_back.tails.open.get(file.inode)
+        (base_version, after), tail = logged, self._backend.tails.open.get(file.inode)
         if tail is None or not tail.covers(
             location.handle, location.version, base_version, after.size
         ):
             if after.size // CHUNK_BYTES == file.server_size // CHUNK_BYTES == location.index:
-                write_back.tails.wanted(file.inode, location)
+                self._backend.tails.wanted(file.inode, location)
             return None
         self._tail = tail
         file.writes.set_tail(tail)
@@ -673,7 +673,7 @@ class _SyncedPush:
 
     def _give_up_tail(self) -> None:
         if self._tail is not None:
-            self._backend.write_back.tails.retire(self._tail.inode)
+            self._backend.tails.retire(self._tail.inode)
             self._tail = None
 
     async def _finish(self, rest: Rest) -> None:

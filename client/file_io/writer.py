@@ -77,7 +77,7 @@ class Writer:
         self._backend = backend
         self._acquire_write_lease = acquire_write_lease
         self._files = files
-        self._window = backend.write_back.window
+        self._window = backend.window
         self.pusher = Pusher(backend)
         self._syncer = Syncer(backend, self.pusher, acquire_write_lease)
         self.committer = Committer(backend, self.pusher)
@@ -209,7 +209,7 @@ class Writer:
             if self._is_commit_due(file) and not file.is_busy:
                 # The Commit of deferred data must keep its place in the write-back log.
                 if file.has_deferred:
-                    self._backend.write_back.schedule.hurry()
+                    self._backend.write_back.hurry()
                 else:
                     await self._commit_behind(file)
         except TideError as error:
@@ -480,7 +480,7 @@ class Writer:
     async def store_deferred(self, file: File, size: int | None = None) -> None:
         """Send the deferred writes of a file, even if they are parked. See ``Parked.store``."""
         if file.has_deferred:
-            await self._backend.write_back.flusher.flush()
+            await self._backend.write_back.flush()
         if file.parked is not None:
             await file.parked.store(size)
 
@@ -576,7 +576,7 @@ class Writer:
         while True:
             # The log is sent without the lock, because staging its data takes that lock.
             if file.has_deferred:
-                await self._backend.write_back.flusher.flush()
+                await self._backend.write_back.flush()
             if (parked := file.parked) is not None:
                 if not (waits and parked.error.code is Code.NO_REPLICA):
                     raise TideError(parked.error.code, parked.error.detail)

@@ -134,15 +134,6 @@ class Flusher:
         """Whether the servers should have answered. Valid only while the log has changes."""
         return self._clock.wall_ns() > self._overdue_ns
 
-    @property
-    def log_id(self) -> int:
-        """The id of the log on the servers; 0: none was begun."""
-        return self._sender.log
-
-    def inherit(self, log_id: int) -> None:
-        """Adopt the empty log of a predecessor, only to end it when the next log is begun."""
-        self._sender.log = log_id
-
     # --- sending
 
     async def flush(self) -> None:

@@ -10,7 +10,6 @@ from collections.abc import Callable, Collection, Container, Iterable, Sequence
 from itertools import takewhile
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-import trio
 from msgspec.structs import replace
 
 from ...fs.attributes import Attributes
@@ -394,10 +393,6 @@ class Transmission:
             )
             self._unsaved_writes = users.salvage.unsaved_writes
         return self.replay
-
-    def late_lease_among(self, inodes: Collection[int]) -> trio.Event | None:
-        """See ``Replay.lease_among``."""
-        return None if self.replay is None else self.replay.lease_among(inodes)
 
     def end_doubt(self) -> int:
         """Stop waiting for the outcome of a batch. Returns the number of its changes."""

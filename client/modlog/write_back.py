@@ -25,7 +25,7 @@ the mount is connected again, there is no write-back log and nothing is sent.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Container, Sequence
+from collections.abc import Awaitable, Callable, Collection, Container, Coroutine, Sequence
 from typing import Any, TypeVar
 
 import trio
@@ -33,6 +33,7 @@ from msgspec.structs import replace
 
 from ...fs.attributes import Attributes, Kind
 from ...fs.codec import Buffer
+from ...fs.errors import TideError
 from ...fs.ids import ROOT
 from ...fs.limits import (
     BUFFERED_DELETION_DEPTH_MAX,
@@ -40,12 +41,14 @@ from ...fs.limits import (
     WRITE_BACK_FREE_MIN_BYTES,
     WRITE_BACK_LOG_MAX_BYTES,
 )
-from ...fs.messages.base import Message
+from ...fs.messages.base import Message, Request
 from ...fs.messages.leases import Scope
 from ...fs.messages.meta import (
     Change,
     Commit,
     Create,
+    GetLayout,
+    Layout,
     Link,
     Node,
     Publish,
@@ -58,7 +61,8 @@ from ...fs.messages.meta import (
 )
 from ...fs.ports.clock import Clock
 from ..leases import LeaseTable
-from ..servers.interface import MetaServers
+from ..servers.future import Future
+from ..servers.interface import LockOwner, MetaServers
 from ..servers.write_window import WriteWindow
 from .budgets import Budgets, Charges, charges_of
 from .chunks_ahead import ChunksAhead
@@ -78,7 +82,8 @@ R = TypeVar("R", bound=Message)
 
 
 class WriteBack:
-    """Applies the changes of one mount locally. Created by ``new_write_back``."""
+    """Applies the changes of one mount locally, and is the other packages' only way to have them
+    sent. They read the ``WriteBackLog`` directly. Created by ``new_write_back``."""
 
     def __init__(
         self,
@@ -103,14 +108,14 @@ class WriteBack:
         only_whole_files: bool,
     ) -> None:
         self.enabled = enabled
-        self.log = changes
-        self.closes = closes
-        self.transmission = transmission
-        self.flusher = flusher
-        self.schedule = schedule
-        self.order = order
-        self.tails = tails
-        self.ahead = ahead
+        self._log = changes
+        self._closes = closes
+        self._transmission = transmission
+        self._flusher = flusher
+        self._schedule = schedule
+        self._order = order
+        self._tails = tails
+        self._ahead = ahead
         self.window = WriteWindow(clock, space.round_trip_ms)
         self._meta = meta
         self._clock = clock
@@ -135,7 +140,7 @@ class WriteBack:
         predictor = PREDICTORS.get(type(request))
         is_excluded = self._only_whole_files and _is_partial(request)
         is_stale = self._stale_locks.unseen and self._stale_locks.concern(request)
-        if predictor is None or is_excluded or is_stale or not self.flusher.accepts():
+        if predictor is None or is_excluded or is_stale or not self._flusher.accepts():
             return None
         now_ns = self._clock.wall_ns()
         predicted = predictor(self._view, request, now_ns, self._sender.next_inode)
@@ -153,19 +158,19 @@ class WriteBack:
             if not self._is_covered(charges):
                 return None
             self._spend(charges)
-        elif (is_plain_write and (merged := self.log.merge_write(record))) or (
-            type(request) is SetAttributes and (merged := self.log.merge(request, record))
+        elif (is_plain_write and (merged := self._log.merge_write(record))) or (
+            type(request) is SetAttributes and (merged := self._log.merge(request, record))
         ):
             return Node(merged)  # type: ignore[return-value]
         if creates:
             self._sender.take_inodes(1)
             if not self._sender.next_inode:
                 # The inode numbers are used up: the schedule begins a log with a new range.
-                self.schedule.wake()
-        self.log.add(record)
-        self.schedule.wake_if_due()
+                self._schedule.wake()
+        self._log.add(record)
+        self._schedule.wake_if_due()
         if scope.volume in self._watched:
-            self.schedule.send_soon()
+            self._schedule.send_soon()
         return predicted.reply  # type: ignore[return-value]  # cast() would cost a call
 
     def _add_surroundings(self, record: Record, before: Attributes) -> bool:
@@ -210,8 +215,26 @@ class WriteBack:
 
     def log_close(self, inode: int) -> None:
         """Report a closed file with the log, which must not be empty."""
-        self.closes.add(self.log.end, inode)
-        self.schedule.send_soon()
+        self._closes.add(self._log.end, inode)
+        self._schedule.send_soon()
+
+    @property
+    def close_count(self) -> int:
+        return len(self._closes)
+
+    def take_closes(self) -> list[int]:
+        """Remove the closes that the log was to report."""
+        return self._closes.take_all()
+
+    async def early_layout(self, request: GetLayout, session: int | None) -> Layout | None:
+        """New chunks for a write, if they are reserved already or can share a request with those
+        of other files. None: the caller must send ``request`` itself."""
+        staging, reply = self._transmission.staging, None
+        is_new = session is None and self._log.is_new(request.inode)
+        if not request.first:
+            is_alone = is_new and staging.inodes == {request.inode}
+            reply = await self._ahead.layout(request, is_alone=is_alone)
+        return await staging.layout(request) if is_new and reply is None else reply
 
     def _charges(self, scope: Scope, record: Record) -> Charges:
         """The quota charges of a change."""
@@ -227,25 +250,25 @@ class WriteBack:
         if not charges or self._budgets.cover(charges):
             return True
         if self._budgets.is_wanted:
-            self.schedule.wake()
+            self._schedule.wake()
         return False
 
     def _spend(self, charges: Charges) -> None:
         if charges:
             self._budgets.spend(charges)
             if self._budgets.is_wanted:
-                self.schedule.wake()
+                self._schedule.wake()
 
     def may_buffer(self, file: BufferedFile, start: int, end: int) -> Attributes | None:
         """The attributes of a file, if data that needs chunks may be buffered: the file is under a
         write lease, the cluster has space, and the space that the data will take is known."""
-        if not self.flusher.accepts() or self._space.free_bytes < WRITE_BACK_FREE_MIN_BYTES:
+        if not self._flusher.accepts() or self._space.free_bytes < WRITE_BACK_FREE_MIN_BYTES:
             return None
         known = self._view.attributes(file.inode)
         if known is None:
             return None
         # The new ``stored_bytes`` must be predictable, which it is not if a write may fill a hole.
-        if self.log.is_new(file.inode):
+        if self._log.is_new(file.inode):
             is_certain = end <= BUFFERED_FILE_MAX_BYTES
         else:
             is_certain = start <= known.size == known.stored_bytes or (
@@ -258,13 +281,13 @@ class WriteBack:
             return known
         stored_bytes = self._stored_at(known, max(end, file.size))
         charges = charges_of(scope, known, replace(known, stored_bytes=stored_bytes))
-        if charges and self.log.is_transferred(file.inode):
+        if charges and self._log.is_transferred(file.inode):
             return None  # an earlier Commit would take the data, and charge the previous owner
         return known if self._is_covered(charges) else None
 
     def _stored_at(self, known: Attributes, size: int) -> int:
         """The stored size of a file after buffered writes have brought it to ``size``."""
-        return size if self.log.is_new(known.inode) else known.stored_bytes + size - known.size
+        return size if self._log.is_new(known.inode) else known.stored_bytes + size - known.size
 
     def wrote(
         self,
@@ -280,7 +303,7 @@ class WriteBack:
         ``known``: the result of ``may_buffer``. ``mtime_ns``: the time of the write, if that is not
         now."""
         inode, size = file.inode, file.size
-        record = self.log.written(inode)
+        record = self._log.written(inode)
         # All writes of one record share a Commit, which raises the versions once.
         new_versions = 1 if record is None else 0
         after = replace(
@@ -298,15 +321,15 @@ class WriteBack:
             self._spend(charges_of(scope, known, after))
         if record is None:
             record = Record(None, b"", now_ns, known, (after,), file, is_append=appends)
-            self.log.add(record)
-            self.schedule.wake_if_due()
+            self._log.add(record)
+            self._schedule.wake_if_due()
         else:
-            self.log.rewrite(record, after, now_ns)
+            self._log.rewrite(record, after, now_ns)
             record.is_append &= appends
         if length:
-            self.log.grow(record, length)
-            if self.log.is_large:
-                self.schedule.wake()
+            self._log.grow(record, length)
+            if self._log.is_large:
+                self._schedule.wake()
         return after
 
     # --- the content of the log
@@ -314,18 +337,18 @@ class WriteBack:
     def may_push(self, inode: int) -> bool:
         """Whether a file's buffered data may go to the chunkservers before its batch: the file
         exists on the servers, and no other client can have changed it."""
-        return self.transmission.replay is None and not (
-            self.log.is_new(inode) or inode in self.log.parked
+        return self._transmission.replay is None and not (
+            self._log.is_new(inode) or inode in self._log.parked
         )
 
     def may_park(self, inode: int) -> bool:
         """Whether the log has data for existing chunks, and so must not wait for their replicas.
         Mode ``coda`` moves such data to its offline log."""
-        return inode in self.log.kept and not (self._only_whole_files or self.log.is_new(inode))
+        return inode in self._log.kept and not (self._only_whole_files or self._log.is_new(inode))
 
     def volume_of_new(self, inode: int) -> int:
         """The volume of an unsent new inode; the root volume for any other inode."""
-        return self._view.scope(inode).volume if self.log.is_new(inode) else ROOT
+        return self._view.scope(inode).volume if self._log.is_new(inode) else ROOT
 
     def is_prepared(self, inode: int) -> bool:
         """Whether an fsync of the file needs to sync only its data: see `in_place_sync.py`."""
@@ -333,47 +356,95 @@ class WriteBack:
             self._view.attributes(inode) is not None
             and self._view.is_valid()
             and self._in_place.synced(inode)
-            and self.log.is_overwritten(inode)
-            and self.flusher.accepts()
+            and self._log.is_overwritten(inode)
+            and self._flusher.accepts()
         )
 
     def extension(self, inode: int) -> tuple[int, Attributes] | None:
         """See ``WriteBackLog.extension``. None also if the log is not certain to be applied, or has
         unsynced writes to other files: an fsync(2) makes all earlier changes of the mount survive
         the loss of the client."""
-        if self.transmission.replay is not None or self._view.attributes(inode) is None:
+        if self._transmission.replay is not None or self._view.attributes(inode) is None:
             return None
-        if len(self.log.kept) > 1 and not self.tails.are_complete(self.log.kept, but=inode):
+        if len(self._log.kept) > 1 and not self._tails.are_complete(self._log.kept, but=inode):
             return None
-        return None if self.log.parked else self.log.extension(inode)
+        return None if self._log.parked else self._log.extension(inode)
 
     @property
     def is_any(self) -> bool:
         """Whether there are unsent changes."""
-        return self.log.count > 0
+        return self._log.count > 0
 
     @property
     def is_full(self) -> bool:
         """Whether the log takes no more file data until it has been sent."""
-        if self.log.bytes >= WRITE_BACK_LOG_MAX_BYTES:
+        if self._log.bytes >= WRITE_BACK_LOG_MAX_BYTES:
             return True
-        return self.log.count > 0 and self.flusher.is_overdue
+        return self._log.count > 0 and self._flusher.is_overdue
 
     def is_ahead_of_link(self, unwritten_bytes: int) -> bool:
         """Whether several files have more data together than one file may have unsent."""
-        is_spread = len(self.log.kept) > 1 and not self._only_whole_files
+        is_spread = len(self._log.kept) > 1 and not self._only_whole_files
         return is_spread and unwritten_bytes >= self.window.unsent_max_bytes
 
     @property
     def is_late(self) -> bool:
         """See ``WriteBackLog.is_late``."""
-        return self.log.is_late
+        return self._log.is_late
 
     def unsent(self) -> tuple[int, list[int]]:
         """The number of logged changes, and their inodes."""
-        return self.log.count, self.log.touched()
+        return self._log.count, self._log.touched()
+
+    # --- sending: see `schedule.py`, `flusher.py` and `ordering.py`
+
+    async def run(self) -> None:
+        await self._schedule.run()
+
+    def hurry(self) -> None:
+        self._schedule.hurry()
+
+    def flush(self) -> Coroutine[Any, Any, None]:
+        return self._flusher.flush()
+
+    def start_flush(self) -> Future[bool]:
+        return self._flusher.start_flush()
+
+    def precedes(self, request: Request[Any]) -> bool:
+        return self._order.precedes(request)
+
+    @property
+    def log_id(self) -> int:
+        """The id of the log on the servers; 0: none was begun."""
+        return self._sender.log
+
+    def inherit_log(self, log_id: int) -> None:
+        """Adopt the empty log of a predecessor, only to end it when the next log is begun."""
+        self._sender.log = log_id
+
+    # --- changes that need a replay: see `transmission.py`
+
+    def void(self, owners: Collection[LockOwner], files: Container[int]) -> list[Record]:
+        return self._transmission.void(owners, files)
+
+    def park(self, inode: int, error: TideError) -> list[Record]:
+        return self._transmission.park(inode, error)
+
+    def is_set_aside(self, inode: int) -> bool:
+        """See ``Replay.set_aside``."""
+        replay = self._transmission.replay
+        return replay is not None and inode in replay.set_aside
+
+    def replay_lease_among(self, inodes: Collection[int]) -> trio.Event | None:
+        """See ``Replay.lease_among``."""
+        replay = self._transmission.replay
+        return None if replay is None else replay.lease_among(inodes)
 
     # --- events
+
+    def lease_granted(self) -> None:
+        """Prepare a log on the servers if necessary, because changes can follow."""
+        self._schedule.wanted()
 
     def give_up_budgets(self) -> bool:
         """Drop the budgets after a recall. Return whether the log must be sent before the reply."""
@@ -382,24 +453,27 @@ class WriteBack:
 
     def unpark(self, inode: int) -> None:
         """Record that the parked data of a file is stored or dropped."""
-        self.log.unpark(inode)
+        self._log.unpark(inode)
         self._space.is_wrong = True
-        self.schedule.wake()
+        self._schedule.wake()
 
     def end_exclusivity(self) -> None:
         """Record that the session and its budgets have ended, so that other clients may have
         changed the inodes in the log."""
         self._budgets.void()
-        self.tails.expired()
-        if self.log.count:
-            self.log.is_late = True
-            self.transmission.begin_replay()
+        self._tails.expired()
+        if self._log.count:
+            self._log.is_late = True
+            self._transmission.begin_replay()
 
     def hand_over(self) -> tuple[list[Record], SentBatch, Callable[[], Awaitable[None]]]:
-        """See ``Flusher.hand_over``. Nothing is sent until ``SendSchedule.resume``."""
+        """See ``Flusher.hand_over``. Nothing is sent until ``resume``."""
         self._budgets.void()
-        self.schedule.pause()
-        return self.flusher.hand_over()
+        self._schedule.pause()
+        return self._flusher.hand_over()
+
+    def resume(self) -> None:
+        self._schedule.resume()
 
 
 def new_write_back(
@@ -410,6 +484,7 @@ def new_write_back(
     leases: LeaseTable,
     changes: WriteBackLog,
     closes: LoggedCloses,
+    tails: Tails,
     mispredicted: Mispredicted,
     renumbered: Renumbered,
     users: WriteBackUsers,
@@ -421,7 +496,6 @@ def new_write_back(
     """Unless ``enabled``, the log stays empty. ``only_whole_files``: it takes no partial changes of
     file data. ``watched``: the volumes that have a change feed."""
     space, budgets, in_place = ClusterSpace(meta, clock, nursery), Budgets(clock), InPlaceSyncs()
-    tails = Tails(meta, changes, nursery, is_enabled=not only_whole_files)
     sender = BatchSender(meta)
     transmission = Transmission(
         meta,

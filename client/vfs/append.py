@@ -144,9 +144,9 @@ class Appender:
 
     def _is_alone(self, file: File) -> bool:
         """Whether to defer an append without the append lock."""
-        write_back = self._backend.write_back
+        backend = self._backend
         is_shared = file.has_other_writers or file.inode in self._held
-        return write_back.log.is_new(file.inode) or (write_back.enabled and not is_shared)
+        return backend.changes.is_new(file.inode) or (backend.write_back.enabled and not is_shared)
 
     async def append(self, file: File, data: Buffer) -> int:
         """Append, and return the offset of the data. The data is committed if the mode requires

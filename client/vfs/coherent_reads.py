@@ -37,6 +37,7 @@ class CoherentReads:
         self._attributes = core.metadata.attributes
         self._kernel = core.kernel
         self._write_back = core.write_back
+        self._changes = core.changes
         self._leases = core.leases
         self._reader = core.reader
         self._settle = settle
@@ -77,7 +78,7 @@ class CoherentReads:
         """Read data of one version, which was current at some time during the call."""
         file = opened.file
         # No server knows the file yet, so no other client can change it, and all its data is here.
-        if file.has_deferred and self._write_back.log.is_new(file.inode):
+        if file.has_deferred and self._changes.is_new(file.inode):
             self._kernel.pages_filled(file)
             return self._reader.read_new(file, offset, length)
         stream, file.read_ns = opened.stream, self._clock.monotonic_ns()
@@ -186,7 +187,7 @@ class CoherentReads:
 
     def _is_small_and_missing(self, file: File) -> bool:
         return 0 < file.size <= INLINE_MAX_BYTES and not (
-            file.data.valid or file.modified or self._write_back.log.touches(file.inode)
+            file.data.valid or file.modified or self._changes.touches(file.inode)
         )
 
     async def _read_when_leased(
@@ -198,7 +199,7 @@ class CoherentReads:
             # the log decides that before a reader sees the data.
             if file.is_in_doubt(self._meta.session):
                 with suppress(TideError):
-                    await self._write_back.flusher.flush()
+                    await self._write_back.flush()
             if file.half_written:
                 # These changes could still be lost with this mount, and a reader would then have
                 # seen data that the file never had. (``appending``: a write(2) in progress sends

@@ -7,25 +7,17 @@ File data is cached differently in each mode, by a layer on top (`file_contents.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Sequence
-from functools import cached_property
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import trio
 
-from ...fs.attributes import Attributes
-from ...fs.errors import TideError
-from ...fs.imports import on_demand
 from ...fs.limits import CACHE_BYTES
-from ...fs.messages.meta import Link, Rename
 from ...fs.messages.modlog import XATTRS_VERSION
 from ...fs.ports.clock import Clock
 from ..cache.atimes import AtimeUpdates
-from ..cache.dentries import CachedNames, Places
 from ..feed.closes import CloseReports, FeedLink
 from ..file_io.backend import Backend
 from ..file_io.deferred import DeferredWrites
-from ..file_io.file import File
 from ..file_io.file_table import FileTable
 from ..file_io.read import Reader
 from ..file_io.writeback_errors import WritebackErrors
@@ -33,8 +25,9 @@ from ..file_io.writer import Writer
 from ..leases import LeaseTable
 from ..locks.processes import LockingProcesses
 from ..modes import Mode, ValidityBasis
-from ..modlog.log import Detached, LoggedCloses, Record, SentBatch, Stage, WriteBackLog
+from ..modlog.log import LoggedCloses, WriteBackLog
 from ..modlog.predict import ExclusiveView
+from ..modlog.tails import Tails
 from ..modlog.write_back import new_write_back
 from ..options import AccessTimes
 from ..salvage import Salvage
@@ -61,14 +54,8 @@ from .recalls import Recalls
 from .revalidation import TimedRevalidation
 from .session_locks import SessionLocks
 from .snapshot_xattrs import SnapshotXattrs
+from .write_back_users import CoreWriteBackUsers
 from .xattrs import ExtendedAttributes, ModeAttributes
-
-if TYPE_CHECKING:
-    from ..file_io import detached as detaching
-    from . import parked_data
-else:
-    detaching = on_demand("..file_io.detached", __package__)
-    parked_data = on_demand(".parked_data", __package__)
 
 CHUNKS_TIMEOUT_MS = 4_000
 """A mount that can work offline waits this long for chunkservers."""
@@ -108,22 +95,31 @@ class Core:
     """The components of a vfs. ``file_cache`` is the file cache, in a mode that has one."""
 
     def __init__(self, environment: Environment, file_cache: FileCache | None) -> None:
-        mode, meta = environment.mode, environment.meta
-        clock, nursery = environment.clock, environment.nursery
-        self.mode = mode
-        self.meta = meta
-        self.clock = clock
-        self.nursery = nursery
+        self.mode = environment.mode
+        self.meta = environment.meta
+        self.clock = environment.clock
+        self.nursery = environment.nursery
         self.host, self.salvage = environment.host, environment.salvage
         self.fsync_publishes = environment.fsync_publishes
         self.merges_appends = environment.merges_appends
         self.emulation = environment.emulation
+        users = CoreWriteBackUsers(self)
+        self._assemble_caches(environment, file_cache)
+        self._assemble_write_back(environment, file_cache, users)
+        self._assemble_file_io(environment, file_cache, users)
+        self._assemble_coherence(file_cache)
+        self._assemble_attribute_calls(environment, file_cache)
+        self._assemble_directory_calls(file_cache)
+
+    def _assemble_caches(self, environment: Environment, file_cache: FileCache | None) -> None:
+        """What the mount knows about inodes, and which of them are open, locked or changed."""
+        meta, clock, mode = self.meta, self.clock, self.mode
         processes = self.locking_processes = LockingProcesses(
             self._is_open, self._discard, self.emulation.check_use, self._unsent_until
         )
-        changes = self._changes = WriteBackLog(processes.bound)
+        changes = self.changes = WriteBackLog(processes.bound)
         handles = HandleTables()
-        lease_table = LeaseTable(self._is_in_use)
+        lease_table = self._lease_table = LeaseTable(self._is_in_use)
         self.kernel = Kernel(leases=mode.leases)
         self.free_space = FreeSpace(meta, clock, leases=mode.leases)
         self.files = FileTable(
@@ -146,7 +142,15 @@ class Core:
         self.open_files = OpenFiles(
             meta, self.files, self.metadata, handles, processes, leases=mode.leases
         )
-        exclusive = ExclusiveView(
+
+    def _assemble_write_back(
+        self, environment: Environment, file_cache: FileCache | None, users: CoreWriteBackUsers
+    ) -> None:
+        """The changes that are applied locally first, and the closes that are sent with them."""
+        meta, clock, nursery, mode = self.meta, self.clock, self.nursery, self.mode
+        changes = self.changes
+        self.tails = Tails(meta, changes, nursery, is_enabled=not mode.disconnects)
+        self._exclusive = ExclusiveView(
             self.metadata.attributes,
             self.metadata.names,
             self.files.is_inline,
@@ -157,13 +161,14 @@ class Core:
             meta,
             clock,
             nursery,
-            exclusive,
-            lease_table,
+            self._exclusive,
+            self._lease_table,
             changes,
             LoggedCloses(self.files.is_written),
+            self.tails,
             self.metadata.mispredicted,
             self.open_files.renumber,
-            self,
+            users,
             watched=() if environment.feed is None else environment.feed.meta.feeds.volumes,
             enabled=mode.write_back and environment.write_back,
             only_whole_files=mode.disconnects,
@@ -176,8 +181,15 @@ class Core:
                 self.files,
                 self.metadata.attributes,
                 self.write_back,
+                changes,
                 lambda inode: file_cache is not None and bool(file_cache.changed(inode)),
             )
+
+    def _assemble_file_io(
+        self, environment: Environment, file_cache: FileCache | None, users: CoreWriteBackUsers
+    ) -> None:
+        """Reads and writes of chunks, and the leases under which they are cached."""
+        meta, clock, nursery, mode = self.meta, self.clock, self.nursery, self.mode
         self.backend = Backend(
             meta,
             environment.chunks,
@@ -186,21 +198,27 @@ class Core:
             self.metadata.absorb,
             environment.timeout_ms,
             self.write_back,
+            self.changes,
+            self.tails,
+            self.write_back.window,
             buffers=not (mode.write_through or mode.sessions),
             offline_timeout_ms=CHUNKS_TIMEOUT_MS if mode.disconnects else None,
-            bound=processes.bound,
+            bound=self.locking_processes.bound,
             salvage=environment.salvage,
         )
         self.leases = Leases(meta, self.metadata, self.write_back, file_cache, exist=mode.leases)
         self.reader = Reader(self.backend, self.files.blocks.capacity_bytes)
         self.writer = Writer(self.backend, self.files, self.leases.reacquire_write_lease)
-        self.deferred_writes = DeferredWrites(self.backend, self.writer, self.park)
-        self.stage: Stage = self.deferred_writes.stage
+        self.deferred_writes = DeferredWrites(self.backend, self.writer, users.park)
+
+    def _assemble_coherence(self, file_cache: FileCache | None) -> None:
+        """Write leases and locks, and what follows when the leader recalls them or they expire."""
+        meta, clock, nursery, mode = self.meta, self.clock, self.nursery, self.mode
         self.write_leases = WriteLeases(
-            meta, clock, nursery, self.metadata, self.leases, self.write_back, exclusive
+            meta, clock, nursery, self.metadata, self.leases, self.write_back, self._exclusive
         )
         self.local_changes = LocalChanges(
-            self.metadata, self.write_leases, self.write_back, self.emulation
+            self.metadata, self.write_leases, self.write_back, self.changes, self.emulation
         )
         self.locks = SessionLocks(
             self.backend,
@@ -215,13 +233,13 @@ class Core:
             self.kernel,
         )
         self.lost_changes = LostChanges(
-            changes,
-            self.write_back.tails,
+            self.changes,
+            self.tails,
             self.files,
             self.metadata,
             self.writer,
             self.locks,
-            environment.salvage,
+            self.salvage,
         )
         self.recalls = Recalls(
             clock,
@@ -233,9 +251,17 @@ class Core:
             self.leases,
             self.write_leases,
             self.write_back,
+            self.changes,
+            self.tails,
             self.writer,
             self.locks.manager,
         )
+
+    def _assemble_attribute_calls(
+        self, environment: Environment, file_cache: FileCache | None
+    ) -> None:
+        """The system calls on attributes and extended attributes."""
+        meta, clock, mode = self.meta, self.clock, self.mode
         self.attributes = InodeAttributes(
             self.files,
             self.metadata,
@@ -268,7 +294,7 @@ class Core:
             meta,
             self.metadata,
             self.local_changes,
-            exclusive,
+            self._exclusive,
             self.attributes,
             mount_xattrs,
             ModeAttributes(meta, self.metadata, self.attributes, self.local_changes, self.kernel),
@@ -277,8 +303,12 @@ class Core:
             environment.clones,
         )
         self.privileges = Privileges(self.metadata, self.xattrs, self.kernel, mode)
+
+    def _assemble_directory_calls(self, file_cache: FileCache | None) -> None:
+        """The system calls on names and directories, and the prefetching that they start."""
+        meta, clock, nursery, mode = self.meta, self.clock, self.nursery, self.mode
         self.pages = DirectoryPages(meta, mode, self.metadata)
-        walks = TreeWalks(meta, clock, nursery, self.metadata, self.pages, self.write_back)
+        walks = TreeWalks(meta, clock, nursery, self.metadata, self.pages, self.changes)
         self.prefetch = Prefetch(meta, clock, nursery, mode, self.metadata, self.pages, walks)
         self.content_prefetch = ContentPrefetch(self.backend, self.metadata, self.files, file_cache)
         self.directories = Directories(
@@ -291,7 +321,7 @@ class Core:
             self.kernel,
             self.files.errors,
             self.write_back,
-            environment.emulation,
+            self.emulation,
             self.pages,
             self.prefetch,
         )
@@ -303,7 +333,7 @@ class Core:
             self.kernel,
             self.local_changes,
             self.prefetch,
-            exclusive,
+            self._exclusive,
         )
         self.revalidation = None
         if mode.attributes.basis is ValidityBasis.UNTIL:
@@ -311,50 +341,8 @@ class Core:
 
     # --- calls of earlier components to later ones
 
-    def sending(self, records: Sequence[Record], sent: SentBatch) -> None:
-        self.emulation.sending(records, sent)
-
-    def accepted(self, records: Iterable[Record]) -> None:
-        self.emulation.accepted(records)
-        if self.locking_processes.lingering:
-            self.locking_processes.sent(self._changes.taken)
-
-    def report_closes(self, inodes: list[int]) -> None:
-        if inodes:
-            assert self.closes is not None, "it has logged them"
-            self.closes.all_closed(inodes)
-
-    def lost(self, record: Record, cause: TideError) -> None:
-        self.lost_changes.report(record, cause)
-
-    def diverted(self, inode: int) -> None:
-        self.lost_changes.diverted(inode)
-
-    def yielded(self, record: Record) -> None:
-        self.lost_changes.yielded(record)
-
-    def places(self, without: Container[tuple[int, bytes]]) -> Places:
-        return self.metadata.names.places(without)
-
-    def cached_names(self, directory: int) -> CachedNames:
-        return self.metadata.names.copy_of(directory)
-
-    def last_seen(self, inode: int) -> tuple[Attributes, int] | None:
-        cached = self.metadata.attributes.peek(inode)
-        return None if cached is None else (cached.attributes, cached.parent)
-
-    @cached_property
-    def detached(self) -> Detached:
-        return detaching.DetachedWrites(self.backend, self.reader, self.writer)
-
-    def park(self, file: File, error: TideError) -> None:
-        parked_data.ParkedData(self.backend, self.metadata, self.leases, self.writer, file, error)
-
-    async def store_parked(self, request: Rename | Link) -> None:
-        await parked_data.store_named(self.meta, self.files, request)
-
     def _unsent_until(self) -> int:
-        return self._changes.end if self._changes.count else 0
+        return self.changes.end if self.changes.count else 0
 
     def _discard(self, inode: int) -> None:
         self.locks.discard(inode)
@@ -366,7 +354,7 @@ class Core:
         """Whether an inode has changes or lock releases that the servers have not applied."""
         file = self.files.peek(inode)
         return (
-            self.write_back.log.touches(inode)
+            self.changes.touches(inode)
             or (file is not None and file.needs_write_lease)
             or inode in self.locks.manager.released
         )

@@ -58,7 +58,7 @@ class NoEmulation:
 
     def sync_directory(self, inode: int, write_back: WriteBack) -> MaybeAwaitable[None]:
         """Changes that are not in the write-back log were durable when they returned."""
-        return write_back.flusher.flush() if write_back.is_any else None
+        return write_back.flush() if write_back.is_any else None
 
     def fetching(self, inode: int) -> AbstractContextManager[None]:
         return nullcontext()

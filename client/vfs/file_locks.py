@@ -34,7 +34,7 @@ class FileLocks:
         self._open_files = core.open_files
         self._closing = core.open_files.closing
         self._manager = core.locks.manager
-        self._write_back = core.write_back
+        self._changes = core.changes
         self._processes = core.locking_processes
         self._revalidation = core.revalidation
         self._files = core.files
@@ -169,7 +169,7 @@ class FileLocks:
     def _is_sent(self, file: File) -> bool:
         """Whether the servers have everything that was written to the file, as the next holder of a
         lock expects."""
-        return not (file.needs_flush or self._write_back.log.touches(file.inode))
+        return not (file.needs_flush or self._changes.touches(file.inode))
 
     # --- locks that a close releases
 

@@ -109,7 +109,7 @@ class FileOperations:
         self._session_locks = core.locks
         self._appender = core.locks.appender
         self._local_changes = core.local_changes
-        self._write_back = core.write_back
+        self._changes = core.changes
         self._writer = core.writer
         self._closes = core.closes
 
@@ -181,7 +181,7 @@ class FileOperations:
 
         def learn(reply: EntryReply) -> MaybeAwaitable[tuple[Known, OpenedFile]]:
             attributes = reply.attributes
-            is_local = self._write_back.log.touches(attributes.inode)
+            is_local = self._changes.touches(attributes.inode)
             self._names.created(parent, name, reply)
             file = self._open_files.open_created(attributes, is_local=is_local)
             opening = self._contents.open(file, _flags_for_created(attributes, flags))

@@ -94,7 +94,7 @@ class Leases:
         ``file.writes.appending``."""
         # The lease comes last, because a recall can end it during either of the other waits.
         if file.has_deferred:
-            await self._write_back.flusher.flush()
+            await self._write_back.flush()
         if file.parked is not None:
             await file.parked.store()
         await self.acquire_write_lease(file)
@@ -143,13 +143,13 @@ class Leases:
                 self._attributes.grant_write_lease(
                     inode, reply.leased, reply.scope, limited=reply.limited
                 )
-                write_back.schedule.wanted()
+                write_back.lease_granted()
 
         request = Claim(inode, scoped=write_back.enabled)
-        if write_back.order.precedes(request):
+        if write_back.precedes(request):
             # A request that waits for the log has its reply processed late, by which time the
             # recall of a contended lease has voided the grant.
-            await write_back.flusher.flush()
+            await write_back.flush()
         await self._metadata.send(inode, request, learn)
 
     def confirm_in(self, nursery: trio.Nursery) -> None:

@@ -36,6 +36,7 @@ from ...fs.messages.meta import (
 from ...fs.ports.clock import Clock
 from ..cache.dentries import Absence
 from ..cache.shared_directories import excludes_in
+from ..modlog.log import WriteBackLog
 from ..modlog.predict import ExclusiveView
 from ..modlog.write_back import WriteBack
 from ..servers.future import then
@@ -128,7 +129,7 @@ class WriteLeases:
         if isinstance(request, Create) and self._is_log_full() and self._meta.is_linked:
             # Waiting for the log is cheaper than bypassing it: a file that the servers create costs
             # five round trips up to its first write.
-            return self._write_back.flusher.flush()
+            return self._write_back.flush()
         is_uncontended = (
             self._clock.monotonic_ns() < self._uncontended_until_ns and self._meta.is_linked
         )
@@ -195,7 +196,7 @@ class WriteLeases:
         """Record that a mkdir is being sent, and prepare write-back for the new directory."""
         if self._write_back.enabled and self._meta.is_linked:
             self._created = request.parent, request.name
-            self._write_back.schedule.wanted()
+            self._write_back.lease_granted()
 
     def was_locked(self, inode: int, *, has_waited: bool) -> None:
         """Record that the servers have granted a lock."""
@@ -273,13 +274,14 @@ class LocalChanges:
         metadata: Metadata,
         write_leases: WriteLeases,
         write_back: WriteBack,
+        changes: WriteBackLog,
         emulation: Emulation,
     ) -> None:
         self._emulation = emulation
         self._metadata = metadata
         self._write_leases = write_leases
         self._write_back = write_back
-        self.is_new, self.note_own_acl = write_back.log.is_new, write_back.log.note_own_acl
+        self.is_new, self.note_own_acl = changes.is_new, changes.note_own_acl
 
     def before_deletion(self, directory: int) -> Awaitable[None] | None:
         """Acquire leases on the ancestors of a directory under a write lease, because the trash

@@ -127,14 +127,14 @@ class TreeSizeXattrs:
         """Send all changes. Returns False if some cannot be stored: their writers get the error, so
         that a full volume can still be measured."""
         is_all_sent = True
-        await self._write_back.flusher.flush()
+        await self._write_back.flush()
         for file in [] if self._publishes_on_close else self._files.modified():
             try:
                 await self._writer.write_back(file)
             except TideError as error:
                 file.writes.fail(error)
                 is_all_sent = False
-        await self._write_back.flusher.flush()
+        await self._write_back.flush()
         return is_all_sent
 
 

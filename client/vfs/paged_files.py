@@ -55,6 +55,7 @@ class PagedFiles:
         self._locks = core.locks
         self._appender = core.locks.appender
         self._write_back = core.write_back
+        self._tails = core.tails
         self._reader = core.reader
         self._writer = core.writer
         self._deferred_writes = core.deferred_writes
@@ -294,7 +295,7 @@ class PagedFiles:
             return pushed.add_step(partial(self._after_push, opened, data_only), None)
         # An fsync(2) also makes the earlier changes of the mount durable, such as the file's name.
         if file.is_synced:
-            return self._write_back.flusher.flush() if self._write_back.is_any else None
+            return self._write_back.flush() if self._write_back.is_any else None
         if data_only and self._write_back.is_prepared(file.inode):
             return self._sync_in_place(opened)
         return self._flush(opened, sync=True)
@@ -313,7 +314,7 @@ class PagedFiles:
             return None
         if not write_back.is_any:
             return self._after_batch(opened, True)
-        committed = write_back.flusher.start_flush()
+        committed = write_back.start_flush()
         return committed.add_step(partial(self._after_batch, opened), partial(self._failed, opened))
 
     def _after_batch(self, opened: OpenFile, is_sent: bool) -> MaybeAwaitable[None]:
@@ -342,7 +343,7 @@ class PagedFiles:
             await self._writer.flush(file, sync=sync)
             if sync:
                 # The log may still have the creation of the file, or writes to its inline data.
-                await self._write_back.flusher.flush()
+                await self._write_back.flush()
                 if not self._mode.cache_data:
                     file.drop_clean(keep_unsynced=True)
             opened.check_not_lost()  # the lock for these writes may just have been lost
@@ -538,16 +539,16 @@ class PagedFiles:
             except TideError as error:
                 failures.append(error)
 
-        await attempt(self._write_back.flusher.flush())
+        await attempt(self._write_back.flush())
         for file in self._files.modified():
             if file.parked is not None and self._backend.timeout_ms is None:
                 await file.parked.over.wait()
             await attempt(self._writer.flush(file))
-        await attempt(self._write_back.flusher.flush())
+        await attempt(self._write_back.flush())
         # Tails come last, because one with a change in the log cannot be closed. After an error,
         # the leader recovers them.
         with suppress(TideError):
-            await self._write_back.tails.close_all()
+            await self._tails.close_all()
         return failures
 
 

@@ -63,15 +63,15 @@ class ParkedData:
         self._leases = leases
         self._writer = writer
         self._file = file
-        records = backend.write_back.transmission.park(file.inode, error)
+        records = backend.write_back.park(file.inode, error)
         assert records[0].before is not None, "only existing files have such records"
         self.error, self.size = error, records[-1].after[0].size
         self.over = trio.Event()
         self.is_reported = False
         self._base = records[0].before
         """The last attributes under the write lease."""
-        replay = backend.write_back.transmission.begin_replay()
-        self._mtime_ns = records[-1].after[0].mtime_ns if file.inode in replay.set_aside else None
+        is_set_aside = backend.write_back.is_set_aside(file.inode)
+        self._mtime_ns = records[-1].after[0].mtime_ns if is_set_aside else None
         """None: the log carries the mtime."""
         self.owners = frozenset(owner for record in records for owner in record.owners)
         self._return_at = trio.current_time() + PARKED_LEASE_MS / 1000
@@ -103,7 +103,7 @@ class ParkedData:
 
     async def store(self, size: int | None = None) -> None:
         file, retry = self._file, self._backend.retry()
-        await self._backend.write_back.flusher.flush()
+        await self._backend.write_back.flush()
         if not file.modified or (size is not None and not file.pinned_ranges(0, size)):
             await self._drop(None)
         while not self.over.is_set():

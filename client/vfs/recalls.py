@@ -23,6 +23,8 @@ from ..file_io.file_table import FileTable
 from ..file_io.writer import Writer
 from ..leases import LeaseState
 from ..locks.manager import LockManager
+from ..modlog.log import WriteBackLog
+from ..modlog.tails import Tails
 from ..modlog.write_back import WriteBack
 from ..recall_phases import RecallAction, RecallPhase, RecallState
 from .kernel import Kernel
@@ -70,6 +72,8 @@ class Recalls:
         leases: Leases,
         write_leases: WriteLeases,
         write_back: WriteBack,
+        changes: WriteBackLog,
+        tails: Tails,
         writer: Writer,
         locks: LockManager,
     ) -> None:
@@ -83,6 +87,8 @@ class Recalls:
         self._leases = leases
         self._write_leases = write_leases
         self._write_back = write_back
+        self._changes = changes
+        self._tails = tails
         self._writer = writer
         self._locks = locks
         self._draining: dict[int, _Recall] = {}
@@ -229,14 +235,14 @@ class Recalls:
         for inode in recall.inodes if self._draining else ():
             self._draining.pop(inode, None)
         if self._write_back.is_late:  # the mount has accepted no lease on the inodes of that log
-            recall.replayed = self._write_back.transmission.late_lease_among(recall.inodes)
+            recall.replayed = self._write_back.replay_lease_among(recall.inodes)
             recall.inodes = [
-                recalled for recalled in recall.inodes if not self._write_back.log.touches(recalled)
+                recalled for recalled in recall.inodes if not self._changes.touches(recalled)
             ]
         # Buffered changes have spent these budgets, so the leader must count them before it grants
         # the quota to another session.
         recall.has_unsent = BUDGETS in recall.inodes and self._write_back.give_up_budgets()
-        recall.has_tails = self._write_back.tails.recalled(recall.inodes)
+        recall.has_tails = self._tails.recalled(recall.inodes)
         now_ns = self._clock.monotonic_ns()
         for inode in recall.inodes:
             self._attributes.turns.returned(inode, now_ns)
@@ -261,7 +267,7 @@ class Recalls:
     def _has_unsent(self, inode: int) -> bool:
         return (
             self._table.is_returning(inode)
-            or self._write_back.log.relies_on(inode)
+            or self._changes.relies_on(inode)
             or self._locks.cached.has_unreported(inode)
         )
 
@@ -297,7 +303,7 @@ class Recalls:
             self._table.returned(inode, state.generation, state.connection)
         if recall.has_tails:  # the leader would otherwise fence the chunk and read its end
             with _logged_errors(inodes[0]):
-                await self._write_back.tails.close_retired()
+                await self._tails.close_retired()
         # After the answer, another client may remove the last name. The leader retains the file
         # only if it knows of the open, which another task may still be announcing.
         await self._open_files.announce(file.inode for file in recall.busy)
@@ -311,7 +317,7 @@ class Recalls:
         connection, logged = self._table.connection, ""
         while connection == self._table.connection:
             try:
-                await self._write_back.flusher.flush()
+                await self._write_back.flush()
             except TideError as error:
                 if logged != str(error):
                     logged = str(error)

@@ -61,6 +61,7 @@ class SessionLocks:
         self._file_cache = file_cache
         self._kernel = kernel
         self._write_back = backend.write_back
+        self._changes = backend.changes
         self._salvage = backend.salvage
         self._processes = open_files.processes
         self.on_loss: list[Callable[[], None]] = []
@@ -127,7 +128,7 @@ class SessionLocks:
     def void(self, owners: Collection[LockOwner], locked: Container[int] = ()) -> None:
         """Drop the buffered changes under the locks of these owners, and the buffered data of the
         ``locked`` files."""
-        for record in self._write_back.transmission.void(owners, locked):
+        for record in self._write_back.void(owners, locked):
             file = self._files.peek(record.after[0].inode)
             if file is not None and record.request is None:
                 self._writer.lose(file, fenced(record), reported=True)
@@ -136,7 +137,7 @@ class SessionLocks:
                 if not record.owners.isdisjoint(owners) or file.inode not in locked:
                     file.report_loss(fenced(record))
                 record.is_reported = True
-        for file in filter(None, map(self._files.peek, self._write_back.log.parked)):
+        for file in filter(None, map(self._files.peek, self._changes.parked)):
             if file.parked is not None and not file.parked.owners.isdisjoint(owners):
                 self._writer.lose(file, fenced(f"a write to inode {file.inode}"))
 

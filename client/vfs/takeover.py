@@ -27,13 +27,13 @@ Reopen = Callable[[File, OpenFileRecord], OpenFile]
 
 async def drain(core: Core) -> None:
     """Send everything that only this process has. Raises TideError if the servers refuse data."""
-    await core.write_back.flusher.flush()
+    await core.write_back.flush()
     for file in core.files.modified():
         await core.writer.write_back(file)
     await core.locks.appender.finish_all()
     for inode in list(core.locks.manager.released):
         await core.locks.manager.report_released(inode)
-    await core.write_back.flusher.flush()
+    await core.write_back.flush()
     if core.closes is not None:
         await core.closes.finish()
     await core.metadata.send_atime_updates()
@@ -90,7 +90,7 @@ def export(core: Core, *, files: bool, directories: bool) -> VfsRecord:
         tables.directories.next_handle,
         errors,
         core.locks.manager.export(with_waits=not core.emulation.is_active),
-        core.write_back.flusher.log_id,
+        core.write_back.log_id,
         core.locking_processes.export(),
     )
 
@@ -150,7 +150,7 @@ def inherit(core: Core, record: VfsRecord, reopen: Reopen = reopen_paged) -> Non
         core.files.errors.inherit(error.inodes, lost, waiting, is_reported=error.is_reported)
     core.locks.manager.inherit(record.locks)
     core.locking_processes.inherit(record.locks, record.processes)
-    core.write_back.flusher.inherit(record.write_back_log)
+    core.write_back.inherit_log(record.write_back_log)
 
 
 def _inherit_file(core: Core, record: FileRecord) -> File:

@@ -146,7 +146,7 @@ class Vfs:
         """Write back changes and access times, until cancelled."""
         async with trio.open_nursery() as nursery:
             self.contents.start(nursery)
-            nursery.start_soon(self.core.write_back.schedule.run)
+            nursery.start_soon(self.core.write_back.run)
             while True:
                 await trio.sleep(ATIME_BATCH_MS / 1000)
                 await self.core.metadata.send_atime_updates()

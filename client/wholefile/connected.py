@@ -79,6 +79,7 @@ class ConnectedPublisher:
         self._metadata = core.metadata
         self._attributes = core.metadata.attributes
         self._write_back = core.write_back
+        self._changes = core.changes
         self._deferred_writes = core.deferred_writes
         self._fsync_publishes = core.fsync_publishes
         self._nursery = core.nursery
@@ -155,7 +156,7 @@ class ConnectedPublisher:
             file.replace(reply.attributes)
             self._metadata.absorb(reply.attributes, own=True)
         if container.is_append:
-            self._write_back.log.note_append()
+            self._changes.note_append()
         cached = self._attributes.peek(file.inode)
         assert cached is not None, "it is ours alone"
         self._containers.settle_unsent(
@@ -216,7 +217,7 @@ class ConnectedPublisher:
                 await durability.keep(self._containers, container)
         if self._write_back.is_any:  # such as the creation of the file, or its removal
             inode = container.inode
-            await self._write_back.flusher.flush()
+            await self._write_back.flush()
             if container.inode != inode:
                 await durability.sync_renumbered(self._containers)
         if is_unlinked:

@@ -77,7 +77,7 @@ class WholeFiles:
         self._privileges = core.privileges
         self._leases = core.leases
         self._prefetch = core.content_prefetch
-        self._write_back = core.write_back
+        self._changes = core.changes
         self.appender_flag = os.O_APPEND if core.merges_appends else 0
         """The flag that makes a handle an *appender*, and its writes a tail; 0: none does."""
 
@@ -622,7 +622,7 @@ class WholeFiles:
         """Give locally published containers their final names once the servers have them, so that
         they are found after a restart."""
         for container in list(self._containers.index.unsent):
-            if not self._write_back.log.touches(container.inode):
+            if not self._changes.touches(container.inode):
                 self._containers.sent(container)
                 await trio.lowlevel.checkpoint()  # let other tasks run
 

@@ -241,14 +241,14 @@ class FakeMeta:
         self.may_write = set()  # chunks that were granted
         self.lease_until_ns = 1 << 62
         self.is_linked = True
-        self.beforehand = None
+        self.unsent = None
         self.recalling = []
 
     def observe(self, observer):
         pass
 
-    def send_first(self, beforehand):
-        self.beforehand = beforehand
+    def send_first(self, unsent):
+        self.unsent = unsent
 
     def listen(self, events):
         before, self.events = self.events, events
@@ -308,8 +308,8 @@ class FakeMeta:
         return self.exchange(request)
 
     async def exchange(self, request, payload=(), *, session=None):
-        if self.beforehand is not None and self.beforehand.precedes(request):
-            await self.beforehand.flush_before(request)
+        if self.unsent is not None and self.beforehand.precedes(request):
+            await self.unsent.flush_before(request)
         weather = self.cluster.weather
         self.cluster.calls.append(request)
         await weather.delay()
@@ -583,7 +583,6 @@ def show_parts(vfs):
         readings=metadata.atime_updates,
         files=core.files,
         open_files=core.open_files,
-        beforehand=core.write_back,
         locks=core.locks.manager,
         appender=core.locks.appender,
         writer=core.writer,
@@ -626,7 +625,7 @@ class Mount:
         self.vfs.kernel = self.kernel = Kernel()
         show_parts(self.vfs)
         if write_back:
-            nursery.start_soon(self.vfs.beforehand.schedule.run)
+            nursery.start_soon(self.vfs.core.write_back.run)
 
     def __getattr__(self, name):
         method = getattr(self.vfs, name)

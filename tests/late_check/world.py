@@ -120,8 +120,8 @@ class Servers(FakeMeta):
     async def exchange(self, request, payload=(), *, session=None):
         world = self._world
         await world.is_linked.wait()
-        if self.beforehand.precedes(request):
-            await self.beforehand.flush_before(request)
+        if self.unsent.precedes(request):
+            await self.unsent.flush_before(request)
         loses_reply = await world.before_request(request)
         reply = await super().exchange(request, payload, session=session)
         if loses_reply:
@@ -193,7 +193,7 @@ class World:
         local = self._meta, Chunkservers(self), clock, MODES["strict"], nursery
         self._local = vfs_on(*local, salvage=self._salvage, host="here")
         self._remote = _remote_mount(cluster, nursery)
-        nursery.start_soon(self._local.core.write_back.schedule.run)
+        nursery.start_soon(self._local.core.write_back.run)
         self._names = dict(names)
         """By inode number, the identities of `local_disk.py`."""
         self._moments, self._revisions = [], {}
@@ -220,13 +220,13 @@ class World:
         else:
             await self.outage()
         with trio.fail_after(60):
-            await write_back.flusher.flush()
+            await write_back.flush()
             await trio.sleep(2 * MOMENT_S)
             await self._make_remote_calls(keeps=0)
             self.is_full = False
-            if write_back.log.parked:
+            if self._local.core.changes.parked:
                 await trio.sleep(2 * PARKED_RETRY_MS / 1000)
-            assert not write_back.log.parked, "data waits although there is space"
+            assert not self._local.core.changes.parked, "data waits although there is space"
             await self._salvage.wait_saved()
         return await self._outcome()
 
@@ -235,7 +235,7 @@ class World:
         vfs = self._local
         await _tree_of(vfs, self._names)
         await vfs.core.write_leases._acquire_uncontended(list(self._names))
-        vfs.core.write_back.schedule.wanted()
+        vfs.core.write_back.lease_granted()
         await trio.sleep(MOMENT_S)
         if self._case.locked:
             opened = await settled(vfs.open((await _look(vfs, "z/lock")).inode, os.O_RDWR))

@@ -46,7 +46,7 @@ class OfflineEmulation:
     async def _flush(self, inode: int, write_back: WriteBack) -> None:
         """Send the write-back log, then sync the journal if the mount has a hoard, or went offline
         meanwhile."""
-        await write_back.flusher.flush()
+        await write_back.flush()
         if self._servers.emulates:
             await self._sync_log(inode)
         elif self._copies.exist:

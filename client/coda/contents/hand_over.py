@@ -38,7 +38,7 @@ class HandOver:
     def resume(self, guessed: Iterable[int]) -> None:
         for directory in guessed:
             self._metadata.forget_names(directory)
-        self._write_back.schedule.resume()
+        self._write_back.resume()
 
     def hand_over(self) -> None:
         records, sent, stopped = self._write_back.hand_over()
@@ -58,7 +58,7 @@ class HandOver:
             elif not container.changed:  # an older version that is still open
                 self._containers.settle(container, 0, None)
         if self._closes is not None:
-            self._closes.all_closed(self._write_back.closes.take_all())
+            self._closes.all_closed(self._write_back.take_closes())
 
     def _protect(self, records: Sequence[Record]) -> list[Container]:
         """Open and protect the newest containers of the written files, so that they are recovered

@@ -55,7 +55,7 @@ class Refresher:
 
     async def send_own_changes(self) -> None:
         """Send the write-back log, whose changes the tree lacks."""
-        await self._vfs.core.write_back.flusher.flush()
+        await self._vfs.core.write_back.flush()
 
     def is_leased(self, directory: KnownInode, inodes: Sequence[int]) -> bool:
         """Whether leases guarantee that a directory's entries and the inodes' attributes are
@@ -75,7 +75,7 @@ class Refresher:
 
     def is_changed_here(self, inode: int) -> bool:
         """Whether the tree lacks a change of an inode because it is in the write-back log."""
-        return self._vfs.core.write_back.log.touches(inode)
+        return self._vfs.core.changes.touches(inode)
 
     @contextmanager
     def uninterrupted(self) -> Iterator[None]:

@@ -139,7 +139,7 @@ class ContentPrefetch:
             cached is not None
             and cached.attributes.data_version == attributes.data_version
             and not (file is not None and file.modified)
-            and not self._backend.write_back.log.touches(inode)
+            and not self._backend.changes.touches(inode)
         )
 
     # --- requests

@@ -32,7 +32,7 @@ from ....fs.snapshot_inodes import is_hidden
 from ...cache.attributes import NS_PER_MS, Cached
 from ...cache.listings import SMALL_DIRECTORY_ENTRIES, TINY_DIRECTORY_ENTRIES, Lookups
 from ...modes import Mode
-from ...modlog.write_back import WriteBack
+from ...modlog.log import WriteBackLog
 from ...servers.future import then
 from ...servers.interface import MetaServers
 from ...servers.pace import Pace
@@ -61,7 +61,7 @@ class TreeWalks:
         nursery: trio.Nursery,
         metadata: Metadata,
         pages: DirectoryPages,
-        write_back: WriteBack,
+        changes: WriteBackLog,
     ) -> None:
         self._meta = meta
         self._clock = clock
@@ -69,7 +69,7 @@ class TreeWalks:
         self._metadata = metadata
         self._attributes = metadata.attributes
         self._pages = pages
-        self._write_back = write_back
+        self._changes = changes
         self._window = PrefetchWindow(clock, PREFETCHED_TREE_SIZE_MAX)
         self._pace = Pace(clock)
         self.unused = self._window.unused
@@ -133,7 +133,7 @@ class TreeWalks:
             inode in self._requested
             or self._retry_ns.get(inode, 0) > self._clock.monotonic_ns()
             or is_hidden(inode)
-            or self._write_back.log.touches(inode)
+            or self._changes.touches(inode)
             or self._pages.is_cached(inode)
         )
 
@@ -195,7 +195,7 @@ class TreeWalks:
                 return []
             for listing in reply.listings:
                 inode = listing.directory.inode
-                if not self._write_back.log.touches(inode):  # otherwise the listing is outdated
+                if not self._changes.touches(inode):  # otherwise the listing is outdated
                     self._finish(inode, self._pages.learn_first(listing, leased=reply.leased))
             return reply.inodes
 

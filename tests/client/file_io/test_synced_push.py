@@ -43,7 +43,7 @@ async def test_a_new_size_or_an_fsync_waits_for_the_commit(
         await mount.fsync(handle, False)
         await begin_sync(mount, handle, 0, LARGE[:3])
         await begin_sync(mount, handle, offset, b"new", data_only=data_only)
-        assert not mount.vfs.beforehand.is_any
+        assert not mount.vfs.core.write_back.is_any
         expected = LARGE[:offset] + b"new" + LARGE[offset + 3 :]
         assert synced_bytes(cluster) == cluster.content(inode) == expected
 

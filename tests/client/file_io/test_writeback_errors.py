@@ -115,7 +115,7 @@ async def rename_too_late(mount, cluster):
         await mount.lookup(ROOT, b"letter")
     _, handle = await make(mount, b"draft")
     await mount.release(handle)
-    await mount.vfs.beforehand.flusher.flush()
+    await mount.vfs.core.write_back.flush()
     mount.known_to_answer("rename", ROOT, b"draft", ROOT, b"letter", 0)
     mount.meta.expire_session()
     cluster.leases.clear()

@@ -89,7 +89,7 @@ async def test_a_new_file_that_needs_a_chunk_sends_no_requests(autojump_clock, c
         mount.known_to_answer("flush", handle)
         mount.known_to_answer("release", handle)
         assert calls(cluster) == []
-        await mount.vfs.beforehand.flusher.flush()
+        await mount.vfs.core.write_back.flush()
         assert calls(cluster) == ["GetLayout", "GetSpace", "Reintegrate"]
         assert cluster.content(inode) == data
         assert cluster.state.attributes(inode).mtime_ns == 5
@@ -104,7 +104,7 @@ async def test_write_leases_on_directory_entries_are_acquired_in_bulk(autojump_c
     async with on("strict", "strict", write_back=True) as (maker, mount):
         for number in range(40):
             await maker.mknod(ROOT, b"%d" % number, Kind.FILE, 0o644, 0, ME)
-        await maker.vfs.beforehand.flusher.flush()
+        await maker.vfs.core.write_back.flush()
         cluster.leases.clear()  # as if the creating client had unmounted
         for number in range(40):
             await mount.lookup(ROOT, b"%d" % number)
@@ -138,12 +138,12 @@ async def test_a_tree_of_small_directories_is_removed_with_write_back(autojump_c
             made = (await one.mkdir(ROOT, directory, 0o755, ME)).attributes.inode
             for name in (b"a", b"b"):
                 await one.mknod(made, name, Kind.FILE, 0o644, 0, ME)
-        await one.vfs.beforehand.flusher.flush()
+        await one.vfs.core.write_back.flush()
         cluster.leases.clear()  # as if the creating client had unmounted
         calls(cluster)
         await remove_tree(other, directories[:10])
         assert calls(cluster).count("Unlink") < 5, "nobody else uses them"
-        await other.vfs.beforehand.flusher.flush()
+        await other.vfs.core.write_back.flush()
         assert cluster.state.attributes(ROOT).size == 10
 
 
@@ -155,7 +155,7 @@ async def test_small_files_read_in_sequence_are_fetched_together(autojump_clock,
             handle = (await maker.open(inode, RW)).handle
             await maker.write(handle, 0, b"%d bytes" % number)
             await maker.release(handle)
-        await maker.vfs.beforehand.flusher.flush()
+        await maker.vfs.core.write_back.flush()
         cluster.leases.clear()  # as if the creating client had unmounted
         calls(cluster)
         for number in range(100):
@@ -222,7 +222,7 @@ async def test_a_file_may_be_written_to_between_other_changes(autojump_clock, cl
             for number in range(3):
                 mount.known_to_answer("write", handle, 10_000 * number, b"%d" % number * 10_000)
                 mount.known_to_answer("setattr", inode, NewAttributes(mode=0o600 + number), None)
-            await mount.vfs.beforehand.flusher.flush()
+            await mount.vfs.core.write_back.flush()
             expected = b"0" * 10_000 + b"1" * 10_000 + b"2" * 10_000
             assert cluster.content(inode) == expected
             compare(cluster, mount)
@@ -331,7 +331,7 @@ async def test_a_lone_appender_waits_for_a_batch_and_takes_no_lock(
         async with trio.open_nursery() as nursery:
             for number in range(20):
                 await mount.write(handle, len(LARGE) + number, b"x")
-                nursery.start_soon(mount.vfs.beforehand.flusher.flush)
+                nursery.start_soon(mount.vfs.core.write_back.flush)
                 for _ in range(number):  # each append meets another step of the batch
                     await trio.lowlevel.checkpoint()
         await mount.fsync(handle, False)
@@ -364,7 +364,7 @@ async def test_refused_data_does_not_block_later_changes(autojump_clock, cluster
             await mount.fsync(handle, False)
         assert caught.value.code is Code.STALE_HANDLE
         await make(mount, b"other")
-        await mount.vfs.beforehand.flusher.flush()
+        await mount.vfs.core.write_back.flush()
         assert cluster.state.lookup(ROOT, b"other")
     caplog.clear()
 
@@ -374,13 +374,13 @@ async def close_deleted_with_deferred_data(mount, cluster):
     inode, handle = await make_large(mount, cluster, LARGE)
     await mount.unlink(ROOT, b"file")
     await mount.write(handle, 0, b"for nobody")
-    await mount.vfs.beforehand.flusher.flush()
+    await mount.vfs.core.write_back.flush()
     mount.known_to_answer("write", handle, 0, b"for nobody")
     await mount.vfs.core.writer.push_all(mount.vfs.files.peek(inode))  # as in the background
     await mount.release(handle)
     cluster.opens.clear()
     cluster.reap()
-    await mount.vfs.beforehand.flusher.flush()
+    await mount.vfs.core.write_back.flush()
     assert mount.vfs.files.peek(inode).modified
 
 
@@ -515,7 +515,7 @@ async def test_changes_made_while_a_batch_is_in_flight_are_written_back_soon(
         calls(cluster)
         while "Reintegrate" not in calls(cluster):  # noqa: ASYNC110
             await trio.sleep(0.0001)
-        assert mount.vfs.beforehand.log.is_new(inode), "the batch is on its way"
+        assert mount.vfs.core.changes.is_new(inode), "the batch is on its way"
         mount.known_to_answer("setattr", inode, NewAttributes(mode=0o600), handle)
         await trio.sleep(2 * WRITE_BACK_MS / 1000)
         assert cluster.state.tables.inodes.require(inode).mode == 0o600
@@ -562,7 +562,7 @@ async def test_a_lost_session_loses_no_changes(autojump_clock, cluster, on_alone
     async with on_alone() as mount:
         inode, _ = await make(mount)
         mount.meta.lose_session()
-        await mount.vfs.beforehand.flusher.flush()
+        await mount.vfs.core.write_back.flush()
         assert cluster.content(inode) == b"bytes"
 
 
@@ -575,7 +575,7 @@ async def test_the_leader_knows_every_session_with_unsent_changes(
         await trio.sleep(WRITE_LEASE_BACKOFF_MS / 1000)
         await has_alone(mount)
         await make(mount)
-        assert mount.vfs.beforehand.is_any
+        assert mount.vfs.core.write_back.is_any
         assert mount.meta.session in cluster.state.sessions_with_logs()
 
 
@@ -622,12 +622,12 @@ async def test_a_log_begins_once(autojump_clock, cluster, on_alone, caplog):
         for number in range(40):
             with suppress(TideError):
                 await mount.lookup(ROOT, b"%d" % number)
-        mount.vfs.beforehand._sender.abandon()
+        mount.vfs.core.write_back._sender.abandon()
         mount.known_to_answer("unlink", ROOT, b"first")
         for number in range(40):
             await mount.mknod(ROOT, b"%d" % number, Kind.FILE, 0o644, 0, ME)
             await trio.sleep(0.001)
-        await mount.vfs.beforehand.flusher.flush()
+        await mount.vfs.core.write_back.flush()
         assert len(cluster.state.listing(ROOT, 0, 100).entries) == 40
     assert "refused" not in caplog.text
 
@@ -636,8 +636,8 @@ async def test_reserved_inode_numbers_are_replenished(
     autojump_clock, cluster, on_alone, monkeypatch
 ):
     async with on_alone() as mount:
-        beforehand = mount.vfs.beforehand
-        beforehand._sender.next_inode = beforehand._sender._end_inode - 2
+        write_back = mount.vfs.core.write_back
+        write_back._sender.next_inode = write_back._sender._end_inode - 2
         inodes = []
         for number in range(6):
             name = b"%d" % number
@@ -645,7 +645,7 @@ async def test_reserved_inode_numbers_are_replenished(
             inodes.append(known.attributes.inode)
             await trio.sleep(0.1)
         assert len(set(inodes)) == 6
-        await beforehand.flusher.flush()
+        await write_back.flush()
         assert [cluster.state.lookup(ROOT, b"%d" % n).attributes.inode for n in range(6)] == inodes
 
 
@@ -780,7 +780,7 @@ class Tree:
         assert listings[0] == listings[1]
 
     async def flush(self):
-        await self.mount.vfs.beforehand.flusher.flush()
+        await self.mount.vfs.core.write_back.flush()
         compare(self.cluster, self.mount)
 
     async def lose(self):

@@ -36,7 +36,7 @@ async def has_alone(mount):
         await trio.testing.wait_all_tasks_blocked()
         await trio.sleep(0.1)
     assert mount.vfs.attributes.has_write_lease(ROOT)
-    await mount.vfs.beforehand.flusher.flush()
+    await mount.vfs.core.write_back.flush()
     mount.cluster.calls.clear()
 
 
@@ -68,7 +68,7 @@ async def make_large(mount, cluster, data):
     inode, handle = await make(mount, data=data)
     await mount.fsync(handle, False)
     assert await mount.write(handle, 0, data[:10]) == 10  # acquires the write lease
-    await mount.vfs.beforehand.flusher.flush()
+    await mount.vfs.core.write_back.flush()
     calls(cluster)
     return inode, handle
 

@@ -67,7 +67,7 @@ async def test_the_results_are_those_of_the_servers(autojump_clock, cluster, on_
             for one in changes:
                 assert await change(mount, ours, *one) == await change(direct, theirs, *one)
                 assert await state_of(mount, ours) == await state_of(direct, theirs), changes
-            await mount.vfs.beforehand.flusher.flush()
+            await mount.vfs.core.write_back.flush()
             compare(cluster, mount)
             assert await state_of(direct, ours) == await state_of(direct, theirs), changes
         assert "Reintegrate" in calls(cluster)
@@ -97,7 +97,7 @@ async def test_only_a_chmod_is_buffered_for_a_stored_file_or_an_old_cluster(
         if is_old_cluster:
             mount.vfs.core.meta.cluster_version = XATTRS_VERSION - 1
         else:
-            await mount.vfs.beforehand.flusher.flush()
+            await mount.vfs.core.write_back.flush()
         calls(cluster)
         await mount.setxattr(inode, acl.ACCESS, acl.encode(MINIMAL), 0)
         await mount.removexattr(inode, acl.ACCESS)
@@ -118,6 +118,6 @@ async def test_a_batch_fits_into_a_frame(autojump_clock, cluster, on_alone, kind
             else:
                 target = b"t" * SYMLINK_MAX_BYTES
                 await mount.symlink(directory, b"%d" % at, target, ME)
-        await mount.vfs.beforehand.flusher.flush()
+        await mount.vfs.core.write_back.flush()
         sizes = [len(pack(call)) for call in cluster.calls if isinstance(call, Reintegrate)]
         assert max(sizes) < FRAME_HEADER_MAX_BYTES < sum(sizes)

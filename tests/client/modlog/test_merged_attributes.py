@@ -23,7 +23,7 @@ CHANGES = (
 
 async def sent(mount, cluster):
     """Send the log, and return the kinds of its changes."""
-    await mount.vfs.beforehand.flusher.flush()
+    await mount.vfs.core.write_back.flush()
     batches = [call for call in cluster.calls if isinstance(call, Reintegrate)]
     cluster.calls.clear()
     return [type(change.request).__name__ for batch in batches for change in batch.changes]
@@ -52,11 +52,11 @@ async def test_a_record_that_is_being_sent_stays_as_it_is(autojump_clock, cluste
     async with on_alone() as mount:
         inode, _ = await make(mount)
         await mount.setattr(inode, NewAttributes(uid=7), None)
-        mount.vfs.beforehand.flusher.start_flush()
+        mount.vfs.core.write_back.start_flush()
         while not any(isinstance(call, Reintegrate) for call in cluster.calls):
             await trio.lowlevel.checkpoint()
         mount.known_to_answer("setattr", inode, NewAttributes(mode=0o600), None)
-        await mount.vfs.beforehand.flusher.flush()
+        await mount.vfs.core.write_back.flush()
         assert cluster.state.attributes(inode).mode == 0o600
 
 
@@ -68,6 +68,6 @@ async def test_the_servers_reach_the_predicted_attributes(autojump_clock, cluste
             for new in changes:
                 await trio.sleep(0.001)
                 await mount.setattr(inode, new, None)
-            await mount.vfs.beforehand.flusher.flush()
+            await mount.vfs.core.write_back.flush()
             assert mount.vfs.attributes.has_write_lease(inode)
             compare(cluster, mount)

@@ -16,7 +16,7 @@ __all__ = ["on_alone"]
 
 async def sent_writes(mount, cluster):
     """Send the log, and return the offset and length of each of its inline writes."""
-    await mount.vfs.beforehand.flusher.flush()
+    await mount.vfs.core.write_back.flush()
     batches = [call for call in cluster.calls if isinstance(call, Reintegrate)]
     cluster.calls.clear()
     requests = [change.request for batch in batches for change in batch.changes]
@@ -67,11 +67,11 @@ async def test_a_write_overtakes_no_other_change(autojump_clock, cluster, on_alo
 async def test_a_record_that_is_being_sent_stays_as_it_is(autojump_clock, cluster, on_alone):
     async with on_alone() as mount:
         inode, handle = await make(mount, data=b"first")
-        mount.vfs.beforehand.flusher.start_flush()
+        mount.vfs.core.write_back.start_flush()
         while not any(isinstance(call, Reintegrate) for call in cluster.calls):
             await trio.lowlevel.checkpoint()
         mount.known_to_answer("write", handle, 5, b" second")
-        await mount.vfs.beforehand.flusher.flush()
+        await mount.vfs.core.write_back.flush()
         assert cluster.content(inode) == b"first second"
 
 

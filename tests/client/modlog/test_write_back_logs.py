@@ -53,7 +53,7 @@ async def test_a_log_that_was_not_used_for_a_day_is_renewed(
         calls(cluster)
         await make(mount, b"last")
         assert calls(cluster) == [], "it is in use again"
-        await mount.vfs.beforehand.flusher.flush()
+        await mount.vfs.core.write_back.flush()
         assert cluster.content(inode) == LARGE[:5] + b"kept" + LARGE[9:]
         assert len(cluster.state.listing(ROOT, 0, 100).entries) == 12
     assert not caplog.records
@@ -91,7 +91,7 @@ async def test_changes_in_a_discarded_log_are_sent_in_a_new_log(
         await trio.sleep(WRITE_LEASE_BACKOFF_MS / 1000)
         await has_alone(mount)
         await make(mount, b"another")
-        await mount.vfs.beforehand.flusher.flush()
+        await mount.vfs.core.write_back.flush()
         compare(cluster, mount)
     assert "refused" not in caplog.text
     caplog.clear()
@@ -109,9 +109,9 @@ async def test_whole_files_in_a_discarded_log_are_sent_too(
             await mount.write(opened.handle, 0, data)
             await mount.flush(opened.handle)
             handles.append(opened.handle)
-        assert mount.vfs.beforehand.is_any
+        assert mount.vfs.core.write_back.is_any
         forget_logs(cluster)
-        await mount.vfs.beforehand.flusher.flush()
+        await mount.vfs.core.write_back.flush()
         small, large = (
             cluster.state.lookup(ROOT, name).attributes.inode for name in (b"small", b"large")
         )
@@ -122,7 +122,7 @@ async def test_whole_files_in_a_discarded_log_are_sent_too(
             await mount.write(handle, 0, b"later")
             await mount.flush(handle)
             await mount.release(handle)
-            await mount.vfs.beforehand.flusher.flush()
+            await mount.vfs.core.write_back.flush()
             assert cluster.content(inode)[:5] == b"later"
             opened = await mount.open(inode, RW)
             assert bytes(await mount.read(opened.handle, 0, 5)) == b"later"
@@ -209,7 +209,7 @@ async def test_a_file_in_the_log_is_retained_though_its_changes_are_lost(
         await trio.testing.wait_all_tasks_blocked()
         await mount.release(handle)
         mount.vfs.files.forget(inode)
-        await mount.vfs.beforehand.flusher.flush()
+        await mount.vfs.core.write_back.flush()
         assert cluster.content(inode) == LARGE
         mount.vfs.files.forget(inode)
         assert mount.vfs.files.peek(inode) is None
@@ -222,17 +222,17 @@ async def test_a_file_is_retained_until_the_whole_log_is_sent(autojump_clock, cl
     async with on_alone() as mount:
         inode, handle = await make_large(mount, cluster, LARGE)
         mount.known_to_answer("write", handle, 5, b"first")
-        stage = mount.vfs.core.stage
+        stage = mount.vfs.core.deferred_writes.stage
 
         async def stage_late(*arguments, **named):
-            mount.vfs.core.stage = stage
+            mount.vfs.core.deferred_writes.stage = stage
             mount.known_to_answer("write", handle, 5, b"later")
             return await stage(*arguments, **named)
 
-        mount.vfs.core.stage = stage_late
-        await mount.vfs.beforehand.flusher.flush()
+        mount.vfs.core.deferred_writes.stage = stage_late
+        await mount.vfs.core.write_back.flush()
         assert cluster.content(inode) == LARGE[:5] + b"later" + LARGE[10:]
         mount.known_to_answer("release", handle)
         mount.known_to_answer("unlink", ROOT, b"file")
-        await mount.vfs.beforehand.flusher.flush()
-        assert not mount.vfs.beforehand.is_any
+        await mount.vfs.core.write_back.flush()
+        assert not mount.vfs.core.write_back.is_any

@@ -258,7 +258,7 @@ def test_an_append_with_an_unknown_outcome_is_a_conflict(monkeypatch):
 async def test_the_write_back_log_states_whether_it_appends(autojump_clock, cluster, flags):
     async with writing_back(cluster) as mount:
         inode = await mount.write_file(ROOT, b"file", b"1")
-        await mount.vfs.core.write_back.flusher.flush()
+        await mount.vfs.core.write_back.flush()
         opened = await mount.open(inode, flags)
         await mount.write(opened.handle, 1, b"2")
         await mount.flush(opened.handle)

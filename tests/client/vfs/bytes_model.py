@@ -111,7 +111,7 @@ class Run:
 
     async def fsync(self, handle):
         await self.mount.fsync(self.handles[handle], False)
-        await self.other.vfs.beforehand.flusher.flush()
+        await self.other.vfs.core.write_back.flush()
         if not self.mount.vfs.files.peek(self.inode).modified:
             assert self.cluster.content(self.inode) == self.model
             if self.unseen:
@@ -143,7 +143,7 @@ class Run:
         """Lose the session and flush at once: a remote change would override buffered data."""
         self.mount.meta.lose_session()
         self.cluster.opens[self.mount.meta.session, self.inode] = 1
-        await self.mount.vfs.beforehand.flusher.flush()
+        await self.mount.vfs.core.write_back.flush()
 
     async def change_elsewhere(self, offset, length):
         """Another mount writes after this one closed, and before it opens again."""
@@ -180,7 +180,7 @@ class Run:
     async def finish(self):
         await self.flush_all()
         for mount in (self.mount, self.other):
-            await mount.vfs.beforehand.flusher.flush()
+            await mount.vfs.core.write_back.flush()
         assert self.cluster.content(self.inode) == self.model
         await self.reopen(0)
         await self.read(0, 0, len(self.model) + 1)

@@ -76,14 +76,14 @@ async def test_no_change_needs_a_server(autojump_clock, cluster):
         await change_everything(mount)
         assert mount.vfs.core.write_back.is_any
         assert [type(call).__name__ for call in cluster.calls] == []
-        await mount.vfs.core.write_back.flusher.flush()
+        await mount.vfs.core.write_back.flush()
         assert contents(cluster) == expected()
 
 
 async def test_the_tree_learns_what_was_sent(autojump_clock, cluster):
     async with writing_back(cluster) as mount:
         made = await change_everything(mount)
-        await mount.vfs.core.write_back.flusher.flush()
+        await mount.vfs.core.write_back.flush()
         await mount.leave()
         assert len(mount.local.log) == 0
         await check_here(mount, *made)
@@ -255,7 +255,7 @@ async def test_going_offline_at_each_turn_of_a_batch(autojump_clock, cluster, la
     """After a suspension, the timers of write-back and of the disconnection expire together."""
     async with writing_back(cluster) as mount:
         made = await change_everything(mount, large)
-        mount.vfs.core.write_back.schedule.hurry()
+        mount.vfs.core.write_back.hurry()
         for _ in range(turns):
             await trio.lowlevel.checkpoint()
         mount.servers.connectivity.order = Order.DISCONNECT
@@ -270,9 +270,9 @@ async def test_sent_data_stays_cached_although_a_chmod_is_unsent(cluster, autoju
     async with writing_back(cluster) as mount:
         write_back = mount.vfs.core.write_back
         inode = await mount.write_file(ROOT, b"new", b"data")
-        await write_back.flusher.flush()
+        await write_back.flush()
         await mount.setattr(inode, NewAttributes(mode=0o600), None)
-        assert write_back.log.touches(inode)
+        assert mount.vfs.core.changes.touches(inode)
         mount.servers.connectivity.order = Order.DISCONNECT
         mount.servers.connection.decide()
         opened = await mount.open(inode, os.O_RDONLY)

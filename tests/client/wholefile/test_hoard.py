@@ -293,7 +293,7 @@ async def test_an_older_version_stays_until_the_newer_one_is_cached(
         mount.containers.space.capacity_bytes = 10 * len(LARGE)
         kept = await hoard_files(mount, other)
         await other.write_file(kept, b"0", b"new" * len(LARGE) * (4 if why == "too large" else 1))
-        await other.vfs.core.write_back.flusher.flush()
+        await other.vfs.core.write_back.flush()
         mount.containers.space.capacity_bytes = 12 * len(LARGE)
         mount.chunks.are_down = why == "no chunkserver"
         if why == "always changing":

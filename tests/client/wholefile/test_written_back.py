@@ -33,7 +33,7 @@ async def has_alone(mount):
         await trio.sleep(0.1)
     with suppress(TideError):
         await mount.lookup(ROOT, b"file")
-    await mount.vfs.beforehand.flusher.flush()
+    await mount.vfs.core.write_back.flush()
     mount.cluster.calls.clear()
 
 
@@ -134,13 +134,13 @@ async def test_refused_data_is_not_read_from_the_cache(autojump_clock, cluster, 
     async with on("afs", "afs", write_back=True) as (mount, other):
         await has_alone(mount)
         inode = make(mount, SMALL)
-        await mount.vfs.beforehand.flusher.flush()
+        await mount.vfs.core.write_back.flush()
         handle = mount.known_to_answer("open", inode, RW).handle
         mount.known_to_answer("write", handle, 0, b"other")
         mount.known_to_answer("flush", handle)
         lost = TideError(Code.INVALID, "the log is not known any more")
         cluster.weather.call_failures[Reintegrate] = [lost] * 2
-        await mount.vfs.beforehand.flusher.flush()
+        await mount.vfs.core.write_back.flush()
         with pytest.raises(TideError):
             await mount.flush(handle)
         await mount.release(handle)

@@ -189,7 +189,7 @@ def mount(cluster: Cluster, options: "Options", lies: Lies) -> MountLife:
                 timeout_ms=TIMEOUT_MS,
                 **stored,
             )
-            cluster.logs[host] = client.vfs.core.write_back.log
+            cluster.logs[host] = client.vfs.core.changes
             if client.disconnection is not None:
                 cluster.mounts[host] = client
                 note_states(cluster, host, client.disconnection)

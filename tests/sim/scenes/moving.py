@@ -86,7 +86,7 @@ class Moving(Trip):
         await shell(self.office, "mkdir v/d; mkdir v/e; write v/a a; write v/b b; write v/d/c c")
         await shell(self.office, "write v/e/f f")
         await write(self.office, "v/large", LARGE)
-        await self.office.vfs.core.write_back.flusher.flush()
+        await self.office.vfs.core.write_back.flush()
 
     async def hoard(self, path: str = "/") -> None:
         await self.laptop.entries(())

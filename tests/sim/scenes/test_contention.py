@@ -249,7 +249,7 @@ def test_changes_under_a_default_acl_are_buffered_and_predicted(default):
         xattr = (b"user.x", b"") if default is None else (acl.DEFAULT, acl.encode(default))
         await other.set_xattr(DIRECTORY, *xattr, 0)
         assert (await cost(one, work())).total() <= 40
-        assert one.vfs.core.write_back.log.is_new((await one.look(paths[-1])).inode)
+        assert one.vfs.core.changes.is_new((await one.look(paths[-1])).inode)
         assert predicted == [await permissions(other, path) for path in paths]
 
     run(scene)

@@ -102,7 +102,7 @@ def test_a_logged_close_is_dropped_when_the_file_is_written_again():
             await file.write(0, b"new")
             if not is_last:
                 await file.close()
-                assert len(here.vfs.core.write_back.closes) == 1
+                assert here.vfs.core.write_back.close_count == 1
         await reader.read()
         assert trio.current_time() - began < WRITE_BACK_MS / 2_000, "in simulated time"
         assert await lines(reader) == []

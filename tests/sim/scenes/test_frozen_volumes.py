@@ -106,7 +106,7 @@ def test_a_mount_that_was_cut_off_saves_its_open_file(tmp_path, mode, data):
         file = await trip.laptop.open(at("v/large" if data.endswith(LARGE) else "v/a"))
         await file.write(0, b"-")
         if mode == "strict":
-            await until(trip.laptop.vfs.core.write_back.flusher.accepts)
+            await until(trip.laptop.vfs.core.write_back._flusher.accepts)
         with trip.stage.kept_back("laptop", "m1"), trip.stage.kept_back("m1", "laptop"):
             await file.write(0, data)
             await trip.move()

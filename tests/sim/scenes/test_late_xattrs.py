@@ -53,7 +53,7 @@ def test_an_acl_does_not_open_what_another_client_has_changed(reported, meanwhil
         user, other = await buffering(stage), await stage.mount("c1")
         await save(user, NEW, b"data", 0o604)
         async with outage(stage, only_replies=True):
-            stage.nursery.start_soon(user.vfs.core.write_back.flusher.flush)
+            stage.nursery.start_soon(user.vfs.core.write_back.flush)
             await stage.seen("c0>", "Reintegrate#")
             await label(user)
             await user.change(NEW, NewAttributes(mode=0o644))

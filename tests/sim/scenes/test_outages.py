@@ -298,7 +298,7 @@ def test_only_the_changes_under_a_contested_lock_are_lost(is_contested, lost):
             await remover.mkdir(b"unrelated")
             if is_contested:
                 await (await other.open(LOCK)).lock(2, WHOLE, wait=True, flock=False)
-        await user.vfs.core.write_back.flusher.flush()
+        await user.vfs.core.write_back.flush()
         for reader in (user, other):
             assert (await contents(reader, B)).startswith(b"copy") != is_contested
             assert not await exists(reader, A)
@@ -320,7 +320,7 @@ def test_a_late_removal_spares_a_version_that_it_has_not_seen(mode, call, size, 
             theirs = await (other.open(A) if path == A else other.create(path, 0o644))
             await theirs.write(0, b"new work")
             await theirs.fsync()
-        await user.vfs.core.write_back.flusher.flush()
+        await user.vfs.core.write_back.flush()
         for reader in (user, other):
             assert (await contents(reader, path)).startswith(b"new work")
             kept = {name: data for (name,), data in (await tree_of(reader)).items() if data}
@@ -368,7 +368,7 @@ def test_a_file_can_be_saved_after_a_lost_change(mode, flags, lost):
         async with outage(stage):
             await user.unlink(A)
             await (await other.open(A)).write(0, b"theirs")
-        await user.vfs.core.write_back.flusher.flush()
+        await user.vfs.core.write_back.flush()
         assert lost
         merged = await user.open(A, os.O_WRONLY | flags)
         if not flags:
@@ -390,7 +390,7 @@ def test_a_process_is_fenced_if_a_change_under_its_lock_is_lost():
         async with outage(stage):
             await holder.write(journal, b"mine")
             await (await other.open(A)).write(0, b"theirs")
-        await user.vfs.core.write_back.flusher.flush()
+        await user.vfs.core.write_back.flush()
         with fails_with(errno.EIO):
             await holder.unlink(b"b")
         await (await other.open(LOCK)).lock(2, WHOLE, wait=True, flock=False)

@@ -153,7 +153,7 @@ def test_a_silent_mount_saves_its_open_file(tmp_path, mode, data):
         file = await trip.laptop.open(at(path))
         await file.write(0, b"-")
         if mode == "strict":
-            await until(trip.laptop.vfs.core.write_back.flusher.accepts)
+            await until(trip.laptop.vfs.core.write_back._flusher.accepts)
         with trip.stage.kept_back("laptop", "m1"), trip.stage.kept_back("m1", "laptop"):
             await file.write(0, data)
             await set_role(trip)

@@ -61,7 +61,7 @@ def test_a_late_removal_spares_a_version_that_is_written_at_any_step_of_the_repl
             await theirs.fsync()
             await theirs.close()
         written_at.append(step)
-        await user.vfs.core.write_back.flusher.flush()
+        await user.vfs.core.write_back.flush()
         assert (await other.read_all(PATH))[1] == b"new work"
 
     for step in count():

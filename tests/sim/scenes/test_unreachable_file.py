@@ -151,7 +151,7 @@ def test_the_other_changes_of_a_returning_mount_proceed(is_ahead, has_unsynced, 
         other = await other_work_proceeds(stage, logger.user)
         assert tables(stage).tails.open
         holder.start()
-        await until(lambda: not logger.user.vfs.core.write_back.log.parked)
+        await until(lambda: not logger.user.vfs.core.changes.parked)
         attributes, data = await other.read_all(LOG)
         assert (data, attributes.mtime_ns) == (logger.data, mtime_ns)
         assert_consistent(stage)
@@ -210,9 +210,9 @@ def test_emptying_the_file_drops_its_parked_data():
         inode = (await open_log(stage, user)).file.inode
         stop_holder(stage, inode)
         await write(user, LOG, b"more", APPEND)
-        await until(lambda: user.vfs.core.write_back.log.parked)
+        await until(lambda: user.vfs.core.changes.parked)
         await user.change(LOG, NewAttributes(size=0))
-        assert not user.vfs.core.write_back.log.parked
+        assert not user.vfs.core.changes.parked
         await write(user, LOG, HEAD)
         assert await contents(await stage.mount("c1"), LOG) == HEAD
 

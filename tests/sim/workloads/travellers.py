@@ -123,7 +123,7 @@ class Traveller(Sharer):
     def _lose_memory(self) -> None:
         mount = self._cluster.mounts.get(self._host)
         if mount is not None:  # otherwise it was unmounted, which flushed everything
-            taken = mount.vfs.core.write_back.log.taken
+            taken = mount.vfs.core.changes.taken
             if died_taking_over(mount.disconnection):
                 taken = 0
             self._updates.die(self._host, trio.current_time(), taken)
@@ -253,7 +253,7 @@ class Traveller(Sharer):
 
     def _answered(self, change: Change) -> None:
         change.answered = trio.current_time()
-        change.logged = self._cluster.mounts[self._host].vfs.core.write_back.log.end
+        change.logged = self._cluster.mounts[self._host].vfs.core.changes.end
 
     async def _try(self, text: str, ask: Callable[[], Awaitable[T]]) -> T:
         """Like ``_ask``, for an operation that other clients may have made impossible."""
