@@ -5,7 +5,7 @@ logs (``hg help internals.revlogs``). Behind the records of another client, they
 neither side could have written. Lines of text mean the same at any offset.
 
 This concerns appends that nothing has ordered: those of an offline mount
-(`coda/planner/content_rules.py`), and late ones (`modlog/late_appends.py`).
+(`coda/planner/content_rules.py`), and replayed ones (`modlog/replayed_appends.py`).
 """
 
 from enum import Enum, auto

@@ -1,7 +1,7 @@
 """Decides whether data gets readers whom a private directory has excluded. Pure.
 
 A file of mode 644 in a directory of mode 700 is private. Reintegration (`coda/planner/privacy.py`)
-and the rule for late changes (`modlog/readers.py`) each gather their facts, and ask here.
+and the replay rule (`modlog/readers.py`) each gather their facts, and ask here.
 """
 
 from collections.abc import Iterable, Sequence

@@ -43,7 +43,7 @@ class Cached(msgspec.Struct, eq=False, gc=False):
     xattrs: dict[bytes, bytes | None] = {}
     xattrs_predicted: bool = False
     """Whether this client has derived the ACLs from the directory. They are valid only with the
-    lease, because a late creation inherits the default ACL of a later time."""
+    lease, because a replayed creation inherits the default ACL of a later time."""
     limited: bool = True
     """Changes must be sent to the servers even under a write lease."""
     scope: Scope = ROOT_SCOPE

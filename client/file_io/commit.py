@@ -87,7 +87,7 @@ class Committer:
         self, file: File, request: Commit, payload: Sequence[Buffer] = ()
     ) -> Node:
         """Send a Commit, but not in a later session than its data."""
-        file.check_not_late()
+        file.check_prepared()
         try:
             return await self._send(request, payload, session=self._backend.meta.session)
         except (TideError, trio.Cancelled) as error:
@@ -198,7 +198,7 @@ class Committer:
                 file.writes.commit_failed(attempt.written)
             else:
                 size = max(attributes.size, request.size)
-                file.writes.hold_in(session)
+                file.writes.set_lease_session(session)
                 self._stored(file, attempt, request, Node(replace(attributes, size=size)))
 
         def done_again(attributes: Attributes | None) -> None:
@@ -316,9 +316,9 @@ class Committer:
         chunkservers and overwritten data that other clients have cached."""
         session = self._backend.meta.session
         reserved = file.writes.give_up_reserved()
-        handles = [held.handle for held in reserved.values() if held.session == session]
-        for index, held in reserved.items():
-            self._backend.meta.committed(file.inode, index, held.handle)
+        handles = [chunk.handle for chunk in reserved.values() if chunk.session == session]
+        for index, chunk in reserved.items():
+            self._backend.meta.committed(file.inode, index, chunk.handle)
         if file.writes.changes.pinned(start, END_OF_FILE_MAX):
             self._pusher.grants.abandoned(file)
         replaced = file.pinned_ranges().intersects(start, file.server_size)

@@ -118,7 +118,7 @@ class DeferredWrites:
             file.move_to_chunks()
         elif not was_deferred:
             # Only this session may push the data: after it, others may have written the file.
-            file.writes.hold_in(self._backend.meta.session)
+            file.writes.set_lease_session(self._backend.meta.session)
         is_sequential = not is_new and file.writes.changes.dirty.intersects(offset - 1, offset)
         if written_ns is not None:
             now_ns = ctime_after_write(known.ctime_ns, written_ns, now_ns)
@@ -149,8 +149,8 @@ class DeferredWrites:
             # A batch that is being staged still uses the data and the reservations.
             await stopped()
             async with file.writes.lock, Quiesced(file.writes):
-                for index, held in file.writes.give_up_reserved().items():
-                    self._backend.meta.committed(file.inode, index, held.handle)
+                for index, reserved in file.writes.give_up_reserved().items():
+                    self._backend.meta.committed(file.inode, index, reserved.handle)
                 self._writer.pusher.redo_all(file)
                 file.drop_changes()
         finally:
@@ -171,7 +171,7 @@ class DeferredWrites:
         if file.parked is not None:
             return None
         if not self._changes.is_new(file.inode):
-            file.writes.hold_in(session)
+            file.writes.set_lease_session(session)
         try:
             return await self._stage_patiently(file, before.data_version, again, session)
         except TideError as error:
@@ -198,7 +198,7 @@ class DeferredWrites:
             except TideError as error:
                 if error.code is not Code.NO_REPLICA:
                     raise
-                if session != self._backend.meta.session:  # the replay decides about late data
+                if session != self._backend.meta.session:  # the replay decides about that data
                     raise TideError(Code.SESSION_EXPIRED, f"session {session}") from error
                 if retry is None:
                     retry = self._backend.retry()

@@ -112,7 +112,7 @@ def _private_file(attributes: Attributes, session: int) -> File:
     """A file whose data counts as deferred, so that it is pushed only in ``session``."""
     blocks = BlockCache(lambda *_: None)
     file = File(attributes, blocks, Account(), {attributes.inode}, WritebackErrors(lambda _: ()))
-    file.writes.hold_in(session)
+    file.writes.set_lease_session(session)
     file.sync_all = False
     return file
 

@@ -186,8 +186,9 @@ class File:
 
     @property
     def needs_write_lease(self) -> bool:
-        """Whether there are uncommitted changes, or a sync is writing lost data again. Late data
-        needs no lease yet: it may wait for the append lock, whose holder needs the lease."""
+        """Whether there are uncommitted changes, or a sync is writing lost data again. Data of an
+        expired session needs no lease yet: it may wait for the append lock, whose holder needs
+        it."""
         if self._writes is None or self._writes.expiries:
             return False
         return self.modified or (self.is_busy and bool(self.writes.unsynced.lost))
@@ -236,10 +237,10 @@ class File:
         if self._writes is not None and self._writes.lost is not None:
             raise self._writes.lost.error
 
-    def check_not_late(self) -> None:
+    def check_prepared(self) -> None:
         """Raise SESSION_EXPIRED if the changes must first be prepared for a new session."""
         if self._writes is not None and self._writes.expiries:
-            raise TideError(Code.SESSION_EXPIRED, f"inode {self.inode} has late data")
+            raise TideError(Code.SESSION_EXPIRED, f"inode {self.inode} has data of an old session")
 
     def report_loss(self, error: TideError) -> None:
         """Report to every open file that changes were dropped. Parked data is never dropped for
@@ -254,7 +255,7 @@ class File:
     def is_in_doubt(self, session: int) -> bool:
         """Whether the file has data that was written under the lease of another session. That data
         is discarded if other clients have written since."""
-        return self.inode in self._deferred and self.writes.held_in not in (0, session)
+        return self.inode in self._deferred and self.writes.lease_session not in (0, session)
 
     def merged(self, attributes: Attributes) -> Attributes:
         """The server's attributes as applications on this mount must see them. Those of a file with

@@ -176,7 +176,7 @@ class Pusher:
                     await self.granted(file, file.server_size // CHUNK_BYTES)
                 slot = await self._slot(file, index)
                 # The session may have expired during the wait for the grant.
-                self._check_held(file)
+                self._check_session(file)
                 # The Commit of growth waits for a sync, which this request can carry.
                 sync = _is_all_to_sync(file, ranges) or (
                     is_last and ranges[-1][1] > file.growth_start(index)
@@ -213,7 +213,7 @@ class Pusher:
                 if exclusive is None:
                     return None
                 slot = exclusive
-            self._check_held(file)
+            self._check_session(file)
             for ranges, loan in _lend_unsynced(file, slot.location.index):
                 file.writes.unsynced.was_resent = True
                 await self._send_now(file, slot.location, ranges, sync=False, loan=loan)
@@ -264,10 +264,10 @@ class Pusher:
         space = await send_quietly(self._backend, GetSpace(ROOT, was_refused=True))
         return space is not None and space.grows_soon
 
-    def _check_held(self, file: File) -> None:
+    def _check_session(self, file: File) -> None:
         """Raise SESSION_EXPIRED if another client may have written to the file meanwhile, since its
         data must not be overwritten."""
-        file.check_not_late()
+        file.check_prepared()
         if file.is_in_doubt(self._backend.meta.session):
             raise TideError(
                 Code.SESSION_EXPIRED, f"another session held the lease on inode {file.inode}"
@@ -373,8 +373,8 @@ class Pusher:
             return location
 
     def _reserve(self, file: File, location: ChunkLocation, session: int) -> None:
-        held = file.writes.reserved.get(location.index)
-        if held is not None and held.handle != location.handle:
+        reserved = file.writes.reserved.get(location.index)
+        if reserved is not None and reserved.handle != location.handle:
             self.unreserve(file, location.index)
         if location.fresh:
             file.writes.reserve(location.index, Reservation(location.handle, session))
@@ -382,9 +382,9 @@ class Pusher:
 
     def unreserve(self, file: File, index: int) -> None:
         """End the reservation, if any, of a chunk that was committed or given up."""
-        held = file.writes.unreserve(index)
-        if held is not None:
-            self._backend.meta.committed(file.inode, index, held.handle)
+        reserved = file.writes.unreserve(index)
+        if reserved is not None:
+            self._backend.meta.committed(file.inode, index, reserved.handle)
 
     # --- data
 
@@ -438,7 +438,7 @@ class Pusher:
             if is_bound and self._backend.clock.monotonic_ns() >= meta.lease_until_ns:
                 await meta.renew(meta.session)  # the writer may have lost its lock unnoticed
             file.check_not_lost()
-            self._check_held(file)
+            self._check_session(file)
             file.writes.note_push()
             lent = loan or file.data.lend(ranges)
             await self._backend.chunks.write(
@@ -604,7 +604,7 @@ def _is_ready(backend: Backend, file: File) -> bool:
         file.inline is False
         and not (file.writes.failure or file.lost or file.sync_all or file.writes.reserved)
         and not (file.writes.changes.pushing.bytes or file.is_busy)
-        and file.writes.held_in == backend.meta.session
+        and file.writes.lease_session == backend.meta.session
         and backend.write_back.may_push(file.inode)
     )
 

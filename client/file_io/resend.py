@@ -1,6 +1,6 @@
 """Decides about uncommitted data whose session has expired (`docs/design/outages.md`).
 
-Such data is *late*. It is neither pushed nor committed until a flush has called ``prepare``. The
+Such data is neither pushed nor committed until a flush has called ``prepare``. The
 write-back log decides about deferred data (`client/modlog/rule.py`).
 """
 
@@ -15,7 +15,7 @@ from .push import Pusher
 
 
 class Resender:
-    """Prepares the late data of all files of a mount."""
+    """Prepares such data for all files of a mount."""
 
     def __init__(
         self,
@@ -30,7 +30,7 @@ class Resender:
         self._acquire_write_lease = acquire_write_lease
 
     async def prepare(self, file: File) -> None:
-        """Make late data ready to be sent again. The caller excludes pushes.
+        """Make the data ready to be sent again. The caller excludes pushes.
 
         Raises DEVICE_ERROR if the data could take effect twice, and SESSION_EXPIRED if the call
         must be repeated.
@@ -55,7 +55,7 @@ class Resender:
                 )
         self._pusher.redo_all(file)
         _move_appended(file)
-        writes.end_lateness()
+        writes.clear_expiries()
 
     def _could_apply_twice(self, file: File, size: int) -> bool:
         """Whether the data may have taken effect, and a second time would show. Data that a push

@@ -117,7 +117,7 @@ class WriteState:
     """Whether the last reported error was EDQUOT."""
     lost: Loss | None = None
     """Changes that will be dropped as soon as no operation on the file is in progress."""
-    held_in = 0
+    lease_session = 0
     """The session that held the write lease when the deferred data was written. The data is sent
     only in that session, since another client may have changed the file afterwards. 0: any session,
     because no server knows the file yet."""
@@ -308,10 +308,10 @@ class WriteState:
 
     # --- across sessions
 
-    def make_late(self) -> None:
+    def note_expiry(self) -> None:
         self.expiries += 1
 
-    def end_lateness(self) -> None:
+    def clear_expiries(self) -> None:
         self.expiries = 0
 
     def note_push(self) -> None:
@@ -322,9 +322,9 @@ class WriteState:
 
     # --- deferred writes
 
-    def hold_in(self, session: int) -> None:
+    def set_lease_session(self, session: int) -> None:
         """Record the session whose write lease covers the deferred data."""
-        self.held_in = session
+        self.lease_session = session
 
     def begin_staging(self) -> None:
         assert self.quiesced, "pushes are suspended while the data is staged"

@@ -363,7 +363,7 @@ class Writer:
                 reason = error
             await retry.pause(reason)
             file.check_not_lost()
-            if not file.writes.expiries:  # late data may need the append lock first
+            if not file.writes.expiries:  # after an expiry, the append lock may come first
                 await self._acquire_write_lease(file)  # others may have got leases meanwhile
             await self.committer.drop_applied(file)
 

@@ -5,9 +5,9 @@ servers' reply, and the prediction must equal that reply field by field. The log
 each batch at most once, and before any request that would overtake it. So no client sees an effect
 before its cause, and if this client dies the servers have a prefix of its changes.
 
-If the session expires, the log is *late*, because other clients may have changed the same inodes.
-No late change destroys a version that its caller did not see. One that cannot be applied is
-reported, and its data is saved.
+If the session expires, other clients may change the same inodes before the log arrives. The log is
+then *replayed*: each change is checked against the servers' state, and none destroys a version that
+its caller did not see. A change that cannot be applied is reported, and its data is saved.
 
-Begin with `write_back.py` and `log.py`. `rule.py` decides about late changes.
+Begin with `write_back.py` and `log.py`. `rule.py` decides about each change of a replay.
 """

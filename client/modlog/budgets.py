@@ -56,7 +56,7 @@ class Budgets:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._held: dict[Owner, _Budget] = {}
+        self._granted: dict[Owner, _Budget] = {}
         self._wanted: dict[Owner, None] = {}
         self._requested: dict[Owner, Used] = {}
         """The owners of the request in flight, and what was left of their budgets at its start."""
@@ -66,7 +66,7 @@ class Budgets:
     @property
     def is_any(self) -> bool:
         """Whether this mount has a budget."""
-        return bool(self._held)
+        return bool(self._granted)
 
     @property
     def is_wanted(self) -> bool:
@@ -77,7 +77,7 @@ class Budgets:
         """Whether the budgets cover the charges. Insufficient budgets are marked for renewal."""
         covered = True
         for owner, amount in charges.items():
-            budget = self._held.get(owner)
+            budget = self._granted.get(owner)
             if budget is None or min(budget.left.minus(amount)) < 0:
                 covered = False
                 if budget is None or self._clock.monotonic_ns() >= budget.granted_ns + RETRY_NS:
@@ -87,7 +87,7 @@ class Budgets:
     def spend(self, charges: Mapping[Owner, Used]) -> None:
         """Deduct covered charges. A budget is renewed when half of it is used."""
         for owner, amount in charges.items():
-            budget = self._held[owner]
+            budget = self._granted[owner]
             budget.left = budget.left.minus(amount)
             if any(2 * left < all_ for left, all_ in zip(budget.left, budget.granted, strict=True)):
                 self._want(owner)
@@ -101,13 +101,14 @@ class Budgets:
         """The request for the wanted budgets; with ``anew`` they replace all others. All changes
         made so far must reach the servers before the request."""
         owners = list(self._wanted)
-        if anew or len({*self._held, *owners}) > BUDGETS_MAX:
-            self._held.clear()
+        if anew or len({*self._granted, *owners}) > BUDGETS_MAX:
+            self._granted.clear()
         self._wanted.clear()
         self._requested = {
-            owner: self._held[owner].left if owner in self._held else Used() for owner in owners
+            owner: self._granted[owner].left if owner in self._granted else Used()
+            for owner in owners
         }
-        return ReserveBudgets(owners, anew=not self._held)
+        return ReserveBudgets(owners, anew=not self._granted)
 
     def answered(self, granted: Mapping[Owner, Used]) -> None:
         """Record the outcome of the request; empty if it failed. The amounts may not reflect the
@@ -116,14 +117,16 @@ class Budgets:
         self._paused = {owner: end_ns for owner, end_ns in self._paused.items() if end_ns > now_ns}
         for owner, before in self._requested.items():
             if owner in granted:
-                spent = before.minus(self._held[owner].left) if owner in self._held else Used()
-                self._held[owner] = _Budget(granted[owner], spent, now_ns)
+                spent = (
+                    before.minus(self._granted[owner].left) if owner in self._granted else Used()
+                )
+                self._granted[owner] = _Budget(granted[owner], spent, now_ns)
             else:
                 self._paused[owner] = now_ns + RETRY_NS
         self._requested = {}
 
     def void(self) -> None:
         """Drop all budgets, including those that the request in flight will be granted."""
-        self._held.clear()
+        self._granted.clear()
         self._wanted.clear()
         self._requested = {}

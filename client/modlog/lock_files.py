@@ -1,4 +1,4 @@
-"""Finds the lock files of a late log that may have had two owners. Pure.
+"""Finds the lock files that may have had two owners when a log is replayed. Pure.
 
 A *claim* is a buffered call that creates a name only if that is free. Any claim may be a lock.
 During the outage, another client may have created and removed the same name, and the servers
@@ -36,18 +36,18 @@ class _Directory:
     """Its inodes that the log creates. They may get other numbers."""
     removals: int
     """The value of ``_removals`` if no other client has removed a name."""
-    late: dict[bytes, int] = field(default_factory=dict)
+    suspect: dict[bytes, int] = field(default_factory=dict)
     """The claims that were applied after another client had changed its entries, each with its
     inode, unless that is listed as a conflict copy."""
-    held: set[bytes] = field(default_factory=set)
-    """The late claims that have their name, and that the log has not released."""
+    kept: set[bytes] = field(default_factory=set)
+    """The suspect claims that have their name, and that the log has not released."""
     yielded: set[bytes] = field(default_factory=set)
     """Likewise, those that have found their name taken."""
     has_collided: bool = False
     """Whether a claim has found its name taken, and no conflict copy is listed for it."""
 
     def is_contested(self, now: Attributes) -> bool:
-        """Whether another client may have had one of the ``late`` names."""
+        """Whether another client may have had one of the ``suspect`` names."""
         return self.has_collided or _removals(now) != self.removals
 
     def is_unseen(self, entry: DirectoryEntry) -> bool:
@@ -102,14 +102,14 @@ class Claims:
         directory.removals += _removals_by(record, send, inode)
         for parent, name in filter(None, (record.source, record.target)):
             if parent == inode:
-                directory.held.discard(name)
+                directory.kept.discard(name)
                 directory.yielded.discard(name)
         is_listed = send is not None and any(
             notice.outcome is Outcome.COPIED for notice in send.notices
         )
         if is_listed:
-            directory.late = {
-                name: claimed for name, claimed in directory.late.items() if claimed != subject
+            directory.suspect = {
+                name: claimed for name, claimed in directory.suspect.items() if claimed != subject
             }
         if record.target is None or record.target[0] != inode or not record.excludes:
             return
@@ -117,23 +117,23 @@ class Claims:
         if is_listed:
             directory.yielded.add(name)
         elif send is not None and send.name != name:
-            directory.late[name], directory.has_collided = subject, True
+            directory.suspect[name], directory.has_collided = subject, True
         elif inode in self._versions.rewritten:
-            directory.late[name] = subject
-            directory.held.add(name)
+            directory.suspect[name] = subject
+            directory.kept.add(name)
 
     def unreviewed(self) -> list[int]:
         """The directories that need a call of ``review`` once the log is empty."""
         return [
             inode
             for inode, directory in self._directories.items()
-            if directory.late or directory.yielded
+            if directory.suspect or directory.yielded
         ]
 
     def needs_entries(self, now: Attributes) -> bool:
         """Whether ``review`` needs the entries of a directory."""
         directory = self._directories[now.inode]
-        return bool(directory.yielded or (directory.held and directory.is_contested(now)))
+        return bool(directory.yielded or (directory.kept and directory.is_contested(now)))
 
     def review(
         self,
@@ -146,7 +146,7 @@ class Claims:
         directory = self._directories.pop(inode)
         # The file under a yielded name is the other client's lock, which must replace nothing.
         stale.add(inode, directory.yielded, frozenset(entry.name for entry in entries))
-        if not directory.late or (now is not None and not directory.is_contested(now)):
+        if not directory.suspect or (now is not None and not directory.is_contested(now)):
             return []
         unseen = {entry.name for entry in entries if directory.is_unseen(entry)}
         unseen.update(
@@ -154,8 +154,8 @@ class Claims:
             for parent, name in self._rule.disputed
             if parent == inode and directory.cached.get(name) in directory.new
         )
-        stale.add(inode, directory.held, frozenset(unseen))
-        return [_notice(inode, list(directory.late))]
+        stale.add(inode, directory.kept, frozenset(unseen))
+        return [_notice(inode, list(directory.suspect))]
 
 
 def _notice(directory: int, names: Sequence[bytes]) -> LostChange:

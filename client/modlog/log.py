@@ -459,7 +459,12 @@ class Detached(Protocol):
 
 
 class WriteBackLog:
-    """The unsent changes of one mount."""
+    """The unsent changes of one mount.
+
+    ``_records`` is the log. ``_touched``, ``_made``, ``kept``, ``_written`` and ``_ancestors`` are
+    indexes of it, which a record enters and leaves with the log. Only a ``parked`` file stays in
+    ``kept`` without a record.
+    """
 
     def __init__(self, bound: Mapping[int, Iterable[LockOwner]]) -> None:
         """``bound``: see ``LockingProcesses.bound``."""
@@ -482,7 +487,7 @@ class WriteBackLog:
         """By inode, the record of its buffered data, if nothing has changed the inode since."""
         self._mergeable: Record | None = None
         """The last record, if it sets attributes or writes inline data, and is not being sent."""
-        self.is_late = False
+        self.session_has_expired = False
         """Whether the leases of the changes have ended with their session."""
         self.count = 0
         self.bytes = 0
@@ -578,7 +583,7 @@ class WriteBackLog:
 
     def merge_write(self, record: Record) -> Attributes | None:
         """Like ``merge``, for one write(2) without O_APPEND to an inline file. It must continue the
-        write of the last record, under the same locks, so that the rule for late changes treats
+        write of the last record, under the same locks, so that the replay rule treats
         both alike. As for buffered data, a record has one data version."""
         last, request = self._mergeable, record.request
         assert isinstance(request, Commit)
@@ -779,7 +784,7 @@ class WriteBackLog:
                 _count_down(self._ancestors, record.ancestors)
         self._transferred.intersection_update(self._touched)
         if not self.count:
-            self.is_late = False
+            self.session_has_expired = False
 
     def take_all(self) -> list[Record]:
         """Remove and return all changes, for the offline log."""

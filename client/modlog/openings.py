@@ -1,8 +1,8 @@
 """What a change of a directory's permissions shows to new readers. Pure.
 
-A late `chmod 755` must not show what another client has meanwhile put below a private directory.
-The change names only the directory, so its record also has the versions of all inodes below. A
-mount that does not know them all sends the change at once, so that the change is never late.
+A replayed `chmod 755` must not show what another client has meanwhile put below a private
+directory. The change names only the directory, so its record also has the versions of all inodes
+below. A mount that does not know them all sends the change at once, so that it is never replayed.
 """
 
 from ...fs.attributes import Attributes, Kind

@@ -69,7 +69,7 @@ class RequestOrder:
         # Such a request would wait for the log, while the log waits for its reply.
         if self._is_for_sending(request):
             return False
-        if self._log.is_late and isinstance(request, Claim | ClaimFree):
+        if self._log.session_has_expired and isinstance(request, Claim | ClaimFree):
             return True  # a recall of that lease could wait for the log
         if isinstance(request, Lookup) and request.name in TRASH_NAMES:
             return True  # it must show this mount's own deletions

@@ -1,5 +1,4 @@
-"""The part of the rule for late changes that no data gets more readers than its author has allowed.
-Pure.
+"""The part of the replay rule that compares permissions, for `exposure.py` and `rule.py`. Pure.
 
 Both sides are authors. This mount may have written under permissions that another client has since
 widened. Another client may have written under permissions that this mount's log widens.

@@ -1,11 +1,11 @@
 """Gathers the facts for the replay rule (`rule.py`), and prepares what it decides.
 
-A *replay* begins when the log becomes late, or a change is lost or parked. It ends when the log is
-empty, its claims are reviewed (`lock_files.py`) and its losses are saved. Its batches are
-transactions, so no change is applied after one that the servers refuse.
+A *replay* begins when the session of the log expires, or a change is lost or parked. It ends when
+the log is empty, its claims are reviewed (`lock_files.py`) and its losses are saved. Its batches
+are transactions, so no change is applied after one that the servers refuse.
 
-A late log holds no lease, except on the one file whose data it is examining or writing. No other
-recall waits for the replay, so it cannot deadlock with a reader or with another replay.
+After an expiry, a replay holds only the lease of the one file whose data it examines or writes. No
+other recall waits for the replay, so it cannot deadlock with a reader or with another replay.
 """
 
 from __future__ import annotations
@@ -115,7 +115,7 @@ class Replay:
         decision. Call ``return_lease`` after the attempt."""
         together = takewhile(lambda record: not self._is_alone(record), records[: self._batch_max])
         batch = self._guardable(together) or [records[0]]
-        if self._log.is_late:
+        if self._log.session_has_expired:
             await self._observe(batch, session)
         return list(takewhile(self._rule.is_plain, batch))
 
@@ -136,7 +136,11 @@ class Replay:
 
     def _needs_lease(self, record: Record) -> bool:
         """Whether a change writes to the existing chunks of a file."""
-        if record.request is not None or record.detached is not None or not self._log.is_late:
+        if (
+            record.request is not None
+            or record.detached is not None
+            or not self._log.session_has_expired
+        ):
             return False
         return not (self._log.is_new(record.file.inode) or record.file.inode in self._log.parked)
 
@@ -157,7 +161,7 @@ class Replay:
         versions = self._versions
         if self._meta.cluster_version < TRANSACTIONS_VERSION:
             versions.outdate()
-        if self._tails.late:
+        if self._tails.of_expired_sessions:
             await self._learn_tails(batch, session)
         if self._needs_lease(batch[0]):
             await self._lease(batch[0].file.inode)
@@ -181,7 +185,9 @@ class Replay:
         Raises NO_REPLICA if the recovery waits, and the log has only writes to that file. The batch
         then consists of the first of those."""
         for inode in (inode for record in batch for inode in self._rule.inodes_of(record)):
-            if (tail := self._tails.late.get(inode)) is not None and tail.kept is None:
+            if (
+                tail := self._tails.of_expired_sessions.get(inode)
+            ) is not None and tail.kept is None:
                 nowait = self._needs_lease(batch[0]) and batch[0].file.inode == inode
                 nowait = nowait and not self._log.requests_for(inode)
                 try:
@@ -362,7 +368,7 @@ class Replay:
             if page.end:
                 return entries
 
-    # --- the lease of a late log
+    # --- the one lease of a replay
 
     async def _lease(self, inode: int) -> None:
         """Acquire a write lease and observe the file under it, unless the file is gone."""

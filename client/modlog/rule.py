@@ -62,10 +62,10 @@ from .dependencies import Dependencies
 from .disputed_entries import DisputedEntries
 from .enclosures import Enclosures
 from .exposure import Exposure
-from .late_appends import LateAppends
 from .log import EntryKey, Record, WriteBackLog
 from .outlook import Outlook
 from .readers import OTHERS, may_merge, mode_of_copy
+from .replayed_appends import ReplayedAppends
 from .versions import Versions
 
 RACES = frozenset({Code.EXISTS, Code.NO_ENTRY, Code.STALE_HANDLE, Code.STALE_VERSION})
@@ -89,7 +89,7 @@ class Rule:
         self._dependencies = Dependencies(log, self._outlook)
         self._entries = DisputedEntries(host, versions, self._outlook, self._dependencies)
         self._exposure = Exposure(versions, enclosures, self._entries)
-        self._appends = LateAppends()
+        self._appends = ReplayedAppends()
         self._refusals: Counter[Record] = Counter()
 
     def renumbered(self) -> None:

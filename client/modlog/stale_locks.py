@@ -22,10 +22,10 @@ class StaleLocks:
         self.unseen: dict[EntryKey, frozenset[bytes]] = {}
         """For each claim, the names beside it that it must not replace."""
 
-    def add(self, directory: int, held: Iterable[bytes], unseen: frozenset[bytes]) -> None:
+    def add(self, directory: int, names: Iterable[bytes], unseen: frozenset[bytes]) -> None:
         """Record the claims of one directory."""
         if unseen:
-            self.unseen.update(((directory, name), unseen) for name in held)
+            self.unseen.update(((directory, name), unseen) for name in names)
 
     def concern(self, request: Request[Any]) -> bool:
         """Whether a request must pass ``check``, and so must not be buffered."""

@@ -49,7 +49,7 @@ class Tails:
     ) -> None:
         self.open: dict[int, Tail] = {}
         """The tails of the current session, by inode."""
-        self.late: dict[int, Tail] = {}
+        self.of_expired_sessions: dict[int, Tail] = {}
         """The tails of expired sessions whose files have changes in the log."""
         self.retired: dict[int, Tail] = {}
         """Those of ``open`` that must be closed."""
@@ -133,21 +133,25 @@ class Tails:
         after = record.after[0]
         if (commits := self._opening.get(after.inode)) is not None:
             commits.append(record)
-        tail = self.open.get(after.inode) or self.late.get(after.inode)
+        tail = self.open.get(after.inode) or self.of_expired_sessions.get(after.inode)
         if tail is not None and record.before is not None:
             tail.committed(record.before, after)
             self._unused.discard(tail)
 
     def after_batch(self) -> None:
-        """Forget the late tails that no change needs."""
-        self.late = {inode: tail for inode, tail in self.late.items() if self._log.touches(inode)}
+        """Forget the tails of expired sessions that no change needs."""
+        self.of_expired_sessions = {
+            inode: tail
+            for inode, tail in self.of_expired_sessions.items()
+            if self._log.touches(inode)
+        }
 
     def expired(self) -> None:
         """Record the end of the session. The leader recovers its tails."""
         for inode, tail in self.open.items():
             tail.retire()
             if self._log.touches(inode):
-                self.late[inode] = tail
+                self.of_expired_sessions[inode] = tail
         self.open.clear()
         self.retired.clear()
 

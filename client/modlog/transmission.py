@@ -235,9 +235,9 @@ class Transmission:
         elif records[0].request is None and records[0].file.inode in replay.set_aside:
             self._drop(replay, [(records[0], None)])
         else:
-            await self._send_late(replay, records, session)
+            await self._send_replayed(replay, records, session)
 
-    async def _send_late(self, replay: Replay, records: Sequence[Record], session: int) -> None:
+    async def _send_replayed(self, replay: Replay, records: Sequence[Record], session: int) -> None:
         try:
             selected = await replay.select(records, session)
         except TideError as error:
@@ -325,7 +325,7 @@ class Transmission:
     async def _stage(self, batch: _Batch, session: int) -> None:
         if any(record.request is None for record in batch.records):
             self._uses_space()
-            again, stage = self.writes_again or self._log.is_late, self._users.stage
+            again, stage = self.writes_again or self._log.session_has_expired, self._users.stage
             staged = await self.staging.run(stage, batch.records, session=session, again=again)
             batch.staged.update(staged)
 
@@ -335,7 +335,7 @@ class Transmission:
         records = batch.records
         changes = batch.changes(is_exclusive=self.replay is None)
         if not self._only_whole_files:  # mode coda has its own inode numbers and versions
-            _state_ancestors(records, changes, is_exclusive=not self._log.is_late)
+            _state_ancestors(records, changes, is_exclusive=not self._log.session_has_expired)
         payload = [record.payload for record in records if record.payload]
         if batch.decision is not None:
             changes, payload = batch.decided(changes[0])
@@ -459,7 +459,7 @@ class Transmission:
         if any(notice.outcome is Outcome.COPIED for notice in notices) and records[0].claims_name:
             self._users.yielded(records[0])
         self._log.done(records)
-        if batch.staged or self._tails.open or self._tails.late:
+        if batch.staged or self._tails.open or self._tails.of_expired_sessions:
             self._update_tails(batch, refused)
         for at, commit in batch.staged.items():
             commit.done(None if at in refused else records[at].after[0])
@@ -526,7 +526,7 @@ class Transmission:
             replay.mispredicted |= differ
             differ = {inode for inode in replay.mispredicted if not self._log.touches(inode)}
             replay.mispredicted -= differ
-        if self._tails.late:
+        if self._tails.of_expired_sessions:
             self._tails.after_batch()
         if differ:
             self._mispredicted(sorted(differ), None)

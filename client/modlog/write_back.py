@@ -15,7 +15,7 @@ chunkservers before the batch that refers to it is sent.
 Under a quota, a change is applied locally only if this mount's budgets cover it (`budgets.py`).
 
 The log outlives the session. When the session expires, other clients may change the same inodes.
-The log is then *late*, and `rule.py` decides about each change. A change that cannot be applied is
+The log is then *replayed*: `rule.py` decides about each change. A change that cannot be applied is
 lost. It is reported to the open files, and its data is saved. So that little is at risk, the log
 accepts no changes while it is overdue.
 
@@ -388,9 +388,9 @@ class WriteBack:
         return is_spread and unwritten_bytes >= self.window.unsent_max_bytes
 
     @property
-    def is_late(self) -> bool:
-        """See ``WriteBackLog.is_late``."""
-        return self._log.is_late
+    def session_has_expired(self) -> bool:
+        """See ``WriteBackLog.session_has_expired``."""
+        return self._log.session_has_expired
 
     def unsent(self) -> tuple[int, list[int]]:
         """The number of logged changes, and their inodes."""
@@ -463,7 +463,7 @@ class WriteBack:
         self._budgets.void()
         self._tails.expired()
         if self._log.count:
-            self._log.is_late = True
+            self._log.session_has_expired = True
             self._transmission.begin_replay()
 
     def hand_over(self) -> tuple[list[Record], SentBatch, Callable[[], Awaitable[None]]]:

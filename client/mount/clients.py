@@ -426,8 +426,8 @@ async def _compare(client: Client, ports: Ports, request: MountRequest) -> None:
     if parts is not None:
         parts.local.tree.mount(request.root)  # before the first hoard walk
         is_ordered = parts.local.order is Order.DISCONNECT
-        is_held = is_ordered or parts.servers.mount().must_stay_offline()
-        if cluster and is_held and parts.local.tree.inode(request.root) is None:
+        stays_offline = is_ordered or parts.servers.mount().must_stay_offline()
+        if cluster and stays_offline and parts.local.tree.inode(request.root) is None:
             if is_ordered:
                 log.warning("`tidefs disconnect` is cancelled: nothing of this volume is cached")
                 parts.order(Order.NONE)

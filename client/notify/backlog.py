@@ -1,7 +1,7 @@
 """Selects the changes that somebody watches, and queues them. Pure.
 
-A watch is found some time after it was added. So the other changes are *held* until the next scan,
-and are queued late if that scan finds a watch for them.
+A watch is found some time after it was added. So the other changes are retained until the next
+scan, and are queued late if that scan finds a watch for them.
 """
 
 from collections import deque
@@ -54,14 +54,14 @@ class ReplayBacklog:
         """The nodes whose watches have recently ended, and when."""
         self._new_s: dict[int, float] = {}
         """New directories below watched ones, which count as watched, and since when."""
-        self._held: deque[Change] = deque(maxlen=INOTIFY_QUEUE_MAX)
-        self._hold_from_s = 0.0
+        self._unwatched: deque[Change] = deque(maxlen=INOTIFY_QUEUE_MAX)
+        self._retain_from_s = 0.0
         self._displaced_s = -1.0
 
     @property
     def has_overflowed(self) -> bool:
-        """Whether a change was dropped that should have been held for the next scan."""
-        return self._displaced_s >= self._hold_from_s
+        """Whether a change was dropped that should have been retained for the next scan."""
+        return self._displaced_s >= self._retain_from_s
 
     def is_watched(self, inode: int, path: Names) -> bool:
         """Whether the inode at this path may have a watch."""
@@ -85,9 +85,9 @@ class ReplayBacklog:
         """Queue or hold a change. Returns False if the queue is full."""
         event, queue = change.event, self.queue
         if not self.concerns_watch(change):
-            if len(self._held) == INOTIFY_QUEUE_MAX:
-                self._displaced_s = self._held[0].received_s
-            self._held.append(change)
+            if len(self._unwatched) == INOTIFY_QUEUE_MAX:
+                self._displaced_s = self._unwatched[0].received_s
+            self._unwatched.append(change)
             return True
         if queue and event.kind in ON_CONTENTS:  # inotify(7) merges identical neighbours too
             last, path = queue[-1].event, queue[-1].path
@@ -108,7 +108,7 @@ class ReplayBacklog:
 
     def scanned(self, found: Set[int], began_s: float) -> tuple[Set[int], list[Change]]:
         """Record the nodes that a scan has found. Returns the inodes that were not watched before,
-        and the held changes that must be offered again.
+        and the retained changes that must be offered again.
 
         A watch remains for a while after it was last found, because many programs watch in a loop.
         """
@@ -122,15 +122,15 @@ class ReplayBacklog:
                 self.nodes.setdefault(mount_wide(self._clusters, node), set()).add(node)
             added = self.nodes.keys() - before.keys()
         self._new_s = _since(self._new_s, began_s - INOTIFY_NEW_DIRECTORY_MS / 1000)
-        held = self._held
-        while held and held[0].received_s < self._hold_from_s:
-            held.popleft()
+        unwatched = self._unwatched
+        while unwatched and unwatched[0].received_s < self._retain_from_s:
+            unwatched.popleft()
         # A watch may follow from a queued change, and then concerns all changes after that one.
-        self._hold_from_s = min(began_s, self.queue[0].received_s) if self.queue else began_s
+        self._retain_from_s = min(began_s, self.queue[0].received_s) if self.queue else began_s
         if not added:
             return added, []
-        again = list(held)
-        held.clear()
+        again = list(unwatched)
+        unwatched.clear()
         return added, again
 
 

@@ -118,7 +118,7 @@ class _Root:
             raise _NotMountedError
 
     def close_if_due(self) -> None:
-        """Close the descriptor, unless it may be held."""
+        """Close the descriptor, unless it may still stay open."""
         if time.monotonic() >= self._hold_until_s:
             self.close()
 

@@ -245,11 +245,11 @@ class _Service:
                     self._inherited.clear()
                     continue
                 before, has_overflowed = backlog.nodes, backlog.has_overflowed
-                added, held = backlog.scanned(nodes, scans.began_s)
+                added, retained = backlog.scanned(nodes, scans.began_s)
                 if added and has_overflowed:
                     self._report.late("too many changes arrived before it was found")
                 self._uncovered.update(dict.fromkeys(added, scans.previous_s))
-                for change in held:
+                for change in retained:
                     self._offer(change)
                 for change in self._inherited:
                     self._receive(change)

@@ -296,12 +296,12 @@ class Appender:
         lock.fresh = False
         if offset + len(data) > FILE_MAX_BYTES:
             raise TideError(Code.FILE_TOO_LARGE, f"{len(data)} bytes appended at {offset}")
-        if file.writes.appended is not None:  # late data may end before the file does
+        if file.writes.appended is not None:  # older data may end before the file does
             offset = file.writes.changes.end
         file.write(offset, data, now_ns)
         file.writes.note_append(offset, lock)
         if lock.is_lapsed:
-            file.writes.make_late()
+            file.writes.note_expiry()
         return offset
 
     def _write(self, file: File, data: Buffer) -> int:

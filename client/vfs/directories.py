@@ -111,7 +111,7 @@ class Directories:
         )
 
     def _open_directory(self, directory: OpenDirectory, *, keep: bool) -> OpenedDirectory:
-        handle, directory.is_held = self._open.add(directory), True
+        handle, directory.is_in_use = self._open.add(directory), True
         kernel_keeps = (
             self._mode.entries.basis is ValidityBasis.UNTIL or self._kernel.leased is not None
         )

@@ -131,14 +131,14 @@ class FileOperations:
             return self._contents.open(file, flags, kill_privileges=kill_privileges)
         before = self._attributes.get(inode)
         change = None if before is None else before.attributes.change
-        held = self._metadata.version_held(inode)
+        cached_version = self._metadata.cached_version(inode)
 
         def learn(answer: tuple[Content, Buffer]) -> MaybeAwaitable[OpenedFile]:
             reply, content = answer
             file = self._open_files.open_answered(reply)
 
             def use() -> MaybeAwaitable[OpenedFile]:
-                self._metadata.learn_content(file, reply, content, held)
+                self._metadata.learn_content(file, reply, content, cached_version)
                 # This precedes the reply, or the kernel would still read up to the old size.
                 if reply.attributes.change != change:
                     self._kernel.invalidate_attributes(inode)
@@ -146,7 +146,7 @@ class FileOperations:
 
             return use() if file.lost is None else self._when_settled(file, use)
 
-        pending = self._meta.start_exchange(Open(inode, held, writes))
+        pending = self._meta.start_exchange(Open(inode, cached_version, writes))
         return then(pending, learn, lambda error: self._metadata.failed(inode, error))
 
     async def _when_settled(

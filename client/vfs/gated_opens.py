@@ -32,7 +32,7 @@ class GatedOpens:
         when the last reference ends (libfuse, ``fuse_lowlevel_ops.release``)."""
         files = [file.inode for file in self._files.all_open() if not file.writers]
         return files + [
-            directory.inode for directory in self._directories.all() if directory.is_held
+            directory.inode for directory in self._directories.all() if directory.is_in_use
         ]
 
     def open(

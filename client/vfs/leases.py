@@ -137,9 +137,9 @@ class Leases:
             # A lone appender takes no append lock, and would keep overtaking the lock's holder.
             if reply.has_appender:
                 self._metadata.has_other_writers(inode)
-            # While the log is late, the recall of this lease could wait for the log, whose replay
+            # After an expiry, the recall of this lease could wait for the log, whose replay
             # itself waits for leases.
-            if reply.leased and not write_back.is_late:
+            if reply.leased and not write_back.session_has_expired:
                 self._attributes.grant_write_lease(
                     inode, reply.leased, reply.scope, limited=reply.limited
                 )
@@ -175,12 +175,12 @@ class Leases:
 
     async def _request_content(self, file: File) -> None:
         """Request a lease together with the data, if the data is inline."""
-        held = self._metadata.version_held(file.inode)
+        cached_version = self._metadata.cached_version(file.inode)
 
         def learn(answer: tuple[Content, Buffer]) -> None:
             reply, content = answer
             self._metadata.absorb(reply.attributes, leased=reply.leased)
-            self._metadata.learn_content(file, reply, content, held)
+            self._metadata.learn_content(file, reply, content, cached_version)
 
-        pending = self._meta.start_exchange(GetContent(file.inode, held))
+        pending = self._meta.start_exchange(GetContent(file.inode, cached_version))
         await then(pending, learn, lambda error: self._metadata.failed(file.inode, error))

@@ -245,9 +245,13 @@ class WriteLeases:
         any."""
 
         def learn(reply: Nodes) -> bool:
-            # While the log is late, the recall of such a lease could wait for the log, whose replay
+            # After an expiry, the recall of such a lease could wait for the log, whose replay
             # itself waits for leases.
-            claimed = reply.attributes if reply.leased and not self._write_back.is_late else []
+            claimed = (
+                reply.attributes
+                if reply.leased and not self._write_back.session_has_expired
+                else []
+            )
             for directory, shared_ms in reply.shared:
                 self._metadata.note_shared(directory, shared_ms)
             for at, attributes in enumerate(claimed):

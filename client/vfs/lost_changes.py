@@ -62,7 +62,7 @@ class LostChanges:
 
     def _is_synced(self, record: Record) -> bool:
         tails, inode = self._tails, record.after[0].inode
-        tail = tails.late.get(inode) or tails.open.get(inode)
+        tail = tails.of_expired_sessions.get(inode) or tails.open.get(inode)
         return record.request is None and tail is not None and tail.is_complete
 
     def diverted(self, inode: int) -> None:

@@ -98,7 +98,7 @@ class FileCache(Protocol):
         """The copies of a file that have unpublished changes."""
         ...
 
-    def version_held(self, inode: int) -> int:
+    def cached_version(self, inode: int) -> int:
         """The data version of the newest copy; 0: there is none."""
         ...
 
@@ -186,7 +186,7 @@ class Metadata:
         can arrive.
         """
         inode = attributes.inode
-        if self._changes.is_late and self._changes.touches(inode):
+        if self._changes.session_has_expired and self._changes.touches(inode):
             return None  # they lack this mount's changes, whatever their version
         if own:
             self._free_space.changed()
@@ -221,7 +221,11 @@ class Metadata:
         """``absorb`` and ``is_in`` for a page of a listing. A leased file of which no cache knows
         concerns only the attribute cache, so all such files are added at once."""
         new: dict[int, Attributes] = {}
-        if leased and self._mode.leases and not (self._changes.is_late or recorder.is_on):
+        if (
+            leased
+            and self._mode.leases
+            and not (self._changes.session_has_expired or recorder.is_on)
+        ):
             cached, file = self.attributes.peek, self._files.peek
             new = {
                 found.inode: found
@@ -283,18 +287,20 @@ class Metadata:
         if (file := self._files.peek(inode)) is not None:
             file.has_other_writers = True
 
-    def version_held(self, inode: int) -> int:
+    def cached_version(self, inode: int) -> int:
         """The data version at which the whole file is cached; 0 if it is not."""
         if self._file_cache is not None:
-            return self._file_cache.version_held(inode)
+            return self._file_cache.cached_version(inode)
         file = self._files.peek(inode)
         if file is None or not self._mode.cache_data:
             return 0
         return file.version if file.data.valid.covers(0, file.server_size) else 0
 
-    def learn_content(self, file: File, reply: Content, content: Buffer, held: int) -> None:
-        """Cache the contents of a file if they are inline and not already ``held``. (For a file
-        with unsent changes, the servers' contents are outdated.)"""
+    def learn_content(
+        self, file: File, reply: Content, content: Buffer, cached_version: int
+    ) -> None:
+        """Cache the contents of a file if they are inline and not the ``cached_version``. (For a
+        file with unsent changes, the servers' contents are outdated.)"""
         # Replies arrive out of order. Contents of another version must not be cached as this one.
         if reply.attributes.data_version != file.version:
             return
@@ -304,7 +310,7 @@ class Metadata:
         if self._mode.disconnects and reply.attributes.stored_bytes <= INLINE_MAX_BYTES:
             # The offline emulation does not know which files are inline, and reports none as such.
             file.inline = reply.inline or None
-        if not reply.inline or held == file.version:
+        if not reply.inline or cached_version == file.version:
             return
         if self._file_cache is not None:
             self._file_cache.learn(file.inode, file.version, file.server_size, content)

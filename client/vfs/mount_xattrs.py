@@ -64,7 +64,7 @@ class OfflineReports(Protocol):
     def status(self) -> msgspec.Struct:
         """The status of the connection and the offline log."""
 
-    def missing(self, inode: int, version_held: int) -> str:
+    def missing(self, inode: int, cached_version: int) -> str:
         """What the cache lacks to use an inode offline; empty: nothing."""
 
 
@@ -158,7 +158,7 @@ class MountXattrs:
         files: FileTable,
         metadata: Metadata,
         open_files: OpenFiles,
-        held: LockTable,
+        locks: LockTable,
         overview: OfflineReports | None,
         file_cache: FileCache | None,
     ) -> None:
@@ -169,7 +169,7 @@ class MountXattrs:
         self._metadata = metadata
         self._attributes = metadata.attributes
         self._open_files = open_files
-        self._held = held
+        self._locks = locks
         self._overview = overview
         self._file_cache = file_cache
         self.values: dict[bytes, Callable[[int], MaybeAwaitable[bytes]]] = {
@@ -183,7 +183,7 @@ class MountXattrs:
 
     def _fence(self, inode: int) -> bytes:
         """The fencing token; NO_ATTRIBUTE if this mount holds no lock on the file."""
-        token = self._held.token(inode, *APPLICATIONS)
+        token = self._locks.token(inode, *APPLICATIONS)
         if not token:
             name = os.fsdecode(FENCE_XATTR)
             raise TideError(Code.NO_ATTRIBUTE, f"{name}: inode {inode} is not locked by this mount")
@@ -222,7 +222,7 @@ class MountXattrs:
             "mode_set": cached.attributes.caching,
             "attributes": self._validity(inode, cached),
             "bytes": self._cached_bytes(inode),
-            "locked": self._held.token(inode, *APPLICATIONS) != 0,
+            "locked": self._locks.token(inode, *APPLICATIONS) != 0,
             **self._offline_usability(inode),
         }
 
@@ -230,7 +230,7 @@ class MountXattrs:
         """Whether the inode is usable offline, in a mode that can work offline."""
         if self._overview is None or self._file_cache is None:
             return {}
-        missing = self._overview.missing(inode, self._file_cache.version_held(inode))
+        missing = self._overview.missing(inode, self._file_cache.cached_version(inode))
         return {"without_servers": {"usable": not missing, "missing": missing}}
 
     def _validity(self, inode: int, cached: Cached) -> dict[str, Any]:

@@ -150,7 +150,7 @@ class OpenDirectory:
         "cached",
         "fetched_version",
         "inode",
-        "is_held",
+        "is_in_use",
         "read",
         "stream",
     )
@@ -163,7 +163,7 @@ class OpenDirectory:
         self.fetched_version = 0
         self.cached = False
         self.read = False
-        self.is_held = False
+        self.is_in_use = False
         """A program is known to have it open. A handle of ``open_listing`` outlasts its reader."""
 
 

@@ -41,7 +41,7 @@ from .metadata import Metadata
 log = logging.getLogger(__name__)
 
 _RETURNED = -1
-"""A ``WriteState.held_in`` that is no session."""
+"""A ``WriteState.lease_session`` that is no session."""
 _FINAL = frozenset({Code.STALE_HANDLE, Code.STALE_VERSION, Code.FENCED, Code.READ_ONLY})
 
 
@@ -94,7 +94,7 @@ class ParkedData:
         async with file.writes.lock:  # an attempt needs the lease to its end
             if self.over.is_set():
                 return
-            file.writes.hold_in(_RETURNED)
+            file.writes.set_lease_session(_RETURNED)
             overwrites = not file.inline and file.overwrites(self._base.size)
         if self.is_reported:
             await self._drop(self.error)
@@ -124,7 +124,7 @@ class ParkedData:
         if not meta.is_linked:
             raise TideError(self.error.code, self.error.detail)
         if not self._table.may_finish(file.inode):
-            file.writes.hold_in(_RETURNED)
+            file.writes.set_lease_session(_RETURNED)
             await self._leases.acquire_write_lease(file)
         async with file.writes.lock, Quiesced(file.writes):
             if self.over.is_set() or not self._table.may_finish(file.inode):
@@ -161,7 +161,7 @@ class ParkedData:
         now = (await self._backend.meta.call(GetAttributes(file.inode), session=session)).attributes
         if not (now.links or file.openings):
             raise TideError(Code.STALE_HANDLE, f"inode {file.inode} was deleted")
-        if file.writes.held_in != session:
+        if file.writes.lease_session != session:
             tail = file.writes.tail
             if tail is not None and tail.kept is None and tail.session != session:
                 request = GetKeptTail(file.inode, tail.token)
@@ -170,7 +170,7 @@ class ParkedData:
                 detail = f"inode {file.inode} was changed by another client meanwhile"
                 raise TideError(Code.STALE_VERSION, detail)
             self._writer.pusher.redo_all(file)
-            file.writes.hold_in(session)
+            file.writes.set_lease_session(session)
         self._base = now
 
     async def _drop(self, error: TideError | None) -> None:

@@ -55,7 +55,7 @@ class _Recall(msgspec.Struct, eq=False):
     invalidating: Awaitable[None] | None = None
     """The rest of the invalidation that began when the leases ended."""
     replayed: trio.Event | None = None
-    """See ``Transmission.late_lease_among``."""
+    """See ``Replay.lease_among``."""
 
 
 class Recalls:
@@ -234,7 +234,9 @@ class Recalls:
         # recall's answer, no READ may be served under a lease that it has ended.
         for inode in recall.inodes if self._draining else ():
             self._draining.pop(inode, None)
-        if self._write_back.is_late:  # the mount has accepted no lease on the inodes of that log
+        if (
+            self._write_back.session_has_expired
+        ):  # the mount has accepted no lease on the inodes of that log
             recall.replayed = self._write_back.replay_lease_among(recall.inodes)
             recall.inodes = [
                 recalled for recalled in recall.inodes if not self._changes.touches(recalled)
@@ -283,7 +285,7 @@ class Recalls:
         are not RETURNING: they wait for a new lease, and so for this answer. The log is not sent
         for the sake of a reader, since the data of another file may block the log."""
         inodes, state = recall.inodes, recall.state
-        if recall.has_unsent and not self._write_back.is_late:
+        if recall.has_unsent and not self._write_back.session_has_expired:
             # Until its release is reported, other clients see a cached lock as held.
             for inode in inodes:
                 with _logged_errors(inode):

@@ -119,10 +119,10 @@ class SessionLocks:
     def lapsed(self) -> None:
         """Handle the end of the session lease, with the write grants and the append locks."""
         # Other clients may now change these files, so their data must be checked before it is sent.
-        # Deferred writes become late with the write-back log instead.
+        # Deferred writes are replayed with the write-back log instead.
         for file in self._files.modified():
             if not file.has_deferred:
-                file.writes.make_late()
+                file.writes.note_expiry()
         self.appender.lapsed()
 
     def void(self, owners: Collection[LockOwner], locked: Container[int] = ()) -> None:

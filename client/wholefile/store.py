@@ -100,7 +100,7 @@ class Containers:
         """All files that have a container."""
         return list(self.index.by_inode)
 
-    def version_held(self, inode: int) -> int:
+    def cached_version(self, inode: int) -> int:
         """The data version of the newest container; 0: there is none."""
         newest = self.newest(inode)
         return 0 if newest is None else newest.version

@@ -308,7 +308,7 @@ class FakeMeta:
         return self.exchange(request)
 
     async def exchange(self, request, payload=(), *, session=None):
-        if self.unsent is not None and self.beforehand.precedes(request):
+        if self.unsent is not None and self.unsent.precedes(request):
             await self.unsent.flush_before(request)
         weather = self.cluster.weather
         self.cluster.calls.append(request)

@@ -35,7 +35,7 @@ class SentBatches:
         self._in_flight.begin_batch(self._servers.remote_session, records, sent, self._contents)
 
     def _content_of(self, record: Record) -> bytes | None:
-        """None: the data of a late change has left the memory, and its container is gone."""
+        """None: the data of a replayed change has left the memory, and its container is gone."""
         after = record.after[0]
         if record.file is None:
             return record.payload

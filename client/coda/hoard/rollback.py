@@ -111,7 +111,7 @@ class Rollback:
         if inode is None or inode.kind is Kind.DIRECTORY:
             return self._tree.is_complete(number)
         if inode.kind is Kind.FILE:
-            return not inode.size or self._containers.version_held(number) > 0
+            return not inode.size or self._containers.cached_version(number) > 0
         return not self._tree.lacks(inode)
 
     # --- inodes

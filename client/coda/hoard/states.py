@@ -308,7 +308,7 @@ class CompleteStates:
             return self._refresher.has_names(inode) and tree.has_xattrs(inode)
         has_data = inode.kind is not Kind.SYMLINK or tree.has_target(number)
         if inode.kind is Kind.FILE and inode.size:
-            has_data = self._containers.version_held(number) >= inode.data_version
+            has_data = self._containers.cached_version(number) >= inode.data_version
         if has_data and tree.has_xattrs(inode):
             return True
         if self._containers.changed(number) or self._refresher.is_changed_here(number):

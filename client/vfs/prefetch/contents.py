@@ -123,11 +123,12 @@ class ContentPrefetch:
         inode, size = attributes.inode, attributes.size
         if attributes.kind is not Kind.FILE or not 0 < size <= self._file_max_bytes:
             return 0
-        held = self._metadata.version_held(inode)
+        cached_version = self._metadata.cached_version(inode)
         # The file cache fetches only the differences from an older version of a file with chunks.
-        if held == attributes.data_version or inode in self._coming or is_in_trash(inode):
+        if cached_version == attributes.data_version or inode in self._coming or is_in_trash(inode):
             return 0
-        if (size > INLINE_MAX_BYTES and held) or self._missed.get(inode) == attributes.data_version:
+        was_missed = self._missed.get(inode) == attributes.data_version
+        if was_missed or (size > INLINE_MAX_BYTES and cached_version):
             return 0
         return size + FILE_BYTES if self._is_current(attributes) else 0
 

@@ -136,7 +136,7 @@ class SiblingLayouts:
             and attributes.stored_bytes > INLINE_MAX_BYTES
             and attributes.size <= CHUNK_BYTES
             and not is_in_trash(inode)
-            and self._metadata.version_held(inode) != attributes.data_version
+            and self._metadata.cached_version(inode) != attributes.data_version
             and self._is_current(attributes)
         )
 

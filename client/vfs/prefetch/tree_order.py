@@ -152,14 +152,14 @@ class TreeOrder:
         """The directory of the last miss, and the version of its cached listing."""
         self._misses_there = 0
         self._following: Iterator[Attributes | None] = iter(())
-        self._held: Attributes | None = None
+        self._left_over: Attributes | None = None
         """The next inode, if it did not fit into the last batch."""
 
     def stop(self) -> None:
         """End the walk."""
         self.window.close()
         self.misses = self.hits = self._top = 0
-        self._following, self._held, self._place = iter(()), None, None
+        self._following, self._left_over, self._place = iter(()), None, None
 
     def hit(self, inode: int) -> None:
         """Record that a program uses an inode that is ``unused`` in the window."""
@@ -190,7 +190,7 @@ class TreeOrder:
                 (ancestor for ancestor in self._path(self._top) if ancestor in path), directory
             )
             self._following = self._after(inode, path[: path.index(self._top) + 1])
-            self._held = None
+            self._left_over = None
         return True
 
     def take(self, space: int, count_max: int) -> list[Attributes]:
@@ -198,12 +198,12 @@ class TreeOrder:
         batch: list[Attributes] = []
         window = self.window
         for _ in range(EXAMINED_MAX):
-            attributes, self._held = self._held or next(self._following, None), None
+            attributes, self._left_over = self._left_over or next(self._following, None), None
             if attributes is None:
                 break
             size = 0 if attributes.inode in window.unused else self._size_of(attributes)
             if size > space or (size and len(batch) >= count_max):
-                self._held = attributes
+                self._left_over = attributes
                 break
             if size:
                 space -= size

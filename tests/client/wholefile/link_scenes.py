@@ -40,7 +40,7 @@ async def has_alone(mount):
                     await trio.sleep(1)
                     await mount.rename(ROOT, b"other", ROOT, name, 0)
             await trio.sleep(1)
-            await log.flusher.flush()
+            await log.flush()
             return
         await trio.sleep(0.2)
     raise AssertionError("it never has the directory alone")

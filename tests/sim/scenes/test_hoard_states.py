@@ -350,7 +350,7 @@ def test_a_large_file_that_keeps_changing_does_not_fill_the_link() -> None:
         for _ in range(12):  # each fetch takes 4 s
             await write(trip.office, "p/b", draw.randbytes(MIB // 2))
             await trio.sleep(6)
-            versions.add(trip.parts.containers.version_held(inode))
+            versions.add(trip.parts.containers.cached_version(inode))
         assert 2 <= len(versions) <= 5
 
     travel(scene, is_slow=True)

@@ -177,7 +177,7 @@ def test_prefetching_stays_within_its_windows_and_ends_with_the_walk(monkeypatch
                 await trio.sleep(10)
                 inodes = await inodes_of(maker, FILES[21:])
                 assert 0 < len(leased(user, inodes)) <= 32 * 3 // 7 + 3
-        cached = [*filter(user.vfs.core.metadata.version_held, inodes)]
+        cached = [*filter(user.vfs.core.metadata.cached_version, inodes)]
         assert 0 < len(cached) <= 16
 
     play(scene)
@@ -192,7 +192,7 @@ def test_changes_after_the_prefetch_are_seen(mode):
             await read(user, path)
         await trio.sleep(1)
         changed = [FILES[-4], LAST_SMALL, LAST_LARGE]
-        assert all(map(user.vfs.core.metadata.version_held, await inodes_of(maker, changed)))
+        assert all(map(user.vfs.core.metadata.cached_version, await inodes_of(maker, changed)))
         for path in changed:
             await write(await maker.open(path), b"new")
         await maker.unlink(FILES[-3])
@@ -228,7 +228,7 @@ def test_a_chunk_that_arrives_after_a_change_is_discarded(mode, monkeypatch):
         await user.look(LAST_LARGE)
         may_arrive.set()
         await trio.sleep(0.1)
-        held = user.vfs.core.metadata.version_held((await user.look(LAST_LARGE)).inode)
+        held = user.vfs.core.metadata.cached_version((await user.look(LAST_LARGE)).inode)
         assert not held
         assert (await read(user, LAST_LARGE)).startswith(b"new")
 

@@ -152,7 +152,7 @@ def test_a_larger_directory_is_fetched_after_many_misses(reads, is_fetched):
             await read_file(user, path, 100)
         assert user.vfs.counters.round_trips["GetContents"] < 40
         cached = sum(
-            bool(user.vfs.core.metadata.version_held(entry.attributes.inode))
+            bool(user.vfs.core.metadata.cached_version(entry.attributes.inode))
             for entry in await user.entries((b"d",))
         )
         assert cached == 320 if is_fetched else cached < 100

@@ -7,9 +7,9 @@ from tidefs.fs.attributes import Attributes
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.meta import DirectoryEntry, RenameFlags
 
-from ..harness.checkers.late_objects import COPY
 from ..harness.checkers.model import Path
 from ..harness.checkers.objects import NO_ENTRY, Create, Link, List, Rename, Stat, Unlink
+from ..harness.checkers.replayed_objects import COPY
 from ..harness.user import CALLER, OpenFile, User
 from .witness import Witness, is_done
 

@@ -5,7 +5,7 @@ Both form one object: a single call may set both, and stat(2) returns both at on
 
 from typing import NamedTuple, TypeAlias
 
-from .late_objects import Late, OneOf
+from .replayed_objects import Late, OneOf
 
 OK = "ok"
 MODES_COUNT = 0o1000

@@ -13,7 +13,7 @@ changes. Also as on a local disk, a close may report that there was no space for
 
 The changes that a running mount has buffered when its session expires take effect late, by the time
 its log is empty. Each may be lost only if the mount reports its file or name meanwhile
-(``late_objects.py``). Its reads in that period may reflect them, and are ignored.
+(``replayed_objects.py``). Its reads in that period may reflect them, and are ignored.
 """
 
 from collections import deque
@@ -31,7 +31,7 @@ from tidefs.deploy.fstest.stress.checkers.linearizability import (
 )
 
 from .expiries import Loss
-from .late_objects import as_late, is_optional, names_of
+from .replayed_objects import as_late, is_optional, names_of
 
 Judge = Callable[[Sequence[Operation]], SearchVerdict]
 DONE = "ok"

@@ -18,8 +18,8 @@ from tidefs.fs.errors import Code
 from . import attribute_objects, byte_objects, lock_objects
 from .attribute_objects import ON_ATTRIBUTES
 from .byte_objects import ON_BYTES
-from .late_objects import COPY, Late
 from .lock_objects import ON_LOCKS
+from .replayed_objects import COPY, Late
 
 NO_ENTRY = Code.NO_ENTRY.name
 """An error result, by name: its number could be mistaken for a tag."""

@@ -1,10 +1,10 @@
-"""The rule for late changes on pairs of histories: see `cases.py` and `oracle.py`."""
+"""The replay rule on pairs of histories: see `cases.py` and `oracle.py`."""
 
 from random import Random
 
 import pytest
 from tidefs.client import private_directories
-from tidefs.client.modlog import enclosures, late_appends, rule
+from tidefs.client.modlog import enclosures, replayed_appends, rule
 from tidefs.client.modlog.decisions import Drop
 from tidefs.client.modlog.dependencies import Dependencies
 from tidefs.client.modlog.exposure import Exposure
@@ -99,12 +99,12 @@ DEFECTS = {
         "no merge of appends",
     ),
     "binary appends follow text": (
-        [(late_appends, "appends_commute", returns(True))],
+        [(replayed_appends, "appends_commute", returns(True))],
         case_of("append a; record a", "append a"),
         "binary appends are merged",
     ),
     "text follows binary appends in a chunk": (
-        [(late_appends, "appends_commute", returns(True))],
+        [(replayed_appends, "appends_commute", returns(True))],
         case_of("extend g", "record g; extend g"),
         "binary appends are merged",
     ),

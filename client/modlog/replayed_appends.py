@@ -1,4 +1,4 @@
-"""The part of the rule for late changes that puts appends behind another client's data. Pure."""
+"""The part of the replay rule that puts appends behind another client's data. Pure."""
 
 from collections.abc import Iterable
 from itertools import takewhile
@@ -10,7 +10,7 @@ from .decisions import DecisionFacts
 from .log import Record
 
 
-class LateAppends:
+class ReplayedAppends:
     """The appends of one replay. Successive appends to a file count as one addition, because a
     line can take several calls. Once its first part has arrived, the others follow like those of a
     connected appender."""
