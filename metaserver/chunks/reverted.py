@@ -17,7 +17,6 @@ from ..replication.driver import Driver
 from ..state.entries import AddWriter, NoteGeneration
 from ..state.machine import State
 from ..state.tables.chunks import FAULT
-from ..state.versions import GENERATIONS
 from .locations import Chunkservers
 from .replicas import name_of
 from .write_grants import Grants
@@ -53,7 +52,7 @@ class RevertedServers:
 
     def advance(self, server: int, generation: int) -> None:
         """Log the generation of a heartbeat. After a failure, the next heartbeat does."""
-        if generation > self.logged(server) and self._state.totals.version >= GENERATIONS:
+        if generation > self.logged(server) and self._state.totals.rules.generations:
             with suppress(TideError):
                 self._driver.propose(NoteGeneration(server, generation), lambda *_: None)
 

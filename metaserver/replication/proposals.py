@@ -15,7 +15,6 @@ from ...fs.ports.clock import Clock
 from ..raft.contract import Record
 from ..state.entries import LogEntry, RaiseVersion
 from ..state.records import Totals
-from ..state.versions import PROTOCOL_2_FIELDS, WALL_TIMES
 from .timestamps import Timestamper
 
 BATCH_MAX_BYTES = 8 * MIB
@@ -81,9 +80,9 @@ class Proposals:
         the new version, so a member that wrongly claimed to support that version cannot read it,
         and stops."""
         request, origin = proposal.request, proposal.origin
-        with_wall = totals.version >= WALL_TIMES or isinstance(request, RaiseVersion)
+        with_wall = totals.rules.wall_times or isinstance(request, RaiseVersion)
         time_ns, wall_ns = self._stamper.stamp(term, totals, with_wall=with_wall)
-        fields = to_version_1(request) if totals.version < PROTOCOL_2_FIELDS else to_wire(request)
+        fields = to_wire(request) if totals.rules.protocol_2_fields else to_version_1(request)
         return LogEntry(
             index=index,
             term=term,

@@ -27,7 +27,6 @@ from ..raft.contract import Core, Envelope, HardState, Ready, Record, Role
 from ..raft.validation import LostRecordsError
 from ..state.effects import Effect
 from ..state.machine import State
-from ..state.versions import TIMEOUT_IN_HEARTBEATS, WALL_TIMES
 from ..storage.checkpoint import Checkpoint
 from ..storage.hard_state import PATH, HardStateFile
 from ..storage.recovery import Recovered, restart_log
@@ -279,7 +278,7 @@ class ReadyLoop:
         self._core.advance(ready, elapsed_ns(self._clock))
 
     def _post(self, envelopes: Sequence[Envelope]) -> None:
-        if self.applier.state.totals.version >= WALL_TIMES:  # older members may not know the field
+        if self.applier.state.totals.rules.wall_times:  # older members may not know the field
             envelopes = self._group_clock.stamp(envelopes)
             if errors := internal_errors():
                 envelopes = [_with_errors(envelope, errors) for envelope in envelopes]
@@ -335,8 +334,8 @@ class ReadyLoop:
         applied_index = self.applier.applied_index
         self._read_index.applied(applied_index)
         if applied_index > before:
-            version = self.applier.state.totals.version
-            self._core.reports_vote_timeout = version >= TIMEOUT_IN_HEARTBEATS
+            rules = self.applier.state.totals.rules
+            self._core.reports_vote_timeout = rules.timeout_in_heartbeats
         if self.applier.is_behind:
             await trio.lowlevel.checkpoint()
 

@@ -37,7 +37,6 @@ from ..replication.driver import Driver, perform_with_retry
 from ..replication.peers.transport import Transport
 from ..state.entries import RecordKey, SecureCluster, UseToken
 from ..state.operations.access import check_no_replacement
-from ..state.versions import ACCESS, AUTHORITY_REPLACEMENT
 from .renewals import Renewals
 from .replacement import AuthorityReplacement, trust_in
 
@@ -110,7 +109,7 @@ class Admission:
             await self._driver.wait_not_leading(term)
 
     def _has_version(self) -> bool:
-        return self._driver.state.totals.version >= ACCESS
+        return self._driver.state.totals.rules.access
 
     # --- identities --------------------------------------------------------------------------
 
@@ -172,7 +171,7 @@ class Admission:
     async def _record(self, certificate: bytes) -> None:
         """Record the key in a new certificate. If that fails, its holder reports it later."""
         state = self._driver.state
-        if state.totals.version < AUTHORITY_REPLACEMENT:
+        if not state.totals.rules.authority_replacement:
             return
         holder = examine(certificate, [])
         stage = wanted_stage(trust_in(state, state.tables.key_records.rotation()))

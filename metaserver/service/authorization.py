@@ -360,7 +360,7 @@ class PathAuthorization:
 
     @property
     def _applies(self) -> bool:
-        return self._state.totals.migrated_index > 0
+        return self._state.totals.rules.has_back_references
 
     def _admitted_batch(
         self, paths: PathRights, access: Access, request: modlog.Reintegrate, session: int

@@ -47,9 +47,9 @@ from ...fs.ports.network import Principal
 from ...fs.process.quantities import format_size
 from ..chunks import locations
 from ..chunks.replica_check import files_only_on
+from ..state.earlier.refusals import check_available
 from ..state.entries import DrainServers, ForgetServers
 from ..state.read_requests import Answer
-from ..state.versions import DRAINING
 from .leader import Leader
 from .replica_count import highest_count
 from .server_list import file_list, server_title
@@ -87,7 +87,7 @@ class ChunkserverAdministration:
 
     async def drain(self, request: DrainChunkservers) -> Answer:
         """Answer a ``DrainChunkservers``."""
-        self._check_version()
+        check_available(self._leader.state.totals.rules, DrainChunkservers)
         async with self._deciding:
             draining = self._leader.state.draining()
             new = [server for server in request.servers if server not in draining]
@@ -101,7 +101,7 @@ class ChunkserverAdministration:
 
     async def forget(self, request: ForgetChunkservers) -> Answer:
         """Answer a ``ForgetChunkservers``."""
-        self._check_version()
+        check_available(self._leader.state.totals.rules, ForgetChunkservers)
         await self._leader.chunks.wait_settled()
         async with self._deciding:
             for server in request.servers:
@@ -131,13 +131,6 @@ class ChunkserverAdministration:
                 f"{name} may have the last replica of {len(files):,} files ({shown}): start"
                 " it, or give its disks to another chunkserver with `tidefs disk adopt`. Only if"
                 " the disks are lost too, add --accept-loss",
-            )
-
-    def _check_version(self) -> None:
-        if self._leader.state.totals.version < DRAINING:
-            raise TideError(
-                Code.NOT_SUPPORTED,
-                "not all metaservers run the new release yet: upgrade them first",
             )
 
 

@@ -34,7 +34,6 @@ from ..state.entries import EndSession, NameTerm
 from ..state.keys import NUMBER_MAX
 from ..state.read_requests import Answer
 from ..state.records import SessionRecord
-from ..state.versions import NAMED_TERMS
 from .leader import Leader
 
 EVICTIONS_REMEMBERED = 1_000
@@ -181,7 +180,7 @@ NAME_BYTES = 16
 async def check_history(leader: Leader, request: CheckHistory) -> Answer:
     """Answer ``CheckHistory``."""
     tables, totals = leader.state.tables, leader.state.totals
-    if totals.version >= NAMED_TERMS and tables.terms.last_in(totals.applied_term) is None:
+    if totals.rules.named_terms and tables.terms.last_in(totals.applied_term) is None:
         try:
             await leader.driver.perform(NameTerm(leader.ports.randomness.bytes(NAME_BYTES)))
         except TideError as error:

@@ -26,12 +26,12 @@ from ...fs.messages.locks import SetLock
 from ...fs.messages.modlog import BatchedChange, BeginLog, Reintegrate
 from ...fs.messages.own_snapshots import CreateOwnSnapshot, ListOwnSnapshots, RemoveOwnSnapshot
 from ...fs.messages.volumes import ListVolumes, Volumes
+from ..state.earlier.refusals import check_available
 from ..state.machine import State
 from ..state.operations.reintegrate import foreseen_errors
 from ..state.path_rights import PathRights
 from ..state.rights import Rights, inodes_of
-from ..state.tables.catalog import Tables, check_migrated
-from ..state.versions import SHARED_DATA
+from ..state.tables.catalog import Tables
 from .validation import validate
 
 _OWN_READS = (meta.ReadDirectory, meta.ReadLink, meta.ListXattrs, meta.GetXattr, meta.GetExtents)
@@ -65,9 +65,7 @@ class CloneRights:
     """The rights of the user of one request, which has arrived in ``session``."""
 
     def __init__(self, state: State, request: CloneAsUser, session: int) -> None:
-        if state.totals.version < SHARED_DATA:
-            raise TideError(Code.NOT_SUPPORTED, f"a clone needs cluster version {SHARED_DATA}")
-        check_migrated(state.tables)
+        check_available(state.totals.rules, CloneAsUser)
         if not request.top:
             raise TideError(Code.INVALID, "the user has reached no directory")
         self._state = state

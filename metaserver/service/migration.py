@@ -10,9 +10,10 @@ from ...fs.errors import Code, TideError
 from ...fs.log import WarningLimiter
 from ...fs.process.quantities import format_size
 from ..replication.driver import Driver
+from ..state.earlier.migration import is_migrating
 from ..state.entries import Migrate, PropagateSizes
 from ..state.machine import State
-from ..state.versions import BACK_REFERENCES
+from ..state.versions import MIGRATION_VERSION
 
 POLL_S = 1
 PROPAGATIONS_PER_ROUND = 8
@@ -43,10 +44,10 @@ class Migration:
             await trio.sleep(POLL_S)
 
     async def _migrate(self) -> None:
-        while self._is_in_progress and not self._missing_bytes():
+        while is_migrating(self._state.totals) and not self._missing_bytes():
             await self._driver.perform(Migrate())
-            if self._state.totals.migrated_index:
-                log.info("the migration to cluster version %d is complete", BACK_REFERENCES)
+            if self._state.totals.rules.is_migrated:
+                log.info("the migration to cluster version %d is complete", MIGRATION_VERSION)
 
     async def _propagate(self) -> None:
         """Propagate directory sizes. Under load they never settle, so each round is bounded."""
@@ -54,11 +55,6 @@ class Migration:
             if self._state.tables.sizes.is_settled:
                 return
             await self._driver.perform(PropagateSizes())
-
-    @property
-    def _is_in_progress(self) -> bool:
-        totals = self._state.totals
-        return totals.version >= BACK_REFERENCES and not totals.migrated_index
 
     @property
     def _records_left(self) -> int:
@@ -74,16 +70,16 @@ class Migration:
 
     def notes(self) -> Iterator[str]:
         """The progress, for `tidefs status`."""
-        if self._is_in_progress:
+        if is_migrating(self._state.totals):
             done = self._state.totals.migrated
             yield (
-                f"the metadata is being migrated to cluster version {BACK_REFERENCES}:"
+                f"the metadata is being migrated to cluster version {MIGRATION_VERSION}:"
                 f" {100 * done // (done + self._records_left)} % done; files can be used meanwhile"
             )
 
     def problems(self) -> Iterator[str]:
         """What stops the migration, for `tidefs status`."""
-        if self._is_in_progress and (missing_bytes := self._missing_bytes()):
+        if is_migrating(self._state.totals) and (missing_bytes := self._missing_bytes()):
             yield (
                 "the migration of the metadata is paused, because the disk of the leading"
                 f" metaserver is too full: free {format_size(missing_bytes)} on it"

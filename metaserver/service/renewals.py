@@ -37,7 +37,6 @@ from ..replication.driver import Driver
 from ..replication.peers.transport import Transport
 from ..state.entries import RecordKey
 from ..state.tables.accesses import Rotation
-from ..state.versions import AUTHORITY_REPLACEMENT
 from .replacement import members_of, trust_in
 
 POLL_S = 0.25
@@ -107,7 +106,7 @@ class Renewals:
         if authority is None:
             return None
         rotation = state.tables.key_records.rotation()
-        view = _View(Authority(*authority), rotation, state.totals.version >= AUTHORITY_REPLACEMENT)
+        view = _View(Authority(*authority), rotation, state.totals.rules.authority_replacement)
         if self._signed is None or self._signed[0] != view:
             trust = trust_in(state, rotation)
             signature = sign(rotation.next_key or view.authority.key, trust_statement(trust))

@@ -59,7 +59,6 @@ from ..state.quota_reads import list_quotas, scope_of
 from ..state.read_requests import READS, Answer, content
 from ..state.role_rules import check_role
 from ..state.tables.sessions import nonce_of
-from ..state.versions import SILENT_SESSIONS
 from ..state.volume_rules import check_change, volume_of
 from .authorization import Authorization
 from .chunkservers import ChunkserverAdministration, DiskRequests
@@ -556,7 +555,7 @@ class Service:
     async def _open_session(self, request: meta.OpenSession, caller: Caller) -> Answer:
         access = self._authorization.limits(caller.peer)
         nonce = nonce_of(request.nonce, 0 if access is None else access.number)
-        ends = not request.reclaims and self._state.totals.version >= SILENT_SESSIONS
+        ends = not request.reclaims and self._state.totals.rules.silent_sessions
         entry = StartSession(
             nonce, request.host, request.pid, request.leases, request.retains_replies, ends
         )

@@ -29,10 +29,8 @@ from ..state.operations.trash import RETENTION_MAX_S
 from ..state.tables.catalog import Tables
 from ..state.tables.recovery import EXPIRED, FOR_SPACE
 from ..state.tables.trash import DEFAULT
-from ..state.tables.trash_bins import BINS_MAX
 from ..state.tables.trash_records import HOUR_NS, TrashEntry
 from ..state.tables.trash_tree import TrashTree
-from ..state.versions import PROTOCOL_2_FIELDS, SNAPSHOTS
 
 POLL_S = 1
 TICK_S = 60
@@ -137,7 +135,7 @@ class TrashPurger:
         tables, purge = self._state.tables, oldest.purge
         if not (
             isinstance(purge, PurgeHour)
-            and self._state.totals.version >= PROTOCOL_2_FIELDS
+            and self._state.totals.rules.protocol_2_fields
             and 2 * oldest.age_ns < (tables.trash.retention_s(oldest.volume) or 0) * 10**9
             and (self._is_over_quota(oldest.volume) or self._is_disk_full())
         ):
@@ -152,8 +150,8 @@ class TrashPurger:
     async def _set_default(self) -> None:
         """Set the default retention. An older cluster gets it once all members support the
         trash."""
-        trash, version = self._state.tables.trash, self._state.totals.version
-        if self._retention_s and trash.retention_s(DEFAULT) is None and version >= SNAPSHOTS:
+        trash, rules = self._state.tables.trash, self._state.totals.rules
+        if self._retention_s and trash.retention_s(DEFAULT) is None and rules.snapshots:
             await self._driver.perform(SetTrash(DEFAULT, self._retention_s))
 
     def _is_idle(self) -> bool:
@@ -199,13 +197,10 @@ class TrashPurger:
         fullest = max(oldest, key=lambda hour: trash.of(hour.volume).inodes)
         if trash.inodes() > INODES_MAX and not fullest.is_only:
             due[fullest] = f"is purged early: the trash has more than {INODES_MAX:,} files"
-        if len(trash.bins.live) > BINS_MAX * 3 // 4:
-            due[self._with_most_bins(oldest)] = "is purged early: there are too many hours"
+        if trash.bins.are_too_many:
+            with_most = max(oldest, key=lambda hour: trash.bins.count_in(hour.volume))
+            due[with_most] = "is purged early: there are too many hours"
         return list(due.items())
-
-    def _with_most_bins(self, oldest: Sequence[Oldest]) -> Oldest:
-        counts = Counter(trash_bin.volume for trash_bin in self._state.tables.trash.bins.live)
-        return max(oldest, key=lambda hour: counts[hour.volume])
 
     def _is_purging(self) -> bool:
         """Whether a purge has yet to take effect. Until it has, the need for another is unknown."""

@@ -27,16 +27,12 @@ from ...fs.messages.base import Message, Request
 from ...fs.messages.check import ListChunkFiles, ListDamage
 from ...fs.messages.meta import Change, Publish, ReturnGrants, ShareData
 from ...fs.messages.modlog import BatchedChange, Reintegrate
-from ...fs.messages.replace import Replace
 from ...fs.messages.snapshots import CreateSnapshot
-from ...fs.messages.tails import CloseTail, OpenTail
 from ...fs.replicated_limits import GUARDS_MAX
+from ..state.earlier.older_members import for_older_members
 from ..state.machine import State
-from ..state.operations import share, tails
-from ..state.operations.checks import TIME_END, check_not_in_trash, writes_to_trash
+from ..state.operations.checks import TIME_END, check_not_in_trash
 from ..state.operations.feeds import check_closes
-from ..state.operations.link import check_available
-from ..state.versions import CHANGE_FEEDS, SHARED_DATA, TRANSACTIONS, UNCHANGED_IN_TRASH
 
 SIGNED = frozenset({(ListDamage, "number"), (Access, "volume"), (BatchedChange, "base")})
 """The numbers that may be negative, besides times (``*_ns``) and those with a negative default."""
@@ -60,34 +56,10 @@ def check_files(state: State, request: Request[Any]) -> None:
 
 
 def for_log(state: State, request: Change[Any]) -> Change[Any]:
-    """The form in which a valid request is logged. A batch of a correct client may write to a file
-    that was deleted meanwhile. Where ``apply`` would write to the trash, the change gets inode 0
-    instead, so that only that change is refused."""
-    if isinstance(request, Replace):
-        check_available(state.tables)  # even if the precheck was not conclusive
-    if isinstance(request, OpenTail | CloseTail):
-        tails.check_available(state.tables)
-    if state.totals.version < SHARED_DATA and shares_data(request):
-        share.check_available(state.tables)
-    if not isinstance(request, Reintegrate):
-        return request
-    if request.guards is not None and state.totals.version < TRANSACTIONS:
-        raise TideError(
-            Code.NOT_SUPPORTED, "a transaction needs release 0.4 or later on all metaservers"
-        )
-    if request.needs_leases:  # it concerns only this leader
+    """The form in which a valid request is logged."""
+    if isinstance(request, Reintegrate) and request.needs_leases:  # it concerns only this leader
         request = replace(request, needs_leases=False)
-    if request.closes and state.totals.version < CHANGE_FEEDS:  # members may not know the field
-        request = replace(request, closes=[])
-    if state.totals.version >= UNCHANGED_IN_TRASH:
-        return request
-
-    def diverted(logged: BatchedChange) -> BatchedChange:
-        if not writes_to_trash(state.tables, logged.request):
-            return logged
-        return replace(logged, fields=[0, *logged.fields[1:]])
-
-    return replace(request, changes=[diverted(logged) for logged in request.changes])
+    return request if state.totals.rules.all_in_force else for_older_members(state.tables, request)
 
 
 def shares_data(request: Change[Any]) -> bool:

@@ -15,7 +15,6 @@ from ..replication.driver import Driver
 from ..state.entries import GrantOutOfOrder
 from ..state.locks.wait_queue import LockArbiter
 from ..state.machine import State
-from ..state.versions import LOCKS_OUT_OF_ORDER
 
 GRANTED_AT_ONCE = 100
 """The most locks in one entry."""
@@ -41,7 +40,7 @@ async def end_long_waits(state: State, driver: Driver) -> None:
 
 def _free_waits(state: State) -> set[tuple[int, int]]:
     """The ticket and the inode of each waiting lock that no held lock conflicts with."""
-    if state.totals.version < LOCKS_OUT_OF_ORDER or not state.totals.locks_held:
+    if not state.totals.rules.locks_out_of_order or not state.totals.locks_held:
         return set()
     locks = state.tables.locks
     arbiter = LockArbiter(locks)

@@ -18,7 +18,6 @@ from ..state.entries import EndProtection, EndSession, SilenceSession
 from ..state.machine import State
 from ..state.tables.inode import Inode
 from ..state.tables.quotas import QuotaError
-from ..state.versions import LEASED_VOLUMES, LOCK_PROTECTION, SILENT_SESSIONS
 from ..state.volume_rules import volume_of
 from .held_files import HeldFile, HeldFiles, HeldSums
 from .open_files import OpenFiles
@@ -85,11 +84,11 @@ class Silence:
 
     def applies_to(self, session: int) -> bool:
         """Whether a live session will become silent when its lease ends."""
-        return self._state.totals.version >= SILENT_SESSIONS and session not in self._excluded
+        return self._state.totals.rules.silent_sessions and session not in self._excluded
 
     async def volumes_of(self, inodes: list[int]) -> tuple[int, ...]:
         """The volumes of a session's write leases, if the cluster version can record them."""
-        if self._state.totals.version < LEASED_VOLUMES:
+        if not self._state.totals.rules.leased_volumes:
             return ()
         volumes: set[int] = set()
         for number, inode in enumerate(inodes, 1):
@@ -123,7 +122,7 @@ class Silence:
                 for orphan in orphans
                 if orphan < self._first_new_inode and orphan not in opened
             ]
-        can_protect = self._state.totals.version >= LOCK_PROTECTION and self._protection_ms > 0
+        can_protect = self._state.totals.rules.lock_protection and self._protection_ms > 0
         protects = can_protect and not has_hung_up
         return SilenceSession(session, inodes[:SILENT_OPEN_FILES_MAX], protects, leased_volumes)
 

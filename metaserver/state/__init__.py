@@ -6,5 +6,5 @@ version can change the rules. An invalid entry is answered with an error: an exc
 every member.
 
 Begin with `machine.py`, which applies an entry. `keys.py` has the schema of the key-value store,
-and `versions.py` the rules of each cluster version.
+`versions.py` the rules of each cluster version, and `earlier/` what only older versions need.
 """

@@ -116,4 +116,4 @@ def may_be_in_snapshot(tables: Tables, inode: int, directory: int) -> bool:
     if file is None or top is None or file.volume != top.volume or not file.links:
         return False
     ancestry = Ancestry(tables, directory, volume=top.volume)
-    return not tables.totals.migrated_index or ancestry.of(file) is not Reach.OUTSIDE
+    return not tables.totals.rules.has_back_references or ancestry.of(file) is not Reach.OUTSIDE

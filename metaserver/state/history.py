@@ -4,9 +4,9 @@ Creating a snapshot copies nothing. The first later change of a record preserves
 version, as copy-on-write does with blocks (Hitz, Lau and Malcolm 1994, section 5.1, for WAFL).
 
 A version is stored under its *holder*, the newest snapshot that needs it. Every snapshot needs all
-inodes, names and attributes, because they determine its contents. Once the cluster is migrated to
-version 3, chunks and inline data are needed only by snapshots that reach their file
-(``snapshots/reach.py``), and without a holder nothing is preserved.
+inodes, names and attributes, because they determine its contents. Chunks and inline data are needed
+only by snapshots that reach their file (``snapshots/reach.py``), and without a holder nothing is
+preserved.
 
 When a snapshot is removed, each of its versions passes to the next older holder or is deleted. Each
 log entry processes a bounded number of versions.
@@ -21,6 +21,7 @@ from itertools import islice
 from ...fs.codec import pack, unpack
 from ...fs.replicated_limits import SNAPSHOTS_MAX, VERSIONS_AT_ONCE
 from . import keys
+from .earlier.snapshots import EarlierSnapshots
 from .kv import KeyValue
 from .records import Totals
 from .snapshots.held_space import HeldSpace
@@ -52,8 +53,9 @@ class History:
         self.delete: Callable[[bytes], bool]
         self.list = SnapshotList(kv)
         """Only ``begin``, ``end`` and ``sweep`` change it."""
-        self.versions = Versions(kv, self.list, totals)
-        self.reach = SnapshotReach(kv, self.list, self.versions, totals)
+        self.earlier = EarlierSnapshots(kv, self.list.epochs, totals)
+        self.versions = Versions(kv, self.list, totals, self.earlier.count_unindexed)
+        self.reach = SnapshotReach(kv, self.list, self.versions, self.earlier)
         self.space = HeldSpace(kv, self.reach)
         self._snapshots_changed()
 
@@ -119,19 +121,19 @@ class History:
     @property
     def has_work(self) -> bool:
         """Whether ``sweep`` has work to do."""
-        return bool(self.list.removed) or self.versions.is_indexing
+        return bool(self.list.removed) or self.earlier.is_indexing
 
     def sweep(self, most: int) -> list[tuple[int, int]]:
         """Process up to ``most`` versions: index those from before the migration, and pass on or
         delete those of removed snapshots. Return the chunks that have left their last snapshot,
         with their lengths."""
-        is_migrated = self._totals.migrated_index > 0
-        left = min(most, VERSIONS_AT_ONCE) if is_migrated else most
+        is_indexed = self._totals.rules.indexed_versions
+        left = min(most, VERSIONS_AT_ONCE) if is_indexed else most
         if self.list.removed and (volume := self._ending_volume()):
             self.end_all(volume)
             return []
-        if left > 0 and self.versions.is_indexing:
-            for version in self.versions.index_older(left):
+        if left > 0 and self.earlier.is_indexing:
+            for version in self.earlier.index_next(self.versions, left):
                 self.space.charge(version)
             return []
         unpinned: list[tuple[int, int]] = []
@@ -143,8 +145,8 @@ class History:
             left -= len(found)
             if left > 0:
                 self.list.forget(epoch)
-                self.versions.forget_cursor()
-                left -= is_migrated
+                self.earlier.forget_cursor()
+                left -= is_indexed
         return unpinned
 
     def _pass_on(self, version: Version) -> list[tuple[int, int]]:
@@ -187,18 +189,18 @@ class History:
             self._pin(unpack(value))
 
     def _holder(self, key: bytes, until: int) -> int:
-        if key[0] in _DATA and self._totals.migrated_index:
+        if key[0] in _DATA and self._totals.rules.indexed_versions:
             return self.reach.holder(key, until)
         return newest_of(self.list.live, until)
 
     def _store(self, version: Version) -> None:
         self.versions.put(version)
-        if version.key[0] in _DATA and self._totals.migrated_index:
+        if version.key[0] in _DATA and self._totals.rules.indexed_versions:
             self.space.charge(version)
 
     def _drop(self, version: Version) -> None:
         self.versions.delete(version.key, version.epoch)
-        if version.key[0] in _DATA and self._totals.migrated_index:
+        if version.key[0] in _DATA and self._totals.rules.indexed_versions:
             self.space.release(version)
         if version.key[0] in _DECIDE_REACH:
             self.reach.forget()

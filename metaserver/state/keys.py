@@ -27,9 +27,9 @@
 | ``A`` access               | Access                                     |
 | ``E`` epoch                | SnapshotRecord: see ``history.py``         |
 | ``Y`` inode                | (hourly, daily): the schedule of snapshots |
-| ``G`` epoch                | Bin: see ``trash_bins.py``                 |
+| ``G`` epoch                | Bin: see ``earlier/trash_bins.py``         |
 | ``J`` epoch, key           | a record in a Bin                          |
-| ``f`` volume               | TrashRecord: see ``trash.py``                  |
+| ``f`` volume               | TrashRecord: see ``trash.py``              |
 | ``O`` epoch, key           | preserved version; empty: record absent    |
 | ``p`` chunk handle         | the number of versions that pin the chunk  |
 | ``h w u k q j a``          | locks: see ``table.py``                    |

@@ -24,7 +24,6 @@ from .records import SlotRecord
 from .tables.catalog import Tables
 from .tables.quotas import QuotaError, ReservedError
 from .tables.sessions import cacheable
-from .versions import CHANGE_FEEDS, QUOTA_ERRORS_REPEATED
 from .volume_rules import FrozenError
 
 _PAST_STATES_MAX = 64
@@ -78,6 +77,10 @@ class State(Queries):
             past.tables.volume_states.any = past.tables.volume_roles.restrict = False
         return self._past[snapshot.epoch]
 
+    def has_back_references(self, snapshot: SnapshotRecord) -> bool:
+        """Whether the directories of the files in a snapshot are known."""
+        return not self.tables.history.earlier.includes(snapshot.epoch)
+
     def digest(self) -> int:
         """A checksum of the whole state: equal on members that have applied the same entries."""
         return digest_of(self.tables.kv.scan(b""))
@@ -103,19 +106,19 @@ class State(Queries):
             return reply
         if isinstance(reply, TideError) and reply.data.is_moved:
             return reply  # a slot stores only the code, which alone means "deleted"
-        answer = cacheable(reply, self.tables.totals.version)
+        answer = cacheable(reply, self.tables.totals.rules)
         sessions.remember(entry.session, entry.slot, entry.sequence, entry.method, answer)
         return reply
 
     @property
     def repeats_quota_errors(self) -> bool:
         """Whether a change that ``apply`` refuses for a quota leaves its slot unused."""
-        return self.totals.version >= QUOTA_ERRORS_REPEATED or bool(self.tables.sessions.silent)
+        return self.totals.rules.quota_errors_repeated or bool(self.tables.sessions.silent)
 
     def _execute(self, entry: LogEntry, effects: list[Effect]) -> Message | TideError:
         try:
             request = logged_request(entry.method, entry.fields)
-            if self.tables.totals.version < CHANGE_FEEDS and getattr(request, "closes", None):
+            if not self.tables.totals.rules.closes_in_batches and getattr(request, "closes", None):
                 raise TideError(Code.MALFORMED, "earlier releases cannot decode closes in a batch")
             if getattr(request, "needs_leases", False):
                 raise TideError(Code.MALFORMED, "no leader logs a field that concerns only itself")

@@ -72,7 +72,7 @@ class PathRights:
         if inode is None:
             return None
         above = self._live.inside(snapshot.directory)
-        if inode.kind is Kind.DIRECTORY or snapshot.epoch > self._state.totals.migrated_index:
+        if inode.kind is Kind.DIRECTORY or self._state.has_back_references(snapshot):
             ancestry.steps = self._live.steps  # one bound for all snapshots of a request
             below = ancestry.of(inode, likely_directory)
             self._live.steps = ancestry.steps

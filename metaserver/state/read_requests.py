@@ -25,6 +25,7 @@ from ...fs.snapshot_inodes import NAME as SNAPSHOTS
 from ...fs.snapshot_inodes import TRASH_NAMES, is_in_snapshot
 from . import keys
 from .ancestry import Ancestry, Reach
+from .earlier.refusals import check_available, check_migrated
 from .locks.queries import blocking_lock, list_locks, session_locks
 from .machine import State
 from .operations.access import check_secured
@@ -38,7 +39,6 @@ from .snapshot_reads import (
     snapshot_with,
 )
 from .tables.back_references import Link
-from .tables.catalog import check_migrated
 from .trash_reads import is_trash, look_up_trash
 from .volume_rules import check_read, moved_error
 
@@ -144,6 +144,7 @@ def _get_referral(state: State, request: referrals.GetReferral) -> Answer:
 
 
 def _list_access(state: State, request: access.ListAccess) -> Answer:
+    check_available(state.totals.rules, access.ListAccess)
     check_secured(state.tables)
     return Answer(access.Accesses(state.accesses()))
 
@@ -185,7 +186,7 @@ UNREPORTED_MAX = 500
 
 def get_names(state: State, request: GetNames) -> NamesOfInodes:
     """Answer ``GetNames``."""
-    check_migrated(state.tables)
+    check_migrated(state.totals.rules)
     inodes = request.inodes[:NAMES_MAX]
     if not all(
         0 <= number <= keys.NUMBER_MAX for number in (*inodes, request.directory, request.cookie)
@@ -193,7 +194,7 @@ def get_names(state: State, request: GetNames) -> NamesOfInodes:
         raise TideError(Code.INVALID, "an inode number or cookie is out of range")
     if request.snapshot:
         snapshot = snapshot_with(state, request.snapshot)
-        if snapshot.epoch <= state.totals.migrated_index:
+        if not state.has_back_references(snapshot):
             raise TideError(Code.NOT_SUPPORTED, "the snapshot is older than the back references")
         state = state.at(snapshot)
     found: list[FoundName] = []
@@ -211,7 +212,7 @@ def get_names(state: State, request: GetNames) -> NamesOfInodes:
 def get_tree_size(state: State, request: GetTreeSize) -> TreeTotals:
     """The stored size, plus what directories below have not reported yet."""
     tables = state.tables
-    check_migrated(tables)
+    check_migrated(tables.totals.rules)
     if is_in_snapshot(request.inode):
         raise TideError(Code.NOT_SUPPORTED, "snapshots and the trash have no recursive sizes")
     check_read(tables, request.inode, of_entries=True)

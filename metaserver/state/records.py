@@ -8,6 +8,7 @@ from ...fs.codec import convert
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ...fs.messages.base import METHODS, Message, reply_type
+from .versions import Rules, rules_at
 
 
 class ChunkRecord(Message):
@@ -134,8 +135,7 @@ class Totals(msgspec.Struct):
     """Inodes outside the root volume."""
     mounted_bytes: int = 0
     """Bytes stored outside the root volume."""
-    version: int = 0
-    """The cluster version: the rules by which entries are applied (``versions.py``)."""
+    _version: int = 0
     wall_ns: int = 0
     """The wall-clock time of the last entry that has one."""
     lease_ms: int = 0
@@ -150,3 +150,26 @@ class Totals(msgspec.Struct):
     """The index of the entry that completed the migration; 0: not complete."""
     trash_directory: int = 0
     """The number of the last directory in the trash."""
+    rules: Rules = Rules()
+    """Not stored: it follows from the version and from ``migrated_index``."""
+
+    def __post_init__(self) -> None:
+        self._derive_rules()
+
+    @property
+    def version(self) -> int:
+        """The cluster version (``versions.py``)."""
+        return self._version
+
+    @version.setter
+    def version(self, version: int) -> None:
+        self._version = version
+        self._derive_rules()
+
+    def complete_migration(self, index: int) -> None:
+        """Record that the entry with this index has completed the migration."""
+        self.migration, self.migrated_index = b"", index
+        self._derive_rules()
+
+    def _derive_rules(self) -> None:
+        self.rules = rules_at(self._version, is_migrated=self.migrated_index > 0)

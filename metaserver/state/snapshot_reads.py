@@ -354,7 +354,7 @@ class _Subtree:
     def __init__(self, state: State, snapshot: SnapshotRecord) -> None:
         self._tables = state.at(snapshot).tables
         self._ancestry = Ancestry(self._tables, snapshot.directory, volume=snapshot.volume)
-        self._has_back_references = 0 < state.totals.migrated_index < snapshot.epoch
+        self._has_back_references = state.has_back_references(snapshot)
 
     @property
     def steps(self) -> int:

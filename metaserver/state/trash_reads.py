@@ -17,12 +17,14 @@ from ...fs.messages import meta
 from ...fs.messages.base import Message, Request
 from ...fs.messages.trash import INDEX_XATTR, IndexEntry, TrashIndex
 from ...fs.snapshot_inodes import TRASH, TRASH_ALIAS, TRASH_NAME, split
-from . import trash_bin_reads, trash_view
+from . import trash_view
+from .earlier import trash_bin_reads
 from .keys import NUMBER_MAX
 from .machine import State
 from .tables.catalog import Tables
 from .tables.dentries import printable
 from .tables.trash_records import TrashDirectory
+from .trash_contents import read_contents
 
 INDEXED_AT_ONCE = 100
 """This number of entries, with two names each, fits into the 64 KiB of an extended attribute."""
@@ -41,9 +43,7 @@ def is_trash(state: State, request: meta.Lookup) -> bool:
         return False
     trash = state.tables.trash
     top = trash.tree.top(volume)
-    return bool(top and top.entries) or any(
-        trash_bin.volume == volume for trash_bin in trash.bins.live
-    )
+    return bool(top and top.entries) or trash.bins.count_in(volume) > 0
 
 
 def look_up_trash(state: State, request: meta.Lookup) -> meta.EntryReply:
@@ -69,7 +69,7 @@ def read_trash(state: State, request: Request[Any], number: int) -> tuple[Messag
         return meta.Names(sorted(trash_view.xattrs_at(tables, number))), b""
     if isinstance(request, meta.GetXattr):
         return meta.Value(_xattr(tables, number, request.name)), b""
-    return trash_bin_reads.read_bytes(state, request, own, attributes)
+    return read_contents(state, request, own, attributes)
 
 
 def _lookup(tables: Tables, current: Attributes, name: bytes) -> Attributes:

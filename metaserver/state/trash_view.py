@@ -74,8 +74,7 @@ def of_top(tables: Tables, volume: int) -> Attributes:
     """The attributes of ``.trash``, with the permissions of the volume's root. Hourly directories
     are added and purged without a change of that inode, so the version is the applied index."""
     top = tables.trash.tree.top(volume)
-    count = sum(trash_bin.volume == volume for trash_bin in tables.trash.bins.live)
-    count += 0 if top is None else top.entries
+    count = tables.trash.bins.count_in(volume) + (0 if top is None else top.entries)
     return replace(
         tables.inodes.directory(volume).attributes(),
         inode=inode_in(TRASH, volume),

@@ -11,7 +11,7 @@ from tidefs.fs.messages.base import to_version_1, to_wire
 from tidefs.metaserver.state.entries import LogEntry, Noop
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.operations.registry import OPERATIONS
-from tidefs.metaserver.state.versions import NEWEST, PROTOCOL_2_FIELDS
+from tidefs.metaserver.state.versions import NEWEST
 from tidefs.tests.depth import deep
 from tidefs.tests.fuzz.cluster import LimitedKeys, running
 from tidefs.tests.fuzz.hostile import EXTREMES, kinds
@@ -60,7 +60,7 @@ class Log:
 
     def append(self, request, payload=b""):
         last, session = self.entries[-1], self.scene.client.session
-        as_logged = to_version_1 if self.state.totals.version < PROTOCOL_2_FIELDS else to_wire
+        as_logged = to_wire if self.state.totals.rules.protocol_2_fields else to_version_1
         index, fields = last.index + 1, unpack(pack(as_logged(request)))
         times = {"time_ns": last.time_ns + 10**6, "wall_ns": self.state.totals.wall_ns + 10**6}
         origin = {"session": session, "slot": 9, "sequence": index}

@@ -12,7 +12,7 @@ from tidefs.fs.messages.base import to_wire
 from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.replicated_limits import GUARDS_MAX
 from tidefs.fs.snapshot_inodes import inode_in
-from tidefs.metaserver.state.versions import BUFFERED_XATTRS, NEWEST
+from tidefs.metaserver.state.versions import NEWEST, first_version
 from tidefs.tests.fuzz.cluster import running
 from tidefs.tests.fuzz.scene import DATA, USER, Scene, check_state
 from tidefs.tests.sim.harness import determinism
@@ -207,7 +207,7 @@ async def test_invalid_transactions_are_not_logged(scene):
     assert not [entry for entry in scene.cluster.log[before:] if entry.session]
 
 
-@pytest.mark.parametrize("version", [BUFFERED_XATTRS - 1])
+@pytest.mark.parametrize("version", [first_version("buffered_xattrs") - 1])
 @in_scene
 async def test_an_xattr_outside_a_transaction_is_not_logged_for_earlier_members(scene):
     client, log = scene.client, (await scene.client.call(modlog.BeginLog(0))).log

@@ -15,7 +15,7 @@ from tidefs.metaserver.state.locks.queries import blocking_lock, session_locks, 
 from tidefs.metaserver.state.machine import decide
 from tidefs.metaserver.state.tables.catalog import Tables
 from tidefs.metaserver.state.tables.sessions import NONCE_BYTES
-from tidefs.metaserver.state.versions import SILENT_SESSIONS
+from tidefs.metaserver.state.versions import first_version
 
 from .client import holder
 from .leader import Leader, Request
@@ -51,7 +51,7 @@ class SilentLeader(Leader):
 
     def _tables(self):
         tables = Tables(MemoryKeyValue(dict(unpack(self.stored))))
-        tables.totals.version = SILENT_SESSIONS
+        tables.totals.version = first_version("silent_sessions")
         return tables
 
     def _perform(self, entry, session):

@@ -11,7 +11,7 @@ from tidefs.metaserver.state.entries import FormatCluster, LogEntry, RaiseVersio
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.operations.registry import logged_request
-from tidefs.metaserver.state.versions import NEWEST, PROTOCOL_2_FIELDS
+from tidefs.metaserver.state.versions import NEWEST
 
 SECOND = 1_000_000_000
 
@@ -41,7 +41,7 @@ class Cluster:
     def apply(self, request, payload=b"", *, session=0, slot=0, sequence=0):
         """Apply a request as the next entry and return the reply, which may be an error."""
         self.index += 1
-        as_logged = to_version_1 if self.state.totals.version < PROTOCOL_2_FIELDS else to_wire
+        as_logged = to_wire if self.state.totals.rules.protocol_2_fields else to_version_1
         fields = unpack(pack(as_logged(request)))
         return self.apply_entry(
             LogEntry(

@@ -15,7 +15,6 @@ from ...chunks.maintenance import UNAVAILABLE_LISTED
 from ...chunks.placement import SPACE_PARTS
 from ...state.tables.recovery import EXPIRED, FOR_SPACE, NOT_PINNED
 from ...state.tables.servers import is_replica_count_chosen
-from ...state.versions import CLUSTER_SETTINGS
 from ..incidents import Incident
 from ..leader import Leader
 from ..replica_count import followers, machine_count
@@ -132,7 +131,7 @@ def _count(leader: Leader) -> Iterator[Alert]:
     command = f"`tidefs cluster set SOURCE --replicas {possible}`"
     if is_replica_count_chosen(state.tables.kv):
         severity, cause, remedy = NOTICE, f"{cause}; an administrator chose that count", ""
-    elif state.totals.version < CLUSTER_SETTINGS:
+    elif not state.totals.rules.cluster_settings:
         severity, remedy = NOTICE, f"upgrade all metaservers, then run {command}"
     else:
         severity = WARNING if followers(state) else NOTICE

@@ -41,7 +41,7 @@ def _check_derived(tables: Tables) -> Iterator[str]:
     versions = tables.history.versions
     rows = charges = 0
     for version in versions.all():
-        is_due = versions.must_be_indexed(version)
+        is_due = tables.history.earlier.must_be_indexed(version)
         what = f"record {version.key!r} of snapshot {version.epoch}"
         row, flag = index_row(version)
         found = tables.kv.get(row)

@@ -78,7 +78,7 @@ class Usage:
 
 def check_derived(tables: Tables) -> Iterator[Finding]:
     """Yield all findings."""
-    if tables.totals.migrated_index:
+    if tables.totals.rules.all_usage_counted:
         yield from _back_references(tables)
         yield from _sizes(tables)
         yield from _owners(tables)

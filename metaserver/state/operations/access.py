@@ -23,8 +23,6 @@ from ..entries import (
 from ..keys import NUMBER_MAX
 from ..tables.accesses import ROLES, Rotation
 from ..tables.catalog import Tables
-from ..versions import ACCESS, ACCESS_SERVERS_CHANGE, AUTHORITY_REPLACEMENT
-from .checks import check_supported
 from .registry import Perform, operation
 
 NUMBER_END = 1 << 63
@@ -34,7 +32,6 @@ EXPOSED_NAMES_MAX = 8
 @operation(SecureCluster)
 def secure_cluster(tables: Tables, request: SecureCluster, payload: Buffer) -> Perform:
     """Apply ``SecureCluster``."""
-    check_supported(tables, ACCESS)
 
     def perform(context: Context) -> Message:
         if tables.accesses.authority() is None:
@@ -54,10 +51,10 @@ def add_access(tables: Tables, request: AddAccess, payload: Buffer) -> Perform:
     _check_name(access.name)
     if not 0 < access.number < NUMBER_END:
         raise TideError(Code.INVALID, f"access number {access.number}")
-    if access.directory and tables.totals.migrated_index:
+    if access.directory and tables.totals.rules.has_back_references:
         tables.inodes.linked_directory(access.directory)
     before = tables.accesses.named(access.name)
-    may_change = tables.totals.version >= ACCESS_SERVERS_CHANGE
+    may_change = tables.totals.rules.access_servers_change
     is_update = (
         may_change and before is not None and replace(before, servers=access.servers) == access
     )
@@ -125,7 +122,7 @@ def use_token(tables: Tables, request: UseToken, payload: Buffer) -> Perform:
 def _remove(tables: Tables, access: Access) -> None:
     """Remove an access with its keys, and record a machine that knows the authority's key."""
     tables.accesses.remove(access)
-    if tables.totals.version < AUTHORITY_REPLACEMENT:
+    if not tables.totals.rules.authority_replacement:
         return
     records = tables.key_records
     for role, number in [(CLIENT, access.number), *access.servers]:
@@ -148,7 +145,6 @@ def check_no_replacement(tables: Tables) -> None:
 
 def check_secured(tables: Tables) -> None:
     """Raise TideError unless the cluster is secured."""
-    check_supported(tables, ACCESS)
     if tables.accesses.authority() is None:
         raise TideError(Code.UNAVAILABLE, "this cluster is not secured")
 
@@ -191,7 +187,7 @@ SUCCESSIONS_MAX = 16
 @operation(RecordKey)
 def record_key(tables: Tables, request: RecordKey, payload: Buffer) -> Perform:
     """Apply ``RecordKey``."""
-    check_replaceable(tables)
+    check_secured(tables)
     record, records = request.record, tables.key_records
     _check_record(record)
     before, rotation = records.get(record.role, record.number), records.rotation()
@@ -213,7 +209,7 @@ def record_key(tables: Tables, request: RecordKey, payload: Buffer) -> Perform:
 @operation(BeginReplacement)
 def begin_replacement(tables: Tables, request: BeginReplacement, payload: Buffer) -> Perform:
     """Apply ``BeginReplacement``."""
-    check_replaceable(tables)
+    check_secured(tables)
     check_no_replacement(tables)
     for record in request.records:
         _check_record(record)
@@ -248,7 +244,7 @@ def begin_replacement(tables: Tables, request: BeginReplacement, payload: Buffer
 @operation(ForceReplacement)
 def force_replacement(tables: Tables, request: ForceReplacement, payload: Buffer) -> Perform:
     """Apply ``ForceReplacement``."""
-    check_replaceable(tables)
+    check_secured(tables)
     rotation = tables.key_records.rotation()
 
     def perform(context: Context) -> Message:
@@ -262,7 +258,7 @@ def force_replacement(tables: Tables, request: ForceReplacement, payload: Buffer
 @operation(AdvanceReplacement)
 def advance_replacement(tables: Tables, request: AdvanceReplacement, payload: Buffer) -> Perform:
     """Apply ``AdvanceReplacement``."""
-    check_replaceable(tables)
+    check_secured(tables)
     rotation = tables.key_records.rotation()
     if rotation.phase is Phase.STEADY or rotation.phase != request.completed:
         raise TideError(Code.INVALID, f"the replacement is not in phase {request.completed}")
@@ -294,16 +290,6 @@ def advance_replacement(tables: Tables, request: AdvanceReplacement, payload: Bu
         return Done()
 
     return perform
-
-
-def check_replaceable(tables: Tables) -> None:
-    """Raise TideError if the cluster has no authority, or cannot record keys yet."""
-    if tables.totals.version < AUTHORITY_REPLACEMENT:
-        raise TideError(
-            Code.NOT_SUPPORTED,
-            "replacing the authority needs release 0.3 on all metaservers: upgrade them first",
-        )
-    check_secured(tables)
 
 
 def _check_record(record: KeyRecord) -> None:

@@ -38,7 +38,6 @@ from ..tables.dentries import printable
 from ..tables.inode import Inode
 from ..tables.quotas import Credit
 from ..tables.xattrs import Xattrs
-from ..versions import NO_FUTURE_ATIMES
 from .checks import (
     TIME_END,
     check_caching,
@@ -140,7 +139,7 @@ def update_atimes(tables: Tables, request: NoteReadings, payload: Buffer) -> Per
         check_time(update.atime_ns)
 
     def perform(context: Context) -> Message:
-        latest_ns = context.time_ns if tables.totals.version >= NO_FUTURE_ATIMES else TIME_END
+        latest_ns = context.time_ns if tables.totals.rules.no_future_atimes else TIME_END
         for update in request.readings:
             inode = tables.inodes.get(update.inode)
             if inode is not None and inode.change == update.change:

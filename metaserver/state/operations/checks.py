@@ -28,21 +28,6 @@ NUMBER_END = 1 << 64
 PID_END = 1 << 32
 
 
-_UPGRADE_FOR = {
-    2: "not all metaservers run the new release yet: upgrade the others first",
-    3: "not all metaservers run release 0.3 or later: upgrade them first",
-    5: "not all metaservers run release 0.5 or later: upgrade them first",
-    6: "not all metaservers run release 0.6 or later: upgrade them first",
-}
-
-
-def check_supported(tables: Tables, version: int) -> None:
-    """Raise NOT_SUPPORTED below a cluster version. Clients do not retry on this code: an upgrade
-    may take days. The leader checks it first, so no such entry is logged early."""
-    if tables.totals.version < version:
-        raise TideError(Code.NOT_SUPPORTED, _UPGRADE_FOR[version])
-
-
 def check_replica_count(replicas: int) -> None:
     """Check the range of the cluster's replica count."""
     if not 0 < replicas <= REPLICAS_MAX:

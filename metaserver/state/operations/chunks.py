@@ -21,7 +21,6 @@ from ..keys import NUMBER_MAX
 from ..records import FIRST_ALIAS
 from ..tables.catalog import Tables
 from ..tables.chunks import FAULT, NO_CUT
-from ..versions import SHARED_DATA
 from .registry import Perform, operation, unconditional
 
 RESERVATION_MAX = 1 << 32
@@ -32,7 +31,7 @@ def reserve_handles(tables: Tables, request: ReserveHandles, payload: Buffer) ->
     """Reserve the next ``count`` handles for the leader."""
     if not 0 < request.count <= RESERVATION_MAX:
         raise TideError(Code.INVALID, f"{request.count} handles cannot be reserved")
-    end = FIRST_ALIAS if tables.totals.version >= SHARED_DATA else NUMBER_MAX
+    end = FIRST_ALIAS if tables.totals.rules.shared_data else NUMBER_MAX
     if tables.totals.next_handle + request.count > end:
         raise TideError(Code.NO_SPACE, "all chunk handles are used up")
 

@@ -6,6 +6,7 @@ from ....fs.errors import Code, TideError
 from ....fs.ids import ROOT
 from ....fs.messages.base import Done, Message
 from ....fs.messages.hello import CHUNKSERVER
+from ..earlier.migration import continue_migration
 from ..effects import ChunkserversChanged, Context
 from ..entries import (
     AdmitServer,
@@ -13,6 +14,7 @@ from ..entries import (
     DrainServers,
     ForgetServers,
     FormatCluster,
+    Migrate,
     NameTerm,
     Noop,
     RaiseVersion,
@@ -21,12 +23,11 @@ from ..entries import (
     SetWindows,
 )
 from ..records import ServerRecord
-from ..tables.catalog import Tables, check_version
+from ..tables.catalog import Tables
 from ..tables.dentries import FIRST_COOKIE
 from ..tables.servers import mark_replica_count_chosen, put_maintenance_windows
-from ..versions import CLUSTER_SETTINGS, DRAINING
-from .checks import check_mode, check_owner, check_replica_count, check_supported
-from .migration import continue_migration
+from ..versions import check_version
+from .checks import check_mode, check_owner, check_replica_count
 from .registry import Perform, operation, unconditional
 
 SERVER_END = 1 << 63
@@ -93,6 +94,12 @@ def raise_version(tables: Tables, request: RaiseVersion, context: Context) -> No
     continue_migration(tables, context)  # a small cluster needs no further entry
 
 
+@unconditional(Migrate)
+def migrate(tables: Tables, request: Migrate, context: Context) -> None:
+    """Apply ``Migrate``."""
+    continue_migration(tables, context)
+
+
 @unconditional(SetSessionLease)
 def set_session_lease(tables: Tables, request: SetSessionLease, context: Context) -> None:
     """Apply ``SetSessionLease``."""
@@ -114,7 +121,6 @@ def noop(tables: Tables, request: Noop, payload: Buffer) -> Perform:
 @operation(ChooseReplicaCount)
 def choose_replica_count(tables: Tables, request: ChooseReplicaCount, payload: Buffer) -> Perform:
     """Apply ``ChooseReplicaCount``."""
-    check_supported(tables, CLUSTER_SETTINGS)
     check_replica_count(request.replicas)
 
     def perform(context: Context) -> Message:
@@ -129,7 +135,6 @@ def choose_replica_count(tables: Tables, request: ChooseReplicaCount, payload: B
 @operation(SetWindows)
 def set_windows(tables: Tables, request: SetWindows, payload: Buffer) -> Perform:
     """Apply ``SetWindows``."""
-    check_supported(tables, CLUSTER_SETTINGS)
 
     def perform(context: Context) -> Message:
         put_maintenance_windows(tables.kv, dict(request.windows))
@@ -141,7 +146,6 @@ def set_windows(tables: Tables, request: SetWindows, payload: Buffer) -> Perform
 @operation(DrainServers)
 def drain_servers(tables: Tables, request: DrainServers, payload: Buffer) -> Perform:
     """Apply ``DrainServers``. NO_ENTRY if one of the servers is not a chunkserver."""
-    _check_draining(tables)
     known = {record.server for record in tables.servers.all() if record.role == CHUNKSERVER}
     for server in request.servers:
         if server not in known:
@@ -159,7 +163,6 @@ def drain_servers(tables: Tables, request: DrainServers, payload: Buffer) -> Per
 @operation(ForgetServers)
 def forget_servers(tables: Tables, request: ForgetServers, payload: Buffer) -> Perform:
     """Apply ``ForgetServers``. Unknown servers are ignored."""
-    _check_draining(tables)
     known = {record.server for record in tables.servers.all() if record.role == CHUNKSERVER}
     removed = [server for server in request.servers if server in known]
 
@@ -170,9 +173,3 @@ def forget_servers(tables: Tables, request: ForgetServers, payload: Buffer) -> P
         return Done()
 
     return perform
-
-
-def _check_draining(tables: Tables) -> None:
-    """Check the cluster version. The leader checks it first, so no such entry is logged early."""
-    if tables.totals.version < DRAINING:
-        raise TideError(Code.UNAVAILABLE, "not all metaservers run the new release yet")

@@ -10,7 +10,6 @@ from ..effects import Context
 from ..tables.catalog import Tables
 from ..tables.chunks import INDEX_END
 from ..tables.inode import Inode
-from ..versions import WRITE_TIMES
 from .checks import check_size, check_time
 from .registry import Perform, operation
 from .resize import check_growth, resize
@@ -78,7 +77,7 @@ def finish_write(
         tables.inodes.note_content(inode)
     inode.mtime_ns = context.time_ns if request.mtime_ns is None else request.mtime_ns
     written_ns = None
-    if tables.totals.version >= WRITE_TIMES and not isinstance(request, ShareData):
+    if tables.totals.rules.write_times and not isinstance(request, ShareData):
         written_ns = request.written_ns
     inode.changed(ctime_after_write(inode.ctime_ns, written_ns, context.time_ns))
     tables.inodes.put(inode)

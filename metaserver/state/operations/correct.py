@@ -8,12 +8,10 @@ from ....fs.messages.quotas import Owner
 from .. import keys
 from ..effects import Context
 from ..entries import CorrectCounts, CorrectRecords, CorrectUsage, RaiseNumbers, Reconnect
-from ..tables.catalog import Tables, check_migrated
+from ..tables.catalog import Tables
 from ..tables.dentries import FIRST_COOKIE, printable
 from ..tables.inode import Inode
 from ..tables.usage_counting import key_of
-from ..versions import CORRECTIONS, SHARED_DATA
-from .checks import check_supported
 from .registry import Perform, operation
 
 LOST_FOUND = b"lost+found"
@@ -41,9 +39,8 @@ _CORRECTED = frozenset(
 @operation(CorrectRecords)
 def correct_records(tables: Tables, request: CorrectRecords, payload: Buffer) -> Perform:
     """Apply ``CorrectRecords``."""
-    check_supported(tables, CORRECTIONS)
     corrected = _CORRECTED.union(keys.WRITER + keys.WRITTEN if tables.writers.are_recorded else ())
-    if tables.totals.version >= SHARED_DATA:
+    if tables.totals.rules.shared_data:
         corrected = corrected.union(keys.ALIAS + keys.REFERENCE + keys.BASE)
     for change in request.changes:
         if not change.key or change.key[0] not in corrected:
@@ -64,7 +61,6 @@ def correct_records(tables: Tables, request: CorrectRecords, payload: Buffer) ->
 @operation(Reconnect)
 def reconnect(tables: Tables, request: Reconnect, payload: Buffer) -> Perform:
     """Apply ``Reconnect``. The link count of a directory is left to the next check."""
-    check_supported(tables, CORRECTIONS)
     _check_unchanged(tables, keys.numbered(keys.INODE, request.inode), request.record)
     inode = tables.inodes.require(request.inode)
     top = tables.inodes.linked_directory(inode.volume)
@@ -105,7 +101,6 @@ def _create_lost_found(tables: Tables, top: Inode, time_ns: int) -> Inode:
 @operation(CorrectCounts)
 def correct_counts(tables: Tables, request: CorrectCounts, payload: Buffer) -> Perform:
     """Apply ``CorrectCounts``."""
-    check_supported(tables, CORRECTIONS)
 
     def perform(context: Context) -> Message:
         totals = tables.totals
@@ -131,7 +126,6 @@ def correct_counts(tables: Tables, request: CorrectCounts, payload: Buffer) -> P
 @operation(CorrectUsage)
 def correct_usage(tables: Tables, request: CorrectUsage, payload: Buffer) -> Perform:
     """Apply ``CorrectUsage``."""
-    check_migrated(tables)
     amounts = [*map(int, request.amounts)]
 
     def perform(context: Context) -> Message:
@@ -147,7 +141,6 @@ def correct_usage(tables: Tables, request: CorrectUsage, payload: Buffer) -> Per
 @operation(RaiseNumbers)
 def raise_numbers(tables: Tables, request: RaiseNumbers, payload: Buffer) -> Perform:
     """Apply ``RaiseNumbers``."""
-    check_supported(tables, CORRECTIONS)
     if max(request.next_inode, request.next_handle) > keys.NUMBER_MAX:
         raise TideError(Code.INVALID, f"{request} exceeds the range of numbers")
 

@@ -8,7 +8,7 @@ from ....fs.replicated_limits import FEED_CLOSES_MAX, FEED_TRIMMED_AT_ONCE
 from ..effects import Context, FeedsChanged
 from ..entries import KeepFeed, TrimFeed
 from ..feed.recording import Recorder
-from ..tables.catalog import Tables, check_migrated
+from ..tables.catalog import Tables
 from ..tables.feeds import FeedRecord
 from .registry import Perform, operation, session_operation
 
@@ -18,7 +18,6 @@ EVENTS_END = 1 << 63
 @operation(KeepFeed)
 def keep_feed(tables: Tables, request: KeepFeed, payload: Buffer) -> Perform:
     """Apply ``KeepFeed``."""
-    check_migrated(tables)
     tables.volumes.require(request.volume)
     if not 0 < request.events_max < EVENTS_END:
         raise TideError(Code.INVALID, f"a feed of {request.events_max} events")
@@ -38,7 +37,6 @@ def keep_feed(tables: Tables, request: KeepFeed, payload: Buffer) -> Perform:
 @operation(TrimFeed)
 def trim_feed(tables: Tables, request: TrimFeed, payload: Buffer) -> Perform:
     """Apply ``TrimFeed``."""
-    check_migrated(tables)
     feed = tables.feeds.records.get(request.volume)
 
     def perform(context: Context) -> Message:
@@ -75,7 +73,6 @@ def has_expired_event(tables: Tables, feed: FeedRecord, before_ns: int) -> bool:
 @session_operation(ReportCloses)
 def report_closes(tables: Tables, request: ReportCloses, session: int) -> Perform:
     """Apply ``ReportCloses``."""
-    check_migrated(tables)
     check_closes(len(request.inodes))
 
     def perform(context: Context) -> Message:

@@ -9,7 +9,6 @@ from ....fs.messages.replace import Replace, Replaced
 from ..effects import Context
 from ..tables.catalog import Tables
 from ..tables.dentries import printable
-from ..versions import REPLACEMENT
 from .checks import already_exists, check_link_limit, check_name, check_same_volume
 from .create import add_entry
 from .registry import Perform, operation
@@ -38,16 +37,9 @@ def link(tables: Tables, request: Link, payload: Buffer) -> Perform:
     return perform
 
 
-def check_available(tables: Tables) -> None:
-    """Raise the error of release 0.2 while the group may have members of that release."""
-    if tables.totals.version < REPLACEMENT:
-        raise TideError(Code.UNKNOWN_METHOD, f"Replace needs cluster version {REPLACEMENT}")
-
-
 @operation(Replace)
 def replace(tables: Tables, request: Replace, payload: Buffer) -> Perform:
     """Apply ``Replace``. The trash retains the displaced inode, as after a Rename."""
-    check_available(tables)
     name = request.name
     check_name(name)
     inode = tables.inodes.file(request.inode)

@@ -26,10 +26,8 @@ from ..entries import FollowMove, JoinMove, NoteReport
 from ..tables.catalog import Tables
 from ..tables.referrals import StateRecord
 from ..tables.roles import RoleRecord
-from ..versions import REFERRALS, VOLUME_ROLES
 from ..volume_rules import SWITCHING, FrozenError, volume_of
 from . import referrals, volumes
-from .checks import check_supported
 from .registry import Perform, operation
 
 # --- the coordinator -----------------------------------------------------------------------------
@@ -38,7 +36,6 @@ from .registry import Perform, operation
 @operation(BeginMove)
 def begin_move(tables: Tables, request: BeginMove, payload: Buffer) -> Perform:
     """Apply ``BeginMove``."""
-    check_supported(tables, REFERRALS)
     source, target = request.source, request.target
     referrals.check_location(source)
     referrals.check_location(target)
@@ -74,7 +71,6 @@ def begin_move(tables: Tables, request: BeginMove, payload: Buffer) -> Perform:
 @operation(AbortMove)
 def abort_move(tables: Tables, request: AbortMove, payload: Buffer) -> Perform:
     """Apply ``AbortMove``."""
-    check_supported(tables, REFERRALS)
     move = tables.moves.get(request.id)
 
     def perform(context: Context) -> Message:
@@ -157,7 +153,6 @@ def _history(tables: Tables) -> int:
 @operation(JoinMove)
 def join_move(tables: Tables, request: JoinMove, payload: Buffer) -> Perform:
     """Apply ``JoinMove``. WOULD_BLOCK: a file is locked."""
-    check_supported(tables, REFERRALS)
     coordinator, volume = request.coordinator, tables.volumes.require(request.root)
     referrals.check_contact(coordinator.contact)
     if len(coordinator.id) != MOVE_ID_BYTES or len(coordinator.authority) > AUTHORITIES_MAX_BYTES:
@@ -204,7 +199,6 @@ def follow_move(tables: Tables, request: FollowMove, payload: Buffer) -> Perform
 @operation(ReopenVolume)
 def reopen_volume(tables: Tables, request: ReopenVolume, payload: Buffer) -> Perform:
     """Apply ``ReopenVolume``. The coordinator learns of a withdrawn vote, if it returns."""
-    check_supported(tables, REFERRALS)
     name, record = tables.volumes.require(request.root).name, tables.volume_states.get(request.root)
     if record is None or record.state is VolumeState.REFERRAL:
         raise TideError(Code.INVALID, f"volume {name} is neither moving nor a retained copy")
@@ -223,7 +217,7 @@ def _enter(
     elif record.state is VolumeState.PREPARED and standing == (VolumeState.ACTIVE, True):
         _rename(tables, record.root, record.name)
         tables.volume_roles.clear(record.root)
-    elif is_reopened and tables.totals.version >= VOLUME_ROLES:
+    elif is_reopened and tables.totals.rules.volume_roles:
         # Old working directories and offline changes still name the inodes of this copy.
         tables.volume_roles.put(RoleRecord(record.root, Role.RETIRED))
     if standing == (VolumeState.ACTIVE, False):

@@ -16,7 +16,7 @@ from ....fs.replicated_limits import (
 from ..effects import Context
 from ..entries import ReleaseBudgets
 from ..quota_reads import quota_of, require_volume
-from ..tables.catalog import Tables, check_migrated
+from ..tables.catalog import Tables
 from ..tables.quotas import NOTHING
 from .checks import check_owner
 from .registry import Perform, operation, session_operation, unconditional
@@ -30,7 +30,6 @@ _LARGEST = Used(BUDGET_MAX_BYTES, BUDGET_MAX_INODES)
 @operation(SetQuota)
 def set_quota(tables: Tables, request: SetQuota, payload: Buffer) -> Perform:
     """Apply ``SetQuota``."""
-    check_migrated(tables)
     owner, quotas = Owner(request.volume, request.kind, request.id), tables.quotas
     _check_owner(tables, owner)
     if owner.kind == OwnerKind.VOLUME:
@@ -60,7 +59,6 @@ def set_quota(tables: Tables, request: SetQuota, payload: Buffer) -> Perform:
 @session_operation(ReserveBudgets)
 def reserve_budgets(tables: Tables, request: ReserveBudgets, session: int) -> Perform:
     """Reserve budgets for a session. This never shrinks a budget, which the client may be using."""
-    check_migrated(tables)
     if tables.sessions.get(session) is None:
         raise TideError(Code.SESSION_EXPIRED, f"session {session}")
     held = {} if request.anew else dict(tables.quotas.budgets.of(session))

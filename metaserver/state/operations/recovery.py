@@ -9,8 +9,6 @@ from ..effects import Context
 from ..entries import EndHold, EndPins, NoteBackup, NoteGeneration, PinChunks
 from ..tables.catalog import Tables
 from ..tables.recovery import NOT_PINNED, Pin
-from ..versions import BACKUP_PINS, GENERATIONS, RECOVERY
-from .checks import check_supported
 from .registry import Perform, operation
 
 PINS_MAX = 8
@@ -20,14 +18,13 @@ PINS_MAX = 8
 @operation(NoteBackup)
 def note_backup(tables: Tables, request: NoteBackup, payload: Buffer) -> Perform:
     """Apply ``NoteBackup``."""
-    check_supported(tables, RECOVERY)
 
     def perform(context: Context) -> Message:
         tables.recoveries.put_last_backup(context.wall_ns)
         live = tables.pins.live
         if own := [at for at, pin in enumerate(live) if request.run in (0, pin.run)]:
             tables.pins.end(live[: own[-1]], 0)
-        elif tables.totals.version >= BACKUP_PINS:
+        elif tables.totals.rules.backup_pins:
             tables.pins.end([], NOT_PINNED)  # earlier pins still protect most of its chunks
         return Done()
 
@@ -37,7 +34,6 @@ def note_backup(tables: Tables, request: NoteBackup, payload: Buffer) -> Perform
 @operation(PinChunks)
 def pin_chunks(tables: Tables, request: PinChunks, payload: Buffer) -> Perform:
     """Apply ``PinChunks``."""
-    _check_pins(tables)
     if tables.chunks.has_detached():  # garbage collection may have deleted their replicas
         raise TideError(Code.BUSY, "a large file is being deleted")
 
@@ -55,7 +51,6 @@ def pin_chunks(tables: Tables, request: PinChunks, payload: Buffer) -> Perform:
 @operation(EndPins)
 def end_pins(tables: Tables, request: EndPins, payload: Buffer) -> Perform:
     """Apply ``EndPins``."""
-    _check_pins(tables)
 
     def perform(context: Context) -> Message:
         ended = [pin for pin in tables.pins.live if pin.index <= request.index]
@@ -66,15 +61,9 @@ def end_pins(tables: Tables, request: EndPins, payload: Buffer) -> Perform:
     return perform
 
 
-def _check_pins(tables: Tables) -> None:
-    if tables.totals.version < BACKUP_PINS:
-        raise TideError(Code.NOT_SUPPORTED, "pins need cluster version 4: upgrade all metaservers")
-
-
 @operation(EndHold)
 def end_hold(tables: Tables, request: EndHold, payload: Buffer) -> Perform:
     """Apply ``EndHold``."""
-    check_supported(tables, RECOVERY)
 
     def perform(context: Context) -> Message:
         if (last := tables.recoveries.last) is not None:
@@ -87,7 +76,6 @@ def end_hold(tables: Tables, request: EndHold, payload: Buffer) -> Perform:
 @operation(NoteGeneration)
 def note_generation(tables: Tables, request: NoteGeneration, payload: Buffer) -> Perform:
     """Apply ``NoteGeneration``."""
-    check_supported(tables, GENERATIONS)
     if all(record.server != request.server for record in tables.servers.all()):
         raise TideError(Code.INVALID, f"server {request.server} is not admitted")
 

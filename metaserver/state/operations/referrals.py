@@ -15,16 +15,14 @@ from ..records import VolumeRecord
 from ..tables.catalog import Tables
 from ..tables.inode import Inode
 from ..tables.referrals import StateRecord
-from ..versions import REFERRALS
 from . import volumes
-from .checks import check_mode, check_owner, check_supported
+from .checks import check_mode, check_owner
 from .registry import Perform, operation
 
 
 @operation(LinkVolume)
 def link_volume(tables: Tables, request: LinkVolume, payload: Buffer) -> Perform:
     """Apply ``LinkVolume``."""
-    check_supported(tables, REFERRALS)
     check_mode(request.mode)
     check_owner(request.uid, request.gid)
     check_location(request.location)
@@ -45,7 +43,6 @@ def link_volume(tables: Tables, request: LinkVolume, payload: Buffer) -> Perform
 @operation(SetContact)
 def set_contact(tables: Tables, request: SetContact, payload: Buffer) -> Perform:
     """Apply ``SetContact``."""
-    check_supported(tables, REFERRALS)
     check_contact(request.contact)
     record = tables.volume_states.get(request.root)
     location = None if record is None else record.location

@@ -16,7 +16,9 @@ Only a lock operation can fail after a change: after it has released the flock(2
 converts, or revoked the locks of silent sessions. Its perform phase returns that error instead of
 raising it.
 
-The texts of errors that can occur at cluster version 0 must not change: see ``ERROR_CODES_ONLY`` in
+An operation does not check that the cluster version has its request: ``decide`` does.
+
+The texts of errors that can occur at cluster version 0 must not change: see ``error_codes_only`` in
 ``versions.py``.
 """
 
@@ -30,10 +32,10 @@ from ....fs.codec import Buffer, convert
 from ....fs.errors import Code, TideError
 from ....fs.ids import NO_SESSION
 from ....fs.messages.base import Done, Message, Request
+from ..earlier.refusals import check_available
 from ..effects import Context
 from ..rights import check_rights
 from ..tables.catalog import Tables
-from ..versions import UNCHANGED_IN_TRASH
 from ..volume_rules import check_change
 from .checks import check_not_in_trash
 
@@ -122,10 +124,13 @@ def decide(
     ``session``, because the machine of its log has the rights, but the ``sender`` of the batch."""
     if session != NO_SESSION and (machine := tables.sessions.machine(session)):
         check_rights(tables, machine, request)
-    if tables.totals.version >= UNCHANGED_IN_TRASH:
+    rules = tables.totals.rules
+    if rules.unchanged_in_trash:
         check_not_in_trash(tables, request)
     if tables.volume_states.any or tables.volume_roles.restrict:
         check_change(tables, request, sender or session)
+    if not rules.all_in_force:
+        check_available(rules, type(request))
     row = OPERATIONS[request.METHOD]
     if row.of_session is not None:
         return row.of_session(tables, request, session)

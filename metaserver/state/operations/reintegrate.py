@@ -23,7 +23,6 @@ from ....fs.messages.meta import (
 )
 from ....fs.messages.modlog import (
     CREATING_CHANGES,
-    XATTR_CHANGES,
     Ancestor,
     BatchedChange,
     BeginLog,
@@ -35,6 +34,7 @@ from ....fs.messages.modlog import (
 )
 from ....fs.replicated_limits import OVERWRITTEN_MAX, REINTEGRATED_AT_ONCE_MAX
 from ....fs.snapshot_inodes import is_in_trash
+from ..earlier.refusals import check_batched_changes
 from ..effects import Context
 from ..feed.recording import Recorder
 from ..kv_overlay import Overlay
@@ -43,7 +43,6 @@ from ..tables.catalog import Tables
 from ..tables.quotas import ReservedError
 from ..tables.sessions import cacheable
 from ..tables.write_back_logs import WriteBackLogRecord, last_reply
-from ..versions import APPENDS_CONFLICT, BUFFERED_XATTRS, SHARED_DATA, STATED_ANCESTORS
 from ..volume_rules import check_batch
 from .feeds import check_closes
 from .registry import Perform, decide, operation, session_operation
@@ -83,11 +82,8 @@ def reintegrate(tables: Tables, request: Reintegrate, payload: Buffer) -> Perfor
     if tables.volume_states.any:
         check_batch(tables, request)
     todo = [(batched, batched.request) for batched in request.changes]
-    takes_xattrs = request.guards is not None or tables.totals.version >= BUFFERED_XATTRS
-    if not takes_xattrs and any(isinstance(change, XATTR_CHANGES) for _, change in todo):
-        raise TideError(Code.MALFORMED, "an extended attribute outside a transaction")
-    if tables.totals.version < SHARED_DATA and any(type(change) is ShareData for _, change in todo):
-        raise TideError(Code.MALFORMED, f"method {ShareData.METHOD:#06x} in a write-back log")
+    if not tables.totals.rules.all_in_force:
+        check_batched_changes(tables.totals.rules, request)
 
     def run(tables: Tables, log: WriteBackLogRecord, context: Context) -> _Result:
         with tables.quotas.drawing_on(log.session):
@@ -114,7 +110,7 @@ def reintegrate(tables: Tables, request: Reintegrate, payload: Buffer) -> Perfor
         )
         log.batch, log.used_ns = request.batch, context.cluster_ns
         log.overwritten = request.overwritten
-        answer = cacheable(reply, tables.totals.version)
+        answer = cacheable(reply, tables.totals.rules)
         assert not isinstance(answer, TideError)
         log.reply = list(answer)
         tables.write_back_logs.put(log)
@@ -259,7 +255,7 @@ def _keep_latest_ctime(tables: Tables, latest: dict[int, int], now: Attributes) 
 
 
 def _add_ancestors(tables: Tables, ancestors: dict[int, Ancestor], batched: BatchedChange) -> None:
-    for stated in batched.ancestors if tables.totals.version >= STATED_ANCESTORS else ():
+    for stated in batched.ancestors if tables.totals.rules.stated_ancestors else ():
         if stated.inode in ancestors:
             tables.trash.tree.forget_paths()
         ancestors[stated.inode] = stated
@@ -278,7 +274,7 @@ def _check_unchanged(
             )
     if batched.base and isinstance(request, SetAttributes | Commit | Publish):
         change = tables.inodes.require(request.inode).change
-        is_resized = request.size is not None and tables.totals.version >= APPENDS_CONFLICT
+        is_resized = request.size is not None and tables.totals.rules.appends_conflict
         appends = tables.locks.held(request.inode, LockKind.APPEND) if is_resized else ()
         if change != batched.base or any(lock.session != session for lock in appends):
             raise TideError(

@@ -11,15 +11,12 @@ from ....fs.messages.volumes import Role, VolumeState
 from ....fs.replicated_limits import CLUSTER_NAME_MAX
 from ..effects import Context
 from ..tables.catalog import Tables
-from ..versions import VOLUME_ROLES
-from .checks import check_supported
 from .registry import Perform, operation
 
 
 @operation(SetRole)
 def set_role(tables: Tables, request: SetRole, payload: Buffer) -> Perform:
     """Apply ``SetRole``."""
-    check_supported(tables, VOLUME_ROLES)
     name = tables.volumes.require(request.root).name
     is_moving = any(move.root == request.root for move in tables.moves.open())
     if is_moving or tables.volume_states.of(request.root) is not VolumeState.ACTIVE:
@@ -38,7 +35,6 @@ def set_role(tables: Tables, request: SetRole, payload: Buffer) -> Perform:
 @operation(NoteCopies)
 def note_copies(tables: Tables, request: NoteCopies, payload: Buffer) -> Perform:
     """Apply ``NoteCopies``."""
-    check_supported(tables, VOLUME_ROLES)
     tables.volumes.require(request.root)
     for other in filter(None, (request.partner, request.rival)):
         if not all(0 < len(text) <= CLUSTER_NAME_MAX for text in (other.cluster, other.name)):

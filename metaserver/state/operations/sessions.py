@@ -27,7 +27,6 @@ from ..records import SessionRecord
 from ..tables.catalog import Tables
 from ..tables.sessions import MACHINE_BYTES, NONCE_BYTES, check_nonce
 from ..tables.silent_sessions import SilentSession
-from ..versions import LEASED_VOLUMES, LOCK_PROTECTION, SILENT_SESSIONS
 from .registry import Perform, operation, unconditional
 
 HOST_MAX_BYTES = 255
@@ -83,12 +82,12 @@ def end_session(tables: Tables, request: EndSession, context: Context) -> None:
 def silence_session(tables: Tables, request: SilenceSession, context: Context) -> None:
     """End all of a session that its client can acquire again, or that others wait for."""
     session, sessions = request.session, tables.sessions
-    if tables.totals.version >= SILENT_SESSIONS and (record := sessions.get(session)) is not None:
+    if tables.totals.rules.silent_sessions and (record := sessions.get(session)) is not None:
         silent = SilentSession(record, context.cluster_ns)
         sessions.silent.add(silent, request.open_inodes)
-        if request.leased_volumes and tables.totals.version >= LEASED_VOLUMES:
+        if request.leased_volumes and tables.totals.rules.leased_volumes:
             sessions.silent.set_leased_volumes(session, request.leased_volumes)
-        protects = request.protects and tables.totals.version >= LOCK_PROTECTION
+        protects = request.protects and tables.totals.rules.lock_protection
         granted = silence_locks(tables.locks, session, context.log_index, is_protected=protects)
         if protects and needs_protection(tables.locks, session):
             sessions.silent.protect(session)

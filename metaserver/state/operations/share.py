@@ -21,7 +21,6 @@ from ..history import Past
 from ..tables.catalog import Tables
 from ..tables.chunk_map import END, ChunkMap
 from ..tables.inode import Inode
-from ..versions import SHARED_DATA
 from .checks import check_size, check_time
 from .commit import finish_write
 from .registry import Perform, operation
@@ -36,12 +35,6 @@ class _Source(NamedTuple):
     inline: bytes
     chunks: list[tuple[int, int]]
     floor: int
-
-
-def check_available(tables: Tables) -> None:
-    """Raise the error of release 0.5 while the group may have members of that release."""
-    if tables.totals.version < SHARED_DATA:
-        raise TideError(Code.UNKNOWN_METHOD, f"ShareData needs cluster version {SHARED_DATA}")
 
 
 class Allowance(NamedTuple):
@@ -66,7 +59,6 @@ WHOLE_ALLOWANCE = Allowance(SHARED_CHUNKS_MAX, SHARED_INLINE_MAX_BYTES)
 @operation(ShareData)
 def share_data(tables: Tables, request: ShareData, payload: Buffer) -> Perform:
     """Apply ``ShareData``."""
-    check_available(tables)
     check_time(request.mtime_ns)
     source = _read_source(tables, request)
     inode = tables.inodes.file(request.inode)

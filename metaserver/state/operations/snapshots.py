@@ -13,8 +13,7 @@ from ..history import SnapshotRecord
 from ..tables.catalog import Tables
 from ..tables.dentries import printable
 from ..tables.inode import Inode
-from ..versions import SNAPSHOTS
-from .checks import check_name, check_supported
+from .checks import check_name
 from .registry import Perform, operation
 
 _FIRST_NUMBERS = range(1, TRASH)
@@ -24,7 +23,6 @@ _EXTENDED_NUMBERS = range(NUMBER_END, EXTENDED_END)
 @operation(CreateSnapshot)
 def create_snapshot(tables: Tables, request: CreateSnapshot, payload: Buffer) -> Perform:
     """Apply ``CreateSnapshot``."""
-    check_supported(tables, SNAPSHOTS)
     if tables.totals.next_inode > INODE_END:
         raise TideError(Code.NO_SPACE, f"inode numbers above {INODE_END} cannot be in snapshots")
     check_name(request.name)
@@ -79,7 +77,6 @@ def remove_snapshot(tables: Tables, request: RemoveSnapshot, payload: Buffer) ->
 @operation(SetSchedule)
 def set_schedule(tables: Tables, request: SetSchedule, payload: Buffer) -> Perform:
     """Apply ``SetSchedule``. The directory of a schedule that ends may have been deleted."""
-    check_supported(tables, SNAPSHOTS)
     if not (0 <= request.hourly <= SCHEDULED_MAX and 0 <= request.daily <= SCHEDULED_MAX):
         raise TideError(Code.INVALID, f"at most {SCHEDULED_MAX} snapshots of a kind can be kept")
     is_scheduled = request.hourly or request.daily
@@ -132,7 +129,7 @@ def _check_limits(tables: Tables) -> None:
     """Raise NO_SPACE if no further snapshot can be created."""
     snapshots = tables.history.list
     count = len(snapshots.live)
-    most = INDEXED_SNAPSHOTS_MAX if tables.totals.migrated_index else SNAPSHOTS_MAX
+    most = INDEXED_SNAPSHOTS_MAX if tables.totals.rules.indexed_versions else SNAPSHOTS_MAX
     if count >= most:
         raise TideError(
             Code.NO_SPACE, f"there are {most} snapshots, which is the limit: remove some"

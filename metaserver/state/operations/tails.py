@@ -19,21 +19,13 @@ from ..tables.catalog import Tables
 from ..tables.chunks import NO_CUT
 from ..tables.inode import Inode
 from ..tables.tails import TailRecord
-from ..versions import OPEN_TAILS
 from .checks import check_time
 from .registry import Perform, operation, session_operation
-
-
-def check_available(tables: Tables) -> None:
-    """Raise NOT_SUPPORTED while a metaserver may not know these operations."""
-    if tables.totals.version < OPEN_TAILS:
-        raise TideError(Code.NOT_SUPPORTED, "open tails need release 0.6 on all metaservers")
 
 
 @session_operation(OpenTail)
 def open_tail(tables: Tables, request: OpenTail, session: int) -> Perform:
     """Apply ``OpenTail``."""
-    check_available(tables)
     file, written = tables.inodes.file(request.inode), request.chunk
     chunk = tables.chunks.record(written.handle)
     if chunk is None or not _ends_in(tables, file, written.handle):
@@ -73,7 +65,6 @@ def _refused(file: Inode, reason: str) -> TideError:
 @session_operation(CloseTail)
 def close_tail(tables: Tables, request: CloseTail, session: int) -> Perform:
     """Apply ``CloseTail``. Only the leader may close the tail of another session, after a fence."""
-    check_available(tables)
     check_time(request.mtime_ns)
     tail = tables.tails.named(request.inode, request.token)
     if tail is None or tail.session != session:

@@ -15,16 +15,15 @@ from ....fs.messages.trash import Restore, Restored, RestoredEntries, RestoreEnt
 from ....fs.replicated_limits import RESTORED_AT_ONCE
 from ....fs.snapshot_inodes import TRASH, is_in_trash, split
 from .. import trash_view
+from ..earlier.refusals import check_migrated
 from ..effects import Context
 from ..entries import EmptyBin, PurgeHour
-from ..tables.catalog import Tables, check_migrated
+from ..tables.catalog import Tables
 from ..tables.dentries import FIRST_COOKIE, printable
 from ..tables.inode import Inode
 from ..tables.trash import DEFAULT
-from ..tables.trash_bins import Bin, in_bin
 from ..tables.trash_records import TrashDirectory, TrashEntry
-from ..versions import SNAPSHOTS
-from .checks import already_exists, check_link_limit, check_name, check_supported
+from .checks import already_exists, check_link_limit, check_name
 from .registry import Perform, operation, unconditional
 
 RETENTION_MAX_S = 60 * 24 * 3_600
@@ -35,7 +34,6 @@ linearly."""
 @operation(SetTrash)
 def set_trash(tables: Tables, request: SetTrash, payload: Buffer) -> Perform:
     """Apply ``SetTrash``."""
-    check_supported(tables, SNAPSHOTS)
     if not 0 <= request.seconds <= RETENTION_MAX_S:
         raise TideError(
             Code.INVALID, f"the trash is kept for at most {RETENTION_MAX_S // 86_400} days"
@@ -50,20 +48,10 @@ def set_trash(tables: Tables, request: SetTrash, payload: Buffer) -> Perform:
     return perform
 
 
-@operation(EmptyBin)
-def empty_bin(tables: Tables, request: EmptyBin, payload: Buffer) -> Perform:
+@unconditional(EmptyBin)
+def empty_bin(tables: Tables, request: EmptyBin, context: Context) -> None:
     """Apply ``EmptyBin``."""
-    found = next(
-        (trash_bin for trash_bin in tables.trash.bins.live if trash_bin.epoch == request.epoch),
-        None,
-    )
-
-    def perform(context: Context) -> Message:
-        if found is not None:
-            tables.trash.bins.remove(found)
-        return Done()
-
-    return perform
+    tables.trash.bins.purge(request.epoch)
 
 
 @unconditional(PurgeHour)
@@ -75,19 +63,11 @@ def purge_hour(tables: Tables, request: PurgeHour, context: Context) -> None:
         tables.trash.tree.purge(request.volume, request.hour, context)
 
 
-def bin_with(tables: Tables, number: int) -> Bin:
-    """Return the hourly directory of cluster version 2 with this number. STALE_HANDLE: purged."""
-    found = tables.trash.bins.numbered(number)
-    if found is None:
-        raise TideError(Code.STALE_HANDLE, "this part of the trash was purged")
-    return found
-
-
 def discard(tables: Tables, parent: int, name: bytes, *, is_directory: bool) -> Perform:
     """Remove a name permanently from a directory in the trash."""
     is_top = split(parent)[0] == TRASH
-    if not tables.totals.migrated_index or not (is_top or trash_view.is_in_tree(tables, parent)):
-        return _discard_in_bin(tables, parent, name)
+    if not tables.totals.rules.trash_tree or not (is_top or trash_view.is_in_tree(tables, parent)):
+        return tables.trash.bins.decide_discard(parent, name)
     tree, where = tables.trash.tree, f"{printable(name)} in the trash"
     directory = trash_view.directory_at(tables, parent)
     entry = tree.find(directory, name)
@@ -106,24 +86,6 @@ def discard(tables: Tables, parent: int, name: bytes, *, is_directory: bool) -> 
         if not is_directory and tree.has_name(entry.target):
             removed = trash_view.attributes_at(tables, before.inode)
         return Removed(removed, trash_view.of_directory(tables, directory))
-
-    return perform
-
-
-def _discard_in_bin(tables: Tables, parent: int, name: bytes) -> Perform:
-    number, directory = split(parent)
-    if number == TRASH:
-        raise TideError(Code.NOT_PERMITTED, "this directory is purged when it expires")
-    where = bin_with(tables, number)
-    found = tables.trash.bins.check_discard(where, directory, name)
-    above = tables.trash.bins.inode(where, directory)
-    if above is None:
-        raise TideError(Code.STALE_HANDLE, "this part of the trash was purged")
-
-    def perform(context: Context) -> Message:
-        tables.trash.bins.discard(where, directory, name, context)
-        found.links = 0
-        return Removed(in_bin(found.attributes(), where), in_bin(above.attributes(), where))
 
     return perform
 
@@ -221,7 +183,7 @@ def restore_entries(tables: Tables, request: RestoreEntries, payload: Buffer) ->
 
 def source_of(tables: Tables, number: int) -> TrashDirectory:
     """Return the directory from which names are restored. CROSS_DEVICE: they can only be copied."""
-    check_migrated(tables)
+    check_migrated(tables.totals.rules)
     if not is_in_trash(number) or not trash_view.is_in_tree(tables, number):
         raise TideError(Code.CROSS_DEVICE, "this part of the trash can only be copied")
     return trash_view.directory_at(tables, number)

@@ -3,15 +3,13 @@
 A version is stored under the epoch of a snapshot. A snapshot reads the first version at its own
 epoch or a later one, and otherwise the current record.
 
-After the migration to cluster version 3 an index has the epochs of each key, so one seek finds that
-version. Versions from before the migration enter the index in the background. Until then their
-snapshots, which are at most SNAPSHOTS_MAX, are visited one by one.
+An index has the epochs of each key, so one seek finds that version. The oldest snapshots may be
+missing from the index (``earlier/snapshots.py``), and are then visited one by one.
 """
 
 import heapq
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Collection, Iterator, Sequence
-from itertools import islice
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -151,8 +149,6 @@ _SEPARATOR = b"\0"
 _SUFFIX_BYTES = len(keys.numbered(_SEPARATOR, 0))
 _ABSENT = b""
 _PRESENT = b"\1"
-_COMPLETE = b"\xff"
-"""The cursor of the completed background pass. It sorts after all versions."""
 _MERGED_MAX = 8
 """Up to this number of later snapshots, scanning each is faster than using the index."""
 _SKIPPED_MAX = 4
@@ -170,23 +166,30 @@ class Version(NamedTuple):
 class Versions:
     """All preserved versions."""
 
-    def __init__(self, kv: KeyValue, snapshots: SnapshotList, totals: Totals) -> None:
+    def __init__(
+        self,
+        kv: KeyValue,
+        snapshots: SnapshotList,
+        totals: Totals,
+        count_unindexed: Callable[[], int],
+    ) -> None:
+        """``count_unindexed``: how many of the oldest snapshots may be missing from the index."""
         self._kv = kv
         self._epochs = snapshots.epochs
         self._totals = totals
-        self._cursor = kv.get(keys.INDEX_CURSOR) or b""
+        self._count_unindexed = count_unindexed
 
     def put(self, version: Version) -> None:
         """Add a version."""
         key, epoch, value = version
         self._kv.put(keys.preserved(epoch, key), _ABSENT if value is None else _PRESENT + value)
-        if self._totals.migrated_index:
+        if self._totals.rules.indexed_versions:
             self._kv.put(*index_row(version))
 
     def delete(self, key: bytes, epoch: int) -> None:
         """Delete a version."""
         self._kv.delete(keys.preserved(epoch, key))
-        if self._totals.migrated_index:
+        if self._totals.rules.indexed_versions:
             self._kv.delete(_index_key(key, epoch))
 
     # --- by key
@@ -200,7 +203,7 @@ class Versions:
         """The first version of a record with an epoch from ``since`` to ``stop - 1``."""
         epochs = self._epochs
         at, end = bisect_left(epochs, since), bisect_left(epochs, stop)
-        indexed = min(end, max(at + 1, self._unindexed))
+        indexed = min(end, max(at + 1, self._count_unindexed()))
         for position in range(at, indexed):
             if (version := self.at(key, epochs[position])) is not None:
                 return version
@@ -245,7 +248,7 @@ class Versions:
         """Versions from an epoch on, of the keys with a prefix between ``after`` and ``stop``, by
         key and epoch. The first version of each key is among them."""
         at = bisect_left(self._epochs, epoch)
-        if at < self._unindexed or len(self._epochs) - at <= _MERGED_MAX:
+        if at < self._count_unindexed() or len(self._epochs) - at <= _MERGED_MAX:
             return self._merged(self._epochs[at:], prefix, after)
         return self._from_index(epoch, len(self._epochs) - at, prefix, after, stop)
 
@@ -276,45 +279,6 @@ class Versions:
             if skipped == _SKIPPED_MAX:
                 seek_key = _index_key(key, epoch - 1 if key > after else keys.NUMBER_MAX)
                 rows, skipped = self._kv.scan(keys.VERSION_INDEX + prefix, seek_key), 0
-
-    # --- versions from before the migration
-
-    @property
-    def _unindexed(self) -> int:
-        """How many of the oldest snapshots may have versions that are not in the index."""
-        if not self._totals.migrated_index:
-            return len(self._epochs)
-        if self._cursor == _COMPLETE:
-            return 0
-        return bisect_left(self._epochs, self._totals.migrated_index)
-
-    @property
-    def is_indexing(self) -> bool:
-        """Whether ``index_older`` has work."""
-        return self._totals.migrated_index > 0 and self._unindexed > 0
-
-    def must_be_indexed(self, version: Version) -> bool:
-        """Whether a version is in the index for certain."""
-        migrated = self._totals.migrated_index
-        is_passed = keys.preserved(version.epoch, version.key) <= self._cursor
-        return migrated > 0 and (version.epoch > migrated or is_passed)
-
-    def index_older(self, most: int) -> list[Version]:
-        """Index the next ``most`` versions from before the migration, and return them."""
-        versions = islice(self.all(self._cursor), most)
-        older = [version for version in versions if version.epoch < self._totals.migrated_index]
-        for version in older:
-            self._kv.put(*index_row(version))
-        is_last = len(older) < most
-        self._cursor = _COMPLETE if is_last else keys.preserved(older[-1].epoch, older[-1].key)
-        self._kv.put(keys.INDEX_CURSOR, self._cursor)
-        return older
-
-    def forget_cursor(self) -> None:
-        """Delete the cursor once no snapshot from before the migration is left."""
-        if self._cursor and not bisect_left(self._epochs, self._totals.migrated_index):
-            self._cursor = b""
-            self._kv.delete(keys.INDEX_CURSOR)
 
 
 def index_row(version: Version) -> tuple[bytes, bytes]:

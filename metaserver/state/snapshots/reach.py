@@ -16,8 +16,8 @@ from typing import NamedTuple
 
 from ....fs.replicated_limits import REACH_STEPS_MAX
 from .. import keys
+from ..earlier.snapshots import EarlierSnapshots
 from ..kv import KeyValue
-from ..records import Totals
 from ..tables.chunk_map import is_mapped
 from ..tables.inode import Inode, decoded
 from .preserved import SnapshotList, SnapshotRecord, Version, Versions, newest_of
@@ -37,12 +37,12 @@ class SnapshotReach:
     """Computes reachability from the records alone; its caches only save time."""
 
     def __init__(
-        self, kv: KeyValue, snapshots: SnapshotList, versions: Versions, totals: Totals
+        self, kv: KeyValue, snapshots: SnapshotList, versions: Versions, earlier: EarlierSnapshots
     ) -> None:
         self._kv = kv
         self._snapshots = snapshots
         self._versions = versions
-        self._totals = totals
+        self._earlier = earlier
         self._containments: dict[int, tuple[list[_Containment], int]] = {}
         self._holders: dict[tuple[int, int], int] = {}
         self._spans: dict[tuple[int, int], bytes | None] = {}
@@ -65,7 +65,7 @@ class SnapshotReach:
             if above is None or above.volume != snapshot.volume:
                 return False
             inode = above
-        if not 0 < self._totals.migrated_index < snapshot.epoch:
+        if self._earlier.includes(snapshot.epoch):
             return True
         containments = self._above(inode.number, snapshot.epoch, snapshot.epoch)
         return any(
@@ -123,10 +123,10 @@ class SnapshotReach:
         if inode is None:
             return 0  # it was created later, or its data was deleted earlier
         in_volume = self._snapshots.of_volume(inode.volume)
-        newest, migrated = newest_of(in_volume, epoch), self._totals.migrated_index
-        if 0 < migrated < newest:
+        newest, last_earlier = newest_of(in_volume, epoch), self._earlier.last_epoch
+        if newest > last_earlier:
             found = 0
-            for containment in self._above(number, migrated, newest):
+            for containment in self._above(number, last_earlier, newest):
                 if containment is None:
                     return newest
                 own = newest_of(
@@ -138,7 +138,7 @@ class SnapshotReach:
                     break
             if found:
                 return found
-            newest = newest_of(in_volume, migrated)
+            newest = newest_of(in_volume, last_earlier)
         return newest if newest and self.inode_at(number, newest) else 0
 
     def _above(self, number: int, first: int, last: int) -> Iterator[_Containment | None]:

@@ -3,13 +3,14 @@
 import msgspec
 
 from ....fs.codec import pack, unpack_stored
-from ....fs.errors import Code, TideError
 from .. import keys
+from ..earlier.stored_forms import earlier_totals
+from ..earlier.trash_bins import Bins
 from ..history import History
 from ..kv import KeyValue
 from ..locks.table import Locks
 from ..records import Totals
-from ..versions import BACK_REFERENCES, NEWEST
+from ..versions import check_version
 from .accesses import Accesses, KeyRecords
 from .aliases import Aliases
 from .back_references import BackReferences
@@ -26,12 +27,14 @@ from .servers import Servers
 from .sessions import Sessions
 from .tails import TailTable
 from .trash import Trash
-from .trash_bins import Bins
 from .trash_tree import TrashTree
 from .usage_counting import OwnerUsage, TreeSizes, UsageCounting
 from .volumes import Volumes
 from .write_back_logs import WriteBackLogs
 from .xattrs import Xattrs
+
+_VERSION_AT = Totals.__struct_fields__.index("_version")
+_RULES_AT = Totals.__struct_fields__.index("rules")
 
 
 class Tables:
@@ -81,44 +84,16 @@ class Tables:
         self.owners.counters.flush()
         self.history.end_entry()
         totals = self.totals
-        fields = msgspec.structs.astuple(totals)
-        self.kv.put(keys.TOTALS, pack(fields[: _FIELDS.get(totals.version)]))
-
-
-def check_migrated(tables: Tables) -> None:
-    """Raise NOT_SUPPORTED until the migration to cluster version 3 is complete."""
-    if tables.totals.migrated_index:
-        return
-    if tables.totals.version < BACK_REFERENCES:
-        reason = "not all metaservers run release 0.3 or later: upgrade the others first"
-    else:
-        reason = "the metadata is being migrated: `tidefs status` shows the progress"
-    raise TideError(Code.NOT_SUPPORTED, reason)
+        if totals.rules.all_totals_stored:
+            fields = msgspec.structs.astuple(totals)[:_RULES_AT]
+        else:
+            fields = earlier_totals(totals)
+        self.kv.put(keys.TOTALS, pack(fields))
 
 
 def applied_index_in(packed: bytes | None) -> int:
     """The applied index in stored totals."""
     return _totals_in(packed).applied_index
-
-
-def check_version(version: int) -> None:
-    """Raise WRONG_PROTOCOL if this release does not support a cluster version: its state would
-    diverge from the rest of the group."""
-    if version > NEWEST:
-        raise TideError(
-            Code.WRONG_PROTOCOL,
-            f"the cluster is at version {version}, and this metaserver's release knows none above"
-            f" {NEWEST}: start the release that the other metaservers run",
-        )
-
-
-_VERSION_AT = Totals.__struct_fields__.index("version")
-_FIELDS = {
-    0: _VERSION_AT,
-    1: Totals.__struct_fields__.index("snapshot"),
-    2: Totals.__struct_fields__.index("migration"),
-}
-"""The number of fields stored at each cluster version, whose releases can read no others."""
 
 
 def _totals_in(packed: bytes | None) -> Totals:

@@ -36,7 +36,6 @@ from .. import keys
 from ..history import History
 from ..kv import KeyValue
 from ..records import FIRST_ALIAS, Alias, ChunkRecord, FileChunk, Totals
-from ..versions import BACK_REFERENCES, BOUNDED_DELETION, CHUNK_WRITERS
 from .aliases import Aliases
 from .chunk_map import END, ChunkMap
 from .inode import Inode, decoded
@@ -56,7 +55,7 @@ class ChunkWriters:
 
     @property
     def are_recorded(self) -> bool:
-        return self._totals.version >= CHUNK_WRITERS
+        return self._totals.rules.chunk_writers
 
     def lacks(self, handle: int, session: int) -> bool:
         """Whether the session has yet to be recorded as a writer of the chunk."""
@@ -192,7 +191,7 @@ class Chunks:
             return True
         if self._aliases.may_exist and self._aliases.refer_to(handle):
             return True
-        if self._totals.version < BACK_REFERENCES:
+        if not self._totals.rules.detached_chunks_retained:
             return False
         key = self.map.detached_key(chunk.inode, chunk.index, handle)
         return key is not None and (self._kv.is_shared(key) or self._pins.covers(handle))
@@ -210,7 +209,7 @@ class Chunks:
         self.map.put(chunk.inode, chunk.index, copy)
         for session in self._writers.take_all(handle):
             self._writers.add(copy, session, chunk.inode)
-        if self._totals.version >= BACK_REFERENCES:
+        if self._totals.rules.copies_drop_tombstones:
             self._drop_lower_tombstone(chunk.inode, chunk.index, copy)
         return self._unused([handle])
 
@@ -318,9 +317,9 @@ class Chunks:
     def dropped_at_once(self) -> int:
         """How many chunks and tombstones one entry may delete. Preserving a chunk for a snapshot
         takes more time than deleting it."""
-        if self._totals.migrated_index and self._kv.list.live:
+        if self._totals.rules.indexed_versions and self._kv.list.live:
             return -(-CHUNKS_DROPPED_MAX // 2)
-        in_pieces = self._totals.version >= BOUNDED_DELETION
+        in_pieces = self._totals.rules.bounded_deletion
         return CHUNKS_DROPPED_MAX if in_pieces else INDEX_END
 
     def drop_all(self, inode: Inode, most: int) -> tuple[list[int], int]:

@@ -14,7 +14,6 @@ from .. import keys
 from ..effects import Context, Orphaned
 from ..kv import KeyValue
 from ..records import Totals
-from ..versions import BACK_REFERENCES, CONTENT_VERSIONS
 from .inode import Inode, decoded
 from .usage_counting import UsageCounting
 from .volumes import Volumes
@@ -42,8 +41,7 @@ class Inodes:
 
     def require(self, number: int) -> Inode:
         """The inode; STALE_HANDLE if it was deleted, READ_ONLY if it is in a snapshot."""
-        # Earlier versions do not know the extended range of views, and members must agree.
-        if is_in_snapshot(number) and (number >= FIRST or self._totals.version >= BACK_REFERENCES):
+        if is_in_snapshot(number) and (number >= FIRST or self._totals.rules.extended_views):
             raise TideError(Code.READ_ONLY, "nothing in a snapshot can be changed")
         inode = self.get(number)
         if inode is None:
@@ -117,7 +115,7 @@ class Inodes:
 
     def note_content(self, file: Inode) -> None:
         """Record that the contents of a file date from its current data version."""
-        if self._totals.version >= CONTENT_VERSIONS:
+        if self._totals.rules.content_versions:
             file.content_version = file.data_version
 
     def set_stored(self, inode: Inode, stored_bytes: int) -> None:

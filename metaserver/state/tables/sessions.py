@@ -9,34 +9,34 @@ reply.
 
 from collections.abc import Iterator
 
-import msgspec
 from msgspec.structs import replace
 
 from ....fs.codec import pack, unpack_stored
 from ....fs.errors import Code, TideError
-from ....fs.messages.base import Message, in_version_1, to_version_1, to_wire
+from ....fs.messages.base import Message, to_version_1, to_wire
 from ....fs.messages.modlog import Reintegrated
 from ....fs.replicated_limits import RETAINED_SESSIONS_MAX, SESSION_SLOTS
 from .. import keys
+from ..earlier.stored_forms import reply_with_texts
 from ..kv import KeyValue
 from ..records import SessionRecord, SlotRecord
-from ..versions import ERROR_CODES_ONLY, PROTOCOL_2_FIELDS
+from ..versions import Rules
 from .silent_sessions import SilentSessions
 
 CachedReply = tuple[object, ...] | TideError
 """The fields of a reply, or an error."""
 
 
-def cacheable(reply: Message | TideError, version: int) -> CachedReply:
+def cacheable(reply: Message | TideError, rules: Rules) -> CachedReply:
     """Return the reply without error texts and trailing default fields. These may differ between
-    releases, and all members must store the same bytes. Cluster version 0 stores both."""
+    releases, and all members must store the same bytes."""
+    if not rules.error_codes_only:
+        return reply_with_texts(reply)
     if isinstance(reply, TideError):
-        return reply if version < ERROR_CODES_ONLY else TideError(reply.code)
-    if version < ERROR_CODES_ONLY:
-        return tuple(in_version_1(reply, msgspec.structs.astuple(reply)))
+        return TideError(reply.code)
     if isinstance(reply, Reintegrated):
         reply = replace(reply, refused=[replace(refusal, detail="") for refusal in reply.refused])
-    return to_version_1(reply) if version < PROTOCOL_2_FIELDS else to_wire(reply)
+    return to_wire(reply) if rules.protocol_2_fields else to_version_1(reply)
 
 
 NONCE_BYTES = 16

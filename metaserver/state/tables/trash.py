@@ -3,8 +3,8 @@
 A file whose last name is removed, and that no session has open, keeps its records if the trash has
 a name for it. So a deletion copies no data. Such a file is charged to the trash, and to no quota.
 
-The names are in ``trash_tree.py``. Names that were deleted before the migration to cluster version
-3 stay in ``trash_bins.py`` until they expire.
+The names are in ``trash_tree.py``. Names that were deleted before the end of the migration
+stay in ``earlier/trash_bins.py`` until they expire.
 """
 
 from collections.abc import Iterable
@@ -12,13 +12,13 @@ from typing import NamedTuple
 
 from ....fs.codec import pack, unpack_stored
 from .. import keys
+from ..earlier.trash_bins import Bins
 from ..effects import Context
 from ..kv import KeyValue
 from ..records import Totals
 from .dentries import Dentry
 from .inode import Inode
 from .inodes import Inodes
-from .trash_bins import Bins
 from .trash_tree import TrashTree
 from .volumes import Volumes
 
@@ -117,7 +117,7 @@ class Trash:
         """Record a name that is about to be removed from a directory, or given to another inode."""
         volume = directory.volume
         is_retained = bool(self.retention_s(volume)) and not self._volumes.get(volume).removed
-        has_tree = self._totals.migrated_index > 0
+        has_tree = self._totals.rules.trash_tree
         self.bins.record_removal(
             directory, name, dentry, context, is_retained=is_retained and not has_tree
         )
@@ -131,7 +131,7 @@ class Trash:
         stays = self.bins.names_of(inode.number) > 0 or self.tree.has_name(inode.number)
         if not stays:
             self.release(inode)
-        elif self._totals.migrated_index and self._inodes.is_trashed(inode.number):
+        elif self._totals.rules.trash_tree and self._inodes.is_trashed(inode.number):
             self._inodes.enter_trash(inode)  # it still has a name in the bins or the tree
         else:
             self._inodes.enter_trash(inode)
@@ -147,9 +147,7 @@ class Trash:
 
     def remove_volume(self, volume: int) -> None:
         """Purge the trash of a volume that is removed."""
-        for trash_bin in self.bins.live:
-            if trash_bin.volume == volume:
-                self.bins.remove(trash_bin)
+        self.bins.purge_volume(volume)
         self.tree.purge_volume(volume)
 
     @property

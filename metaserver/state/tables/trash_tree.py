@@ -25,7 +25,6 @@ from .. import keys
 from ..effects import Context, Orphaned, UnfinishedCloneTrashed
 from ..kv import KeyValue
 from ..records import Totals
-from ..versions import SHARED_DATA
 from . import trash_records as records
 from .back_references import BackReferences
 from .inode import Inode
@@ -229,7 +228,7 @@ class TrashTree:
         self, record: TrashDirectory, name: bytes, source: Inode, context: Context
     ) -> None:
         """Report the record of an unfinished clone, so that the leader purges it."""
-        has_name = name.startswith(UNFINISHED) and self._totals.version >= SHARED_DATA
+        has_name = name.startswith(UNFINISHED) and self._totals.rules.shared_data
         if has_name and self._xattrs.of_name(source, MARK_XATTR) is not None:
             context.effects.append(UnfinishedCloneTrashed(record.number))
 

@@ -1,8 +1,7 @@
 """Keeps back references, directory sizes and the usage of owners in step with inodes and names.
 
 The tables call these methods *before* they write a record. All amounts are taken from stored
-records, so an operation may write an inode and its names in either order. During the migration
-only inodes that its cursor has passed are counted.
+records, so an operation may write an inode and its names in either order.
 
 Directory sizes are recursive, for `tidefs du`. An inode counts in the directory of its primary
 link, so a change updates one directory. Each directory also remembers the size that it has
@@ -20,9 +19,9 @@ from typing import NamedTuple
 from ....fs.attributes import Kind, occupied_bytes
 from ....fs.messages.quotas import Owner, OwnerKind, Used
 from .. import keys
+from ..earlier.migration import has_counted
 from ..kv import KeyValue
 from ..records import Totals
-from ..versions import BACK_REFERENCES
 from .back_references import BackReferences
 from .counters import Counters
 from .inode import Inode, decoded
@@ -147,7 +146,7 @@ def _key(directory: int) -> bytes:
 
 
 class UsageCounting:
-    """The derived records of cluster version 3."""
+    """Updates the derived records."""
 
     def __init__(
         self,
@@ -165,11 +164,7 @@ class UsageCounting:
 
     def is_counted(self, number: int) -> bool:
         """Whether an inode is in the counters."""
-        totals = self._totals
-        return totals.migrated_index > 0 or (
-            totals.migration[:1] == keys.INODE
-            and keys.numbered(keys.INODE, number) <= totals.migration
-        )
+        return self._totals.rules.all_usage_counted or has_counted(self._totals, number)
 
     def inode_changes(self, number: int, new: Inode | None) -> None:
         """Account for an inode that is about to be written, or deleted (None)."""
@@ -194,7 +189,7 @@ class UsageCounting:
 
     def name_changes(self, number: int, directory: int, cookie: int, name: bytes | None) -> None:
         """Account for an inode that gains a name, or loses it (None)."""
-        if self._totals.version < BACK_REFERENCES:
+        if not self._totals.rules.writes_back_references:
             return
         references = self._back_references
         inode = self._stored(number)

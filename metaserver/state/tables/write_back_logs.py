@@ -25,7 +25,6 @@ from ....fs.replicated_limits import (
 from .. import keys
 from ..kv import KeyValue
 from ..records import Totals
-from ..versions import BACK_REFERENCES, LOGS_RETAINED_WITH_SESSION
 from .sessions import Sessions
 
 _NS_PER_MS = 10**6
@@ -116,7 +115,7 @@ class WriteBackLogs:
         The size of the old range is unknown, so the new range has the maximum size.
         """
         found = self.get(ended)
-        if self._totals.version < BACK_REFERENCES or (ended and found is None):
+        if not self._totals.rules.growing_log_ranges or (ended and found is None):
             return LOG_INODES
         used = 0 if found is None else found.next_inode - found.first_inode
         return min(max(LOG_INODES_GROWTH * used, LOG_INODES_MIN), LOG_INODES)
@@ -176,7 +175,7 @@ class WriteBackLogs:
         """Delete the logs of a session that was closed cleanly. The logs of an expired session can
         be continued in another session for a day. Logs also last as long as the replies of their
         session, because a mount that goes offline with a batch in flight closes that session."""
-        keeps_all = self._totals.version >= LOGS_RETAINED_WITH_SESSION
+        keeps_all = self._totals.rules.logs_retained_with_session
         for summary in list(self._summaries):
             retention_ns = _NS_PER_MS * (
                 DURABLE_LOG_RETENTION_MS if summary.is_durable else WRITE_BACK_LOG_RETENTION_MS

@@ -15,7 +15,7 @@ from tidefs.fs.replicated_limits import MIGRATED_AT_ONCE
 from tidefs.metaserver.service.compound import Execution, parse
 from tidefs.metaserver.state.entries import Migrate, RaiseVersion
 from tidefs.metaserver.state.read_requests import READS
-from tidefs.metaserver.state.versions import BACK_REFERENCES
+from tidefs.metaserver.state.versions import MIGRATION_VERSION
 from tidefs.tests.metaserver.conftest import Cluster
 
 
@@ -63,7 +63,7 @@ def snapshot(cluster, name):
 @pytest.mark.parametrize("widths", [[150], [2] * 7, [15, 10]])
 def test_directory_paths_are_resolved_in_batches(widths, monkeypatch):
     monkeypatch.setattr(paths, "NAMES_SCANNED_MAX", 50)
-    cluster = Cluster(BACK_REFERENCES - 1)
+    cluster = Cluster(MIGRATION_VERSION - 1)
     leaves = grow(cluster, widths)
     directories = cluster.state.totals.inodes
     since = snapshot(cluster, b"since")
@@ -102,7 +102,7 @@ def test_missing_and_outside_directories_have_no_path():
     assert found == {top: b"", one: b"/one", two: b"/two"}
 
 
-@pytest.mark.parametrize(("version", "asked"), [(2, FindNames), (BACK_REFERENCES, GetNames)])
+@pytest.mark.parametrize(("version", "asked"), [(2, FindNames), (MIGRATION_VERSION, GetNames)])
 def test_concurrent_directory_renames_cause_no_path_cycle(version, asked):
     cluster = Cluster(version)
     outer = cluster.directory(b"outer")
@@ -213,7 +213,7 @@ def test_names_are_searched_for_where_there_are_no_back_references(stage):
     since = snapshot(cluster, b"since")
     cluster.do(SetAttributes(file, mode=0o600))
     until = snapshot(cluster, b"until")
-    cluster.do(RaiseVersion(BACK_REFERENCES))
+    cluster.do(RaiseVersion(MIGRATION_VERSION))
     while stage == "migrated" and not cluster.state.totals.migrated_index:
         cluster.do(Migrate())
     leader = Leader(cluster)

@@ -14,7 +14,7 @@ from tidefs.metaserver.chunks.locations import Chunkservers
 from tidefs.metaserver.chunks.rereplication import due_need
 from tidefs.metaserver.service import maintenance_windows
 from tidefs.metaserver.state.entries import ChooseReplicaCount, SetWindows
-from tidefs.metaserver.state.versions import CLUSTER_SETTINGS
+from tidefs.metaserver.state.versions import first_version
 from tidefs.tests.metaserver.chunks.facts import ALL_KNOWN
 from tidefs.tests.metaserver.group_live import LiveGroup
 from tidefs.tests.metaserver.live import FakeChunkserver, Metaserver, eventually, until
@@ -131,7 +131,7 @@ async def test_the_time_limit_ignores_the_clock_of_the_next_leader(tmp_path, nur
 
     async def is_upgraded():
         values = dict((await first.tell(GetMetrics())).values)
-        return values["cluster_version"] >= CLUSTER_SETTINGS
+        return values["cluster_version"] >= first_version("cluster_settings")
 
     await eventually(is_upgraded)
     for one in group.others(first):
@@ -153,7 +153,7 @@ async def test_the_time_limit_ignores_the_clock_of_the_next_leader(tmp_path, nur
 
 
 def test_the_entries_need_cluster_version_3(cluster, new_cluster):
-    old = new_cluster(version=CLUSTER_SETTINGS - 1)
+    old = new_cluster(version=first_version("cluster_settings") - 1)
     for entry in (ChooseReplicaCount(2), SetWindows([(5, 1_000)])):
         assert old.refused(entry) is Code.NOT_SUPPORTED
         cluster.do(entry)

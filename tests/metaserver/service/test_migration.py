@@ -11,7 +11,7 @@ from tidefs.metaserver.state.entries import RaiseVersion
 async def test_migration_waits_for_space_and_reports_it(
     new_cluster, nursery, autojump_clock, monkeypatch
 ):
-    monkeypatch.setattr("tidefs.metaserver.state.operations.migration.MIGRATED_AT_ONCE", 10)
+    monkeypatch.setattr("tidefs.metaserver.state.earlier.migration.MIGRATED_AT_ONCE", 10)
     cluster = new_cluster(version=2)
     directory = cluster.directory()
     for number in range(50):

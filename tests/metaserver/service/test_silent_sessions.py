@@ -18,7 +18,7 @@ from tidefs.fs.process.config import Duration
 from tidefs.metaserver.replication import upgrade
 from tidefs.metaserver.service import trash_purger
 from tidefs.metaserver.sessions import silence
-from tidefs.metaserver.state.versions import NEWEST, SILENT_SESSIONS
+from tidefs.metaserver.state.versions import NEWEST, first_version
 
 from ..group_live import LiveGroup
 from ..live import TIMEOUT_S, Client, FakeChunkserver, Metaserver, eventually
@@ -284,7 +284,7 @@ async def test_a_group_retains_a_lock_under_a_leader_with_a_wrong_clock(tmp_path
 @pytest.mark.parametrize("reason", ["version", "client", "failover", "eviction"])
 async def test_a_session_can_end_with_its_lease(tmp_path, nursery, monkeypatch, reason):
     if reason == "version":
-        monkeypatch.setattr(upgrade, "NEWEST", SILENT_SESSIONS - 1)
+        monkeypatch.setattr(upgrade, "NEWEST", first_version("silent_sessions") - 1)
     leader = await Metaserver(tmp_path, nursery, session_lease=Duration(200)).start()
     admin, one = (
         await leader.connect(),

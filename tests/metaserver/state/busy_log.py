@@ -31,7 +31,6 @@ from tidefs.metaserver.state.entries import (
     RevokeLocks,
     SilenceSession,
 )
-from tidefs.metaserver.state.versions import LOCK_PROTECTION, SILENT_SESSIONS
 
 from ..lockers import Process
 
@@ -81,7 +80,7 @@ def busy_log(cluster):
         two.lock(7, start % 3 == 0, start + 2, start + 6, wait=True)
     one.unlock(7, 0, 10)
     cluster.do(EndSession(one.session, True))
-    if cluster.state.totals.version < SILENT_SESSIONS:
+    if not cluster.state.totals.rules.silent_sessions:
         return cluster.log
     two.flock(8, True)
     two.flock(9, True)
@@ -90,7 +89,7 @@ def busy_log(cluster):
     assert Process(cluster, session, 9).flock(9, True) == "held"
     cluster.do(InheritSession(cluster.session(b"p" * 16), two.session))
     cluster.do(SilenceSession(session, [9]))
-    if cluster.state.totals.version < LOCK_PROTECTION:
+    if not cluster.state.totals.rules.lock_protection:
         return cluster.log
     writer, reader = (Process(cluster, cluster.session(nonce * 16), 9) for nonce in (b"q", b"r"))
     writer.flock(8, True)

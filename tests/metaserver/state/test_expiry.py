@@ -37,7 +37,8 @@ class Stamped:
     """Stamps the entries of successive leaders."""
 
     def __init__(self):
-        self.totals = Totals(time_ns=NOW, version=1)
+        self.totals = Totals(time_ns=NOW)
+        self.totals.version = 1
         self.term = 0
 
     def lead(self, clock):

@@ -46,8 +46,8 @@ def settle_sizes(cluster):
 @pytest.mark.full
 @pytest.mark.parametrize("seed", range(deep(8)))
 def test_files_change_and_the_server_restarts_between_any_two_steps(new_cluster, seed, monkeypatch):
-    monkeypatch.setattr("tidefs.metaserver.state.operations.migration.MIGRATED_AT_ONCE", 3)
-    monkeypatch.setattr("tidefs.metaserver.state.operations.migration.PROPAGATED_AT_ONCE", 2)
+    monkeypatch.setattr("tidefs.metaserver.state.earlier.migration.MIGRATED_AT_ONCE", 3)
+    monkeypatch.setattr("tidefs.metaserver.state.operations.directory_sizes.PROPAGATED_AT_ONCE", 2)
     cluster, chance = new_cluster(version=2), random.Random(seed)
     cluster.do(SetTrash(0, 3_600))
     for _ in range(150):

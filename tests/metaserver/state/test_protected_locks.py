@@ -15,7 +15,7 @@ from tidefs.metaserver.state.entries import (
 )
 from tidefs.metaserver.state.locks.queries import silent_holders
 from tidefs.metaserver.state.operations import lock
-from tidefs.metaserver.state.versions import LOCK_PROTECTION
+from tidefs.metaserver.state.versions import first_version
 
 from ..lockers import EXCLUSIVE, SHARED, Process, QueryLock, granted
 
@@ -162,7 +162,7 @@ def test_a_session_whose_locks_no_reader_needs_is_not_protected(cluster):
 
 
 def test_an_earlier_version_protects_nothing(new_cluster):
-    inode, _, ann, _ = protected(new_cluster(LOCK_PROTECTION - 1))
+    inode, _, ann, _ = protected(new_cluster(first_version("lock_protection") - 1))
     assert ann.lock(inode, SHARED) == "held"
 
 

@@ -7,8 +7,8 @@ import sys
 import pytest
 from tidefs.fs.codec import pack
 from tidefs.metaserver.state import history
+from tidefs.metaserver.state.earlier import migration
 from tidefs.metaserver.state.entries import RaiseVersion
-from tidefs.metaserver.state.operations import migration
 from tidefs.metaserver.state.snapshots import preserved, reach
 from tidefs.metaserver.state.tables import chunks
 from tidefs.tests.released.source import unpack

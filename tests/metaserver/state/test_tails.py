@@ -26,7 +26,7 @@ from tidefs.metaserver.state.operations import tails as operations
 from tidefs.metaserver.state.read_requests import READS
 from tidefs.metaserver.state.tables import tails as table
 from tidefs.metaserver.state.tables.chunks import NO_CUT
-from tidefs.metaserver.state.versions import OPEN_TAILS
+from tidefs.metaserver.state.versions import first_version
 from tidefs.tests.metaserver.conftest import Cluster
 from tidefs.tests.metaserver.state.commits import chunks, truncate, version_of
 from tidefs.tests.metaserver.state.new_history import founded
@@ -182,7 +182,7 @@ def test_the_cluster_has_a_limit(monkeypatch, cluster):
 
 
 def test_an_older_cluster_has_no_tails():
-    log = Log(Cluster(version=OPEN_TAILS - 1))
+    log = Log(Cluster(version=first_version("open_tails") - 1))
     assert log.open().code is Code.NOT_SUPPORTED
     assert log.send(CloseTail(log.inode, 1, SIZE + 1, 0)).code is Code.NOT_SUPPORTED
     assert (log.tail, log.attributes.size) == (None, SIZE)

@@ -13,7 +13,7 @@ from tidefs.metaserver.state import keys
 from tidefs.metaserver.state.entries import EndSession, KeepFeed, ReserveHandles
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.tables.quotas import ReservedError
-from tidefs.metaserver.state.versions import BUFFERED_XATTRS
+from tidefs.metaserver.state.versions import first_version
 
 from .logged_changes import create, made
 from .quota_steps import USER, chunked, in_session, reserve
@@ -182,7 +182,7 @@ def test_a_durable_log_is_replaced_by_its_successor_in_a_later_session(cluster):
 
 def test_only_a_transaction_sets_extended_attributes_below_version_6(new_cluster):
     """Releases up to 0.5 refuse such an entry, and their logs replay identically."""
-    cluster = new_cluster(BUFFERED_XATTRS - 1)
+    cluster = new_cluster(first_version("buffered_xattrs") - 1)
     label = made(meta.SetXattr(ROOT, b"user.a", b"1", 0))
     batch = Reintegrate(cluster.do(BeginLog(0)).log, 1, [label])
     assert cluster.refused(batch) is Code.MALFORMED

@@ -15,7 +15,7 @@ from tidefs.metaserver.state.entries import Migrate, PropagateSizes, RaiseVersio
 from tidefs.metaserver.state.path_rights import PathRights
 from tidefs.metaserver.state.read_requests import READS
 from tidefs.metaserver.state.rights import Rights
-from tidefs.metaserver.state.versions import BACK_REFERENCES
+from tidefs.metaserver.state.versions import MIGRATION_VERSION
 
 
 def ask(cluster, request):
@@ -66,14 +66,14 @@ def test_bad_numbers_are_refused(cluster):
 
 
 def test_before_the_migration_a_directory_limit_hides_everything(new_cluster):
-    cluster = new_cluster(BACK_REFERENCES - 1)
+    cluster = new_cluster(MIGRATION_VERSION - 1)
     top = cluster.directory()
     file = cluster.file(parent=top)
     for number in range(MIGRATED_AT_ONCE // 2):
         cluster.file(b"%d" % number)
     view = cluster.do(CreateSnapshot(top, b"old")).number
     access = Access(7, "one", volume=-top)
-    cluster.do(RaiseVersion(BACK_REFERENCES))
+    cluster.do(RaiseVersion(MIGRATION_VERSION))
     assert ask(cluster, GetTreeSize(1)) is ask(cluster, GetNames([])) is Code.NOT_SUPPORTED
     with pytest.raises(TideError):
         Rights(cluster.state.tables, access).check(meta.GetAttributes(file))

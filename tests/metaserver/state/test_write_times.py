@@ -2,7 +2,7 @@
 
 import pytest
 from tidefs.fs.messages.meta import Commit, Patch, Publish, SetAttributes
-from tidefs.metaserver.state.versions import WRITE_TIMES
+from tidefs.metaserver.state.versions import first_version
 
 SECOND = 10**9
 
@@ -41,6 +41,6 @@ def test_a_wrong_clock_does_not_reach_the_ctime(cluster, write, skew_s):
 
 
 def test_an_earlier_cluster_version_uses_the_time_of_the_entry(new_cluster, write):
-    cluster = new_cluster(WRITE_TIMES - 1)
+    cluster = new_cluster(first_version("write_times") - 1)
     inode = cluster.file()
     assert write(cluster, inode, cluster.now + 5) == cluster.now

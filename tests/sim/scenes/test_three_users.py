@@ -15,8 +15,8 @@ from tidefs.fs.messages.snapshots import CreateSnapshot, RemoveSnapshot, SetTras
 from tidefs.fs.messages.volumes import CreateVolume, ListVolumes, Settings
 from tidefs.metaserver.replication.peers import transport
 from tidefs.metaserver.state.check.invariants import check
-from tidefs.metaserver.state.operations import migration
-from tidefs.metaserver.state.versions import BACK_REFERENCES, NEWEST
+from tidefs.metaserver.state.earlier import migration
+from tidefs.metaserver.state.versions import MIGRATION_VERSION, NEWEST
 from tidefs.tests import tiers
 from tidefs.tests.three_users.comparison import MismatchError
 from tidefs.tests.three_users.model import TEAM, Permissions
@@ -252,7 +252,7 @@ def run(seed, monkeypatch, *, migrates=False):
     each entry, so that operations and faults come in between."""
     monkeypatch.setattr(write_back, "WRITE_BACK_FREE_MIN_BYTES", 0)  # these disks are small
     if migrates:
-        monkeypatch.setattr(transport, "NEWEST", BACK_REFERENCES - 1)
+        monkeypatch.setattr(transport, "NEWEST", MIGRATION_VERSION - 1)
         monkeypatch.setattr(migration, "MIGRATED_AT_ONCE", 1)
 
     async def scene(stage: Stage) -> None:
@@ -269,7 +269,7 @@ def run(seed, monkeypatch, *, migrates=False):
 
         async def migrate():
             await work(STEPS)
-            assert state().totals.version == BACK_REFERENCES - 1
+            assert state().totals.version == MIGRATION_VERSION - 1
             monkeypatch.setattr(transport, "NEWEST", NEWEST)
             await until(lambda: state().totals.migrated > 1)
             assert not state().totals.migrated_index
@@ -277,7 +277,7 @@ def run(seed, monkeypatch, *, migrates=False):
                 await work(1)
                 await trio.sleep(POLL_S)  # a step that is written back takes no time
 
-        await until(lambda: state().totals.version >= BACK_REFERENCES - 1)
+        await until(lambda: state().totals.version >= MIGRATION_VERSION - 1)
         quota = Settings(bytes_max=QUOTA_BYTES)
         await system.call(0, CreateVolume(TEAM[0], ROOT, TEAM[0].encode(), 0o755, 0, 0, quota))
         for volume in (await system.call(0, ListVolumes())).volumes:

@@ -1,35 +1,43 @@
-"""The migration to cluster version 3, and the propagation of directory sizes.
+"""The migration to cluster version 3: back references and usage for the older inodes.
 
 Operations maintain back references from ``RaiseVersion`` on. The migration adds the back references
 of older names in a pass over the listings, and then counts all inodes in a second pass. Its cursor
 is in the totals, so all members perform the same steps, and a new leader continues where the
-previous one stopped.
+previous one stopped. Until the second pass has reached an inode, its changes are not counted.
 """
 
+from __future__ import annotations
+
 from itertools import islice
+from typing import TYPE_CHECKING
 
 from ....fs.codec import unpack
-from ....fs.replicated_limits import MIGRATED_AT_ONCE, PROPAGATED_AT_ONCE
+from ....fs.replicated_limits import MIGRATED_AT_ONCE
 from .. import keys
 from ..effects import Context
-from ..entries import Migrate, PropagateSizes
+from ..records import Totals
 from ..tables.back_references import key_of
-from ..tables.catalog import Tables
 from ..tables.inode import decoded
-from ..versions import BACK_REFERENCES
-from .registry import unconditional
+
+if TYPE_CHECKING:
+    from ..tables.catalog import Tables
 
 
-@unconditional(Migrate)
-def migrate(tables: Tables, request: Migrate, context: Context) -> None:
-    """Apply ``Migrate``."""
-    continue_migration(tables, context)
+def is_migrating(totals: Totals) -> bool:
+    """Whether the migration has begun, and is not complete."""
+    return totals.rules.writes_back_references and not totals.rules.is_migrated
+
+
+def has_counted(totals: Totals, inode: int) -> bool:
+    """Whether the second pass is in progress, and has reached an inode."""
+    cursor = totals.migration
+    return cursor[:1] == keys.INODE and keys.numbered(keys.INODE, inode) <= cursor
 
 
 def continue_migration(tables: Tables, context: Context) -> None:
     """Visit the next MIGRATED_AT_ONCE records, if a migration is in progress."""
     totals, left = tables.totals, MIGRATED_AT_ONCE
-    if totals.version < BACK_REFERENCES or totals.migrated_index:
+    if not is_migrating(totals):
         return
     if totals.migration[:1] != keys.INODE:
         for key, packed in _next_records(tables, keys.LISTING, left):
@@ -44,7 +52,7 @@ def continue_migration(tables: Tables, context: Context) -> None:
         tables.usage.count_first(decoded(packed))
         left -= 1
     if left:
-        totals.migration, totals.migrated_index = b"", context.log_index
+        totals.complete_migration(context.log_index)
 
 
 def _next_records(tables: Tables, table: bytes, most: int) -> list[tuple[bytes, bytes]]:
@@ -55,9 +63,3 @@ def _next_records(tables: Tables, table: bytes, most: int) -> list[tuple[bytes, 
         totals.migration = records[-1][0]
         totals.migrated += len(records)
     return records
-
-
-@unconditional(PropagateSizes)
-def propagate_sizes(tables: Tables, request: PropagateSizes, context: Context) -> None:
-    """Apply ``PropagateSizes``."""
-    tables.sizes.propagate(PROPAGATED_AT_ONCE)

@@ -9,7 +9,7 @@ versions are numbered like the backups of cp(1): ``NAME.~1~`` is the first.
 """
 
 import heapq
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import NamedTuple
 
@@ -19,16 +19,17 @@ from ....fs.attributes import Attributes, Kind
 from ....fs.codec import decode, pack, unpack_stored
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message
+from ....fs.messages.meta import Removed
 from ....fs.replicated_limits import NAME_MAX_BYTES
-from ....fs.snapshot_inodes import NUMBER_END, TRASH, inode_in
+from ....fs.snapshot_inodes import NUMBER_END, TRASH, inode_in, split
 from .. import keys
 from ..effects import Context, Orphaned
 from ..kv import KeyValue
-from .dentries import Dentry, Listed, Names
-from .inode import Inode, decoded
-from .inodes import Inodes
-from .trash_records import HOUR_NS
-from .xattrs import Xattrs
+from ..tables.dentries import Dentry, Listed, Names
+from ..tables.inode import Inode, decoded
+from ..tables.inodes import Inodes
+from ..tables.trash_records import HOUR_NS
+from ..tables.xattrs import Xattrs
 
 BINS_MAX = NUMBER_END - TRASH - 1
 EARLIER_MAX = 9
@@ -85,6 +86,22 @@ class Bins:
         """The unpurged bin with this number."""
         return next((trash_bin for trash_bin in self.live if trash_bin.number == number), None)
 
+    def require(self, number: int) -> Bin:
+        """The bin with this number. STALE_HANDLE: it was purged."""
+        found = self.numbered(number)
+        if found is None:
+            raise TideError(Code.STALE_HANDLE, "this part of the trash was purged")
+        return found
+
+    def count_in(self, volume: int) -> int:
+        """The number of unpurged bins of a volume."""
+        return sum(trash_bin.volume == volume for trash_bin in self.live)
+
+    @property
+    def are_too_many(self) -> bool:
+        """Whether the leader must purge a bin early, so that a number stays free."""
+        return len(self.live) > BINS_MAX * 3 // 4
+
     def _put(self, record: Bin) -> None:
         self._kv.put(keys.numbered(keys.BIN, record.epoch), pack(record))
         others = [trash_bin for trash_bin in self._bins if trash_bin.epoch != record.epoch]
@@ -111,9 +128,17 @@ class Bins:
         self._put(created)
         return created
 
-    def remove(self, record: Bin) -> None:
-        """Hide a bin; ``sweep`` deletes its records."""
-        self._put(replace(record, removed=True))
+    def purge(self, epoch: int) -> None:
+        """Hide a bin, if it exists; ``sweep`` deletes its records."""
+        for trash_bin in self.live:
+            if trash_bin.epoch == epoch:
+                self._put(replace(trash_bin, removed=True))
+
+    def purge_volume(self, volume: int) -> None:
+        """Purge all bins of a volume."""
+        for trash_bin in self.live:
+            if trash_bin.volume == volume:
+                self._put(replace(trash_bin, removed=True))
 
     @property
     def has_removed(self) -> bool:
@@ -300,13 +325,31 @@ class Bins:
 
     # --- removal from the trash
 
-    def discard(self, record: Bin, directory: int, name: bytes, context: Context) -> None:
-        """Remove a name permanently. ``check_discard`` raises NO_ENTRY or NOT_EMPTY beforehand."""
+    def decide_discard(self, parent: int, name: bytes) -> Callable[[Context], Message]:
+        """The decide phase of the permanent removal of a name. ``parent``: as clients see it."""
+        number, directory = split(parent)
+        if number == TRASH:
+            raise TideError(Code.NOT_PERMITTED, "this directory is purged when it expires")
+        where = self.require(number)
+        found = self._check_discard(where, directory, name)
+        above = self.inode(where, directory)
+        if above is None:
+            raise TideError(Code.STALE_HANDLE, "this part of the trash was purged")
+
+        def perform(context: Context) -> Message:
+            self._discard(where, directory, name, context)
+            found.links = 0
+            return Removed(in_bin(found.attributes(), where), in_bin(above.attributes(), where))
+
+        return perform
+
+    def _discard(self, record: Bin, directory: int, name: bytes, context: Context) -> None:
+        """Remove a name permanently. ``_check_discard`` raises NO_ENTRY or NOT_EMPTY beforehand."""
         dentry = self._find(record.epoch, directory, name)
         assert dentry is not None, "checked before"
         self._forget_name(record.epoch, directory, name, dentry, context)
 
-    def check_discard(self, record: Bin, directory: int, name: bytes) -> Inode:
+    def _check_discard(self, record: Bin, directory: int, name: bytes) -> Inode:
         """The inode with this name, if the name can be removed from the trash."""
         dentry = self._find(record.epoch, directory, name)
         found = None if dentry is None else self.inode(record, dentry.inode)

@@ -8,30 +8,28 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Any
 
-import msgspec
-
-from ...fs.attributes import Attributes, Kind
-from ...fs.codec import Buffer
-from ...fs.errors import Code, TideError
-from ...fs.limits import READDIR_ENTRIES_MAX
-from ...fs.messages import meta
-from ...fs.messages.base import Message, Request
-from ...fs.snapshot_inodes import split
-from .keys import NUMBER_MAX
-from .machine import State
-from .operations.trash import bin_with
-from .tables.catalog import Tables
-from .tables.dentries import FIRST_COOKIE, printable
-from .tables.inode import Inode
-from .tables.trash_bins import Bin, shown_in_bin
-from .tables.trash_records import hour_name
-from .trash_view import of_top
+from ....fs.attributes import Kind
+from ....fs.codec import Buffer
+from ....fs.errors import Code, TideError
+from ....fs.limits import READDIR_ENTRIES_MAX
+from ....fs.messages import meta
+from ....fs.messages.base import Message, Request
+from ....fs.snapshot_inodes import split
+from ..keys import NUMBER_MAX
+from ..machine import State
+from ..tables.catalog import Tables
+from ..tables.dentries import FIRST_COOKIE, printable
+from ..tables.inode import Inode
+from ..tables.trash_records import hour_name
+from ..trash_contents import read_contents
+from ..trash_view import of_top
+from .trash_bins import Bin, shown_in_bin
 
 
 def read_bin(state: State, request: Request[Any], number: int) -> tuple[Message, Buffer]:
     """Answer a read of an inode in a bin."""
     at, inode = split(number)
-    where = bin_with(state.tables, at)
+    where = state.tables.trash.bins.require(at)
     found = inode_in_bin(state, where, inode)
     attributes = shown_in_bin(found.attributes(), where)
     if isinstance(request, meta.Lookup):
@@ -40,24 +38,7 @@ def read_bin(state: State, request: Request[Any], number: int) -> tuple[Message,
         return _list(state, where, found, request), b""
     if isinstance(request, meta.GetXattr | meta.ListXattrs):
         return _xattrs(state, where, inode, request), b""
-    return read_bytes(state, request, inode, attributes)
-
-
-def read_bytes(
-    state: State, request: Request[Any], inode: int, attributes: Attributes
-) -> tuple[Message, Buffer]:
-    """Answer a read of the attributes or the content of an inode in the trash."""
-    if isinstance(request, meta.GetAttributes):
-        return meta.Node(attributes), b""
-    if attributes.kind is Kind.DIRECTORY:
-        raise TideError(Code.IS_A_DIRECTORY, f"inode {attributes.inode}")
-    if isinstance(request, meta.ReadLink):
-        return meta.Target(state.read_link(inode)), b""
-    if isinstance(request, meta.GetExtents):
-        extents = state.extents(inode, request.offset)
-        return msgspec.structs.replace(extents, attributes=attributes), b""
-    _, inline = state.content(inode)
-    return meta.Content(attributes, inline is not None), inline or b""
+    return read_contents(state, request, inode, attributes)
 
 
 def _xattrs(
