@@ -16,7 +16,7 @@ from ...fs.rpc.peer import Peer
 from ..replication.driver import Driver
 from ..state.entries import AddWriter, NoteGeneration
 from ..state.machine import State
-from ..state.tables.chunks import FAULT
+from ..state.tables.chunk_writers import FAULT
 from .locations import Chunkservers
 from .replicas import name_of
 from .write_grants import Grants

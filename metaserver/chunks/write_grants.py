@@ -25,7 +25,8 @@ from ..replication.driver import Driver
 from ..state.entries import AddWriter, CutTail, EndPins, GrantChunk
 from ..state.machine import State
 from ..state.records import FIRST_ALIAS, ChunkRecord
-from ..state.tables.chunks import FAULT, NO_CUT
+from ..state.tables.chunk_writers import FAULT
+from ..state.tables.chunks import NO_CUT
 from ..state.tables.recovery import FOR_SPACE
 from .locations import Chunkservers, Replica
 from .placement import place

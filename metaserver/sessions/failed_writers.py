@@ -1,4 +1,4 @@
-"""Ends the records of chunk writers (`metaserver/state/tables/chunks.py`).
+"""Ends the records of chunk writers (`metaserver/state/tables/chunk_writers.py`).
 
 If the writer has failed, its chunks become in doubt, so that they are settled before their next
 use, and the cached data of their files becomes invalid.
@@ -14,7 +14,7 @@ from ...fs.replicated_limits import WRITERS_DROPPED_MAX
 from ..replication.driver import Driver
 from ..state.entries import AddWriter, DoubtChunks, DropWriter
 from ..state.machine import State
-from ..state.tables.chunks import FAULT
+from ..state.tables.chunk_writers import FAULT
 from .coherence import Coherence
 from .leases import NO_SESSION, Leases
 

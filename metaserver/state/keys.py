@@ -62,7 +62,7 @@ From cluster version 4 on:
 
 | key                             | value (codec.pack)                                  |
 |---------------------------------|-----------------------------------------------------|
-| 0xbc handle, session            | the inode: see ``tables/chunks.py``                 |
+| 0xbc handle, session            | the inode: see ``tables/chunk_writers.py``          |
 | 0xbd session, inode, handle     | nothing: the same record, by session                |
 | 0xc8 session                    | (machine, index of its end): ``tables/sessions.py`` |
 | 0xc9 term                       | (name, last index): see ``tables/recovery.py``      |

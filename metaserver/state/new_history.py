@@ -128,7 +128,7 @@ def begin_new_history(state: State, founding: Founding, progress: Callable[[], N
     _end_sessions(state, progress)
     tables.pins.end(tables.pins.live, 0)  # the lost history may have deleted their chunks
     while tables.pins.has_ended:
-        tables.chunks.sweep_pins(RECORDS_AT_ONCE)
+        tables.retention.sweep_pins(RECORDS_AT_ONCE)
         progress()
     by_clock = clock_term(founding.now_ns)
     term = _above(by_clock, max(founding.known_term, totals.applied_term), TERM_GAP)

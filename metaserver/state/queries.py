@@ -35,7 +35,8 @@ from .records import (
     VolumeRecord,
 )
 from .tables.catalog import Tables
-from .tables.chunks import INDEX_END, NO_CUT, ChunkWriters
+from .tables.chunk_writers import ChunkWriters
+from .tables.chunks import INDEX_END, NO_CUT
 from .tables.inode import Inode, decoded
 from .tables.quotas import ReservedError
 from .tables.volumes import described
@@ -247,11 +248,11 @@ class Queries:
 
     def files_with(self, handle: int, after: bytes = b"") -> ChunkFiles:
         """Answer a ``ListChunkFiles``. The file that wrote a base may have lost it long ago."""
-        chunks, chunk = self.tables.chunks, self.chunk(handle)
+        retention, chunk = self.tables.retention, self.chunk(handle)
         if chunk is None:
             return ChunkFiles([], b"")
         inodes, last = self.tables.aliases.files_of(handle, READDIR_ENTRIES_MAX, after)
-        is_own = not inodes or chunks.is_mapped(handle) or self.tables.history.is_pinned(handle)
+        is_own = not inodes or retention.is_mapped(handle) or self.tables.history.is_pinned(handle)
         return ChunkFiles([chunk.inode, *inodes] if is_own and not after else inodes, last)
 
     def file_with(self, handle: int, chunk: ChunkRecord) -> int:

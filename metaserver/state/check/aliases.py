@@ -39,7 +39,7 @@ def _check_alias(tables: Tables, handle: int, alias: Alias) -> Iterator[Finding]
     what, record = f"chunk {alias.base}", unchanged(keys.numbered(keys.ALIAS, handle), pack(alias))
     sharer = f"index {alias.index} of inode {alias.inode} shares it"
     reference, mark = reference_key(handle, alias), keys.numbered(keys.BASE, alias.base)
-    if not (tables.chunks.is_mapped(handle) or tables.history.is_pinned(handle)):
+    if not (tables.retention.is_mapped(handle) or tables.history.is_pinned(handle)):
         yield found(f"alias {handle:016x}", f"it is not mapped, but {sharer}")
     if tables.kv.get(keys.numbered(keys.CHUNK, alias.base)) is None:
         yield found(what, f"it is missing, but {sharer}")

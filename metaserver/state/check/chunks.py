@@ -11,7 +11,8 @@ from ..entries import RecordChange
 from ..records import FIRST_ALIAS, ChunkRecord
 from ..tables.catalog import Tables
 from ..tables.chunk_map import END
-from ..tables.chunks import NO_CUT, decoded_record, record_key
+from ..tables.chunk_records import decoded_record, record_key
+from ..tables.chunks import NO_CUT
 from ..tables.inode import Inode
 from .aliases import is_shared
 from .finding import Finding, found, unchanged
@@ -93,7 +94,7 @@ def check_chunks(tables: Tables, usage: Usage) -> Iterator[Finding]:
         what, position = f"chunk {handle}", f"index {chunk.index} of inode {chunk.inode}"
         key = record_key(handle)
         packed = tables.kv.get(key)
-        if not chunks.is_in_file(handle, chunk) and not chunks.is_held(handle, chunk):
+        if not chunks.is_in_file(handle, chunk) and not tables.retention.is_retained(handle, chunk):
             changes = _repair_unmapped(tables, handle, chunk)
             yield found(what, f"it is not mapped at {position}", *changes)
         cut = chunk.cut if 0 < chunk.cut < CHUNK_BYTES else NO_CUT

@@ -20,7 +20,8 @@ from ..entries import (
 from ..keys import NUMBER_MAX
 from ..records import FIRST_ALIAS
 from ..tables.catalog import Tables
-from ..tables.chunks import FAULT, NO_CUT
+from ..tables.chunk_writers import FAULT
+from ..tables.chunks import NO_CUT
 from .registry import Perform, operation, unconditional
 
 RESERVATION_MAX = 1 << 32

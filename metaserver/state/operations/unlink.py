@@ -84,8 +84,8 @@ def reap(tables: Tables, request: Reap, context: Context) -> None:
             dropped += handles
             left -= count
     dropped += tables.chunks.sweep(left)
-    dropped += tables.chunks.sweep_snapshots(left)
-    dropped += tables.chunks.sweep_pins(left)
+    dropped += tables.retention.sweep_snapshots(left)
+    dropped += tables.retention.sweep_pins(left)
     tables.trash.sweep(left, context)
     context.effects.extend(ChunksDropped.each(dropped))
 

@@ -14,7 +14,10 @@ from ..versions import check_version
 from .accesses import Accesses, KeyRecords
 from .aliases import Aliases
 from .back_references import BackReferences
-from .chunks import Chunks, ChunkWriters
+from .chunk_map import ChunkMap
+from .chunk_retention import ChunkRetention
+from .chunk_writers import ChunkWriters
+from .chunks import Chunks
 from .dentries import Names
 from .feeds import Feeds
 from .inline_data import InlineData
@@ -62,8 +65,19 @@ class Tables:
         self.tails = TailTable(kv)
         self.pins = BackupPins(kv)
         self.aliases = Aliases(kv)
+        chunk_map = ChunkMap(history)
+        self.retention = ChunkRetention(
+            history, chunk_map, self.totals, self.writers, self.pins, self.aliases
+        )
         self.chunks = Chunks(
-            history, self.inodes, self.totals, self.writers, self.pins, self.aliases
+            history,
+            self.inodes,
+            self.totals,
+            self.writers,
+            self.pins,
+            self.aliases,
+            chunk_map,
+            self.retention,
         )
         tree = TrashTree(kv, self.totals, self.inodes, self.back_references, self.xattrs)
         bins = Bins(kv, self.inodes, self.names, self.xattrs)

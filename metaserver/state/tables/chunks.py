@@ -1,4 +1,4 @@
-"""The chunks of files, their versions, and the records that truncations leave.
+"""The chunks of files, their versions, and their pending truncations.
 
 The locations of replicas are never stored: chunkservers report them (GFS section 2.6.2).
 
@@ -6,123 +6,36 @@ A truncation into the middle of a chunk records a *pending truncation* (``cut``)
 stay on the chunkservers until the next grant removes them, so a client that wrote at a version up
 to ``cut_version`` cannot know whether its bytes survived.
 
-A chunk that a truncation removes leaves a *tombstone*, its handle at its index, so that a late
-Commit cannot bring back a chunk that may be deleted at any time. The handles issued for one index
-only increase, so the highest suffices. (A chunk from another file may have a lower handle than an
-earlier chunk at its index: then the tombstone stays beside it.) The leader checks that a handle was
-issued for this file and index, because only the leader knows its reservations.
-
-A slot may have an alias in place of a chunk (``aliases.py``). No Commit can name an alias, so it
-neither leaves a tombstone nor removes one.
+A slot may have an alias in place of a chunk (``aliases.py``). A chunk that a truncation removes
+leaves a tombstone (``tombstones.py``), and ``chunk_retention.py`` decides when it is deleted.
 
 Many chunks that are removed together are detached in one step (``chunk_map.py``). They are
 invisible from then on, and ``sweep`` deletes them incrementally.
-
-The *writers* of a chunk may have written it without committing the data. A session is recorded
-before it learns a write grant, and by each Commit that names the chunk. The record outlives the
-grant, because the uncommitted data does. It is deleted with the chunk, or when the session returns
-its grants or closes. The record of a session that has expired is the leader's order to settle the
-chunk (`metaserver/sessions/failed_writers.py`).
 """
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterator
 from itertools import islice
 
 from msgspec.structs import replace
 
 from ....fs.codec import pack, unpack_stored
-from ....fs.replicated_limits import CHUNK_BYTES, CHUNKS_DROPPED_MAX, WRITERS_DROPPED_MAX
+from ....fs.replicated_limits import CHUNK_BYTES, CHUNKS_DROPPED_MAX
 from .. import keys
 from ..history import History
-from ..kv import KeyValue
 from ..records import FIRST_ALIAS, Alias, ChunkRecord, FileChunk, Totals
 from .aliases import Aliases
 from .chunk_map import END, ChunkMap
-from .inode import Inode, decoded
+from .chunk_records import stored_record
+from .chunk_retention import ChunkRetention
+from .chunk_writers import FAULT, ChunkWriters
+from .inode import Inode
 from .inodes import Inodes
 from .recovery import BackupPins
-
-FAULT = 0
-"""The writer that stands for an abandoned write or a power loss: a session that has ended."""
-
-
-class ChunkWriters:
-    """The writers by chunk, and the chunks by writer and file."""
-
-    def __init__(self, kv: KeyValue, totals: Totals) -> None:
-        self._kv = kv
-        self._totals = totals
-
-    @property
-    def are_recorded(self) -> bool:
-        return self._totals.rules.chunk_writers
-
-    def lacks(self, handle: int, session: int) -> bool:
-        """Whether the session has yet to be recorded as a writer of the chunk."""
-        return self.are_recorded and self._kv.get(keys.paired(keys.WRITER, handle, session)) is None
-
-    def of(self, handle: int) -> list[int]:
-        """The writers of a chunk."""
-        prefix = keys.numbered(keys.WRITER, handle)
-        return [keys.last_number(key) for key, _ in self._kv.scan(prefix)]
-
-    def chunks_of(self, session: int, inode: int) -> list[int]:
-        """The chunks of one file that a session may have written."""
-        prefix = keys.paired(keys.WRITTEN, session, inode)
-        return [keys.last_number(key) for key, _ in self._kv.scan(prefix)]
-
-    def some(self, session: int, after: tuple[int, int] = (0, 0)) -> list[tuple[int, int]]:
-        """The next (inode, handle) pairs of a session, as many as one entry may delete."""
-        found = self._kv.scan(
-            keys.numbered(keys.WRITTEN, session), keys.tripled(keys.WRITTEN, session, *after)
-        )
-        return [
-            (keys.last_number(key[:-8]), keys.last_number(key))
-            for key, _ in islice(found, WRITERS_DROPPED_MAX)
-        ]
-
-    def sessions(self) -> Iterator[int]:
-        """All sessions that have records."""
-        after = b""
-        while pair := next(iter(self._kv.scan(keys.WRITTEN, after)), None):
-            session = keys.first_number(pair[0])
-            yield session
-            after = keys.numbered(keys.WRITTEN, session + 1)
-
-    def add(self, handle: int, session: int, inode: int) -> None:
-        if self.lacks(handle, session):
-            self._kv.put(keys.paired(keys.WRITER, handle, session), pack(inode))
-            self._kv.put(keys.tripled(keys.WRITTEN, session, inode, handle), b"")
-
-    def drop(self, handle: int, session: int) -> None:
-        key = keys.paired(keys.WRITER, handle, session)
-        if (inode := self._kv.get(key)) is not None:
-            self._kv.delete(key)
-            self._kv.delete(keys.tripled(keys.WRITTEN, session, unpack_stored(inode), handle))
-
-    def take_all(self, handle: int) -> list[int]:
-        """Delete and return the writers of a chunk."""
-        sessions = self.of(handle)
-        for session in sessions:
-            self.drop(handle, session)
-        return sessions
-
-
-# --- chunks --------------------------------------------------------------------------------------
+from .tombstones import Tombstones
 
 NO_CUT = -1
 INDEX_END = END
 """The exclusive limit of chunk indexes."""
-
-
-def record_key(handle: int) -> bytes:
-    """The key of the record of a chunk or an alias."""
-    return keys.numbered(keys.CHUNK if handle < FIRST_ALIAS else keys.ALIAS, handle)
-
-
-def decoded_record(handle: int, packed: bytes) -> ChunkRecord:
-    """The record of a chunk or an alias."""
-    return (ChunkRecord if handle < FIRST_ALIAS else Alias)(*unpack_stored(packed))
 
 
 class Chunks:
@@ -136,14 +49,18 @@ class Chunks:
         writers: ChunkWriters,
         pins: BackupPins,
         aliases: Aliases,
+        chunk_map: ChunkMap,
+        retention: ChunkRetention,
     ) -> None:
+        self._retention = retention
+        self._tombstones = Tombstones(kv)
         self._aliases = aliases
         self._pins = pins
         self._writers = writers
         self._kv = kv
         self._inodes = inodes
         self._totals = totals
-        self.map = ChunkMap(kv)
+        self.map = chunk_map
         """The chunk maps of all files. Read only."""
 
     def record(self, handle: int) -> ChunkRecord | None:
@@ -151,7 +68,7 @@ class Chunks:
         An alias gives None too, because most callers would look for its replicas."""
         if not 0 < handle < self._totals.next_handle:
             return None
-        chunk = self._stored(handle)
+        chunk = stored_record(self._kv, self._aliases, handle)
         return None if chunk is None or self._is_detached(handle, chunk) else chunk
 
     def record_or_alias(self, handle: int) -> ChunkRecord | None:
@@ -184,18 +101,6 @@ class Chunks:
         chunk = self.record(handle) if self._pins.covers(handle) else None
         return chunk is not None and self.is_in_file(handle, chunk)
 
-    def is_held(self, handle: int, chunk: ChunkRecord) -> bool:
-        """Whether a snapshot, an alias or a backup has a chunk that is in no file. A detached chunk
-        is pinned only when ``sweep`` reaches it, and must not look like garbage until then."""
-        if self._kv.is_pinned(handle) or self._pins.holds(handle):
-            return True
-        if self._aliases.may_exist and self._aliases.refer_to(handle):
-            return True
-        if not self._totals.rules.detached_chunks_retained:
-            return False
-        key = self.map.detached_key(chunk.inode, chunk.index, handle)
-        return key is not None and (self._kv.is_shared(key) or self._pins.covers(handle))
-
     def copied_on_write(self, handle: int, copy: int, version: int, length: int) -> list[int]:
         """Replace a chunk or an alias in its file by a copy of ``length`` bytes. Return the handle
         of the original if nothing needs it any more."""
@@ -210,8 +115,8 @@ class Chunks:
         for session in self._writers.take_all(handle):
             self._writers.add(copy, session, chunk.inode)
         if self._totals.rules.copies_drop_tombstones:
-            self._drop_lower_tombstone(chunk.inode, chunk.index, copy)
-        return self._unused([handle])
+            self._tombstones.drop_if_below(chunk.inode, chunk.index, copy)
+        return self._retention.release([handle])
 
     def handle_at(self, inode: int, index: int) -> int:
         """The handle of a file's chunk, 0 where there is none."""
@@ -219,7 +124,7 @@ class Chunks:
 
     def dropped_at(self, inode: int, index: int) -> int:
         """The highest handle that a truncation has removed at this index; 0: none."""
-        return max(self._tombstone_at(inode, index), self.map.detached_at(inode, index))
+        return max(self._tombstones.at(inode, index), self.map.detached_at(inode, index))
 
     def of_file(self, inode: int, first: int = 0) -> Iterator[tuple[int, int]]:
         """(index, handle) of a file's chunks from ``first`` on, by index."""
@@ -231,10 +136,10 @@ class Chunks:
         for index, handle in self.of_file(inode, first):
             if index >= first + count:
                 break
-            chunk = self._stored(handle)
+            chunk = stored_record(self._kv, self._aliases, handle)
             assert chunk is not None, f"chunk {handle} of inode {inode} has no record"
             if type(chunk) is Alias:
-                base = self._stored(chunk.base)
+                base = stored_record(self._kv, self._aliases, chunk.base)
                 assert base is not None, f"chunk {chunk.base}, which inode {inode} shares, is gone"
                 fields = chunk.base, base.version, chunk.cut, base.in_doubt, handle
                 found.append(FileChunk(index, *fields))
@@ -298,14 +203,14 @@ class Chunks:
             return []
         for index, handle in dropped:
             self._remove(inode, index, handle)
-            self._put_tombstone(inode.number, index, handle)
-        return self._unused(handle for _, handle in dropped)
+            self._tombstones.put(inode.number, index, handle)
+        return self._retention.release(handle for _, handle in dropped)
 
     def move_all(self, source: Inode, target: Inode) -> None:
         """Move all chunks of ``source`` to ``target``, which has none. The caller stores both
         inodes."""
         for index, handle in list(self.of_file(source.number)):
-            chunk = self._stored(handle)
+            chunk = stored_record(self._kv, self._aliases, handle)
             assert chunk is not None, f"chunk {handle} of inode {source.number} has no record"
             self._remove(source, index, handle)
             self.put(handle, replace(chunk, inode=target.number))
@@ -326,18 +231,18 @@ class Chunks:
         """Remove all chunks and tombstones of a file that is deleted. Return the deleted handles,
         and the number of records. If there are more than ``most``, they are left to ``sweep``."""
         number = inode.number
-        tombstones = list(islice(self._kv.scan(keys.numbered(keys.DROPPED, number)), most + 1))
-        if inode.chunks + len(tombstones) > most:
+        tombstones = self._tombstones.count(number, most + 1)
+        if inode.chunks + tombstones > most:
             self._detach(inode, range(INDEX_END))
             return [], 0
         dropped = self.map.take_all(number)
-        unused = self._unused(handle for _, handle in dropped)
+        unused = self._retention.release(handle for _, handle in dropped)
         inode.chunks -= len(dropped)
         self._totals.chunks -= len(dropped)
-        for key, _ in tombstones:
-            self._kv.delete(key)
+        if tombstones:
+            self._tombstones.drop_some(number, tombstones)
         self.map.forget(number)
-        return unused, len(dropped) + len(tombstones)
+        return unused, len(dropped) + tombstones
 
     def has_detached(self) -> bool:
         """Whether there is anything to sweep."""
@@ -351,89 +256,17 @@ class Chunks:
             chunks = self.map.take(part, most)
             for index, handle in chunks:
                 if not (is_deleted or handle <= self.handle_at(part.inode, index) < FIRST_ALIAS):
-                    self._put_tombstone(part.inode, index, handle)
-            swept += self._unused(handle for _, handle in chunks)
+                    self._tombstones.put(part.inode, index, handle)
+            swept += self._retention.release(handle for _, handle in chunks)
             most -= len(chunks)
             if is_deleted:
-                most -= self._drop_tombstones(part.inode, most)
+                most -= self._tombstones.drop_some(part.inode, most)
             if most > 0:
                 self.map.forget_detached(part)
                 most -= 1
                 if is_deleted:
                     self.map.forget(part.inode)
         return swept
-
-    def sweep_snapshots(self, most: int) -> list[int]:
-        """Delete up to ``most`` records that only removed snapshots needed, and return the handles
-        of the chunks among them."""
-        lengths = {
-            handle: length for handle, length in self._kv.sweep(most) if not self.is_mapped(handle)
-        }
-        released = self._unshared(lengths) if self._aliases.may_exist else list(lengths)
-        unused = (
-            handle
-            for handle in released
-            if not self._pins.hold(
-                handle, self._shared_length(handle) or lengths.get(handle, CHUNK_BYTES)
-            )
-        )
-        return self._delete(list(unused))
-
-    def sweep_pins(self, most: int) -> list[int]:
-        """Like ``sweep_snapshots``, for the ended pins of backups."""
-        return self._delete(self._pins.sweep(most))
-
-    def is_mapped(self, handle: int) -> bool:
-        """Whether a chunk is in a file, or is detached and not yet deleted by ``sweep``."""
-        chunk = self._stored(handle)
-        return (
-            chunk is None
-            or self.is_in_file(handle, chunk)
-            or self.map.detached_key(chunk.inode, chunk.index, handle) is not None
-        )
-
-    def _unused(self, handles: Iterable[int]) -> list[int]:
-        """Delete the records of chunks that have left their files, unless a snapshot, an alias or a
-        backup has them. Return the deleted handles."""
-        released = [handle for handle in handles if not self._kv.is_pinned(handle)]
-        if self._aliases.may_exist:
-            released = self._unshared(released)
-        return self._delete([handle for handle in released if not self._hold_for_backup(handle)])
-
-    def _unshared(self, released: Iterable[int]) -> list[int]:
-        """Delete the aliases among handles that no file or snapshot maps any more. Return the
-        chunks among those handles, and among the bases, that at most a backup needs.
-
-        All aliases go first, because a base may be released together with them."""
-        chunks: dict[int, None] = {}
-        for handle in released:
-            if handle < FIRST_ALIAS:
-                chunks[handle] = None
-                continue
-            base = self._aliases.remove(handle)
-            if not (self.is_mapped(base) or self._kv.is_pinned(base)):
-                chunks[base] = None
-        return [handle for handle in chunks if not self._aliases.refer_to(handle)]
-
-    def _shared_length(self, handle: int) -> int | None:
-        return self._aliases.length_of(handle) if self._aliases.may_exist else None
-
-    def _hold_for_backup(self, handle: int) -> bool:
-        """The length follows from the stored inode, which the caller has yet to change."""
-        if not self._pins.covers(handle) or (chunk := self._stored(handle)) is None:
-            return False
-        packed = self._kv.get(keys.numbered(keys.INODE, chunk.inode))
-        rest = 0 if packed is None else decoded(packed).size - chunk.index * CHUNK_BYTES
-        length = rest if 0 < rest < CHUNK_BYTES else CHUNK_BYTES
-        return self._pins.hold(handle, self._shared_length(handle) or length)
-
-    def _delete(self, unused: list[int]) -> list[int]:
-        for handle in unused:
-            self._kv.delete(keys.numbered(keys.CHUNK, handle))
-            self._writers.take_all(handle)
-            if self._aliases.may_exist:
-                self._aliases.unmark(handle)
-        return unused
 
     def account(self, inode: Inode) -> None:
         """Update the stored bytes of a file with chunks."""
@@ -476,17 +309,11 @@ class Chunks:
         ]
         return attached, found[-1][0] if len(found) == most else 0
 
-    def _stored(self, handle: int) -> ChunkRecord | None:
-        if handle >= FIRST_ALIAS:
-            return self._aliases.get(handle)
-        packed = self._kv.get(keys.numbered(keys.CHUNK, handle))
-        return None if packed is None else ChunkRecord(*unpack_stored(packed))
-
     def _is_detached(self, handle: int, chunk: ChunkRecord) -> bool:
         return (
             self.map.has_generations(chunk.inode)
             and not self.is_in_file(handle, chunk)
-            and not self.is_held(handle, chunk)
+            and not self._retention.is_retained(handle, chunk)
         )
 
     def _detach(self, inode: Inode, indexes: range) -> None:
@@ -501,28 +328,9 @@ class Chunks:
             return inode.chunks
         return sum(1 for _ in self.map.of_file(inode.number, indexes.start, indexes.stop))
 
-    def _tombstone_at(self, inode: int, index: int) -> int:
-        packed = self._kv.get(keys.paired(keys.DROPPED, inode, index))
-        return 0 if packed is None else int(unpack_stored(packed))
-
-    def _put_tombstone(self, inode: int, index: int, handle: int) -> None:
-        if handle < FIRST_ALIAS:
-            highest = max(handle, self._tombstone_at(inode, index))
-            self._kv.put(keys.paired(keys.DROPPED, inode, index), pack(highest))
-
-    def _drop_lower_tombstone(self, inode: int, index: int, handle: int) -> None:
-        if self._tombstone_at(inode, index) < handle < FIRST_ALIAS:
-            self._kv.delete(keys.paired(keys.DROPPED, inode, index))
-
-    def _drop_tombstones(self, inode: int, most: int) -> int:
-        tombstones = list(islice(self._kv.scan(keys.numbered(keys.DROPPED, inode)), most))
-        for key, _ in tombstones:
-            self._kv.delete(key)
-        return len(tombstones)
-
     def _enter(self, inode: Inode, index: int, handle: int) -> None:
         self.map.put(inode.number, index, handle)
-        self._drop_lower_tombstone(inode.number, index, handle)
+        self._tombstones.drop_if_below(inode.number, index, handle)
         inode.chunks += 1
         self._totals.chunks += 1
 

@@ -6,9 +6,9 @@ names, so a cache can tell the two histories apart.
 
 A metadata backup keeps its chunks unchanged with a pin. Handles only increase, so a pin *covers*
 all chunks below one handle, and creating it visits none. A covered chunk is copied before it is
-written. When the last file or snapshot releases it, the newest pin *holds* it: its record stays, so
-that it is replicated like any chunk. When a pin ends, each held chunk passes to the next older pin,
-or is deleted.
+written. When the last file or snapshot releases it, the newest pin *retains* it: its record stays,
+so that it is replicated like any chunk. When a pin ends, each retained chunk passes to the next
+older pin, or is deleted.
 """
 
 from collections.abc import Collection
@@ -184,7 +184,7 @@ class BackupPins:
 
     @property
     def held_bytes(self) -> int:
-        """The data that only pins hold."""
+        """The data that only pins retain."""
         return sum(pin.held_bytes for pin in self._record.pins)
 
     @property
@@ -196,7 +196,7 @@ class BackupPins:
         """Whether a backup may contain this chunk of a file or snapshot."""
         return any(handle < pin.handle_end for pin in self.live)
 
-    def holds(self, handle: int) -> bool:
+    def retains(self, handle: int) -> bool:
         """Whether only a pin has this chunk."""
         return any(self._kv.get(_key(pin, handle)) is not None for pin in self._record.pins)
 
@@ -209,7 +209,7 @@ class BackupPins:
         pins = (replace(pin, has_ended=True) if pin in ended else pin for pin in self._record.pins)
         self._update(pins=tuple(pins), warning=warning)
 
-    def hold(self, handle: int, length: int, before: int = keys.NUMBER_MAX) -> bool:
+    def retain(self, handle: int, length: int, before: int = keys.NUMBER_MAX) -> bool:
         """Give a chunk to the newest covering pin below the index ``before``, if there is one."""
         for pin in reversed(self.live):
             if pin.index < before and handle < pin.handle_end:
@@ -232,7 +232,7 @@ class BackupPins:
         else:
             self._charge(pin, -sum(lengths.values()))
         return [
-            handle for handle, size in lengths.items() if not self.hold(handle, size, pin.index)
+            handle for handle, size in lengths.items() if not self.retain(handle, size, pin.index)
         ]
 
     def _charge(self, pin: Pin, length: int) -> None:
