@@ -121,7 +121,7 @@ class WriteFloor:
             await commit.wait()
 
     @asynccontextmanager
-    async def held(self, handle: int, version: int, since: int | None) -> AsyncIterator[None]:
+    async def committing(self, handle: int, version: int, since: int | None) -> AsyncIterator[None]:
         """Enclose the commit of a long-running change, so that ``set`` waits for it.
 
         ``since`` is the floor at which the change was admitted. Raises as ``check`` does, and also

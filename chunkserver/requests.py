@@ -269,13 +269,13 @@ class Service:
     def _admit(self, request: CloneChunk | AssembleChunk) -> Committing:
         """Check the write floor for a new chunk now, and again at its commit."""
         self._floor.check(request.handle, request.version)
-        return partial(self._floor.held, request.handle, request.version, self._floor.version)
+        return partial(self._floor.committing, request.handle, request.version, self._floor.version)
 
     async def _clone_for_client(
-        self, incoming: Incoming, request: CloneChunk, held: Committing
+        self, incoming: Incoming, request: CloneChunk, committing: Committing
     ) -> None:
         async with self._clones:
-            digest = await clone_chunk(self._store, self._peers, self._server, request, held)
+            digest = await clone_chunk(self._store, self._peers, self._server, request, committing)
         # The new chunk has received no write yet.
         self._write_order.begin(request.handle, request.version)
         incoming.reply(Cloned(digest))
@@ -288,9 +288,9 @@ class Service:
         return Cloned(digest)
 
     async def _assemble(self, incoming: Incoming, request: AssembleChunk) -> None:
-        held = self._admit(request)
+        committing = self._admit(request)
         async with self._clones:
-            await assemble_chunk(self._store, self._peers, self._server, request, held)
+            await assemble_chunk(self._store, self._peers, self._server, request, committing)
         self._write_order.begin(request.handle, request.version)
         incoming.reply(Done())
 

@@ -430,8 +430,8 @@ async def _keep_best(stores: Stores, handle: int) -> None:
     with suppress(TideError):  # the disk has failed
         await stores.read_header(handle)
     async with stores.exclusively(handle):
-        held = [(disk, entry) for disk in stores.disks if (entry := disk.store.entry(handle))]
-        for disk, entry in sorted(held, key=lambda replica: _rank(replica[1]))[:-1]:
+        replicas = [(disk, entry) for disk in stores.disks if (entry := disk.store.entry(handle))]
+        for disk, entry in sorted(replicas, key=lambda replica: _rank(replica[1]))[:-1]:
             await stores.discard(disk, [(handle, entry.version)])
 
 

@@ -119,7 +119,12 @@ class ChunkTable:
     """All chunks of one store.
 
     A chunk is in ``index`` or in ``unindexed``. ``unverified`` and the active chunks are disjoint
-    parts of ``index``.
+    parts of ``index``, and ``stored_bytes`` is the sum over ``index``. A chunk leaves ``unindexed``
+    or ``unverified`` when ``add`` gives it an entry.
+
+    ``unsaved`` and ``installing`` tell the next save of the index file (``index_file.py``) what to
+    write, and may name chunks that do not exist. Every change or removal of an entry puts its chunk
+    into ``unsaved``. A save empties that table, except for chunks that are installing or not idle.
     """
 
     def __init__(self, disk: Disk, files_max: int) -> None:
@@ -217,14 +222,14 @@ class ChunkTable:
         if chunk is not None:
             return chunk
         known = ChunkHandle(handle)
-        self._check_held(known)
+        self._check_indexed(known)
         if known not in self.files and self.files.is_missing(known):
             raise TideError(Code.CORRUPT, f"chunk {handle:016x}: its file is missing")
         with self.files.using(known) as file:
             data = await file.read(0, HEADER_MAX_BYTES)
             chunk = self.get(handle)
             if chunk is None:
-                self._check_held(known)
+                self._check_indexed(known)
                 chunk = _from_header(known, file, unpack_header(data))
                 self.activate(chunk)
         return chunk
@@ -234,7 +239,7 @@ class ChunkTable:
         chunk = self._active.get(handle)
         return chunk is None or chunk.idle
 
-    def _check_held(self, handle: ChunkHandle) -> None:
+    def _check_indexed(self, handle: ChunkHandle) -> None:
         if handle not in self.index:
             raise TideError(Code.NO_CHUNK, f"chunk {handle:016x}")
 

@@ -2,7 +2,7 @@
 
 A record is a fixed header and a body, padded to 8 bytes; its checksum covers both. Each record
 stores the number up to which the journal was synced when it was appended. Recovery uses that number
-to distinguish a torn tail, which is truncated, from damage to synced records, which is an error.
+to distinguish a torn end, which is truncated, from damage to synced records, which is an error.
 The operation log uses the same method (``metaserver/storage/log_scan.py``).
 
 ``owner`` is derived from the server id. A user can store another server's journal in a file, whose
@@ -49,7 +49,7 @@ class Kind(IntEnum):
     TRIM = 7
     END = 1 << 16 | HEADER
     """Releases up to 0.5 read only the low 16 bits, and skip a HEADER record without a header. They
-    would mistake an unknown kind for a torn tail, and drop the synced records behind it."""
+    would mistake an unknown kind for a torn end, and drop the synced records behind it."""
 
 
 class Record(NamedTuple):

@@ -92,9 +92,9 @@ def read_journal(segments: Sequence[Segment], owner: int) -> JournalContents:
     unused = [segment for segment in segments if segment.first not in used]
     if not last.first <= expected <= last.next:
         _raise_corrupt(last.first, dead)
-    tail = last.segment.data[last.end :]
-    _check_never_synced([tail, *(segment.data for segment in unused)], expected, last.first, owner)
-    torn = bool(unused) or bytes(tail).rstrip(b"\0") != b""
+    rest = last.segment.data[last.end :]
+    _check_never_synced([rest, *(segment.data for segment in unused)], expected, last.first, owner)
+    torn = bool(unused) or bytes(rest).rstrip(b"\0") != b""
     return JournalContents(
         records, dead, expected, last.first, last.end, [segment.first for segment in unused], torn
     )

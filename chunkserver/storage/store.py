@@ -434,7 +434,7 @@ class Store:
                     _check_end(chunk, since, end)
                 await self.checkpointer.prepare_sync(chunk)
                 if end is not None:
-                    _check_end(chunk, since, end)  # a fence may have overtaken the write
+                    _check_end(chunk, since, end)  # a fence may have arrived during the write
                     self._append_end(chunk, end)
             except TideError as error:
                 self._report_damage(error)

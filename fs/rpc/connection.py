@@ -157,11 +157,11 @@ class Connection:
         self._expected_role = expected_role
         self._identity = identity
         self._close_reason = "the connection is closed"
-        # Outgoing calls. Invariant: _held is empty, or no credit is left, or too much is unsent.
+        # Outgoing calls. Invariant: _queued is empty, or no credit is left, or too much is unsent.
         self._credits = identity.credits if identity else CREDITS_PER_CONNECTION
         self._last_number = 0
         self._in_flight: dict[int, Call] = {}
-        self._held: OrderedDict[int, Call] = OrderedDict()
+        self._queued: OrderedDict[int, Call] = OrderedDict()
         self._deadlines: list[tuple[int, int]] = []
         self._deadlines_max = STALE_DEADLINES_MAX
         # Incoming requests.
@@ -180,7 +180,7 @@ class Connection:
     @property
     def calling(self) -> int:
         """How many calls of this side have no reply yet."""
-        return len(self._in_flight) + len(self._held)
+        return len(self._in_flight) + len(self._queued)
 
     @property
     def oldest_call(self) -> int:
@@ -215,7 +215,7 @@ class Connection:
         head = (REQUEST, number, request.METHOD, timeout_ms, to_wire(request))
         frame = encode(head if mutation is None else (*head, *mutation), payload)
         deadline_ns = now_ns + timeout_ms * MS
-        is_alone = not (self._in_flight or self._held or self.out)
+        is_alone = not (self._in_flight or self._queued or self.out)
         call = Call(number, request, timeout_ms, deadline_ns, sink, is_alone)
         if payload:
             call.is_bulk = sum(map(len, payload)) >= BULK_BYTES
@@ -223,14 +223,14 @@ class Connection:
             self._in_flight[number] = call
             self._put(frame)
         else:
-            if len(self._held) >= WAITING_CALLS_MAX:
+            if len(self._queued) >= WAITING_CALLS_MAX:
                 raise TideError(
                     Code.BUSY,
-                    f"{self.name}: {len(self._held)} calls are already waiting",
+                    f"{self.name}: {len(self._queued)} calls are already waiting",
                     delay_ms=BUSY_DELAY_MS,
                 )
             call.frame = frame
-            self._held[number] = call
+            self._queued[number] = call
         self._last_number = number
         heapq.heappush(self._deadlines, (deadline_ns, number))
         if len(self._deadlines) > self._deadlines_max:
@@ -240,14 +240,14 @@ class Connection:
     def forget(self, call: Call) -> None:
         """Abandon a call, so that its reply is ignored."""
         if self._in_flight.pop(call.number, None) is not None:
-            self.release_held()
+            self.send_queued()
         else:
-            self._held.pop(call.number, None)
+            self._queued.pop(call.number, None)
 
-    def release_held(self) -> None:
+    def send_queued(self) -> None:
         """Send queued calls, as far as the credits and the send backlog allow."""
-        while self._held and self._may_send():
-            _, call = self._held.popitem(last=False)
+        while self._queued and self._may_send():
+            _, call = self._queued.popitem(last=False)
             assert call.frame is not None
             self._in_flight[call.number] = call
             self._put(call.frame)
@@ -277,8 +277,8 @@ class Connection:
             self.out.clear()
         else:
             self._consume(count)
-        if self._held:
-            self.release_held()
+        if self._queued:
+            self.send_queued()
 
     def _consume(self, count: int) -> None:
         """Remove ``count`` bytes, but not all, from the front of ``out``."""
@@ -326,7 +326,7 @@ class Connection:
         """Restart the timeouts of the calls numbered above ``after``. Later calls never extend an
         earlier one, so a call that the peer does not answer still times out."""
         self.transferred = None
-        for call in (*self._in_flight.values(), *self._held.values()):
+        for call in (*self._in_flight.values(), *self._queued.values()):
             if call.number > after:
                 call.deadline_ns = now_ns + call.timeout_ms * MS
 
@@ -341,7 +341,7 @@ class Connection:
         """Fail the calls whose deadline has passed."""
         while (deadline_ns := self.next_deadline()) is not None and deadline_ns <= now_ns:
             _, number = heapq.heappop(self._deadlines)
-            call = self._in_flight.get(number) or self._held[number]
+            call = self._in_flight.get(number) or self._queued[number]
             if call.deadline_ns > now_ns:
                 heapq.heappush(self._deadlines, (call.deadline_ns, number))
                 continue
@@ -356,12 +356,12 @@ class Connection:
 
     def _drop_old_deadlines(self) -> None:
         """Rebuild the heap of deadlines without the entries of answered calls."""
-        calls = (*self._in_flight.values(), *self._held.values())
+        calls = (*self._in_flight.values(), *self._queued.values())
         self._deadlines[:] = sorted((call.deadline_ns, call.number) for call in calls)
         self._deadlines_max = 2 * len(calls) + STALE_DEADLINES_MAX
 
     def _is_open(self, number: int) -> bool:
-        return number in self._in_flight or number in self._held
+        return number in self._in_flight or number in self._queued
 
     # --- receiving ---------------------------------------------------------------------------
 
@@ -430,8 +430,8 @@ class Connection:
             return
         if (call.is_bulk or len(payload) >= BULK_BYTES) and not self.is_accepted:
             self.transferred = number
-        if self._held:
-            self.release_held()
+        if self._queued:
+            self.send_queued()
         outcome: object
         try:
             outcome = from_wire(reply_type(type(call.request)), fields)
@@ -448,8 +448,8 @@ class Connection:
         call = self._in_flight.pop(number, None)
         if call is None:
             return
-        if self._held:
-            self.release_held()
+        if self._queued:
+            self.send_queued()
         call.sink(error, EMPTY)
 
     def _on_request(self, header: list[Any], payload: memoryview) -> ReceivedRequest | None:
@@ -525,9 +525,9 @@ class Connection:
         self._serving.clear()
         self.out.clear()
         self.unsent_bytes = 0
-        calls = [*self._in_flight.values(), *self._held.values()]
+        calls = [*self._in_flight.values(), *self._queued.values()]
         self._in_flight.clear()
-        self._held.clear()
+        self._queued.clear()
         self._deadlines.clear()
         for call in calls:
             call.sink(self._disconnected(), EMPTY)

@@ -24,7 +24,7 @@ from . import keys
 from .earlier.snapshots import EarlierSnapshots
 from .kv import KeyValue
 from .records import Totals
-from .snapshots.held_space import HeldSpace
+from .snapshots.held_space import SnapshotCharges
 from .snapshots.preserved import SnapshotList, SnapshotRecord, Version, Versions, newest_of
 from .snapshots.reach import SnapshotReach
 
@@ -56,7 +56,7 @@ class History:
         self.earlier = EarlierSnapshots(kv, self.list.epochs, totals)
         self.versions = Versions(kv, self.list, totals, self.earlier.count_unindexed)
         self.reach = SnapshotReach(kv, self.list, self.versions, self.earlier)
-        self.space = HeldSpace(kv, self.reach)
+        self.space = SnapshotCharges(kv, self.reach)
         self._snapshots_changed()
 
     def _snapshots_changed(self) -> None:

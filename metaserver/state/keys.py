@@ -156,7 +156,7 @@ TRASH_INODE = b"\x94"
 
 VERSION_INDEX = b"\x98"
 CHARGE = b"\x99"
-HELD_BYTES = b"\x9a"
+CHARGED_BYTES = b"\x9a"
 INDEX_CURSOR = b"\x9b"
 ENDING_SNAPSHOTS = b"\x9c"
 

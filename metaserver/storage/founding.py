@@ -55,7 +55,7 @@ async def load(scratch: Store, pieces: AsyncIterator[list[tuple[bytes, bytes]]])
 
 
 async def load_survivor(scratch: Store, survivor: Recovered) -> State:
-    """Fill an empty store with the state after the whole log of a member. The uncommitted tail may
+    """Fill an empty store with the state after the whole log of a member. The uncommitted end may
     have been committed by the lost majority, so it is applied, too."""
 
     async def pieces() -> AsyncIterator[list[tuple[bytes, bytes]]]:

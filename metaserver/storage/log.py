@@ -25,7 +25,7 @@ from .log_format import (
     record_bytes,
     unpack_segment_header,
 )
-from .log_scan import Scan, check_tail, damage
+from .log_scan import Scan, check_end, damage
 from .log_segment import Segment
 
 DIRECTORY = "log"
@@ -68,7 +68,7 @@ class Log:
     ) -> "Log":
         """Open the log on ``disk``: create it if there is none, otherwise recover it.
 
-        A torn tail is truncated, with a warning. CORRUPT names file, offset and index of damage to
+        A torn end is truncated, with a warning. CORRUPT names file, offset and index of damage to
         acknowledged records; ``applied_index`` is how far the state has applied the log. Segments
         with no record after ``settled_index`` are scanned only when they are read, so the start-up
         time depends on the records to replay, not on all retained records.
@@ -116,7 +116,7 @@ class Log:
             scan = segment.scan(data, self.terms.last_term)
             self._learn(scan)
             if following is None:
-                await self._truncate_torn_tail(segment, data, scan, applied_index)
+                await self._truncate_torn_end(segment, data, scan, applied_index)
                 # Records that a killed process had not synced now become part of the log. They are
                 # written again: a failed sync leaves pages that are readable but not on disk
                 # (``File.sync``).
@@ -138,10 +138,10 @@ class Log:
             reason = f"{segment.path} continues with record {segment.first_index}"
             raise damage(before.path, before.end, before.next_index, reason)
 
-    async def _truncate_torn_tail(
+    async def _truncate_torn_end(
         self, segment: Segment, data: bytes, scan: Scan, applied_index: int
     ) -> None:
-        torn = check_tail(data, scan, segment.salt, segment.path, segment.next_index, applied_index)
+        torn = check_end(data, scan, segment.salt, segment.path, segment.next_index, applied_index)
         if torn:
             _log.warning(
                 "%s: truncated a torn tail of %d bytes at offset %d; record %d was never"

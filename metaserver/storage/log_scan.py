@@ -1,4 +1,4 @@
-"""Scans a log segment after a crash, and decides whether a damaged tail may be truncated.
+"""Scans a log segment after a crash, and decides whether a damaged end may be truncated.
 
 A torn record that was never acknowledged is truncated. An acknowledged record is never truncated
 silently: that case is CORRUPT. Each record has the index up to which the log was durable when it
@@ -55,7 +55,7 @@ def scan_segment(data: bytes, salt: int, first_index: int, term_min: int) -> Sca
     return Scan(starts, [run for run in runs if run[1]], members, end)
 
 
-def check_tail(
+def check_end(
     data: bytes, scan: Scan, salt: int, path: str, bad_index: int, applied_index: int
 ) -> TornTail | None:
     """Check the bytes after the last valid record of the last segment.

@@ -61,17 +61,19 @@ def reserve_budgets(tables: Tables, request: ReserveBudgets, session: int) -> Pe
     """Reserve budgets for a session. This never shrinks a budget, which the client may be using."""
     if tables.sessions.get(session) is None:
         raise TideError(Code.SESSION_EXPIRED, f"session {session}")
-    held = {} if request.anew else dict(tables.quotas.budgets.of(session))
-    if len(request.owners) > BUDGETS_MAX or len({*held, *request.owners}) > BUDGETS_MAX:
+    budgets = {} if request.anew else dict(tables.quotas.budgets.of(session))
+    if len(request.owners) > BUDGETS_MAX or len({*budgets, *request.owners}) > BUDGETS_MAX:
         raise TideError(Code.TOO_LARGE, f"a session has at most {BUDGETS_MAX} budgets")
     for owner in request.owners:
         _check_owner(tables, owner)
 
     def perform(context: Context) -> Message:
         for owner in request.owners:
-            held[owner] = Used(*map(max, held.get(owner, NOTHING), _share(tables, owner, session)))
-        tables.quotas.budgets.put(session, held)
-        return Budgets([(owner, held[owner]) for owner in request.owners])
+            budgets[owner] = Used(
+                *map(max, budgets.get(owner, NOTHING), _share(tables, owner, session))
+            )
+        tables.quotas.budgets.put(session, budgets)
+        return Budgets([(owner, budgets[owner]) for owner in request.owners])
 
     return perform
 

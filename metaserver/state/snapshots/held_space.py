@@ -19,8 +19,8 @@ TOTAL = 0
 """In place of an epoch: all snapshots."""
 
 
-class HeldSpace:
-    """The charges and their sums, from the end of the migration to cluster version 3 on."""
+class SnapshotCharges:
+    """The charges and their sums."""
 
     def __init__(self, kv: KeyValue, reach: SnapshotReach) -> None:
         self._kv = kv
@@ -29,7 +29,7 @@ class HeldSpace:
 
     def of(self, epoch: int) -> int:
         """The bytes that are accounted to a snapshot, or the TOTAL."""
-        return self.counters.get(keys.numbered(keys.HELD_BYTES, epoch))[0]
+        return self.counters.get(keys.numbered(keys.CHARGED_BYTES, epoch))[0]
 
     def length_of(self, handle: int) -> int:
         """The length that is charged for a chunk; 0: none."""
@@ -58,12 +58,12 @@ class HeldSpace:
 
     def sums(self) -> dict[int, int]:
         """The stored sums, by epoch."""
-        epochs = [keys.last_number(key) for key, _ in self._kv.scan(keys.HELD_BYTES)]
+        epochs = [keys.last_number(key) for key, _ in self._kv.scan(keys.CHARGED_BYTES)]
         return {epoch: self.of(epoch) for epoch in epochs}
 
     def _add(self, epoch: int, length: int) -> None:
         for account in (epoch, TOTAL):
-            self.counters.add(keys.numbered(keys.HELD_BYTES, account), (length,))
+            self.counters.add(keys.numbered(keys.CHARGED_BYTES, account), (length,))
 
     def _length(self, version: Version) -> int:
         """The length to charge. A chunk past the end of its file, which cluster version 2 may have

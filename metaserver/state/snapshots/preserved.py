@@ -38,7 +38,13 @@ class SnapshotRecord(Message):
 
 
 class SnapshotList:
-    """All snapshots. Each sequence of epochs is sorted, and read only for callers."""
+    """All snapshots. Each sequence of epochs is sorted, and read only for callers.
+
+    A snapshot is in ``epochs``, ``_by_epoch`` and ``_floors`` from ``add`` to ``forget``, as is its
+    stored record. ``mark_removed`` moves it from ``live`` to ``removed``, so ``epochs`` is the
+    union of those two. ``extended`` and the other ``_by_`` tables cover exactly the live snapshots,
+    and have no empty lists.
+    """
 
     def __init__(self, kv: KeyValue) -> None:
         self._kv = kv

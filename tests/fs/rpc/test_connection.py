@@ -162,7 +162,7 @@ def test_a_request_is_sent_after_earlier_replies():
     answer()
     assert kinds() == [REPLY]
     ends.server.forget(first)
-    ends.server.release_held()
+    ends.server.send_queued()
     answer()
     assert kinds() == [REQUEST, REPLY]
 
@@ -196,7 +196,7 @@ def test_a_backlog_holds_calls_back_and_answers_busy(monkeypatch):
     ends.client.sent(ends.client.unsent_bytes - 1)
     assert b"".join(ends.client.out)[:1] == b"\0"
     ends.client.sent(0)
-    assert ends.client._held == {}
+    assert ends.client._queued == {}
 
 
 def test_partial_sends_resume_at_any_byte():

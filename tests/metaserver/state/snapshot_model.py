@@ -322,7 +322,7 @@ class Model:
             if len(self.snapshots) % 4 == 0:
                 self.verify_space()
         tables = self.state.tables
-        own = keys.VERSION_INDEX, keys.CHARGE, keys.HELD_BYTES, keys.INDEX_CURSOR
+        own = keys.VERSION_INDEX, keys.CHARGE, keys.CHARGED_BYTES, keys.INDEX_CURSOR
         for prefix in (keys.SNAPSHOT, keys.PRESERVED, keys.PINNED, *own):
             assert not [*tables.kv.scan(prefix)], prefix
         assert {*self.disks} == {handle for _, _, handle in tables.chunks.map.all()}

@@ -135,7 +135,7 @@ def test_a_snapshot_from_before_the_migration_holds_its_own_volume(new_cluster):
     assert check(cluster.state) == []
 
 
-@pytest.mark.parametrize("prefix", [keys.VERSION_INDEX, keys.CHARGE, keys.HELD_BYTES])
+@pytest.mark.parametrize("prefix", [keys.VERSION_INDEX, keys.CHARGE, keys.CHARGED_BYTES])
 @pytest.mark.parametrize("is_missing", [True, False])
 def test_the_check_finds_wrong_records(new_cluster, prefix, is_missing):
     cluster = new_cluster()
