@@ -24,12 +24,13 @@ ENTRIES = 1_000
 REPLAY_BY_RELEASE = """
 import sys
 from tidefs.fs.codec import decode, pack, unpack
-from tidefs.metaserver.state.entries import Entry
+from tidefs.metaserver.state import entries
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.operations.registry import OPERATIONS
 assert sys.argv[1] in sys.modules["tidefs"].__file__
 
+Entry = getattr(entries, "LogEntry", None) or entries.Entry  # its name up to release 0.5
 items, skipped = MemoryKeyValue(), []
 state = State(items)
 for packed, noop in unpack(sys.stdin.buffer.read()):
