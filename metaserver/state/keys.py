@@ -27,9 +27,9 @@
 | ``A`` access               | Access                                     |
 | ``E`` epoch                | SnapshotRecord: see ``history.py``         |
 | ``Y`` inode                | (hourly, daily): the schedule of snapshots |
-| ``G`` epoch                | Bin: see ``trash_bins.py``                 |
+| ``G`` epoch                | Bin: see ``earlier/trash_bins.py``         |
 | ``J`` epoch, key           | a record in a Bin                          |
-| ``f`` volume               | TrashRecord: see ``trash.py``                  |
+| ``f`` volume               | TrashRecord: see ``trash.py``              |
 | ``O`` epoch, key           | preserved version; empty: record absent    |
 | ``p`` chunk handle         | the number of versions that pin the chunk  |
 | ``h w u k q j a``          | locks: see ``table.py``                    |
@@ -62,7 +62,7 @@ From cluster version 4 on:
 
 | key                             | value (codec.pack)                                  |
 |---------------------------------|-----------------------------------------------------|
-| 0xbc handle, session            | the inode: see ``tables/chunks.py``                 |
+| 0xbc handle, session            | the inode: see ``tables/chunk_writers.py``          |
 | 0xbd session, inode, handle     | nothing: the same record, by session                |
 | 0xc8 session                    | (machine, index of its end): ``tables/sessions.py`` |
 | 0xc9 term                       | (name, last index): see ``tables/recovery.py``      |
@@ -156,7 +156,7 @@ TRASH_INODE = b"\x94"
 
 VERSION_INDEX = b"\x98"
 CHARGE = b"\x99"
-HELD_BYTES = b"\x9a"
+CHARGED_BYTES = b"\x9a"
 INDEX_CURSOR = b"\x9b"
 ENDING_SNAPSHOTS = b"\x9c"
 

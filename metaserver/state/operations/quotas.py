@@ -16,7 +16,7 @@ from ....fs.replicated_limits import (
 from ..effects import Context
 from ..entries import ReleaseBudgets
 from ..quota_reads import quota_of, require_volume
-from ..tables.catalog import Tables, check_migrated
+from ..tables.catalog import Tables
 from ..tables.quotas import NOTHING
 from .checks import check_owner
 from .registry import Perform, operation, session_operation, unconditional
@@ -30,7 +30,6 @@ _LARGEST = Used(BUDGET_MAX_BYTES, BUDGET_MAX_INODES)
 @operation(SetQuota)
 def set_quota(tables: Tables, request: SetQuota, payload: Buffer) -> Perform:
     """Apply ``SetQuota``."""
-    check_migrated(tables)
     owner, quotas = Owner(request.volume, request.kind, request.id), tables.quotas
     _check_owner(tables, owner)
     if owner.kind == OwnerKind.VOLUME:
@@ -60,20 +59,21 @@ def set_quota(tables: Tables, request: SetQuota, payload: Buffer) -> Perform:
 @session_operation(ReserveBudgets)
 def reserve_budgets(tables: Tables, request: ReserveBudgets, session: int) -> Perform:
     """Reserve budgets for a session. This never shrinks a budget, which the client may be using."""
-    check_migrated(tables)
     if tables.sessions.get(session) is None:
         raise TideError(Code.SESSION_EXPIRED, f"session {session}")
-    held = {} if request.anew else dict(tables.quotas.budgets.of(session))
-    if len(request.owners) > BUDGETS_MAX or len({*held, *request.owners}) > BUDGETS_MAX:
+    budgets = {} if request.anew else dict(tables.quotas.budgets.of(session))
+    if len(request.owners) > BUDGETS_MAX or len({*budgets, *request.owners}) > BUDGETS_MAX:
         raise TideError(Code.TOO_LARGE, f"a session has at most {BUDGETS_MAX} budgets")
     for owner in request.owners:
         _check_owner(tables, owner)
 
     def perform(context: Context) -> Message:
         for owner in request.owners:
-            held[owner] = Used(*map(max, held.get(owner, NOTHING), _share(tables, owner, session)))
-        tables.quotas.budgets.put(session, held)
-        return Budgets([(owner, held[owner]) for owner in request.owners])
+            budgets[owner] = Used(
+                *map(max, budgets.get(owner, NOTHING), _share(tables, owner, session))
+            )
+        tables.quotas.budgets.put(session, budgets)
+        return Budgets([(owner, budgets[owner]) for owner in request.owners])
 
     return perform
 
