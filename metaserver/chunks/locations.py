@@ -162,7 +162,14 @@ class Chunkserver:
 
 
 class Chunkservers:
-    """All chunkservers, and the holders of each chunk."""
+    """All chunkservers, and the holders of each chunk.
+
+    ``_table`` names a server as a holder of a chunk exactly if the server's ``replicas`` contain
+    the chunk. The ``unusual`` and ``damaged`` replicas of a server are among those. A server enters
+    ``_servers`` when it first registers, and never leaves: it keeps its replicas while it is down,
+    and loses them when it is forgotten. Each change of a replica adds its chunk to ``changed``,
+    which `maintenance.py` empties.
+    """
 
     def __init__(self, facts: ClusterFacts, dead_ns: int, domain_label: str = "") -> None:
         """``dead_ns``: a server that is silent for longer is down, even if connected.

@@ -118,8 +118,12 @@ class Maintenance:
         """The replica count of each volume (0: the cluster), as of the last full scan."""
         self._full_scan_ns = 0
         self._waiting: set[int] = set()
+        """The under-replicated chunks whose replicas have lost power, and that wait for a better
+        one. Each pass examines them again."""
         self._lost: list[int] = []
+        """The under-replicated chunks that no server has."""
         self._lost_in: list[int] = []
+        """The files with those chunks. Always computed together with ``_lost``."""
         self._lost_since: tuple[int, bool] | None = None
         """The inputs from which ``_lost`` was computed; None if that result is uncertain."""
         self._summary = ReplicationSummary(0, 0, 0, [])
@@ -280,7 +284,12 @@ def _never(server: Chunkserver) -> bool:
 
 
 class GarbageSweeper:
-    """Examines chunks that may have garbage replicas, until they have none."""
+    """Examines chunks that may have garbage replicas, until they have none.
+
+    An examination takes a chunk from ``_suspects``, and may put it into ``_later`` or ``retained``.
+    Both return to ``_suspects`` as a whole: ``_later`` after a pause or a deletion, and
+    ``retained`` at the end of the recovery hold.
+    """
 
     def __init__(
         self,

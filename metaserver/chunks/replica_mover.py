@@ -151,6 +151,7 @@ class ReplicaMover:
         self._is_repairing = is_repairing
         self._moving: dict[int, Move] = {}
         self._failed: set[int] = set()
+        """The chunks whose move has failed. ``schedule`` lets both rankings offer them again."""
         self._last_conditions: object = None
         self._work = trio.Event()
 

@@ -35,7 +35,11 @@ class Reservation:
 
 
 class Reservations:
-    """All reservations, indexed by chunk map slot, by handle and by session."""
+    """All reservations, indexed by chunk map slot, by handle and by session.
+
+    A reservation is in all three indexes from ``reserve`` to ``drop``. A slot has at most one for
+    each session, and a handle at most one.
+    """
 
     def __init__(self, dropped: Callable[[int], None]) -> None:
         """``dropped`` is called with the handle of each dropped reservation."""

@@ -33,7 +33,13 @@ log = logging.getLogger(__name__)
 
 class FeedKeeper:
     """The leader's state for feeds. It holds no events, and at most one mark for each connection
-    and volume."""
+    and volume.
+
+    A read puts its volume into ``_watched`` until the next check, and may put its connection into
+    ``_waiting`` until the next event. A closed connection leaves ``_waiting`` and ``_reporting``,
+    but not ``_changers``, because its changes still count. An entry of ``_unrecorded`` is
+    ``_changers`` itself while the feed starts, and then a copy until the feed is deleted.
+    """
 
     def __init__(self, state: State, driver: Driver, connections: SessionConnections) -> None:
         self._state = state

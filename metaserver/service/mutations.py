@@ -81,7 +81,13 @@ class _Refused:
 
 
 class Mutations:
-    """All mutations of all sessions."""
+    """All mutations of all sessions.
+
+    A slot is in ``_in_flight`` while its mutation waits for recalls or for the log. A retry finds
+    its first attempt in one of three places, which ``submit`` searches in this order:
+    ``_in_flight``, the slot's reply in the state, and ``_refused``. The entries of ``_refused`` and
+    ``_over_quota`` stay until a later sequence replaces them, or the session ends.
+    """
 
     def __init__(
         self,
@@ -108,7 +114,9 @@ class Mutations:
         self._snapshot_sync = SnapshotSync(state, chunks)
         self._snapshots = state.tables.history.list
         self._in_flight: dict[tuple[int, int], _InFlight] = {}
+        """By session and slot."""
         self._refused: dict[int, dict[int, _Refused]] = {}
+        """By session and slot, the last final refusal for which the state has no reply."""
         self._over_quota: dict[tuple[int, int], tuple[int, int]] = {}
         """By slot, the sequence that was last refused for a quota, and since when."""
 

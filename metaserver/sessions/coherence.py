@@ -128,7 +128,13 @@ class PendingChange:
 
 
 class Coherence:
-    """Delays the requests to one leader until the arbiter lets them proceed."""
+    """Delays the requests to one leader until the arbiter lets them proceed.
+
+    A change marks its inodes in ``Leases.changing`` from ``begin``. From ``proposed``, its names
+    are also in ``_changing_names``, and a change of a size is in ``_resizing``. ``end`` removes all
+    three. A request for a write lease is in ``_write_lease_queues`` exactly as long as it marks its
+    inode in ``Leases.awaiting_write_lease``.
+    """
 
     def __init__(
         self,
@@ -594,7 +600,12 @@ class Coherence:
 
 class AppendHolders:
     """The append locks of sessions without leases. A ``ticket`` identifies a request until
-    ``end``."""
+    ``end``.
+
+    A lock request enters ``_ahead`` at its first check, and ``_logged`` when it is proposed. A
+    request that a holder delays enters ``_waiting``, and the lock requests that arrive later wait
+    until it has left. Only ``end`` removes a ticket, from all three tables.
+    """
 
     def __init__(self, state: State, leases: Leases) -> None:
         self._state = state

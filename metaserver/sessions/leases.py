@@ -97,7 +97,18 @@ class PendingRecall:
 
 
 class Leases:
-    """All leases of one leader, and the marks that block new leases."""
+    """All leases of one leader, and the marks that block new leases.
+
+    A held lease is in both ``_inodes`` and ``_holders``, and is counted in ``count``. A write lease
+    is in ``_exclusive`` as well, and its session is the only holder of the inode. ``_hold`` adds a
+    lease, and ``_drop`` removes it from all three tables.
+
+    A recall drops its leases at once. Until it is complete, the recall is in
+    ``_pending_by_session``, and in ``_pending`` under each of its inodes. A conflict can therefore
+    come from ``_holders`` or from ``_pending``, and a session can be in both for one inode.
+
+    The marks are independent of these tables. `coherence.py` adds and removes them.
+    """
 
     def __init__(
         self, most: int = LEASES_MAX, tails: Mapping[int, TailRecord] | None = None
@@ -116,18 +127,22 @@ class Leases:
         self.awaiting_write_lease = CountedMarks[int]()
         """The inodes for which a session awaits a write lease."""
         self.unbroken: set[int] = set()
-        """The sessions that have lost no lease since they were added (``Confirm.watches``)."""
+        """The sessions that have lost no lease since they were added (``Confirm.watches``).
+        ``_drop`` and ``end`` remove a session."""
         self._inodes: dict[int, dict[int, int]] = {}
         """The leased inodes of each session, the oldest first, with their ages."""
         self._holders: dict[int, int | set[int]] = {}
         """By inode: the only session that holds it, or at least two of them."""
         self._exclusive: dict[int, int] = {}
+        """By inode, the session that holds the write lease."""
         self._pending: dict[int, dict[PendingRecall, None]] = {}
         """Pending recalls by inode, in the order in which they were made."""
         self._pending_by_session: dict[int, dict[PendingRecall, None]] = {}
         """Pending recalls by session."""
         self._pending_exclusive = 0
+        """The number of pending recalls that include a write lease."""
         self._granted = 0
+        """The number of all leases so far. ``_age`` advances once for each ``SAME_AGE`` of them."""
         self._age = 0
 
     # --- granting ----------------------------------------------------------------------------

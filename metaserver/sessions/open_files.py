@@ -14,7 +14,11 @@ from .leases import Leases
 
 
 class OpenFiles:
-    """Sessions, and the inodes that they have open."""
+    """Sessions, and the inodes that they have open.
+
+    ``_inodes`` (by session) and ``_holders`` (by inode) contain the same pairs. An inode leaves
+    ``_holders`` with its last session; a session stays in ``_inodes`` until it ends.
+    """
 
     def __init__(self, grace_period: GracePeriod | None = None) -> None:
         self._grace_period = grace_period or GracePeriod()

@@ -10,7 +10,11 @@ _MS = 10**6
 
 
 class SessionLeases:
-    """One deadline for each live session."""
+    """One deadline for each live session.
+
+    A session is in ``_deadlines`` from its first renewal until it expires, and then in ``_expired``
+    until it ends; never in both. ``_revoked`` is the part of ``_deadlines`` that cannot be renewed.
+    """
 
     def __init__(self, lease_ms: int, *, earlier_ms: int = 0, now_ns: int = 0) -> None:
         """``earlier_ms``: the longest session lease that earlier leaders may have granted. It may

@@ -58,6 +58,7 @@ class SessionManager:
         self.open_files = OpenFiles(self.grace_period)
         self.leased_opens = LeasedOpens(self.leases)
         self.session_leases = self._new_session_leases(lease_ms)
+        """``begin`` may replace this table, so no constructor may keep a reference to it."""
         self.orphans = OrphanReaper(state, driver, self.open_files, self.leases, clock.now_ns)
         self.silence = Silence(
             state, driver, self.open_files, self.orphans, clock.now_ns, protection_ms
@@ -229,7 +230,13 @@ _MOVED = "its session continues on another connection"
 
 
 class SessionConnections:
-    """The session connections of one leader."""
+    """The session connections of one leader.
+
+    ``bind`` enters an open connection in all three tables, and a closed one only in ``_latest``.
+    ``drop`` removes a connection from ``_session_of`` and ``_peer_of``; ``end`` removes a session
+    from ``_latest``. The first two are not exact inverses: a replaced connection stays in
+    ``_session_of`` until it is dropped, and an ended session stays in both.
+    """
 
     def __init__(self) -> None:
         self._session_of: dict[Peer, int] = {}

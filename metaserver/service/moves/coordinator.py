@@ -29,7 +29,9 @@ class MoveCoordinator:
         self._deadlines_s: dict[bytes, float] = {}
         """Of the open moves. A new leader grants the whole time again."""
         self._queued: list[Change[Any]] = []
+        """The entries of ``_logging`` that have no task yet."""
         self._logging: set[Change[Any]] = set()
+        """The entries from ``_queue`` until their task ends, so that none has two tasks."""
         self._woken = trio.Event()
 
     def wake(self) -> None:
