@@ -1,6 +1,6 @@
 """Tracks the chunks during one term: replica locations, write grants and reserved handles.
 
-These tables are held in memory only. After a failover, chunkservers register again and report their
+These tables exist in memory only. After a failover, chunkservers register again and report their
 replicas, and sessions reclaim their reserved chunks. Until then no replica is considered lost.
 
 Of two chunkserver processes with the same id, only one is registered. It keeps its id while its
@@ -108,7 +108,7 @@ class ChunkManager:
         self.truncations = PendingTruncations(state, self.grants)
         self._changed = trio.Event()
         self._settled = trio.Event()
-        self._is_late = False
+        self._is_registration_over = False
         self._registered = trio.Event()
 
     def _replica_count(self, handle: int) -> int:
@@ -304,8 +304,8 @@ class ChunkManager:
         """Whether a client need not wait for further reports of a chunk."""
         reading = self.servers.reading_disks()
         if self.settled:
-            is_held = any(holder.connected for holder in self.servers.holders(handle))
-            return is_held or not any(server.may_hold(handle) for server in reading)
+            is_available = any(holder.connected for holder in self.servers.holders(handle))
+            return is_available or not any(server.may_hold(handle) for server in reading)
         is_unreported = any(server.may_hold(handle) for server in self.servers.up())
         return bool(reading) and self.knows_space() and not is_unreported
 
@@ -324,7 +324,7 @@ class ChunkManager:
 
     def knows_space(self) -> bool:
         """Whether all chunkservers have registered with this leader, or count as down."""
-        return self._is_late or all(map(self.servers.get, self._state.chunkservers()))
+        return self._is_registration_over or all(map(self.servers.get, self._state.chunkservers()))
 
     async def wait_space_known(self) -> None:
         """Wait until ``knows_space``, at most ``chunkserver_dead`` from the start of the term."""
@@ -334,7 +334,9 @@ class ChunkManager:
         admitted = self._state.chunkservers()
         if admitted and self.servers.have_reported(admitted):
             self._settled.set()
-        if self._is_late and not any(s.connected for s in self.servers.with_incomplete_report()):
+        if self._is_registration_over and not any(
+            s.connected for s in self.servers.with_incomplete_report()
+        ):
             self._settled.set()
 
     async def _settle_in_time(self) -> None:
@@ -345,7 +347,7 @@ class ChunkManager:
         copied to it later.
         """
         await trio.sleep(self._config.chunkserver_dead / 1000)
-        self._is_late = True
+        self._is_registration_over = True
         self._registered.set()
         self._check_settled()
         left_ms = self._config.repair_after - self._config.chunkserver_dead
@@ -442,12 +444,12 @@ class ChunkManager:
         """The latest known version at which a reserved chunk is written."""
         if reservation.version:
             return reservation.version
-        held = (
+        versions = (
             holder.replicas[reservation.handle].version
             for holder in self.servers.holders(reservation.handle)
             if holder.connected
         )
-        return max(held, default=0)
+        return max(versions, default=0)
 
     def committed(self, chunk: NewChunk) -> None:
         """Record that a written chunk has become part of its file."""
@@ -549,8 +551,8 @@ class Duplicates:
         refusal = next((refusal for refusal in self._refusals if refusal.address == address), None)
         if known.address == address and (known.pid == pid or not known.connected):
             return
-        is_held = refusal is not None and refusal.is_duplicate
-        if not (known.connected or (is_held and now_ns - known.down_since_ns < self._hold_ns)):
+        is_duplicate = refusal is not None and refusal.is_duplicate
+        if not (known.connected or (is_duplicate and now_ns - known.down_since_ns < self._hold_ns)):
             return
         if refusal is None:
             refusal = _Refusal(address, now_ns, now_ns)

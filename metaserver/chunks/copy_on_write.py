@@ -143,7 +143,7 @@ class ChunkCloner:
 
     async def _fence(self, handle: int, chunk: ChunkRecord) -> tuple[ChunkVersion, list[int]]:
         """Give the good replicas a new version, so that other replicas, which may have received a
-        late write, become stale. Return the version and the servers that have it."""
+        delayed write, become stale. Return the version and the servers that have it."""
         version, sources = await self._grants.equalize(handle, chunk.version)
         self._grants.check_enough(handle, len(sources))
         await self._driver.perform(GrantChunk(handle, version, NO_CUT))

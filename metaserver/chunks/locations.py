@@ -1,6 +1,6 @@
 """The leader's table of chunkservers: their availability, free space and replicas.
 
-The table is held in memory only: chunkservers report these facts when they register and whenever
+The table exists in memory only: chunkservers report these facts when they register and whenever
 they change (GFS section 2.6.2). Pure: the caller passes the time.
 """
 
@@ -15,7 +15,7 @@ from ...fs.messages.health import InternalErrors
 from ...fs.messages.locations import ServerAddress
 from .handle_sets import HandleSet
 from .placement import Candidate, Site
-from .replica_table import HeldReplicas, Replica, ReplicaTable
+from .replica_table import Replica, ReplicaTable, ServerReplicas
 
 __all__ = ["Chunkserver", "Chunkservers", "ClusterFacts", "Damage", "Replica"]
 
@@ -72,7 +72,7 @@ class Chunkserver:
         self.connected = False
         self.heard_ns = 0
         self.down_since_ns = 0
-        self.replicas = HeldReplicas(table)
+        self.replicas = ServerReplicas(table)
         self.damaged: dict[int, Damage] = {}
         self.reported = False
         """Whether the server has completed at least one chunk report."""
@@ -240,10 +240,10 @@ class Chunkservers:
         """Record one part of a server's chunk report."""
         found = self._servers[server]
         found.is_reporting = not last
-        held = found.replicas
-        usual, others = self._table.add_usual(server, reports, held.unusual)
-        self.changed.update(usual - held.handles)
-        held.handles.update(usual)
+        stored = found.replicas
+        usual, others = self._table.add_usual(server, reports, stored.unusual)
+        self.changed.update(usual - stored.handles)
+        stored.handles.update(usual)
         found.mark_all_reported(usual)
         for report in others:
             self.holds(server, report.handle, Replica(report.version, report.clean))
@@ -273,12 +273,12 @@ class Chunkservers:
         """Record that the server holds this replica."""
         found = self._servers[server]
         found.mark_reported(handle)
-        held, holders = found.replicas, self._table.holders(handle)
-        if held.get(handle) == replica:
+        stored, holders = found.replicas, self._table.holders(handle)
+        if stored.get(handle) == replica:
             return
         self.changed.add(handle)
         if server not in holders:
-            held.handles.add(handle)
+            stored.handles.add(handle)
             holders = tuple(sorted((*holders, server)))
         others = [self._servers[other].replicas for other in holders if other != server]
         version = self._table.version(handle) if others else 0
@@ -288,9 +288,9 @@ class Chunkservers:
                 other.unusual.setdefault(handle, Replica(version, clean=True))
             version = replica.version
         if replica == (version, True):
-            held.unusual.pop(handle, None)
+            stored.unusual.pop(handle, None)
         else:
-            held.unusual[handle] = replica
+            stored.unusual[handle] = replica
         self._table.put(handle, version, holders)
 
     def drops(self, server: int, handle: int) -> None:
@@ -300,13 +300,13 @@ class Chunkservers:
     def drops_all(self, server: int, handles: Iterable[int]) -> None:
         """Remove the server's replicas of these chunks from the table."""
         found, dropped = self._servers[server], HandleSet(handles)
-        held = found.replicas
+        stored = found.replicas
         found.mark_all_reported(dropped)
-        gone = dropped - (dropped - held.handles)
+        gone = dropped - (dropped - stored.handles)
         self._table.remove(server, gone)
-        held.handles.subtract(gone)
+        stored.handles.subtract(gone)
         self.changed.update(gone)
-        for records in (held.unusual, found.damaged):
+        for records in (stored.unusual, found.damaged):
             if records:
                 for handle in gone:
                     records.pop(handle, None)
@@ -378,16 +378,16 @@ class Chunkservers:
         """The servers with a replica of any version, up or down, by server id."""
         return [self._servers[server] for server in self._table.holders(handle)]
 
-    def held_by_each(self, handles: Iterable[int]) -> dict[int, list[int]]:
+    def stored_by_each(self, handles: Iterable[int]) -> dict[int, list[int]]:
         """For each server that is up, the chunks among ``handles`` of which it has a replica."""
         together: dict[tuple[int, ...], list[int]] = {}
         for handle in handles:
             together.setdefault(self._table.holders(handle), []).append(handle)
         found: dict[int, list[int]] = {}
-        for holders, held in together.items():
+        for holders, chunks in together.items():
             for server in holders:
                 if self._servers[server].connected:
-                    found.setdefault(server, []).extend(held)
+                    found.setdefault(server, []).extend(chunks)
         return found
 
     def is_fully_replicated(self, handle: int, version_min: int, wanted: int) -> bool:

@@ -143,7 +143,7 @@ class Maintenance:
     @property
     def held_chunks(self) -> int:
         """The number of chunks without a file that are retained until a recovery is accepted."""
-        return len(self._sweeper.held)
+        return len(self._sweeper.retained)
 
     async def run(self, examined: Callable[[], None]) -> None:
         """Run maintenance passes until cancelled. Each pass calls ``examined`` once the chunks
@@ -315,7 +315,7 @@ class GarbageSweeper:
         self._later = HandleSet()
         """Examined chunks whose replicas may become garbage later."""
         self._later_ns = 0
-        self.held = HandleSet()
+        self.retained = HandleSet()
         """Chunks without a file, retained until a recovery is accepted."""
 
     def suspect(self, handle: int) -> None:
@@ -335,9 +335,9 @@ class GarbageSweeper:
             self._suspects.update(self._later)
             self._later.clear()
             self._later_ns = self._clock.now_ns() + self._pause_ns
-        if self.held and not self._state.tables.recoveries.holds(self.held.first()):
-            self._suspects.update(self.held)
-            self.held.clear()
+        if self.retained and not self._state.tables.recoveries.holds(self.retained.first()):
+            self._suspects.update(self.retained)
+            self.retained.clear()
         if not self._suspects:
             return False
         try:
@@ -366,7 +366,7 @@ class GarbageSweeper:
         garbage: dict[int, list[Garbage]] = {}
         for handle in handles:
             if chunks[handle] is None and self._state.tables.recoveries.holds(handle):
-                self.held.add(handle)
+                self.retained.add(handle)
                 continue
             up = [server for server in servers.holders(handle) if server.connected]
             for server in up:

@@ -67,8 +67,8 @@ async def _rewritten_files(
 
     async with trio.open_nursery() as nursery:
         for handle, chunk in records:
-            held = (holder.replicas[handle].version for holder in chunks.servers.holders(handle))
-            if versions := [version for version in (chunk.version, *held) if version in lost]:
+            stored = (holder.replicas[handle].version for holder in chunks.servers.holders(handle))
+            if versions := [version for version in (chunk.version, *stored) if version in lost]:
                 nursery.start_soon(examine, handle, max(versions))
     return tuple(filter(None, await files_with_any(state, handles)))
 

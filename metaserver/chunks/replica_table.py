@@ -128,7 +128,7 @@ class ReplicaTable:
         return self._shared.setdefault(holders, holders)
 
 
-class HeldReplicas:
+class ServerReplicas:
     """The replicas of one server, by handle."""
 
     __slots__ = ("_table", "handles", "unusual")

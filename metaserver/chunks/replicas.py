@@ -388,10 +388,10 @@ class Deletion:
 
     def _delete_everywhere(self, deleted_handles: list[int]) -> None:
         self._servers.changed.update(HandleSet(deleted_handles))
-        for server, held in self._servers.held_by_each(deleted_handles).items():
-            chunks = [(handle, VERSION_MAX) for handle in held]
+        for server, stored in self._servers.stored_by_each(deleted_handles).items():
+            chunks = [(handle, VERSION_MAX) for handle in stored]
             # These handles are never reused, so processing the reply can be queued as well.
-            drop = partial(self._servers.drops_all, server, held)
+            drop = partial(self._servers.drops_all, server, stored)
             self._post(server, chunks, partial(self._add, drop))
 
     def _post(
@@ -416,10 +416,10 @@ class Deletion:
     def _deleted(self, server: int, chunks: list[tuple[int, int]]) -> None:
         found = self._servers.get(server)
         assert found is not None, "it was connected, and no server is forgotten"
-        held = found.replicas
+        stored = found.replicas
         deleted_handles = [
             handle
             for handle, version_max in chunks
-            if (replica := held.get(handle)) is not None and replica.version <= version_max
+            if (replica := stored.get(handle)) is not None and replica.version <= version_max
         ]
         self._servers.drops_all(server, deleted_handles)

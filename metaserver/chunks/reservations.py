@@ -1,6 +1,6 @@
 """Allocates handles and versions, and tracks the reserved chunks that are not in a file yet.
 
-A session may write a reserved chunk. Reservations are held in the leader's memory only; sessions
+A session may write a reserved chunk. Reservations exist in the leader's memory only; sessions
 reclaim theirs after a failover. Sessions never share a reserved chunk: a writer that grows a small
 file copies its inline data into the chunk, which would overwrite newer data if another session had
 committed that chunk meanwhile. The first session to commit creates the chunk; the others get

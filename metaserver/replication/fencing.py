@@ -72,8 +72,8 @@ class Fencing:
                 async with trio.open_nursery() as nursery:
                     for member in recovery.fenced:
                         nursery.start_soon(self._notify, member, recovery.term, host)
-            is_held = recovery is not None and recovery.is_held
-            await trio.sleep(SEARCH_DURING_HOLD_S if is_held else SEARCH_LATER_S)
+            is_in_hold = recovery is not None and recovery.is_held
+            await trio.sleep(SEARCH_DURING_HOLD_S if is_in_hold else SEARCH_LATER_S)
 
     async def _notify(self, member: ServerAddress, term: int, host: str) -> None:
         """Notify whichever metaserver has a former member's address: it may belong to an earlier

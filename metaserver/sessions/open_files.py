@@ -56,10 +56,10 @@ class OpenFiles:
     def release(self, session: int, inodes: Iterable[int]) -> list[int]:
         """Record that the session has closed these inodes. Return those that no session has open
         now."""
-        held = self._inodes.get(session, set())
+        opened = self._inodes.get(session, set())
         closed: list[int] = []
-        for inode in held.intersection(inodes):
-            held.discard(inode)
+        for inode in opened.intersection(inodes):
+            opened.discard(inode)
             holders = self._holders[inode]
             holders.discard(session)
             if not holders:

@@ -1,6 +1,6 @@
 """Manages the sessions during one term: connections, session leases, open files and expiry.
 
-These tables are held in memory only. After a failover the sessions resume and report what they
+These tables exist in memory only. After a failover the sessions resume and report what they
 hold. Until all have done so, nothing is deleted that one of them may have open.
 """
 

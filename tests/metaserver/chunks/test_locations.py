@@ -120,7 +120,7 @@ def test_handles_are_grouped_by_available_holder():
     for server, handle in ((1, 60), (2, 60), (1, 61), (3, 61), (4, 62)):
         servers.holds(server, handle, Replica(5, clean=True))
     servers.disconnected(3, 50)
-    assert servers.held_by_each([60, 61, 63]) == {1: [60, 61], 2: [60]}
+    assert servers.stored_by_each([60, 61, 63]) == {1: [60, 61], 2: [60]}
 
 
 def test_fully_replicated_chunk_is_recognised():
