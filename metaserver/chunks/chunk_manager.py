@@ -78,7 +78,7 @@ class ChunkManager:
         self.servers.drain(state.draining())
         self.connections = ChunkserverConnections()
         hold_ns = DUPLICATE_HOLD_TIMEOUTS * config.chunkserver_dead * 10**6
-        self.duplicates = Duplicates(config.heartbeat * 10**6, hold_ns)
+        self._duplicates = Duplicates(config.heartbeat * 10**6, hold_ns)
         self.deletion = Deletion(driver, term, self.servers, self.connections)
         self.reservations = Reservations(self.servers.changed.add)
         self.handles = HandleAllocator(self._reserve_handles, HANDLES_PER_RESERVATION // 4)
@@ -152,7 +152,7 @@ class ChunkManager:
         """
         address = request.place
         known, recorded = self.servers.get(address.server), self._recorded_address(address.server)
-        self.duplicates.admit(address, request.pid, known, recorded, self._clock.now_ns())
+        self._duplicates.admit(address, request.pid, known, recorded, self._clock.now_ns())
         logged = self.reverted.logged(address.server)
         if request.generation is not None and request.generation < logged:
             if (earlier := self.connections.get(address.server)) is not None:
@@ -197,6 +197,10 @@ class ChunkManager:
                 found[server] = Chunkserver(address, ReplicaTable())
                 found[server].draining = server in draining
         return list(found.values())
+
+    def duplicates(self) -> Iterator[ServerAddress]:
+        """The addresses of the processes that try to register with the id of another."""
+        return self._duplicates.found(self._clock.now_ns())
 
     def set_maintenance(self, servers: Iterable[int]) -> None:
         """Set the complete list of servers in maintenance. Servers of other roles are ignored."""
@@ -268,6 +272,10 @@ class ChunkManager:
         for handle in handles:
             self.servers.changed.add(handle)
         self.changed()
+
+    def grown_past_truncation(self, handle: int) -> None:
+        """Record that a file has grown past the pending truncation of this chunk or alias."""
+        self.truncations.examine(handle, self._state.tables.chunks.record_or_alias(handle))
 
     def changed(self) -> None:
         """Wake the task that waits for ``next_change``: replicas may have to be created or

@@ -185,7 +185,7 @@ class PendingTruncations:
     """The pending truncations that one leader knows."""
 
     def __init__(self, state: State, grants: Grants) -> None:
-        self.all_examined = trio.Event()
+        self._all_examined = trio.Event()
         """Set once every chunk has been examined in this term."""
         self._state = state
         self._grants = grants
@@ -198,19 +198,23 @@ class PendingTruncations:
         else:
             self._suspects.add(handle)
 
-    async def examine_aliases(self) -> None:
-        """Find the pending truncations of all aliases, which no scan of chunks visits."""
+    async def finish_scan(self) -> None:
+        """Call after a scan has examined all chunks. The first call also examines the aliases,
+        which no scan of chunks visits."""
+        if self._all_examined.is_set():
+            return
         after = 0
         while batch := list(islice(self._state.tables.aliases.all(after), CHUNKS_PER_SLICE)):
             for handle, alias in batch:
                 self.examine(handle, alias)
             after = batch[-1][0]
             await trio.lowlevel.checkpoint()
+        self._all_examined.set()
 
     async def apply(self, directory: int, *, with_paths: bool) -> None:
         """Apply the pending truncations below a directory. Raises UNAVAILABLE or NO_SPACE if a
         chunk cannot be written; ``with_paths``: that error names the path of its file."""
-        await self.all_examined.wait()
+        await self._all_examined.wait()
         for count, handle in enumerate(sorted(self._suspects), start=1):
             chunk = self._state.tables.chunks.record_or_alias(handle)
             if chunk is None or not self._hides_bytes(handle, chunk):

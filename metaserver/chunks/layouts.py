@@ -54,6 +54,10 @@ class Layouts:
         whether deleted files are about to release space for an inode."""
         self._state = state
         self._chunks = chunks
+        self._servers = chunks.servers
+        self._grants = chunks.grants
+        self._reservations = chunks.reservations
+        self._handles = chunks.handles
         self._capabilities = capabilities
         self._check_alive = check_alive
         self._frees_space = frees_space
@@ -101,8 +105,8 @@ class Layouts:
                 return Answer(self._layout(request, draft, right))
             for handle in draft.unready:
                 if request.nowait:
-                    self._chunks.grants.check_reachable(handle)
-                await self._chunks.grants.obtain(handle, session)
+                    self._grants.check_reachable(handle)
+                await self._grants.obtain(handle, session)
         raise TideError(Code.UNAVAILABLE, f"inode {request.inode} keeps changing: try again")
 
     async def _located(self, new_draft: Callable[[], _Draft]) -> _Draft:
@@ -119,8 +123,8 @@ class Layouts:
         is_certain = True
         for handle in draft.unready:
             data = self._state.tables.chunks.data_of(handle)
-            if self._chunks.grants.is_lost(data):
-                is_certain &= await self._chunks.grants.search(data)
+            if self._grants.is_lost(data):
+                is_certain &= await self._grants.search(data)
             else:
                 await self._make_readable(handle, data)
         draft = self._draft_to_read(request)
@@ -137,16 +141,16 @@ class Layouts:
         return Answer(self._layout(request, draft, Right.READ))
 
     def _is_lost(self, location: ChunkLocation) -> bool:
-        return not location.replicas and self._chunks.grants.is_lost(location.handle)
+        return not location.replicas and self._grants.is_lost(location.handle)
 
     async def _make_readable(self, handle: int, data: int) -> None:
         """Apply a pending truncation, or settle the chunk that has the ``data``. If that fails, the
         layout has at most a prefix of the chunk."""
         with contextlib.suppress(TideError):
             if self._state.pending_truncation_of(handle) != NO_CUT:
-                await self._chunks.grants.obtain(handle)
+                await self._grants.obtain(handle)
         with contextlib.suppress(TideError):
-            await self._chunks.grants.settle(data)
+            await self._grants.settle(data)
 
     def _layout(self, request: GetLayout, draft: _Draft, right: Right) -> Layout:
         is_preallocated = request.write and self._state.is_preallocated(request.inode)
@@ -169,9 +173,7 @@ class Layouts:
         for chunk in chunks_of(self._state, request.inode, request.first, request.count):
             has_old_bytes = chunk.cut != NO_CUT and size > chunk.index * CHUNK_BYTES + chunk.cut
             is_frozen = chunk.alias or is_in_snapshot(request.inode)
-            is_interrupted = is_frozen and self._chunks.grants.is_interrupted(
-                chunk.handle, chunk.version
-            )
+            is_interrupted = is_frozen and self._grants.is_interrupted(chunk.handle, chunk.version)
             if has_old_bytes or chunk.in_doubt or is_interrupted:
                 # Truncated or in-doubt data must not be read before a grant has settled it.
                 unready.append(chunk.alias or chunk.handle)
@@ -179,10 +181,9 @@ class Layouts:
                 location = _location(chunk, chunk.version, [])
                 locations.append(self._with_prefix(location, chunk) if is_settled else location)
                 continue
-            good = self._chunks.servers.good(chunk.handle, chunk.version)
+            good = self._servers.good(chunk.handle, chunk.version)
             if not good and (
-                self._chunks.grants.is_lost(chunk.handle)
-                or not self._chunks.is_located(chunk.handle)
+                self._grants.is_lost(chunk.handle) or not self._chunks.is_located(chunk.handle)
             ):
                 unready.append(chunk.handle)
             servers = [server.address for server in good]
@@ -191,7 +192,7 @@ class Layouts:
 
     def _with_prefix(self, location: ChunkLocation, chunk: FileChunk) -> ChunkLocation:
         """A read must not depend on free space, which the truncation of a shared chunk needs."""
-        good = self._chunks.servers.good(chunk.handle, chunk.version)
+        good = self._servers.good(chunk.handle, chunk.version)
         servers = tuple(server.address for server in good)
         return replace(location, prefix_bytes=chunk.cut, prefix_replicas=servers)
 
@@ -203,7 +204,7 @@ class Layouts:
         if file is not None and file.size < request.grows_to:
             handle = self._state.tables.chunks.handle_at(file.number, file.size // CHUNK_BYTES)
             if any(writer != session for writer in self._state.writers.of(handle)):
-                self._chunks.grants.forget(handle)
+                self._grants.forget(handle)
 
     def _exclude_others(self, request: GetLayout, session: int) -> None:
         """Before and after an exclusive grant is issued: have the next request get a new version,
@@ -220,7 +221,7 @@ class Layouts:
             for other in filter(None, map(self._state.session, others)):
                 if not (own and own.leases and other.leases):
                     raise TideError(Code.IN_USE, f"inode {request.inode} has another writer")
-            self._chunks.grants.forget(chunk.handle)
+            self._grants.forget(chunk.handle)
 
     def _draft_to_write(self, request: GetLayout, session: int) -> _Draft:
         self._check_alive(session)  # a reservation of an ended session would never be released
@@ -242,15 +243,15 @@ class Layouts:
             elif chunk is not None:
                 handle = chunk.handle
                 is_unrecorded = self._state.writers.lacks(handle, session)
-                grant = None if is_unrecorded else self._chunks.grants.known(handle)
+                grant = None if is_unrecorded else self._grants.known(handle)
             else:
                 reservation = self._reservation(request, index, session)
                 handle = reservation.handle
                 grant = self._granted(reservation)
             if grant is not None:
                 fresh = chunk is None or grant.fresh
-                self._chunks.grants.used(handle, session)
-                servers = self._chunks.servers.addresses(grant.servers)
+                self._grants.used(handle, session)
+                servers = self._servers.addresses(grant.servers)
                 locations.append(ChunkLocation(index, handle, grant.version, servers, fresh))
             else:
                 ungranted.append(handle)
@@ -258,17 +259,17 @@ class Layouts:
 
     def _reservation(self, request: GetLayout, index: int, session: int) -> Reservation:
         """The reservation for a missing chunk. A new one replaces any that cannot be committed."""
-        inode, reservations = request.inode, self._chunks.reservations
+        inode, reservations = request.inode, self._reservations
         found = reservations.at(session, inode, index)
         if self._state.is_preallocated(inode):
             if found is not None:
                 return found
             volume = request.volume if self._state.is_mount_point(request.volume) else ROOT
-            return reservations.reserve(session, inode, index, self._chunks.handles.take(), volume)
+            return reservations.reserve(session, inode, index, self._handles.take(), volume)
         if found is not None and found.handle > self._state.dropped_handle(inode, index):
             return found
         self._check_space(inode)
-        handle = self._chunks.handles.take()
+        handle = self._handles.take()
         if found is not None:
             reservations.drop(found.handle)
         volume = self._state.volume_of(inode).root
@@ -286,15 +287,14 @@ class Layouts:
 
     def _granted(self, reservation: Reservation) -> Grant | None:
         """The grant of a reservation, if available now. A new chunk is placed immediately."""
-        grants = self._chunks.grants
         if reservation.servers or reservation.is_reclaimed:
-            return grants.known(reservation.handle)
-        if grants.is_paused:
+            return self._grants.known(reservation.handle)
+        if self._grants.is_paused:
             return None
-        up = len(self._chunks.servers.up())
-        if not self._chunks.settled and up < grants.wanted(reservation.handle):
+        up = len(self._servers.up())
+        if not self._chunks.settled and up < self._grants.wanted(reservation.handle):
             return None
-        return grants.place_fresh(reservation)
+        return self._grants.place_fresh(reservation)
 
     # --- failures ----------------------------------------------------------------------------
 
@@ -304,7 +304,7 @@ class Layouts:
         if servers or not self._chunks.release(handle, session):
             if limited:
                 self._capabilities.check(handle, request.capability)
-            self._chunks.grants.failed(handle, request.version, servers)
+            self._grants.failed(handle, request.version, servers)
         return Answer(Done())
 
 

@@ -89,16 +89,21 @@ class Maintenance:
         chunks."""
         self._state = state
         self._chunks = chunks
+        self._servers = chunks.servers
+        self._changed = self._servers.changed
+        self._grants = chunks.grants
+        self._truncations = chunks.truncations
         self._clock = clock
         self._pause_ms = min(IDLE_INTERVAL_MS, config.garbage_grace)
         self._rereplicator = Rereplicator(
-            state, chunks, clock, randomness, config.repair_after * 10**6
+            state, chunks.servers, chunks.grants, clock, randomness, config.repair_after * 10**6
         )
         self.repair_progress = self._rereplicator.progress
         self.moving = ReplicaMover(
             state,
             driver,
-            chunks,
+            chunks.servers,
+            chunks.grants,
             randomness,
             config.move_rate,
             lambda: self._rereplicator.is_copying,
@@ -178,8 +183,8 @@ class Maintenance:
             self._replica_counts, self._full_scan_ns = replica_counts, self._clock.now_ns()
             await self._scan_all()
         # The awaited server may have been removed, or have returned without a replica.
-        self._chunks.servers.changed.update(HandleSet(self._waiting))
-        while handles := self._chunks.servers.changed.take(CHUNKS_PER_SLICE):
+        self._changed.update(HandleSet(self._waiting))
+        while handles := self._changed.take(CHUNKS_PER_SLICE):
             for handle in handles:
                 self._examine(handle, self._state.chunk(handle))
             await trio.lowlevel.checkpoint()
@@ -187,9 +192,8 @@ class Maintenance:
 
     async def _scan_all(self) -> None:
         """Scan all chunks. Chunks that change during the scan are examined again afterwards."""
-        servers, known = self._chunks.servers, HandleSet()
-        changed_before = servers.changed.copy()
-        servers.changed.clear()
+        known, changed_before = HandleSet(), self._changed.copy()
+        self._changed.clear()
         last, is_over = 0, False
         while not is_over:
             records, last = self._state.tables.chunks.some(last, CHUNKS_PER_SLICE)
@@ -198,17 +202,15 @@ class Maintenance:
                 self._examine(handle, chunk)
             is_over = not last
             await trio.lowlevel.checkpoint()
-        servers.changed.update(changed_before - known)  # deleted chunks must leave the queues
-        for server in servers.all():
+        self._changed.update(changed_before - known)  # deleted chunks must leave the queues
+        for server in self._servers.all():
             self._sweeper.suspect_all(server.replicas.handles - known)
-        if not self._chunks.truncations.all_examined.is_set():
-            await self._chunks.truncations.examine_aliases()
-        self._chunks.truncations.all_examined.set()
+        await self._truncations.finish_scan()
 
     def _examine(self, handle: int, chunk: ChunkRecord | None) -> None:
         """Queue the work that a chunk needs."""
-        servers, under_replicated = self._chunks.servers, self._rereplicator.under_replicated
-        self._chunks.truncations.examine(handle, chunk)
+        servers, under_replicated = self._servers, self._rereplicator.under_replicated
+        self._truncations.examine(handle, chunk)
         self._waiting.discard(handle)
         if chunk is None:
             under_replicated.discard(handle)
@@ -241,7 +243,7 @@ class Maintenance:
             self._sweeper.suspect(handle)
 
     async def _summarize(self) -> None:
-        under_replicated, grants = self._rereplicator.under_replicated, self._chunks.grants
+        under_replicated, grants = self._rereplicator.under_replicated, self._grants
         conditions = under_replicated.without_replicas_changes, grants.have_all_reported()
         if conditions != self._lost_since:
             self._lost = await self._find_lost()
@@ -266,7 +268,7 @@ class Maintenance:
     async def _find_lost(self) -> list[int]:
         """The chunks that no server has. The servers are queried, because a chunk that was created
         after its server's report is not in the table."""
-        grants = self._chunks.grants
+        grants = self._grants
         lost = [
             handle
             for handle in self._rereplicator.under_replicated.without_replicas
@@ -306,7 +308,10 @@ class GarbageSweeper:
         again."""
         self._state = state
         self._driver = driver
-        self._chunks = chunks
+        self._servers = chunks.servers
+        self._grants = chunks.grants
+        self._reservations = chunks.reservations
+        self._deletion = chunks.deletion
         self._clock = clock
         self._reservations_known = reservations_known
         self._garbage = GarbageCollector(grace_ns)
@@ -354,12 +359,12 @@ class GarbageSweeper:
         return found_any
 
     def _collect_some(self, handles: list[int]) -> bool:
-        servers, now_ns = self._chunks.servers, self._clock.now_ns()
+        servers, now_ns = self._servers, self._clock.now_ns()
         chunks = {handle: self._state.chunk(handle) for handle in handles}
         view = ChunkView(
             servers,
             chunks.get,
-            self._chunks.reservations.__contains__,
+            self._reservations.__contains__,
             self._in_use,
             self._state.replica_count_for,
         )
@@ -385,19 +390,19 @@ class GarbageSweeper:
         the number of its replicas on servers that are up; none is garbage unless they exceed the
         replica count."""
         if chunk is None:
-            return replica_count > 0 and handle not in self._chunks.reservations
+            return replica_count > 0 and handle not in self._reservations
         return replica_count > self._state.replica_count_for(handle, chunk)
 
     def _in_use(self, handle: int) -> Collection[int]:
         """The servers whose replica must stay, because a grant names it, or because a grant or a
         copy is in progress."""
-        grants = self._chunks.grants
+        grants = self._grants
         grant = grants.known(handle)
         if grant is not None and len(grant.servers) <= grants.wanted(handle):
             return grant.servers
         grants.forget(handle)  # the replica count was lowered: the next grant names fewer servers
         if grants.is_busy(handle):
-            return [holder.server for holder in self._chunks.servers.holders(handle)]
+            return [holder.server for holder in self._servers.holders(handle)]
         return ()
 
     def _delete(self, server: int, garbage: list[Garbage]) -> None:
@@ -405,7 +410,7 @@ class GarbageSweeper:
         for handle, _ in garbage:
             self._garbage.deleted(server, handle)
         unused = [(found.handle, found.version_max) for found in garbage]
-        self._chunks.deletion.delete_on(server, unused)
+        self._deletion.delete_on(server, unused)
 
 
 # --- unsettled chunks ----------------------------------------------------------------------------

@@ -22,11 +22,11 @@ from ...fs.limits import FETCH_AHEAD_MIN_BYTES, MIB
 from ...fs.ports.randomness import Randomness
 from ..replication.driver import Driver
 from ..state.machine import State
-from .chunk_manager import ChunkManager
 from .garbage_collection import choose_surplus
 from .handle_sets import RankedChunks
-from .locations import Chunkserver
+from .locations import Chunkserver, Chunkservers
 from .placement import Candidate, place, spread_of
+from .write_grants import Grants
 
 UTILISATION_DIFFERENCE = 0.05
 """Servers whose utilisation differs by less than this fraction are not rebalanced."""
@@ -131,7 +131,8 @@ class ReplicaMover:
         self,
         state: State,
         driver: Driver,
-        chunks: ChunkManager,
+        servers: Chunkservers,
+        grants: Grants,
         randomness: Randomness,
         bytes_per_s: int,
         is_repairing: Callable[[], bool],
@@ -145,7 +146,8 @@ class ReplicaMover:
         """The source and target that are being rebalanced."""
         self._state = state
         self._driver = driver
-        self._chunks = chunks
+        self._servers = servers
+        self._grants = grants
         self._randomness = randomness
         self._bytes_per_s = bytes_per_s
         self._is_repairing = is_repairing
@@ -192,9 +194,9 @@ class ReplicaMover:
         conditions = (
             [
                 (server.server, server.connected, server.draining, server.site)
-                for server in self._chunks.servers.all()
+                for server in self._servers.all()
             ],
-            [server.candidate.has_space for server in self._chunks.servers.up()],
+            [server.candidate.has_space for server in self._servers.up()],
         )
         if conditions != self._last_conditions:
             self._last_conditions = conditions
@@ -223,7 +225,7 @@ class ReplicaMover:
 
     async def _next_misplaced(self) -> Move | None:
         """The next possible move of a misplaced replica."""
-        if self._chunks.servers.in_maintenance:
+        if self._servers.in_maintenance:
             return await self._next_of(self.misplaced, range(1))
         move = await self._next_of(self.misplaced, range(self._domains()))
         return move or await self._next_of(self._sharing_hosts, range(self._hosts()))
@@ -232,9 +234,9 @@ class ReplicaMover:
         tried = 0
         while handle := chunks.next(ranks):
             chunks.tried(handle)
-            holders = self._chunks.servers.holders(handle)
+            holders = self._servers.holders(handle)
             if self._is_complete(handle, holders):
-                remaining = [server.candidate for server in self._chunks.servers.not_draining()]
+                remaining = [server.candidate for server in self._servers.not_draining()]
                 move = move_apart(handle, holders, remaining, self._randomness.below)
                 if move is not None:
                     return move
@@ -246,24 +248,24 @@ class ReplicaMover:
     def _domains(self) -> int:
         """The number of failure domains that accept replicas. A chunk that spans as many is not
         moved."""
-        servers = self._chunks.servers.not_draining()
+        servers = self._servers.not_draining()
         known = {server.domain for server in servers if server.domain}
         has_unknown = any(not server.domain for server in servers)
         return max(1, len(known) + 1 if has_unknown else len(known))
 
     def _hosts(self) -> int:
         """The number of hosts that accept replicas."""
-        return len({server.address.host for server in self._chunks.servers.not_draining()})
+        return len({server.address.host for server in self._servers.not_draining()})
 
     def _next_to_rebalance(self) -> Move | None:
         """The next move from a fuller server to an emptier one."""
         self.rebalancing = None
-        if self._chunks.servers.in_maintenance:
+        if self._servers.in_maintenance:
             return None
-        for source, target in uneven_pairs(self._chunks.servers.not_draining()):
+        for source, target in uneven_pairs(self._servers.not_draining()):
             only_on_source = source.replicas.handles - target.replicas.handles
             for handle in only_on_source.take(CHUNKS_PER_SLICE):
-                holders = self._chunks.servers.holders(handle)
+                holders = self._servers.holders(handle)
                 length = self._state.length_of_chunk(handle)
                 if self._is_complete(handle, holders) and improves_balance(
                     length, holders, source, target
@@ -279,7 +281,7 @@ class ReplicaMover:
             chunk is not None
             and handle not in self._moving
             and len(holders) == self._state.replica_count_for(handle, chunk)
-            and len(self._chunks.servers.good(handle, chunk.version)) == len(holders)
+            and len(self._servers.good(handle, chunk.version)) == len(holders)
         )
 
     # --- one move ----------------------------------------------------------------------------
@@ -292,7 +294,7 @@ class ReplicaMover:
         try:
             if not 0 < length < FETCH_AHEAD_MIN_BYTES:
                 await self._fetch_ahead(move, int(share))
-            async with self._chunks.grants.exclusively(move.handle):
+            async with self._grants.exclusively(move.handle):
                 is_done = await self._move_exclusively(move)
             if not is_done:
                 self._failed.add(move.handle)
@@ -304,16 +306,16 @@ class ReplicaMover:
 
     def _expect(self, move: Move, length: int) -> None:
         for number, sign in ((move.source, -1), (move.target, 1)):
-            server = self._chunks.servers.get(number)
+            server = self._servers.get(number)
             assert server is not None, "the source and the target of a move are known servers"
             server.incoming_bytes += sign * length
 
     async def _fetch_ahead(self, move: Move, bytes_per_s: int) -> None:
         chunk = self._state.chunk(move.handle)
         if chunk is not None:
-            good = self._chunks.servers.good(move.handle, chunk.version)
+            good = self._servers.good(move.handle, chunk.version)
             sources = [server.server for server in good]
-            replicas = self._chunks.grants.replicas
+            replicas = self._grants.replicas
             await replicas.fetch_ahead(move.handle, sources, move.target, max(1, bytes_per_s))
 
     async def _move_exclusively(self, move: Move) -> bool:
@@ -321,8 +323,8 @@ class ReplicaMover:
         unnecessary."""
         handle, source, target = move
         grants, servers, chunk = (
-            self._chunks.grants,
-            self._chunks.servers,
+            self._grants,
+            self._servers,
             self._state.chunk(handle),
         )
         if chunk is None:

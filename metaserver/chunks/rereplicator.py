@@ -10,11 +10,11 @@ from ...fs.messages.health import RepairProgress
 from ...fs.ports.randomness import Randomness
 from ..replication.pause_aware_clock import PauseAwareClock
 from ..state.machine import State
-from .chunk_manager import ChunkManager
 from .copy_scheduler import CopyOrder, CopyPlan, CopyScheduler
-from .locations import Chunkserver
+from .locations import Chunkserver, Chunkservers
 from .repair_meter import RepairMeter
 from .rereplication import UnderReplicatedChunks, best_targets, due_need, possible_targets
+from .write_grants import Grants
 
 RETRY_DAMAGED_MS = 60_000
 """The retry delay for a chunk without an available intact replica: each attempt reads the whole
@@ -31,7 +31,8 @@ class Rereplicator:
     def __init__(
         self,
         state: State,
-        chunks: ChunkManager,
+        servers: Chunkservers,
+        grants: Grants,
         clock: PauseAwareClock,
         randomness: Randomness,
         repair_after_ns: int,
@@ -39,7 +40,8 @@ class Rereplicator:
         """``repair_after_ns``: how long a server that is down is expected to return."""
         self.under_replicated = UnderReplicatedChunks()
         self._state = state
-        self._chunks = chunks
+        self._servers = servers
+        self._grants = grants
         self._clock = clock
         self._began_ns = clock.now_ns()
         self._repair_after_ns = repair_after_ns
@@ -75,7 +77,7 @@ class Rereplicator:
             while True:
                 await self._work.wait()
                 self._work = trio.Event()
-                orders, has_more = self._scheduler.next_copies(len(self._chunks.servers.up()))
+                orders, has_more = self._scheduler.next_copies(len(self._servers.up()))
                 for order in orders:
                     copies.start_soon(self._copy, order)
                 if has_more:
@@ -94,10 +96,10 @@ class Rereplicator:
                     server.has_failed_disk,
                     self._is_expected_back(server),
                 )
-                for server in self._chunks.servers.all()
+                for server in self._servers.all()
             ],
-            [server.candidate.has_space for server in self._chunks.servers.up()],
-            self._chunks.servers.in_maintenance,
+            [server.candidate.has_space for server in self._servers.up()],
+            self._servers.in_maintenance,
         )
         if conditions != self._last_conditions:
             self._last_conditions = conditions
@@ -116,7 +118,7 @@ class Rereplicator:
 
     def _plan(self, handle: int) -> CopyPlan | None:
         """The next copy of a chunk that lacks replicas even if all expected servers return."""
-        chunk, servers = self._state.chunk(handle), self._chunks.servers
+        chunk, servers = self._state.chunk(handle), self._servers
         if chunk is None:
             return None
         wanted = self._state.replica_count_for(handle, chunk)
@@ -139,7 +141,7 @@ class Rereplicator:
         )
 
     def _disks_of(self, number: int) -> int:
-        server = self._chunks.servers.get(number)
+        server = self._servers.get(number)
         assert server is not None, "a server stays known, even if it is removed"
         return server.disks_in_service
 
@@ -150,7 +152,7 @@ class Rereplicator:
 
     async def _copy(self, order: CopyOrder) -> None:
         try:
-            async with self._chunks.grants.exclusively(order.plan.handle):
+            async with self._grants.exclusively(order.plan.handle):
                 is_made = await self._copy_exclusively(order)
         finally:
             self._scheduler.finished(order)
@@ -168,11 +170,11 @@ class Rereplicator:
 
     def _lacks_intact_replica(self, handle: int) -> bool:
         chunk = self._state.chunk(handle)
-        return chunk is not None and not self._chunks.servers.intact(handle, chunk.version)
+        return chunk is not None and not self._servers.intact(handle, chunk.version)
 
     async def _copy_exclusively(self, order: CopyOrder) -> bool:
         """Copy a locked chunk. Return whether the copy succeeded."""
-        grants, handle = self._chunks.grants, order.plan.handle
+        grants, handle = self._grants, order.plan.handle
         chunk = self._state.chunk(handle)
         if chunk is None:
             return False
@@ -195,5 +197,5 @@ class Rereplicator:
         An unusable replica stays until its replacement is complete: the source may turn out to be
         damaged, and then the unusable replica is the last readable one.
         """
-        server = self._chunks.servers.get(order.target)
+        server = self._servers.get(order.target)
         return server is not None and order.plan.replace == (order.plan.handle in server.replicas)

@@ -17,6 +17,7 @@ class SnapshotSync:
     def __init__(self, state: State, chunks: ChunkManager) -> None:
         self._state = state
         self._chunks = chunks
+        self._connections = chunks.connections
         self._floors: dict[int, int] = {}
         """By server, the write floor of the newest snapshot that it has synced in this term."""
 
@@ -26,13 +27,13 @@ class SnapshotSync:
         return self._chunks.settled and not self._behind()
 
     def _behind(self) -> list[int]:
-        floor, servers = self._state.tables.history.floor, self._chunks.connections.servers()
+        floor, servers = self._state.tables.history.floor, self._connections.servers()
         return [server for server in servers if self._floors.get(server, 0) < floor]
 
     async def perform(self) -> None:
         """Sync the snapshots that exist now. UNAVAILABLE: a chunkserver does not answer."""
         await self._chunks.wait_settled()
-        floor, connections = self._state.tables.history.floor, self._chunks.connections
+        floor, connections = self._state.tables.history.floor, self._connections
         outcomes = await connections.call_all(self._behind(), SyncAllChunks(), SYNC_TIMEOUT_MS)
         for server, outcome in outcomes.items():
             if isinstance(outcome, TideError):

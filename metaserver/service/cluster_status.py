@@ -1,6 +1,5 @@
 """Answers GetStatus and GetSpace from the leader's view of the cluster."""
 
-from collections import Counter
 from collections.abc import Iterator
 
 from msgspec.structs import replace
@@ -48,10 +47,10 @@ def space(leader: Leader, request: GetSpace) -> Space:
     number = live_inode_for(leader.state, request.inode)
     volume = tables.volumes.without_trash(leader.state.volume_of(number))
     replica_count = max(1, leader.state.replica_count_of(volume.root))
-    servers = leader.chunks.servers.all()
+    servers = leader.chunkservers.all()
     total_bytes = sum(server.total_bytes for server in servers) // replica_count
     free_bytes = sum(server.free_bytes for server in servers if server.connected) // replica_count
-    held = leader.sessions.silence.held.sums()
+    held = leader.silence.held.sums()
     in_volume = held.of(Owner(volume.root, OwnerKind.VOLUME, 0))
     spare_bytes = trash.stored_bytes() + tables.pins.held_bytes + held.stored_bytes
     free_bytes = min(total_bytes, free_bytes + spare_bytes)
@@ -80,7 +79,7 @@ def space(leader: Leader, request: GetSpace) -> Space:
 
 def _makes_space(leader: Leader) -> bool:
     """Whether full disks are about to have space. The trash gives it up before silent sessions."""
-    state, full = leader.state, [*filter(is_full, leader.chunks.servers.up())]
+    state, full = leader.state, [*filter(is_full, leader.chunkservers.up())]
 
     def helps(inode: Inode) -> bool:
         return any(
@@ -88,7 +87,7 @@ def _makes_space(leader: Leader) -> bool:
             for handle in state.handles_of(inode.number)
         )
 
-    return leader.trash.frees_space or leader.sessions.silence.release_disk_space(helps)
+    return leader.trash.frees_space or leader.silence.release_disk_space(helps)
 
 
 def status(leader: Leader, *, limited: bool) -> Status:
@@ -130,7 +129,7 @@ def status(leader: Leader, *, limited: bool) -> Status:
 def _older_sessions(leader: Leader) -> int:
     return sum(
         sessions
-        for release, sessions in Counter(leader.sessions.releases.values()).items()
+        for release, sessions in leader.sessions.sessions_by_release().items()
         if release and release_order(release) < release_order(THIS_RELEASE)
     )
 

@@ -69,7 +69,11 @@ log = logging.getLogger(__name__)
 
 
 class Leader:
-    """The leader's components: built from the state when a term begins, and dropped at its end."""
+    """The leader's components: built from the state when a term begins, and dropped at its end.
+
+    Request handlers and health checks take their components from here. So the parts of ``sessions``
+    and ``chunks`` that they use directly are attributes too.
+    """
 
     def __init__(
         self, config: MetaserverConfig, ports: Ports, driver: Driver, view: MemberView, term: int
@@ -89,6 +93,8 @@ class Leader:
         self.sessions = SessionManager(
             state, driver, clock, self.connections, config.session_lease, config.lock_protection
         )
+        self.silence = self.sessions.silence
+        self.orphans = self.sessions.orphans
         leases, grace_period = self.sessions.leases, self.sessions.grace_period
         arbiter = Arbiter(
             leases,
@@ -103,6 +109,8 @@ class Leader:
         )
         self.writers = FailedWriters(state, driver, leases, self.coherence)
         self.chunks = ChunkManager(config, state, driver, clock, ports.randomness, term)
+        self.chunkservers = self.chunks.servers
+        self.reverted_servers = self.chunks.reverted
         self.tails = TailRecovery(driver, gate, self.sessions, self.coherence, self.chunks)
         self.windows = MaintenanceWindows(state, driver, clock, self.chunks)
         self.capabilities = Capabilities(
@@ -115,7 +123,7 @@ class Leader:
             self.chunks,
             clock,
             ports.randomness,
-            reservations_known=lambda: not self.sessions.grace_period.is_active,
+            reservations_known=lambda: not grace_period.is_active,
         )
         self.volume_remover = VolumeRemover(state, driver, self.coherence)
         self.snapshots = SnapshotCreator(
@@ -127,7 +135,7 @@ class Leader:
         self.clone_remains = CloneRemains(driver, self.coherence, self.snapshot_scheduler)
         self.feeds = FeedKeeper(state, driver, self.connections)
         self.coordinator = MoveCoordinator(driver, self.coherence)
-        search = WriterSearch(state, self.sessions, self.connections)
+        search = WriterSearch(state, self.sessions.open_files, self.connections)
         self.participant = MoveParticipant(ports, driver, self.coherence, search, self.coordinator)
         self.migration = Migration(state, driver)
         self.corrections = Corrections(driver, self.coherence)
@@ -137,7 +145,7 @@ class Leader:
             driver.group_clock,
             self.chunks,
             -(-config.trash // 1000),  # rounded up: 0 would disable the trash
-            self.sessions.orphans.wake,
+            self.orphans.wake,
             config.backup_pin,
         )
         self.budgets = BudgetRecalls(
@@ -202,21 +210,20 @@ class Leader:
         """Perform the effects of an applied entry, before its proposer gets the reply."""
         for effect in effects:
             if isinstance(effect, Orphaned):
-                self.sessions.orphans.orphaned(effect.inode)
-                self.sessions.silence.held.orphaned(effect.inode)
+                self.orphans.orphaned(effect.inode)
+                self.silence.held.orphaned(effect.inode)
             elif isinstance(effect, ChunksDropped):
                 self.chunks.delete(effect.handles)
             elif isinstance(effect, ChunksDoubted):
                 self.chunks.examine(effect.handles)
                 self.writers.wake()
             elif isinstance(effect, GrownPastTruncation):
-                chunk = self.state.tables.chunks.record_or_alias(effect.handle)
-                self.chunks.truncations.examine(effect.handle, chunk)
+                self.chunks.grown_past_truncation(effect.handle)
             elif isinstance(effect, ChunksReweighed):
                 self.chunks.examine(effect.handles)
             elif isinstance(effect, AccessChanged):
                 self.capabilities.access_changed()
-                self.sessions.silence.access_changed()
+                self.silence.access_changed()
             elif isinstance(effect, ChunkserversChanged):
                 self.chunks.servers_changed()
             else:
@@ -248,7 +255,7 @@ class Leader:
                 log.info("session %d continues as session %d", effect.session, effect.heir)
             else:
                 self.view.silent_sessions_ended += 1
-                self.sessions.orphans.expect_space()
+                self.orphans.expect_space()
             self.sessions.close_files(effect.session, effect.heir)
         elif isinstance(effect, LocksRevoked):
             self.view.lock_revocations += 1

@@ -78,7 +78,7 @@ class MaintenanceMode:
                 yield f"{left} of {len(voters)} metaservers would be left, which is not a majority"
 
     async def _data_risks(self, new: set[int], before: set[int]) -> list[str]:
-        state, servers = self._leader.state, self._leader.chunks.servers
+        state, servers = self._leader.state, self._leader.chunkservers
         chunkservers = {chunkserver.server for chunkserver in self._leader.chunks.all_servers()}
         if new.isdisjoint(chunkservers):
             return []

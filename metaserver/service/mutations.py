@@ -86,7 +86,7 @@ class Mutations:
     A slot is in ``_in_flight`` while its mutation waits for recalls or for the log. A retry finds
     its first attempt in one of three places, which ``submit`` searches in this order:
     ``_in_flight``, the slot's reply in the state, and ``_refused``. The entries of ``_refused`` and
-    ``_over_quota`` stay until a later sequence replaces them, or the session ends.
+    ``_over_quota`` stay until a later refusal replaces them, or the session ends.
     """
 
     def __init__(
@@ -105,6 +105,11 @@ class Mutations:
         self._driver = driver
         self._clock = clock
         self._sessions = sessions
+        self._leases = sessions.leases
+        self._open_files = sessions.open_files
+        self._orphans = sessions.orphans
+        self._silence = sessions.silence
+        self._changers = sessions.changers
         self._chunks = chunks
         self._coherence = coherence
         self._volume_remover = volume_remover
@@ -175,13 +180,9 @@ class Mutations:
             raise TideError(
                 Code.MALFORMED, f"{name} with slot {mutation.slot}, sequence {mutation.sequence}"
             )
-        self._check_alive(mutation.session)
+        self._sessions.check_alive(mutation.session)
         self._sessions.renew(mutation.session)
         return mutation
-
-    def _check_alive(self, session: int) -> None:
-        if not self._sessions.session_leases.is_alive(session):
-            raise TideError(Code.SESSION_EXPIRED, f"session {session}")
 
     def _join(
         self, in_flight: _InFlight, mutation: Mutation, request: Change[Any], done: Done
@@ -257,7 +258,7 @@ class Mutations:
             if self._snapshots.live and self._needs_sync(request):
                 await self._snapshot_sync.perform()
             await self._coherence.wait_free(in_flight.pending)
-            self._check_alive(mutation.session)
+            self._sessions.check_alive(mutation.session)
             self._precheck(mutation, request, payload, check)
             self._log(mutation, request, payload, in_flight)
         except BaseException as error:
@@ -283,7 +284,7 @@ class Mutations:
                 self._chunks.check_commit(mutation.session, step)
         # Such a batch relies on leases instead of guards to prove that its inodes are unchanged.
         needs_leases = isinstance(request, Reintegrate) and request.needs_leases
-        if needs_leases and mutation.session not in self._sessions.leases.unbroken:
+        if needs_leases and mutation.session not in self._leases.unbroken:
             raise TideError(Code.STALE_VERSION, "a lease that the batch needs has ended")
         _check_size(request, payload)
         try:
@@ -303,12 +304,12 @@ class Mutations:
 
     def _makes_space(self, error: TideError) -> bool:
         """Whether absent clients give up the space for a change that exceeds a quota."""
-        return isinstance(error, QuotaError) and self._sessions.silence.release_excess(error)
+        return isinstance(error, QuotaError) and self._silence.release_excess(error)
 
     def _make_space_for_batch(self, session: int, batch: Reintegrate, payload: Buffer) -> None:
         """Raise BUSY while absent clients give up space for a batch that no budget covers, because
         its reply is final."""
-        tables, silence = self._state.tables, self._sessions.silence
+        tables, silence = self._state.tables, self._silence
         log = tables.write_back_logs.get(batch.log) if silence.held.may_exist else None
         is_uncovered = log is not None and (batch.guards is not None or log.session != session)
         if is_uncovered and silence.held.is_under_quota():
@@ -323,8 +324,8 @@ class Mutations:
         sequence, since_ns = self._over_quota.get(slot, (0, 0))
         if sequence != mutation.sequence:
             self._over_quota[slot] = mutation.sequence, now_ns
-            return self._sessions.orphans.frees_space
-        return self._sessions.orphans.frees_space and now_ns - since_ns < REAP_TIMEOUT_MS * 10**6
+            return self._orphans.frees_space
+        return self._orphans.frees_space and now_ns - since_ns < REAP_TIMEOUT_MS * 10**6
 
     def _log(
         self, mutation: Mutation, request: Change[Any], payload: Buffer, in_flight: _InFlight
@@ -349,7 +350,7 @@ class Mutations:
                 if names := in_flight.pending.names:
                     directories = {directory for directory, _ in names}
                     now_ns = self._clock.now_ns()
-                    self._sessions.changers.changed(mutation.session, directories, now_ns)
+                    self._changers.changed(mutation.session, directories, now_ns)
             self._note_poll(mutation.session, request, outcome)
             guard = self._driver.space
             if isinstance(outcome, Reintegrated) and guard and guard.space().spare_bytes < 0:
@@ -392,7 +393,7 @@ class Mutations:
         if (isinstance(request, Create) and request.open) or isinstance(request, CreateUnnamed):
             # Without this record, the file could be deleted while its creator has it open.
             assert isinstance(reply, EntryReply | Node)
-            self._sessions.open_files.open(session, reply.attributes.inode)
+            self._open_files.open(session, reply.attributes.inode)
         elif isinstance(request, SetVolume):
             self._chunks.changed()  # the replica count may have changed
         elif isinstance(request, RemoveVolume):

@@ -67,7 +67,7 @@ async def set_replica_count(leader: Leader, request: SetReplicaCount) -> Answer:
 
 
 def _check_possible(leader: Leader, replicas: int) -> None:
-    known, up = len(_chunkservers(leader.state)), len(leader.chunks.servers.up())
+    known, up = len(_chunkservers(leader.state)), len(leader.chunkservers.up())
     if known < replicas:
         raise TideError(
             Code.IN_USE,
@@ -83,7 +83,7 @@ def _check_possible(leader: Leader, replicas: int) -> None:
 
 
 def _warnings(leader: Leader, replicas: int) -> Iterator[str]:
-    state, up = leader.state, leader.chunks.servers.not_draining()
+    state, up = leader.state, leader.chunkservers.not_draining()
     if len(up) < replicas:
         yield f"only {len(up)} chunkservers are up: chunks lack replicas until {replicas} are up"
     if (machines := machine_count(state)) < replicas:

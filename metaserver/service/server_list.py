@@ -60,7 +60,7 @@ def live_addresses(leader: Leader) -> list[ServerAddress]:
     group = group_of(leader)
     up = {server for server in group.members() if not group.is_down(server)}
     members = [member for member in leader.view.configuration().places if member.server in up]
-    return members + [server.address for server in leader.chunks.servers.up()]
+    return members + [server.address for server in leader.chunkservers.up()]
 
 
 def _members(leader: Leader) -> list[ServerStatus]:

@@ -21,12 +21,13 @@ class SilentRequests:
         self._state = leader.state
         self._driver = leader.driver
         self._sessions = leader.sessions
+        self._silence = leader.silence
         self._authorization = authorization
 
     def get_reply(self, request: GetReply, peer: Peer) -> Answer:
         """Answer ``GetReply``."""
         table, session = self._state.tables.sessions, request.session
-        self._silence(session, peer)
+        self._check_silent(session, peer)
         if table.replies_for(session) != self._machine(peer):
             return Answer(StoredReply(is_known=False))
         last = table.slot(session, request.slot)
@@ -40,15 +41,15 @@ class SilentRequests:
 
     async def reclaim(self, request: ReclaimSession, peer: Peer) -> Answer:
         """Answer ``ReclaimSession``."""
-        self._check_alive(request.session)
+        self._sessions.check_alive(request.session)
         if request.silent == request.session:
             raise TideError(Code.INVALID, f"session {request.session} cannot reclaim itself")
         self._authorization.check_continues(peer, request.session)
         self._sessions.renew(request.session)
-        self._silence(request.silent, peer)
+        self._check_silent(request.silent, peer)
         table, silent = self._state.tables.sessions, request.silent
         is_own = silent in table.silent and table.machine(silent) == self._machine(peer)
-        if is_own and not self._sessions.silence.is_ending(request.silent):
+        if is_own and not self._silence.is_ending(request.silent):
             self._authorization.reclaiming(peer, request)
             await self._driver.perform(InheritSession(request.session, request.silent))
         return Answer(session_locks(self._state.tables, request.session))
@@ -58,7 +59,8 @@ class SilentRequests:
         first loses its lock, unless that is protected. ``again`` repeats the request."""
         tables = self._state.tables
         if tables.sessions.silent and (holders := silent_holders(tables, request)):
-            self._check_alive(request.session)  # a delayed test of a silent session revokes nothing
+            # A delayed test of a silent session revokes nothing.
+            self._sessions.check_alive(request.session)
             return self._after(RevokeLocks(request.inode, holders), again)
         return READS[TestLock](self._state, request)
 
@@ -67,19 +69,15 @@ class SilentRequests:
         found = again()
         return found if isinstance(found, Answer) else await found
 
-    def _check_alive(self, session: int) -> None:
-        if not self._sessions.session_leases.is_alive(session):
-            raise TideError(Code.SESSION_EXPIRED, f"session {session}")
-
     def _machine(self, peer: Peer) -> int:
         access = self._authorization.limits(peer)
         return 0 if access is None else access.number
 
-    def _silence(self, session: int, peer: Peer) -> None:
+    def _check_silent(self, session: int, peer: Peer) -> None:
         """Raise BUSY until a session that its client has abandoned is silent."""
         table = self._state.tables.sessions
         is_own = table.get(session) is not None and table.machine(session) == self._machine(peer)
-        if is_own and self._sessions.silence.applies_to(session):
+        if is_own and self._silence.applies_to(session):
             raise self._expire(session)
 
     def _expire(self, session: int) -> TideError:

@@ -48,6 +48,11 @@ class SnapshotCreator:
         self._began_ns = clock.now_ns()
         self._coherence = coherence
         self._chunks = chunks
+        self._servers = chunks.servers
+        self._connections = chunks.connections
+        self._handles = chunks.handles
+        self._grants = chunks.grants
+        self._truncations = chunks.truncations
         self._capabilities = capabilities
 
     async def create(self, request: CreateSnapshot, *, with_paths: bool) -> Snapshot:
@@ -55,7 +60,7 @@ class SnapshotCreator:
         self._state.precheck(request)
         await self._chunks.wait_settled()
         # Most truncations are applied before clients are blocked.
-        await self._chunks.truncations.apply(request.directory, with_paths=with_paths)
+        await self._truncations.apply(request.directory, with_paths=with_paths)
         async with self._frozen(request, with_paths=with_paths) as floor:
             created = await self._driver.perform(replace(request, floor=floor))
         assert isinstance(created, Snapshot)
@@ -70,7 +75,7 @@ class SnapshotCreator:
             async with self._frozen(PinChunks(run), with_paths=False) as floor:
                 timeout.deadline = math.inf  # the entry must not be applied after the pause
                 await trio.lowlevel.checkpoint_if_cancelled()
-                await self._driver.perform(PinChunks(run, self._chunks.handles.take(), floor))
+                await self._driver.perform(PinChunks(run, self._handles.take(), floor))
                 return then()
         raise TideError(Code.TIMED_OUT, "a mount or a chunkserver has not answered")
 
@@ -85,7 +90,7 @@ class SnapshotCreator:
                     await self._coherence.wait_free(pending, with_paths=with_paths)
                     await trio.sleep(self._unreachable_for_s())
                     truncated = self._truncated(request, with_paths=with_paths)
-                    async with truncated, self._chunks.grants.paused() as floor:
+                    async with truncated, self._grants.paused() as floor:
                         await self._capabilities.end_writes()
                         await self._set_floor(floor)
                         # A chunkserver may have gone down, or a session got a write lease.
@@ -104,26 +109,24 @@ class SnapshotCreator:
             yield
             return
         async with self._coherence.block_resizing():
-            await self._chunks.truncations.apply(request.directory, with_paths=with_paths)
+            await self._truncations.apply(request.directory, with_paths=with_paths)
             yield
 
     def _unreachable_for_s(self) -> float:
         """How long a chunkserver that is disconnected from the leader may still accept writes."""
-        up = self._chunks.connections.servers()
+        up = self._connections.servers()
         known = self._state.chunkservers()
         return max((self._left_s(server) for server in known if server not in up), default=0)
 
     def _left_s(self, server: int) -> float:
-        found = self._chunks.servers.get(server)
+        found = self._servers.get(server)
         since_ns = self._began_ns if found is None else found.down_since_ns
         return max(0, SESSION_LEASE_MS / 1000 - (self._clock.now_ns() - since_ns) / 10**9)
 
     async def _set_floor(self, floor: int) -> None:
-        servers = self._chunks.connections.servers()
+        servers = self._connections.servers()
         request = SetWriteFloor(floor)
-        outcomes = await self._chunks.connections.call_all(
-            servers, request, MEMBER_ANSWER_TIMEOUT_MS
-        )
+        outcomes = await self._connections.call_all(servers, request, MEMBER_ANSWER_TIMEOUT_MS)
         for server, outcome in outcomes.items():
             if isinstance(outcome, TideError):
                 raise TideError(

@@ -56,6 +56,7 @@ class TailRecovery:
         self._sessions = sessions
         self._coherence = coherence
         self._chunks = chunks
+        self._servers = chunks.servers
         self._attempts: dict[_Attempt, trio.Event] = {}
         self._queue, self._queued = trio.open_memory_channel[_Attempt](math.inf)
         self._repeated: set[int] = set()
@@ -103,7 +104,7 @@ class TailRecovery:
 
     async def _attempt(self, attempt: _Attempt) -> None:
         """Make one attempt. The first that fails also repeats the attempts until one succeeds."""
-        tail, gate = attempt.tail, self._gate
+        tail = attempt.tail
         reason, is_lost = stuck_reason(tail), False
         try:
             is_lost = await self._recover(attempt)
@@ -111,10 +112,9 @@ class TailRecovery:
             if error.code is Code.NOT_LEADER:
                 raise
             reason = f"{reason} ({error})"
-        gate.stuck.discard(tail.token)
-        gate.lost.discard(tail.token)
+        self._gate.clear(tail.token)
         if self._is_open(tail):
-            (gate.lost if is_lost else gate.stuck).add(tail.token)
+            self._gate.mark_unrecovered(tail.token, is_lost=is_lost)
         self._attempts.pop(attempt).set()
         if self._is_open(tail) and tail.token not in self._repeated:
             log.warning("%s", _lost_reason(tail) if is_lost else reason)
@@ -127,10 +127,10 @@ class TailRecovery:
             await trio.sleep(RETRY_S)
             # Each attempt recalls the leases that the readers of a lost file may have.
             is_needed = tail.token not in gate.lost or growing_file(self._tables, tail) is None
-            if is_needed or self._chunks.servers.holders(tail.handle):
+            if is_needed or self._servers.holders(tail.handle):
                 await self._start(tail).wait()
-        for tokens in (self._repeated, gate.stuck, gate.lost):
-            tokens.discard(tail.token)
+        self._repeated.discard(tail.token)
+        gate.clear(tail.token)
 
     def _is_open(self, tail: TailRecord) -> bool:
         return self._tables.tails.named(tail.inode, tail.token) is not None

@@ -31,6 +31,10 @@ class WriteOnlyFiles:
         self._state = leader.state
         self._driver = leader.driver
         self._chunks = leader.chunks
+        self._connections = leader.chunks.connections
+        self._handles = leader.chunks.handles
+        self._reservations = leader.chunks.reservations
+        self._grants = leader.chunks.grants
         self._coherence = leader.coherence
         self._moving = trio.Lock()
 
@@ -55,31 +59,30 @@ class WriteOnlyFiles:
     async def _move_to_chunk(self, inode: int, session: int) -> None:
         """Move the inline data into a chunk, unless the file changes meanwhile. Raises UNAVAILABLE,
         NO_SPACE or OVER_QUOTA."""
-        chunks = self._chunks
-        await chunks.wait_settled()
+        await self._chunks.wait_settled()
         async with self._moving:
             attributes, inline = self._state.content(inode)
             if not inline:
                 return
-            handle, volume = chunks.handles.take(), self._state.volume_of(inode).root
-            reservation = chunks.reservations.reserve(MOVER, inode, 0, handle, volume)
+            handle, volume = self._handles.take(), self._state.volume_of(inode).root
+            reservation = self._reservations.reserve(MOVER, inode, 0, handle, volume)
             try:
-                grant = chunks.grants.place_fresh(reservation)
+                grant = self._grants.place_fresh(reservation)
                 write = WriteChunk(handle, grant.version, 0, True, 0, [], sync=True)
                 for server in grant.servers:
                     await self._write(server, write, inline)
                 written = NewChunk(0, handle, grant.version)
                 base, mtime_ns = attributes.data_version, attributes.mtime_ns
                 await self._commit(Commit(inode, 0, mtime_ns, [], [written], base, False), session)
-                chunks.committed(written)
+                self._chunks.committed(written)
             except TideError as error:
                 if error.code is not Code.LAYOUT_CHANGED:
                     raise
             finally:
-                chunks.release(handle, MOVER)
+                self._chunks.release(handle, MOVER)
 
     async def _write(self, server: int, request: WriteChunk, data: bytes) -> None:
-        peer = self._chunks.connections.get(server)
+        peer = self._connections.get(server)
         try:
             if peer is None:
                 raise TideError(Code.DISCONNECTED, "it is down")

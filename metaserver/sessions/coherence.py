@@ -602,8 +602,8 @@ class AppendHolders:
     """The append locks of sessions without leases. A ``ticket`` identifies a request until
     ``end``.
 
-    A lock request enters ``_ahead`` at its first check, and ``_logged`` when it is proposed. A
-    request that a holder delays enters ``_waiting``, and the lock requests that arrive later wait
+    A lock request enters ``_ahead`` in ``delays``, and ``_logged`` when it is proposed. A request
+    that a holder delays enters ``_waiting``; other sessions' later lock requests for the inode wait
     until it has left. Only ``end`` removes a ticket, from all three tables.
     """
 

@@ -211,7 +211,7 @@ class Recalls:
             recorder.record(inode, "recall sent", session=recall.session)
         peer.post(
             Recall(list(recall.inodes), recall.generation),
-            timeout_ms=self._sessions.session_leases.lease_ms,
+            timeout_ms=self._sessions.lease_ms,
             done=done,
         )
 
@@ -234,7 +234,7 @@ class Recalls:
             self._post(recall, peer, self._clock.now_ns(), delays)
             return
         waited_ms = (self._clock.now_ns() - sent_ns) // _MS
-        if waited_ms < self._sessions.session_leases.lease_ms:
+        if waited_ms < self._sessions.lease_ms:
             peer.close(f"it failed to release its leases: {error}")
             return
         log.warning(
@@ -246,7 +246,7 @@ class Recalls:
         )
         self._statistics.sessions_ended += 1
         recorder.record(NO_INODE, "session revoked", session=recall.session)
-        self._sessions.session_leases.revoke(recall.session)
+        self._sessions.revoke(recall.session)
         peer.close("its session is revoked: it did not answer a Recall within its session lease")
 
     def _note_duration(self, since_ns: int) -> None:

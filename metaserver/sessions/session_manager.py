@@ -6,6 +6,7 @@ hold. Until all have done so, nothing is deleted that one of them may have open.
 
 import logging
 import math
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 
 import trio
@@ -87,6 +88,20 @@ class SessionManager:
 
     # --- session life cycle ------------------------------------------------------------------
 
+    @property
+    def lease_ms(self) -> int:
+        """The duration of a session lease in this term."""
+        return self.session_leases.lease_ms
+
+    def check_alive(self, session: int) -> None:
+        """Raise SESSION_EXPIRED if the session has ended, has expired or is revoked."""
+        if not self.session_leases.is_alive(session):
+            raise TideError(Code.SESSION_EXPIRED, f"session {session}")
+
+    def revoke(self, session: int) -> None:
+        """Refuse the session from now on. It ends when its session lease does."""
+        self.session_leases.revoke(session)
+
     def renew(self, session: int) -> None:
         """Renew the session lease after a request of the session."""
         self.session_leases.renew(session, self._clock.now_ns())
@@ -144,6 +159,16 @@ class SessionManager:
         """Handle files that no session has open any more."""
         self.silence.held.closed(inodes)
         self.orphans.reap(inodes)
+
+    # --- what the clients report -------------------------------------------------------------
+
+    def sessions_by_release(self) -> Counter[str]:
+        """The number of sessions of each release."""
+        return Counter(self.releases.values())
+
+    def internal_errors_of(self, session: int) -> InternalErrors | None:
+        """The internal errors in the session's last KeepAlive."""
+        return self.internal_errors.get(session)
 
     # --- expiry ------------------------------------------------------------------------------
 
@@ -235,7 +260,7 @@ class SessionConnections:
     ``bind`` enters an open connection in all three tables, and a closed one only in ``_latest``.
     ``drop`` removes a connection from ``_session_of`` and ``_peer_of``; ``end`` removes a session
     from ``_latest``. The first two are not exact inverses: a replaced connection stays in
-    ``_session_of`` until it is dropped, and an ended session stays in both.
+    ``_session_of``, and that of an ended session in both, until it is dropped.
     """
 
     def __init__(self) -> None:

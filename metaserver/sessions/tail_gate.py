@@ -39,6 +39,15 @@ class TailGate:
         """The tokens of the tails whose last recovery has found the chunk lost."""
         self._tables = tables
 
+    def mark_unrecovered(self, token: int, *, is_lost: bool) -> None:
+        """Record that a recovery has left its tail open. The token must have no mark."""
+        (self.lost if is_lost else self.stuck).add(token)
+
+    def clear(self, token: int) -> None:
+        """Forget the outcome of the last recovery of a tail."""
+        self.stuck.discard(token)
+        self.lost.discard(token)
+
     def of_read(
         self, session: int, inodes: Iterable[int], *, needs_size: bool, writes: bool = False
     ) -> list[TailRecord]:

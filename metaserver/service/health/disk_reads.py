@@ -13,7 +13,7 @@ _DAY_MS = 86_400_000
 
 def check_starts(leader: Leader) -> Iterator[Alert]:
     """The progress of the chunkservers that still read the headers of their chunks."""
-    for server in leader.chunks.servers.reading_disks():
+    for server in leader.chunkservers.reading_disks():
         name = server_title(CHUNKSERVER, server.server, server.address.host)
         cause = (
             f"{name} is reading its disks, with {server.unindexed_chunks:,} chunks left; those that"
@@ -24,7 +24,7 @@ def check_starts(leader: Leader) -> Iterator[Alert]:
 
 def check_scrubs(leader: Leader) -> Iterator[Alert]:
     """The disks whose data has not been verified within the period."""
-    for server in leader.chunks.servers.up():
+    for server in leader.chunkservers.up():
         name = server_title(CHUNKSERVER, server.server, server.address.host)
         for scrub in server.scrubs:
             if scrub.is_overdue:

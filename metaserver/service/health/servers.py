@@ -56,7 +56,7 @@ def check_chunkservers(leader: Leader) -> Iterator[Alert]:
 
 def down_chunkservers(leader: Leader) -> dict[int, str]:
     """By id, a sentence about each chunkserver that is down."""
-    servers, now_ns = leader.chunks.servers, leader.clock.now_ns()
+    servers, now_ns = leader.chunkservers, leader.clock.now_ns()
     found = {
         known.server: f"{server_title(CHUNKSERVER, known.server, known.address.host)} is down for"
         f" {(now_ns - known.down_since_ns) // _SECOND_NS} s"
@@ -76,12 +76,12 @@ def down_chunkservers(leader: Leader) -> dict[int, str]:
 def _availability(leader: Leader) -> Iterator[Alert]:
     down, planned = down_chunkservers(leader), leader.windows.remaining_ms()
     for server, cause in down.items():
-        if server in leader.chunks.reverted.remaining():
+        if server in leader.reverted_servers.remaining():
             continue
         severity, remedy = (NOTICE, "") if server in planned else (WARNING, _START)
         yield Alert("CHUNKSERVER_DOWN", severity, cause, remedy)
     wanted = highest_count(leader.state)
-    up = len(leader.chunks.servers.up())
+    up = len(leader.chunkservers.up())
     can_write = up >= min(wanted, leader.config.replicas_min)
     if not can_write or up + len(down.keys() & planned) < wanted:
         yield Alert(
@@ -93,7 +93,7 @@ def _availability(leader: Leader) -> Iterator[Alert]:
 
 
 def _reverts(leader: Leader) -> Iterator[Alert]:
-    remaining, now_ns = leader.chunks.reverted.remaining(), leader.driver.group_clock.wall_ns()
+    remaining, now_ns = leader.reverted_servers.remaining(), leader.driver.group_clock.wall_ns()
     for server, known in leader.state.chunkservers().items():
         cause = f"{server_title(CHUNKSERVER, server, known.host)} has gone back in time"
         record = leader.state.tables.servers.generation(server)
@@ -109,15 +109,15 @@ def _reverts(leader: Leader) -> Iterator[Alert]:
         else:
             continue
         yield Alert("CHUNKSERVER_REVERTED", WARNING, cause, remedy)
-    if any(map(leader.state.chunk, leader.chunks.reverted.divergent)):
+    if any(map(leader.state.chunk, leader.reverted_servers.divergent)):
         cause = "fsck has found replicas of one chunk that differ, so reads may return old data"
         remedy = "follow the report of `tidefs fsck --read`, and run that command again"
         yield Alert("REPLICAS_DIFFER", WARNING, cause, remedy)
 
 
 def _duplicates(leader: Leader) -> Iterator[Alert]:
-    for address in leader.chunks.duplicates.found(leader.clock.now_ns()):
-        known = leader.chunks.servers.get(address.server)
+    for address in leader.chunks.duplicates():
+        known = leader.chunkservers.get(address.server)
         assert known is not None, "a duplicate is refused in favour of a known server"
         yield Alert(
             "DUPLICATE_ID",
@@ -132,7 +132,7 @@ def _duplicates(leader: Leader) -> Iterator[Alert]:
 def _clocks(leader: Leader) -> Iterator[Alert]:
     if group_of(leader).clocks_disagree:
         return  # there is no reference time
-    for server in leader.chunks.servers.up():
+    for server in leader.chunkservers.up():
         if abs(server.clock_error_ns) > SKEW_MAX_NS:
             name = server_title(CHUNKSERVER, server.server, server.address.host)
             skew = ahead_or_behind(server.clock_error_ns)
@@ -164,7 +164,7 @@ NEARLY_FULL_PARTS = 20
 
 def check_disks(leader: Leader) -> Iterator[Alert]:
     """The findings about the disks of chunkservers."""
-    for server in leader.chunks.servers.up():
+    for server in leader.chunkservers.up():
         if server.lacks_inodes and not server.disks:
             name = server_title(CHUNKSERVER, server.server, server.address.host)
             yield _inodes_low(f"the disk of {name}")
@@ -221,13 +221,13 @@ def check_internal_errors(leader: Leader) -> Iterator[Alert]:
     for member in leader.driver.core.configuration.places:
         if errors := of_members.get(member.server):
             yield errors.alert(server_title(METASERVER, member.server, member.host))
-    for server in leader.chunks.servers.up():
+    for server in leader.chunkservers.up():
         if errors := server.internal_errors:
             yield errors.alert(server_title(CHUNKSERVER, server.server, server.address.host))
     of_clients = {  # a mount has a session for each of its modes
         (session.host, session.pid): errors
         for session in leader.state.sessions()
-        if (errors := leader.sessions.internal_errors.get(session.session))
+        if (errors := leader.sessions.internal_errors_of(session.session))
     }
     for (host, pid), errors in of_clients.items():
         yield errors.alert_of_client(host, pid)

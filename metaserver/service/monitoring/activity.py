@@ -78,6 +78,7 @@ class Measurement:
 
     def __init__(self, leader: Leader) -> None:
         self.leader = leader
+        self._reservations = leader.chunks.reservations
         self._now_ns = leader.ports.clock.monotonic_ns
         self._id = leader.ports.randomness.bytes(8)
         self._began_ns = self._requested_ns = self._now_ns()
@@ -195,7 +196,7 @@ class Measurement:
             return UNKNOWN_VOLUME
         volume = self._volume_by_handle.get(handle)
         if volume is None:
-            chunk = self.leader.chunks.reservations.of(handle) or state.chunk(handle)
+            chunk = self._reservations.of(handle) or state.chunk(handle)
             if chunk is None:
                 return UNKNOWN_VOLUME
             volume = chunk.volume

@@ -187,7 +187,7 @@ def _chunkservers(leader: Leader) -> Iterator[Sample]:
 
 
 def _disks(leader: Leader) -> Iterator[Sample]:
-    for server in list(leader.chunks.servers.up()):
+    for server in list(leader.chunkservers.up()):
         name = server_name(ServerId(server.server))
         # A repeated path would repeat a series.
         for path, disk in {disk.path: disk for disk in server.disks}.items():

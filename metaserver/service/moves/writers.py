@@ -9,7 +9,8 @@ from ....fs.errors import TideError
 from ....fs.limits import MOVE_POLL_MS, MOVE_QUIET_MS
 from ....fs.messages.referrals import Blocker, ListWriters, Use, Writers
 from ....fs.rpc.peer import Peer
-from ...sessions.session_manager import SessionConnections, SessionManager
+from ...sessions.open_files import OpenFiles
+from ...sessions.session_manager import SessionConnections
 from ...state.machine import State
 from ...state.operations.moves import locks_in
 from ...state.volume_rules import volume_of
@@ -19,10 +20,10 @@ class WriterSearch:
     """Only a client knows which files it has opened under a lease, and whether for writing."""
 
     def __init__(
-        self, state: State, sessions: SessionManager, connections: SessionConnections
+        self, state: State, open_files: OpenFiles, connections: SessionConnections
     ) -> None:
         self._tables = state.tables
-        self._sessions = sessions
+        self._open_files = open_files
         self._connections = connections
         self._last_opens: dict[int, dict[int, tuple[int, float]]] = {}
         """By watched volume and session: the file that was last opened for reading, and when."""
@@ -58,7 +59,7 @@ class WriterSearch:
 
         async def ask(session: int) -> None:
             if (reply := await self._reply_of(session, request)) is None:
-                found = [(Use.OPEN, inode) for inode in self._sessions.open_files.of(session)]
+                found = [(Use.OPEN, inode) for inode in self._open_files.of(session)]
             else:
                 found = self._uses_in(reply, request, is_recalled=is_recalled)
             if counts_all_uses:

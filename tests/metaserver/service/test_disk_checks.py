@@ -29,7 +29,7 @@ def test_each_finding_names_host_path_and_cause(state, cause, free_bytes, expect
     servers = Chunkservers(ALL_KNOWN, dead_ns=1)
     servers.register(ServerAddress(9, "alpha", []), 1, 1000, 1000, 0)
     servers.set_disks(9, [DiskStatus("/mnt/sdb", "1", state, cause, 1000, free_bytes, 10, 3)])
-    leader = SimpleNamespace(chunks=SimpleNamespace(servers=servers))
+    leader = SimpleNamespace(chunkservers=servers)
     found = list(check_disks(leader))
     assert [(one.name, one.severity) for one in found] == expected
     assert all(part in one.cause for one in found for part in ("alpha", "/mnt/sdb", cause))

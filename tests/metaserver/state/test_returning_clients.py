@@ -34,9 +34,9 @@ def used_session(cluster, letter=b"a", *, retains=True):
 
 def ask(cluster, session, sequence=2, machine=0):
     manager = SimpleNamespace(expire_now=lambda one: cluster.do(EndSession(one, True)))
-    manager.silence = SimpleNamespace(applies_to=lambda one: False)
+    silence = SimpleNamespace(applies_to=lambda one: False)
     limits = SimpleNamespace(limits=lambda peer: SimpleNamespace(number=machine))
-    leader = SimpleNamespace(state=cluster.state, driver=None, sessions=manager)
+    leader = SimpleNamespace(state=cluster.state, driver=None, sessions=manager, silence=silence)
     return SilentRequests(leader, limits).get_reply(GetReply(session, 0, sequence), None).message
 
 
