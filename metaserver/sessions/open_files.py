@@ -14,7 +14,11 @@ from .leases import Leases
 
 
 class OpenFiles:
-    """Sessions, and the inodes that they have open."""
+    """Sessions, and the inodes that they have open.
+
+    ``_inodes`` (by session) and ``_holders`` (by inode) contain the same pairs. An inode leaves
+    ``_holders`` with its last session; a session stays in ``_inodes`` until it ends.
+    """
 
     def __init__(self, grace_period: GracePeriod | None = None) -> None:
         self._grace_period = grace_period or GracePeriod()
@@ -52,10 +56,10 @@ class OpenFiles:
     def release(self, session: int, inodes: Iterable[int]) -> list[int]:
         """Record that the session has closed these inodes. Return those that no session has open
         now."""
-        held = self._inodes.get(session, set())
+        opened = self._inodes.get(session, set())
         closed: list[int] = []
-        for inode in held.intersection(inodes):
-            held.discard(inode)
+        for inode in opened.intersection(inodes):
+            opened.discard(inode)
             holders = self._holders[inode]
             holders.discard(session)
             if not holders:

@@ -1,11 +1,12 @@
 """Manages the sessions during one term: connections, session leases, open files and expiry.
 
-These tables are held in memory only. After a failover the sessions resume and report what they
+These tables exist in memory only. After a failover the sessions resume and report what they
 hold. Until all have done so, nothing is deleted that one of them may have open.
 """
 
 import logging
 import math
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 
 import trio
@@ -58,6 +59,7 @@ class SessionManager:
         self.open_files = OpenFiles(self.grace_period)
         self.leased_opens = LeasedOpens(self.leases)
         self.session_leases = self._new_session_leases(lease_ms)
+        """``begin`` may replace this table, so no constructor may keep a reference to it."""
         self.orphans = OrphanReaper(state, driver, self.open_files, self.leases, clock.now_ns)
         self.silence = Silence(
             state, driver, self.open_files, self.orphans, clock.now_ns, protection_ms
@@ -85,6 +87,20 @@ class SessionManager:
             nursery.start_soon(end_long_waits, self._state, self._driver)
 
     # --- session life cycle ------------------------------------------------------------------
+
+    @property
+    def lease_ms(self) -> int:
+        """The duration of a session lease in this term."""
+        return self.session_leases.lease_ms
+
+    def check_alive(self, session: int) -> None:
+        """Raise SESSION_EXPIRED if the session has ended, has expired or is revoked."""
+        if not self.session_leases.is_alive(session):
+            raise TideError(Code.SESSION_EXPIRED, f"session {session}")
+
+    def revoke(self, session: int) -> None:
+        """Refuse the session from now on. It ends when its session lease does."""
+        self.session_leases.revoke(session)
 
     def renew(self, session: int) -> None:
         """Renew the session lease after a request of the session."""
@@ -143,6 +159,16 @@ class SessionManager:
         """Handle files that no session has open any more."""
         self.silence.held.closed(inodes)
         self.orphans.reap(inodes)
+
+    # --- what the clients report -------------------------------------------------------------
+
+    def sessions_by_release(self) -> Counter[str]:
+        """The number of sessions of each release."""
+        return Counter(self.releases.values())
+
+    def internal_errors_of(self, session: int) -> InternalErrors | None:
+        """The internal errors in the session's last KeepAlive."""
+        return self.internal_errors.get(session)
 
     # --- expiry ------------------------------------------------------------------------------
 
@@ -229,7 +255,13 @@ _MOVED = "its session continues on another connection"
 
 
 class SessionConnections:
-    """The session connections of one leader."""
+    """The session connections of one leader.
+
+    ``bind`` enters an open connection in all three tables, and a closed one only in ``_latest``.
+    ``drop`` removes a connection from ``_session_of`` and ``_peer_of``; ``end`` removes a session
+    from ``_latest``. The first two are not exact inverses: a replaced connection stays in
+    ``_session_of``, and that of an ended session in both, until it is dropped.
+    """
 
     def __init__(self) -> None:
         self._session_of: dict[Peer, int] = {}
