@@ -65,11 +65,17 @@ class CachedReads:
     """The reads of one client. ``fetch`` and ``locate`` send requests to the chunkservers."""
 
     def __init__(self, cache: DiskCache, cluster: str, fetch: Fetch, locate: Locate) -> None:
-        self.cache = cache
+        self._cache = cache
+        self._counters = cache.counters
         self._cluster = cluster
         self._fetch = fetch
         self._locate = locate
         self._chunks: OrderedDict[int, _Checksums] = OrderedDict()
+
+    @property
+    def is_bypassed(self) -> bool:
+        """See ``DiskCache``."""
+        return self._cache.is_bypassed
 
     def learn(self, layout: Layout, session: int, *, write: bool) -> None:
         """Drop the checksums that a layout outdates."""
@@ -111,7 +117,7 @@ class CachedReads:
 
     async def _read_part(self, location: ChunkLocation, start: int, end: int) -> Sequence[Buffer]:
         length = blocks_below(end) * BLOCK_BYTES - start
-        cached = memoryview(await self.cache.read(*self._place(location, start), length))
+        cached = memoryview(await self._cache.read(*self._place(location, start), length))
         checksums = await self._checksums(location) if cached else None
         if checksums is None:
             return await self._miss(location, start, length)
@@ -136,13 +142,13 @@ class CachedReads:
 
     async def _hit(self, buffers: list[Buffer]) -> Sequence[Buffer]:
         data = b"".join(buffers)
-        self.cache.counters.hit_bytes += len(data)
+        self._counters.hit_bytes += len(data)
         return [data]
 
     async def _miss(self, location: ChunkLocation, start: int, length: int) -> Sequence[Buffer]:
         buffers = await self._fetch(location, start, length)
-        self.cache.counters.miss_bytes += length
-        await self.cache.store(*self._place(location, start), buffers)
+        self._counters.miss_bytes += length
+        await self._cache.store(*self._place(location, start), buffers)
         return buffers
 
     async def _checksums(self, location: ChunkLocation) -> _Checksums | None:

@@ -8,6 +8,8 @@ A write whose connection broke is resent once, with the same id, on a new connec
 recognises the id if it received the first attempt. If it has restarted meanwhile, it knows neither
 the id nor the preceding writes, and refuses. So nothing is written twice, and a broken connection
 to a running server does not cost a replica.
+
+``ChunkClient`` assembles a ``ChunkReader`` and a ``ChunkWriter``, which share a ``ChunkExchange``.
 """
 
 from __future__ import annotations
@@ -70,7 +72,7 @@ from .future import Future, resolved
 from .interface import MetaServers
 from .local_chunks import LocalChunks
 from .maybe_awaitable import MaybeAwaitable
-from .pace import NS_PER_MS, Pace
+from .pace import NS_PER_MS, Paces
 
 log = logging.getLogger(__name__)
 
@@ -117,74 +119,279 @@ class ChunkClient:
         """With ``paces``, transfers to and from other machines follow the rate of the link
         (`pace.py`). Pacing splits writes, so it suits only clients whose writes become visible to
         others after a Commit. ``cluster`` names the directory in the ``disk_cache``."""
-        self._paces = paces
-        self._meter = meter or TransferMeter(ports.clock, metaservers.counters)
-        self._uplinks: dict[int, Pace] = {}
-        self._downlinks: dict[int, Pace] = {}
-        self._ports = ports
+        meter = meter or TransferMeter(ports.clock, metaservers.counters)
         self._metaservers = metaservers
-        self._connections = connections
-        self._host = host
-        self.sequence = 0
-        """The number of the last write. The chunkservers take a repeated number of a session for a
-        retransmission, so a takeover passes it on. It also supplies the identities of writes."""
-        self._suspect_until_ns: dict[int, int] = {}
-        self._capabilities: dict[tuple[int, bool], bytes] = {}
-        """The capabilities, by chunk handle and by whether they permit writing."""
-        self._local = LocalChunks(ports.disk)
-        self._cached: CachedReads | None = None
-        if disk_cache is not None:
-            self._cached = CachedReads(disk_cache, cluster, self._fetch, self._fetch_checksums)
-        self._serials = Serials()
+        self._watch = connections.watch
+        self._uplinks = Paces(ports.clock, host, is_on=paces)
+        downlinks = Paces(ports.clock, host, is_on=paces)
+        self._exchange = exchange = ChunkExchange(ports, metaservers, connections, host, meter)
+        self._reader = reader = ChunkReader(
+            ports, metaservers, connections, host, meter, exchange, downlinks, disk_cache, cluster
+        )
+        self._writer = writer = ChunkWriter(
+            metaservers, connections, meter, exchange, self._uplinks, reader.changing
+        )
+        # Bound methods, because a forwarding method would add a call to each transfer.
+        self.read = reader.read
+        self.start_read = reader.start_read
+        self.checksums = reader.checksums
+        self.fingerprints = reader.fingerprints
+        self.stored_ranges = reader.stored_ranges
+        self.write = writer.write
+        self.start_write = writer.start_write
+        self.have_applied = writer.have_applied
+        self.sync = writer.sync
+        self.clone = writer.clone
+        self.assemble = writer.assemble
+
+    @property
+    def sequence(self) -> int:
+        """See ``ChunkWriter.sequence``."""
+        return self._writer.sequence
+
+    @sequence.setter
+    def sequence(self, sequence: int) -> None:
+        self._writer.sequence = sequence
 
     @property
     def paced_bytes(self) -> int:
         """How many bytes paced writes have delivered."""
-        return sum(pace.delivered_bytes for pace in self._uplinks.values())
-
-    def _pace(self, links: dict[int, Pace], replicas: Sequence[ServerAddress]) -> Pace | None:
-        """The pacer for the link to the first replica; None if that link is not paced."""
-        if not self._paces or not replicas or replicas[0].host == self._host:
-            return None
-        server = replicas[0].server
-        if server not in links:
-            links[server] = Pace(self._ports.clock)
-        return links[server]
+        return self._uplinks.delivered_bytes
 
     def learn(self, layout: Layout, *, write: bool) -> None:
         """Drop the checksums of the disk cache that a layout outdates, and store its capabilities,
         if it has any. Call this for every layout before it is used. Evicted capabilities come back
         with the next layout."""
-        if self._cached is not None:
-            self._cached.learn(layout, self._metaservers.session, write=write)
-        if not layout.capabilities:
-            return
-        if len(self._capabilities) > CAPABILITIES_MAX:
-            self._capabilities.clear()
-        for location, capability in zip(layout.chunks, layout.capabilities, strict=False):
-            self._capabilities[location.handle, write] = capability
-
-    def _capability(self, handle: int, *, write: bool = False) -> bytes:
-        found = self._capabilities
-        return (not write and found.get((handle, False))) or found.get((handle, True), b"")
+        self._reader.learn(layout, write=write)
+        if layout.capabilities:
+            self._exchange.store_capabilities(layout, write=write)
 
     async def run(self) -> None:
         """Close the files of deleted chunks, and watch for stalled calls, until cancelled."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._local.close_deleted_forever)
-            await self._connections.watch.run(self._metaservers.call, self._metaservers.round_trip)
+            nursery.start_soon(self._reader.close_deleted_forever)
+            await self._watch.run(self._metaservers.call, self._metaservers.round_trip)
+
+    def close(self) -> None:
+        """Close the local chunk files."""
+        self._reader.close()
+
+
+class ChunkExchange:
+    """Sends one request to one chunkserver, and handles what a failure shows about that server."""
+
+    def __init__(
+        self,
+        ports: Ports,
+        metaservers: MetaServers,
+        connections: Connections,
+        host: str,
+        meter: TransferMeter,
+    ) -> None:
+        self._clock = ports.clock
+        self._randomness = ports.randomness
+        self._metaservers = metaservers
+        self._counters = metaservers.counters
+        self._connections = connections
+        self._watch = connections.watch
+        self._host = host
+        self._meter = meter
+        self.capabilities: dict[tuple[int, bool], bytes] = {}
+        """By chunk handle, and by whether they permit writing. A capability for writing also
+        permits reading. Entries leave only all at once, when the table is full."""
+        self._suspect_until_ns: dict[int, int] = {}
+        """By server. An entry is never removed, and has no effect after its time."""
+
+    # --- capabilities
+
+    def store_capabilities(self, layout: Layout, *, write: bool) -> None:
+        """Store the capabilities of a layout."""
+        if len(self.capabilities) > CAPABILITIES_MAX:
+            self.capabilities.clear()
+        for location, capability in zip(layout.chunks, layout.capabilities, strict=False):
+            self.capabilities[location.handle, write] = capability
+
+    def capability(self, handle: int, *, write: bool = False) -> bytes:
+        """The capability for a chunk; empty if there is none."""
+        found = self.capabilities
+        return (not write and found.get((handle, False))) or found.get((handle, True), b"")
+
+    # --- one request
+
+    async def send(
+        self,
+        replica: ServerAddress,
+        request: Request[R],
+        buffers: Sequence[Buffer] = (),
+        mutation: Mutation | None = None,
+        *,
+        timeout_ms: int,
+        broken_max: int = 1,
+        failure: TideError | None = None,
+    ) -> tuple[R, memoryview]:
+        """Send a request, and return the reply and its payload. The request is resent after a
+        broken connection and while the server is BUSY, up to a limit, after which the caller may
+        try other replicas. ``failure`` is the error of the first attempt, if any."""
+        backoff = Backoff(self._randomness, max_ms=BACKOFF_MAX_MS)
+        broken = busy = 0
+        since_ns = self._clock.monotonic_ns()
+        if failure is not None:
+            since_ns -= timeout_ms * NS_PER_MS
+        while True:
+            if failure is not None:
+                if failure.code is Code.DISCONNECTED:
+                    broken += 1
+                if failure.code is Code.BUSY:
+                    busy += 1
+                is_transient = failure.code in (Code.DISCONNECTED, Code.BUSY)
+                if not is_transient or broken > broken_max or busy > BUSY_TRIES:
+                    raise self._give_up(replica, failure, since_ns)
+                await trio.sleep(backoff.next_ms(failure.delay_ms) / 1000)
+            try:
+                peer = await self._connections.to(replica)
+            except TideError as error:
+                raise self._give_up(replica, error, since_ns) from None
+            try:
+                self._counters.count_request(request)
+                began_ns = self._meter.begin()
+                answer = await peer.exchange(
+                    request, payload=buffers, mutation=mutation, timeout_ms=timeout_ms
+                )
+                if began_ns is not None:
+                    self._meter.answered(began_ns, request, buffers, answer[1])
+                return answer
+            except TideError as error:
+                failure = error
+
+    def _give_up(self, replica: ServerAddress, error: TideError, since_ns: int) -> TideError:
+        """The final error of a request that began at ``since_ns``."""
+        if error.code not in UNANSWERED or not self._watch.was_cut_off(since_ns):
+            return error
+        if error.code is Code.TIMED_OUT and (peer := self._connections.now(replica)):
+            # TCP doubles its timeout with each retransmission (RFC 6298, section 5.5), so the
+            # connection could stay silent long after the outage.
+            peer.close("this client was stopped or cut off")
+        return _CutOffError(error.code, error.detail)
+
+    # --- suspect servers
+
+    def in_order(self, location: ChunkLocation) -> list[ServerAddress]:
+        """The replicas in the order to try them: local first, suspect servers last, and otherwise
+        by rendezvous hashing (Thaler and Ravishankar 1998), which spreads chunks and clients."""
+        now_ns, session = self._clock.monotonic_ns(), self._metaservers.session
+        return sorted(
+            location.replicas,
+            key=lambda replica: (
+                self._suspect_until_ns.get(replica.server, now_ns) > now_ns,
+                replica.host != self._host,
+                xxh3_64_intdigest(b"%d %d %d" % (session, location.handle, replica.server)),
+            ),
+        )
+
+    def note_failure(self, replica: ServerAddress, error: TideError) -> None:
+        """Suspect a server that is unreachable, and log any other error."""
+        if error.code in UNREACHABLE:
+            self.suspect(replica)  # the connection pool has logged it
+        else:
+            log.info("chunkserver %s: %s", server_name(ServerId(replica.server)), error)
+
+    def suspect(self, replica: ServerAddress) -> None:
+        """Prefer the other replicas for SUSPECT_NS."""
+        now_ns = self._clock.monotonic_ns()
+        if self._suspect_until_ns.get(replica.server, now_ns) <= now_ns:
+            self._watch.suspect(replica.server)  # a hedged read never stalls
+        self._suspect_until_ns[replica.server] = now_ns + SUSPECT_NS
+
+    # --- reports to the metaserver
+
+    async def report(
+        self, location: ChunkLocation, what: str, failures: dict[int, TideError]
+    ) -> None:
+        """Report the failures to the metaserver, then raise REPLICA_FAILED."""
+        for server, error in failures.items():
+            replica = next(r for r in location.replicas if r.server == server)
+            self.note_failure(replica, error)
+            if error.code is Code.REPLICA_FAILED:  # the primary may have waited for it
+                self._watch.suspect(server)
+        capability = self.capability(location.handle, write=True)
+        failed = await self._at_fault(failures) or [NO_SERVER]
+        await self._metaservers.call(
+            ReportFailure(location.handle, location.version, failed, capability)
+        )
+        reasons = "; ".join(dict.fromkeys(str(error) for error in failures.values()))
+        is_disk_full = any(error.is_disk_full for error in failures.values())
+        is_damaged = any(error.is_damaged for error in failures.values())
+        data = ErrorData(
+            failed_servers=tuple(failures), is_disk_full=is_disk_full, is_damaged=is_damaged
+        )
+        detail = f"{what} of chunk {location.handle:x} ({reasons})"
+        raise TideError(Code.REPLICA_FAILED, detail, data=data)
+
+    async def _at_fault(self, failures: dict[int, TideError]) -> list[int]:
+        """The servers whose failures an outage of this client does not explain."""
+        failed = {
+            address for address, error in failures.items() if not isinstance(error, _CutOffError)
+        }
+        silent = {address for address in failed if failures[address].code in UNANSWERED}
+        # Without a route, a request fails too soon for the watch to notice the outage.
+        if silent and not await self._watch.reaches_leader():
+            failed -= silent
+        return sorted(failed)
+
+
+class ChunkReader:
+    """Reads a chunk from the disk cache, a local chunk file, or the first replica that answers."""
+
+    def __init__(
+        self,
+        ports: Ports,
+        metaservers: MetaServers,
+        connections: Connections,
+        host: str,
+        meter: TransferMeter,
+        exchange: ChunkExchange,
+        downlinks: Paces,
+        disk_cache: DiskCache | None,
+        cluster: str,
+    ) -> None:
+        self._metaservers = metaservers
+        self._counters = metaservers.counters
+        self._connections = connections
+        self._host = host
+        self._meter = meter
+        self._exchange = exchange
+        self._downlinks = downlinks
+        self._local = LocalChunks(ports.disk)
+        self._cached: CachedReads | None = None
+        if disk_cache is not None:
+            self._cached = CachedReads(disk_cache, cluster, self._fetch, self._fetch_checksums)
+
+    def learn(self, layout: Layout, *, write: bool) -> None:
+        """Drop the checksums of the disk cache that a layout outdates."""
+        if self._cached is not None:
+            self._cached.learn(layout, self._metaservers.session, write=write)
+
+    def changing(self, handle: int) -> None:
+        """Record that this client starts or finishes a write to a chunk."""
+        self._local.changing(handle)
+        if self._cached is not None:
+            self._cached.forget(handle)
+
+    async def close_deleted_forever(self) -> None:
+        """Close the local files of deleted chunks, until cancelled."""
+        await self._local.close_deleted_forever()
 
     def close(self) -> None:
         """Close the local chunk files."""
         self._local.close()
 
-    # --- reading -------------------------------------------------------------------------
+    # --- reads by a task
 
     async def read(self, location: ChunkLocation, offset: int, length: int) -> Sequence[Buffer]:
         """Read exactly ``length`` bytes, with zeros past the end of the chunk. Tries every
         replica."""
         assert 0 < length <= FRAME_PAYLOAD_MAX_BYTES, length
-        if self._cached is None or self._cached.cache.is_bypassed:
+        if self._cached is None or self._cached.is_bypassed:
             return await self._fetch(location, offset, length)
         blocks = await self._cached.read(location, offset, offset + length)
         return _slice(blocks, offset % BLOCK_BYTES, offset % BLOCK_BYTES + length)
@@ -197,11 +404,13 @@ class ChunkClient:
         return table[: reply.length // BLOCK_BYTES]
 
     async def _fetch_checksums(self, location: ChunkLocation) -> tuple[ChunkFile, memoryview]:
-        request = LocateChunk(location.handle, location.version, self._capability(location.handle))
+        request = LocateChunk(
+            location.handle, location.version, self._exchange.capability(location.handle)
+        )
         return await self._read_any(location, request, READ_HEDGE_MS)
 
     async def _fetch(self, location: ChunkLocation, offset: int, length: int) -> Sequence[Buffer]:
-        pace = self._pace(self._downlinks, self._in_order(location))
+        pace = self._downlinks.of(self._exchange.in_order(location))
         if pace is None:
             return await self._read(location, offset, length, READ_HEDGE_MS)
         found: dict[int, Sequence[Buffer]] = {}
@@ -216,7 +425,7 @@ class ChunkClient:
     async def _read(
         self, location: ChunkLocation, offset: int, length: int, hedge_ms: int
     ) -> Sequence[Buffer]:
-        capability = self._capability(location.handle)
+        capability = self._exchange.capability(location.handle)
         request = ReadChunk(location.handle, location.version, offset, length, capability)
         return _exactly(length, (await self._read_any(location, request, hedge_ms))[1])
 
@@ -224,17 +433,17 @@ class ChunkClient:
         self, location: ChunkLocation, request: Request[R], hedge_ms: int
     ) -> tuple[R, memoryview]:
         """The first reply to a request that takes little time. Slower replicas become suspect."""
-        replicas = self._in_order(location)
+        replicas = self._exchange.in_order(location)
         failed: set[int] = set()
 
         def from_(replica: ServerAddress) -> Callable[[], Awaitable[tuple[R, memoryview]]]:
             async def attempt() -> tuple[R, memoryview]:
                 try:
-                    return await self._exchange(replica, request, timeout_ms=CALL_TIMEOUT_MS)
+                    return await self._exchange.send(replica, request, timeout_ms=CALL_TIMEOUT_MS)
                 except TideError as error:
                     failed.add(replica.server)
                     if error.code is not Code.OUT_OF_ORDER:  # a write is in progress
-                        self._note(replica, error)
+                        self._exchange.note_failure(replica, error)
                     raise
 
             return attempt
@@ -246,7 +455,7 @@ class ChunkClient:
             raise _read_failure(location, all_failed.errors) from None
         for slow in replicas[:winner]:
             if slow.server not in failed:
-                self._suspect(slow)
+                self._exchange.suspect(slow)
         return reply
 
     def _hedge_ms(self, allowance_ms: int, replicas: Sequence[ServerAddress]) -> int:
@@ -255,6 +464,8 @@ class ChunkClient:
         is_open = replicas and self._connections.now(replicas[0]) is not None
         round_trips = 1 if is_open else FIRST_CALL_ROUND_TRIPS
         return self._metaservers.round_trip().timeout_ms(allowance_ms, round_trips)
+
+    # --- reads without a task
 
     def start_read(
         self, location: ChunkLocation, offset: int, length: int, version: int
@@ -268,7 +479,7 @@ class ChunkClient:
         """
         if self._cached is not None:
             self._cached.see_version(location, version)
-            if not self._cached.cache.is_bypassed:
+            if not self._cached.is_bypassed:
                 return None
         began_ns = self._meter.begin()
         wanted = location, offset, length, version
@@ -300,24 +511,24 @@ class ChunkClient:
     def _start_server_read(
         self, location: ChunkLocation, offset: int, length: int, version: int
     ) -> Future[Sequence[Buffer]] | None:
-        replica = self._in_order(location)[0] if location.replicas else None
+        replica = self._exchange.in_order(location)[0] if location.replicas else None
         peer = None if replica is None else self._connections.now(replica)
         if replica is None or peer is None:
             return None
-        capability = self._capability(location.handle)
+        capability = self._exchange.capability(location.handle)
         request = ReadChunk(location.handle, location.version, offset, length, capability)
         result: Future[memoryview] = Future()
 
         def completed(outcome: ChunkData | TideError, data: memoryview) -> None:
             if isinstance(outcome, TideError):
-                self._note(replica, outcome)
+                self._exchange.note_failure(replica, outcome)
                 result.resolve(outcome)
             else:
                 if replica.host == self._host and self._local.is_wanted(location.handle):
                     self._locate(peer, location, version)
                 result.resolve(data)
 
-        self._metaservers.counters.count_request(request)
+        self._counters.count_request(request)
         timeout_ms = CALL_TIMEOUT_MS if len(location.replicas) == 1 else READ_HEDGE_MS
         # The link may have become slower than this connection has measured.
         timeout_ms += max(
@@ -334,42 +545,75 @@ class ChunkClient:
             if isinstance(outcome, ChunkFile) and self._local.changes == changes:
                 self._local.found(location.handle, version, outcome, sums)
 
-        request = LocateChunk(location.handle, location.version, self._capability(location.handle))
-        self._metaservers.counters.count_request(request)
+        request = LocateChunk(
+            location.handle, location.version, self._exchange.capability(location.handle)
+        )
+        self._counters.count_request(request)
         peer.post(request, timeout_ms=CALL_TIMEOUT_MS, done=located)
 
-    def _in_order(self, location: ChunkLocation) -> list[ServerAddress]:
-        """The replicas in the order to try them: local first, suspect servers last, and otherwise
-        by rendezvous hashing (Thaler and Ravishankar 1998), which spreads chunks and clients."""
-        now_ns, session = self._ports.clock.monotonic_ns(), self._metaservers.session
-        return sorted(
-            location.replicas,
-            key=lambda replica: (
-                self._suspect_until_ns.get(replica.server, now_ns) > now_ns,
-                replica.host != self._host,
-                xxh3_64_intdigest(b"%d %d %d" % (session, location.handle, replica.server)),
-            ),
+    # --- descriptions of the contents
+
+    async def fingerprints(
+        self, location: ChunkLocation, offset: int, length: int, seed: int
+    ) -> Buffer:
+        """The packed segments of a range, from any replica: see GetFingerprints."""
+        capability = self._exchange.capability(location.handle)
+        request = GetFingerprints(
+            location.handle, location.version, offset, length, seed, capability
         )
+        return (await self._request_any(location, request, CALL_TIMEOUT_MS))[1]
 
-    def _note(self, replica: ServerAddress, error: TideError) -> None:
-        if error.code in UNREACHABLE:
-            self._suspect(replica)  # the connection pool has logged it
-        else:
-            log.info("chunkserver %s: %s", server_name(ServerId(replica.server)), error)
+    async def stored_ranges(self, location: ChunkLocation) -> list[tuple[int, int]]:
+        """The ranges of a chunk that are not holes, from any replica."""
+        request = GetChunkRanges(
+            location.handle, location.version, self._exchange.capability(location.handle)
+        )
+        return (await self._request_any(location, request, READ_HEDGE_MS))[0].ranges
 
-    def _suspect(self, replica: ServerAddress) -> None:
-        now_ns = self._ports.clock.monotonic_ns()
-        if self._suspect_until_ns.get(replica.server, now_ns) <= now_ns:
-            self._connections.watch.suspect(replica.server)  # a hedged read never stalls
-        self._suspect_until_ns[replica.server] = now_ns + SUSPECT_NS
+    async def _request_any(
+        self, location: ChunkLocation, request: Request[R], hedge_ms: int
+    ) -> tuple[R, memoryview]:
+        """The reply of the first replica that responds successfully."""
 
-    # --- writing -------------------------------------------------------------------------
+        async def ask(replica: ServerAddress) -> tuple[R, memoryview]:
+            return await self._exchange.send(replica, request, timeout_ms=SYNC_TIMEOUT_MS)
 
-    def _changing(self, handle: int) -> None:
-        """Record that this client starts or finishes a write to a chunk."""
-        self._local.changing(handle)
-        if self._cached is not None:
-            self._cached.forget(handle)
+        try:
+            replicas = self._exchange.in_order(location)
+            attempts = [partial(ask, replica) for replica in replicas]
+            return (await first_success(attempts, self._hedge_ms(hedge_ms, replicas)))[1]
+        except AllFailedError as all_failed:
+            raise _read_failure(location, all_failed.errors) from None
+
+
+class ChunkWriter:
+    """Writes, syncs and creates a chunk on all its replicas."""
+
+    def __init__(
+        self,
+        metaservers: MetaServers,
+        connections: Connections,
+        meter: TransferMeter,
+        exchange: ChunkExchange,
+        uplinks: Paces,
+        changing: Callable[[int], None],
+    ) -> None:
+        """``changing`` is called with the handle of a chunk when a write starts, and when it ends:
+        in between, a read may have cached the old data."""
+        self._metaservers = metaservers
+        self._counters = metaservers.counters
+        self._connections = connections
+        self._meter = meter
+        self._exchange = exchange
+        self._capabilities = exchange.capabilities
+        self._uplinks = uplinks
+        self._changing = changing
+        self.sequence = 0
+        """The number of the last write. The chunkservers take a repeated number of a session for a
+        retransmission, so a takeover passes it on. It also supplies the identities of writes."""
+        self._serials = Serials()
+
+    # --- writes
 
     async def write(
         self,
@@ -392,7 +636,7 @@ class ChunkClient:
             raise TideError(
                 Code.UNAVAILABLE, f"chunk {location.handle:x} has no replica at present"
             )
-        pace = self._pace(self._uplinks, location.replicas)
+        pace = self._uplinks.of(location.replicas)
         if pace is None or identity or not buffers:
             await self._write_once(location, offset, buffers, fence, sync, also, identity)
             return
@@ -447,8 +691,8 @@ class ChunkClient:
         Returns False, having sent nothing, if it would have to wait.
 
         ``done`` is called once: with None if all replicas have synced the data and ``end``.
-        Otherwise the first
-        attempt has failed, and the argument must be called and awaited; it ends as ``write`` does.
+        Otherwise the first attempt has failed, and the argument must be called and awaited; it ends
+        as ``write`` does.
         """
         serial = self._serials.next(location)
         if serial and len(location.replicas) > 1 and sum(map(len, buffers)) <= DIRECT_MAX_BYTES:
@@ -473,7 +717,7 @@ class ChunkClient:
                 self._changing(location.handle)
                 done(None)
 
-        self._metaservers.counters.count_request(request)
+        self._counters.count_request(request)
         timed = self._meter.timed(request, buffers, completed)
         peer.post(
             request, payload=buffers, mutation=mutation, timeout_ms=WRITE_TIMEOUT_MS, done=timed
@@ -500,7 +744,7 @@ class ChunkClient:
                 self._serials.written(location, request.serial)
                 done(None)
 
-        self._metaservers.counters.count_request(request)
+        self._counters.count_request(request)
         take = ReplicaReplies(len(peers), self._meter.timed(request, buffers, completed)).take
         for replica, peer in zip(location.replicas, peers, strict=True):
             peer.post(
@@ -524,7 +768,7 @@ class ChunkClient:
         try:
             for replica, failure in failures:
                 try:
-                    await self._exchange(
+                    await self._exchange.send(
                         replica,
                         request,
                         buffers,
@@ -541,9 +785,9 @@ class ChunkClient:
                 offset, fence, also = request.offset, request.fence, request.also
                 await self.write(location, offset, buffers, fence, sync=True, also=also)
                 return
-            self._refuse_if_final(location, failed[location.replicas[0].server])
+            _refuse_if_final(location, failed[location.replicas[0].server])
         if failed:
-            await self._report(location, "write", failed)
+            await self._exchange.report(location, "write", failed)
 
     def _begin_write(
         self,
@@ -583,7 +827,7 @@ class ChunkClient:
     ) -> None:
         """Write through the primary. ``failure`` is the error of the first attempt, if any."""
         try:
-            await self._exchange(
+            await self._exchange.send(
                 location.replicas[0],
                 request,
                 buffers,
@@ -593,8 +837,8 @@ class ChunkClient:
             )
         except TideError as error:
             failed = failed_servers(location, error)
-            self._refuse_if_final(location, error)
-            await self._report(location, "write", {server: error for server in failed})
+            _refuse_if_final(location, error)
+            await self._exchange.report(location, "write", {server: error for server in failed})
         finally:
             self._changing(location.handle)
 
@@ -602,34 +846,23 @@ class ChunkClient:
         self, location: ChunkLocation, identity: int, session: int
     ) -> list[bool | None]:
         """Whether each replica has applied a write; None: in doubt. Fails as ``write`` does."""
-        capability = self._capability(location.handle, write=True)
+        capability = self._exchange.capability(location.handle, write=True)
         request = GetReceipts(location.handle, session, capability)
         found: list[bool | None] = []
         for replica in location.replicas:
             try:
-                reply, _ = await self._exchange(replica, request, timeout_ms=CALL_TIMEOUT_MS)
+                reply, _ = await self._exchange.send(replica, request, timeout_ms=CALL_TIMEOUT_MS)
                 doubts = {
                     receipt.in_doubt for receipt in reply.receipts if receipt.identity == identity
                 }
                 found.append(None if doubts == {True} else bool(doubts))
             except TideError as error:
-                self._refuse_if_final(location, error)
-                await self._report(location, "write", {replica.server: error})
+                _refuse_if_final(location, error)
+                await self._exchange.report(location, "write", {replica.server: error})
                 found.append(False)
         return found
 
-    def _refuse_if_final(self, location: ChunkLocation, error: TideError) -> None:
-        """Raise an error that no other server would avoid."""
-        if error.code is Code.NO_SPACE:
-            # Other servers may have space, if the chunk can be placed elsewhere.
-            if len(location.replicas) == 1 and not location.fresh:
-                raise error
-        elif error.code is Code.NO_CAPABILITY:
-            raise error  # no server failed
-        elif (
-            error.code not in (Code.DEVICE_ERROR, Code.CORRUPT) and not TABLE[error.code].retryable
-        ):
-            raise error
+    # --- syncs
 
     async def sync(self, location: ChunkLocation, since: int) -> None:
         """Put all data written to the chunk on stable storage on every replica of ``location``.
@@ -639,13 +872,13 @@ class ChunkClient:
         failures are reported to the metaserver and raise REPLICA_FAILED.
         """
         request = SyncChunk(
-            location.handle, location.version, since, self._capability(location.handle)
+            location.handle, location.version, since, self._exchange.capability(location.handle)
         )
         failures: dict[int, TideError] = {}
 
         async def sync_one(replica: ServerAddress) -> None:
             try:
-                await self._exchange(replica, request, timeout_ms=SYNC_TIMEOUT_MS)
+                await self._exchange.send(replica, request, timeout_ms=SYNC_TIMEOUT_MS)
             except TideError as error:
                 failures[replica.server] = error
 
@@ -657,16 +890,19 @@ class ChunkClient:
                     nursery.start_soon(sync_one, replica)
         if failures:
             for error in failures.values():
-                self._refuse_if_final(location, error)
+                _refuse_if_final(location, error)
             lost = [error for error in failures.values() if error.code is Code.OUT_OF_ORDER]
             if len(lost) == len(location.replicas):
                 raise lost[0]
-            await self._report(location, "sync", failures)
+            await self._exchange.report(location, "sync", failures)
+
+    # --- chunks that the servers build
 
     async def clone(self, location: ChunkLocation, source: ChunkLocation, length: int) -> None:
         """Copy a chunk to stable storage on all replicas of ``location``. Raises LAYOUT_CHANGED if
-        the source was written meanwhile. No request is resent, since a late duplicate would
-        overwrite later writes. After a failure, replicas may have the data or receive it later."""
+        the source was written meanwhile. No request is resent, since a delayed duplicate
+        would overwrite later writes. After a failure, replicas may have the data or receive it
+        later."""
         request = CloneChunk(
             location.handle,
             location.version,
@@ -674,8 +910,8 @@ class ChunkClient:
             source.version,
             length,
             source.replicas,
-            self._capability(location.handle, write=True),
-            self._capability(source.handle),
+            self._exchange.capability(location.handle, write=True),
+            self._exchange.capability(source.handle),
         )
         if len({done.digest for done in await self._create(location, request)}) > 1:
             raise TideError(Code.LAYOUT_CHANGED, f"chunk {source.handle:x} was being written")
@@ -691,11 +927,14 @@ class ChunkClient:
         """Build a fresh chunk from parts of several chunks, with the guarantees of ``clone``."""
         named = [
             ChunkSource(
-                source.handle, source.version, source.replicas, self._capability(source.handle)
+                source.handle,
+                source.version,
+                source.replicas,
+                self._exchange.capability(source.handle),
             )
             for source in sources
         ]
-        capability = self._capability(location.handle, write=True)
+        capability = self._exchange.capability(location.handle, write=True)
         request = AssembleChunk(
             location.handle, location.version, named, parts, seed, digest, capability
         )
@@ -713,12 +952,12 @@ class ChunkClient:
 
         async def create_on(replica: ServerAddress) -> None:
             try:
-                done, _ = await self._exchange(
+                done, _ = await self._exchange.send(
                     replica, request, timeout_ms=SYNC_TIMEOUT_MS, broken_max=0
                 )
                 replies.append(done)
             except TideError as error:
-                self._note(replica, error)
+                self._exchange.note_failure(replica, error)
                 failures.append(error)
             finally:
                 self._changing(location.handle)
@@ -730,128 +969,17 @@ class ChunkClient:
             raise failures[0]
         return replies
 
-    async def fingerprints(
-        self, location: ChunkLocation, offset: int, length: int, seed: int
-    ) -> Buffer:
-        """The packed segments of a range, from any replica: see GetFingerprints."""
-        capability = self._capability(location.handle)
-        request = GetFingerprints(
-            location.handle, location.version, offset, length, seed, capability
-        )
-        return (await self._request_any(location, request, CALL_TIMEOUT_MS))[1]
 
-    async def stored_ranges(self, location: ChunkLocation) -> list[tuple[int, int]]:
-        """The ranges of a chunk that are not holes, from any replica."""
-        request = GetChunkRanges(
-            location.handle, location.version, self._capability(location.handle)
-        )
-        return (await self._request_any(location, request, READ_HEDGE_MS))[0].ranges
-
-    async def _request_any(
-        self, location: ChunkLocation, request: Request[R], hedge_ms: int
-    ) -> tuple[R, memoryview]:
-        """The reply of the first replica that responds successfully."""
-
-        async def ask(replica: ServerAddress) -> tuple[R, memoryview]:
-            return await self._exchange(replica, request, timeout_ms=SYNC_TIMEOUT_MS)
-
-        try:
-            replicas = self._in_order(location)
-            attempts = [partial(ask, replica) for replica in replicas]
-            return (await first_success(attempts, self._hedge_ms(hedge_ms, replicas)))[1]
-        except AllFailedError as all_failed:
-            raise _read_failure(location, all_failed.errors) from None
-
-    async def _report(
-        self, location: ChunkLocation, what: str, failures: dict[int, TideError]
-    ) -> None:
-        """Report the failures to the metaserver, then raise REPLICA_FAILED."""
-        for server, error in failures.items():
-            replica = next(r for r in location.replicas if r.server == server)
-            self._note(replica, error)
-            if error.code is Code.REPLICA_FAILED:  # the primary may have waited for it
-                self._connections.watch.suspect(server)
-        capability = self._capability(location.handle, write=True)
-        failed = await self._at_fault(failures) or [NO_SERVER]
-        await self._metaservers.call(
-            ReportFailure(location.handle, location.version, failed, capability)
-        )
-        reasons = "; ".join(dict.fromkeys(str(error) for error in failures.values()))
-        is_disk_full = any(error.is_disk_full for error in failures.values())
-        is_damaged = any(error.is_damaged for error in failures.values())
-        data = ErrorData(
-            failed_servers=tuple(failures), is_disk_full=is_disk_full, is_damaged=is_damaged
-        )
-        detail = f"{what} of chunk {location.handle:x} ({reasons})"
-        raise TideError(Code.REPLICA_FAILED, detail, data=data)
-
-    async def _at_fault(self, failures: dict[int, TideError]) -> list[int]:
-        """The servers whose failures an outage of this client does not explain."""
-        failed = {
-            address for address, error in failures.items() if not isinstance(error, _CutOffError)
-        }
-        silent = {address for address in failed if failures[address].code in UNANSWERED}
-        # Without a route, a request fails too soon for the watch to notice the outage.
-        if silent and not await self._connections.watch.reaches_leader():
-            failed -= silent
-        return sorted(failed)
-
-    # --- one request to one server -------------------------------------------------------
-
-    async def _exchange(
-        self,
-        replica: ServerAddress,
-        request: Request[R],
-        buffers: Sequence[Buffer] = (),
-        mutation: Mutation | None = None,
-        *,
-        timeout_ms: int,
-        broken_max: int = 1,
-        failure: TideError | None = None,
-    ) -> tuple[R, memoryview]:
-        """Send a request, and return the reply and its payload. The request is resent after a
-        broken connection and while the server is BUSY, up to a limit, after which the caller may
-        try other replicas. ``failure`` is the error of the first attempt, if any."""
-        backoff = Backoff(self._ports.randomness, max_ms=BACKOFF_MAX_MS)
-        broken = busy = 0
-        since_ns = self._ports.clock.monotonic_ns()
-        if failure is not None:
-            since_ns -= timeout_ms * NS_PER_MS
-        while True:
-            if failure is not None:
-                if failure.code is Code.DISCONNECTED:
-                    broken += 1
-                if failure.code is Code.BUSY:
-                    busy += 1
-                is_transient = failure.code in (Code.DISCONNECTED, Code.BUSY)
-                if not is_transient or broken > broken_max or busy > BUSY_TRIES:
-                    raise self._give_up(replica, failure, since_ns)
-                await trio.sleep(backoff.next_ms(failure.delay_ms) / 1000)
-            try:
-                peer = await self._connections.to(replica)
-            except TideError as error:
-                raise self._give_up(replica, error, since_ns) from None
-            try:
-                self._metaservers.counters.count_request(request)
-                began_ns = self._meter.begin()
-                answer = await peer.exchange(
-                    request, payload=buffers, mutation=mutation, timeout_ms=timeout_ms
-                )
-                if began_ns is not None:
-                    self._meter.answered(began_ns, request, buffers, answer[1])
-                return answer
-            except TideError as error:
-                failure = error
-
-    def _give_up(self, replica: ServerAddress, error: TideError, since_ns: int) -> TideError:
-        """The final error of a request that began at ``since_ns``."""
-        if error.code not in UNANSWERED or not self._connections.watch.was_cut_off(since_ns):
-            return error
-        if error.code is Code.TIMED_OUT and (peer := self._connections.now(replica)):
-            # TCP doubles its timeout with each retransmission (RFC 6298, section 5.5), so the
-            # connection could stay silent long after the outage.
-            peer.close("this client was stopped or cut off")
-        return _CutOffError(error.code, error.detail)
+def _refuse_if_final(location: ChunkLocation, error: TideError) -> None:
+    """Raise an error that no other server would avoid."""
+    if error.code is Code.NO_SPACE:
+        # Other servers may have space, if the chunk can be placed elsewhere.
+        if len(location.replicas) == 1 and not location.fresh:
+            raise error
+    elif error.code is Code.NO_CAPABILITY:
+        raise error  # no server failed
+    elif error.code not in (Code.DEVICE_ERROR, Code.CORRUPT) and not TABLE[error.code].retryable:
+        raise error
 
 
 def _slice(buffers: Sequence[Buffer], start: int, end: int) -> list[Buffer]:

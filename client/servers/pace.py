@@ -11,12 +11,13 @@ little for that, so there the window grows by a piece until the queue delays the
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 
 import trio
 
 from ...fs.errors import TideError
 from ...fs.limits import KIB, MIB
+from ...fs.messages.locations import ServerAddress
 from ...fs.ports.clock import Clock
 
 PIECE_MIN_BYTES = 8 * KIB
@@ -162,3 +163,27 @@ class Pace:
 
     def _since_ns(self, then_ns: int) -> int:
         return self._clock.monotonic_ns() - then_ns
+
+
+class Paces:
+    """The pacers of one direction, one for each server on another machine than ``host``."""
+
+    def __init__(self, clock: Clock, host: str, *, is_on: bool) -> None:
+        self._clock = clock
+        self._host = host
+        self._is_on = is_on
+        self._by_server: dict[int, Pace] = {}
+
+    @property
+    def delivered_bytes(self) -> int:
+        """How many bytes all paced transfers have delivered."""
+        return sum(pace.delivered_bytes for pace in self._by_server.values())
+
+    def of(self, replicas: Sequence[ServerAddress]) -> Pace | None:
+        """The pacer for the link to the first replica; None if that link is not paced."""
+        if not self._is_on or not replicas or replicas[0].host == self._host:
+            return None
+        server = replicas[0].server
+        if server not in self._by_server:
+            self._by_server[server] = Pace(self._clock)
+        return self._by_server[server]

@@ -24,7 +24,7 @@ def asked(user):
 
 
 def cache_of(user):
-    return user.vfs.core.backend.chunks._cached.cache
+    return user.vfs.core.backend.chunks._reader._cached._cache
 
 
 async def read(user):
@@ -131,16 +131,16 @@ def test_checksums_that_a_write_overtakes_are_ignored(writer):
         await file.write(9, DATA[9:10])  # the chunk version does not change after this grant
         await file.fsync()
         chunks, location = user.vfs.core.backend.chunks, await location_of(user)
-        locate, answered, released = chunks._cached._locate, trio.Event(), trio.Event()
+        locate, answered, released = chunks._reader._cached._locate, trio.Event(), trio.Event()
 
         async def locate_slowly(location):
             reply = await locate(location)
-            chunks._cached._locate = locate
+            chunks._reader._cached._locate = locate
             answered.set()
             await released.wait()
             return reply
 
-        chunks._cached._locate = locate_slowly
+        chunks._reader._cached._locate = locate_slowly
         async with trio.open_nursery() as nursery:
             nursery.start_soon(chunks.read, location, 5 * BLOCK_BYTES, 3)
             await answered.wait()

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.coda.reintegration.sender import Sender
-from tidefs.client.servers.chunkserver import ChunkClient
+from tidefs.client.servers.chunkserver import ChunkReader, ChunkWriter
 from tidefs.client.servers.counters import Counters
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CHUNK_BYTES, INLINE_MAX_BYTES, KIB, MIB
@@ -120,8 +120,9 @@ def test_the_whole_file_is_sent_if_the_servers_copy_nothing(run: Run, monkeypatc
     async def refuse(*_: object) -> None:
         raise TideError(Code.NOT_SUPPORTED)
 
-    for method in ("assemble", "clone", "fingerprints"):
-        monkeypatch.setattr(ChunkClient, method, refuse)
+    monkeypatch.setattr(ChunkWriter, "assemble", refuse)
+    monkeypatch.setattr(ChunkWriter, "clone", refuse)
+    monkeypatch.setattr(ChunkReader, "fingerprints", refuse)
 
     async def scene(laptop: Laptop) -> None:
         await leave_with(laptop, OLD)

@@ -7,7 +7,6 @@ from itertools import product
 import pytest
 import trio
 from tidefs.client.modlog import write_back
-from tidefs.client.servers.chunkserver import ChunkClient
 from tidefs.client.vfs.prefetch import contents as content_prefetch
 from tidefs.client.vfs.prefetch import listings as tree_walks
 from tidefs.client.vfs.prefetch import removal_leases
@@ -208,17 +207,18 @@ def test_a_chunk_that_arrives_after_a_change_is_discarded(mode, monkeypatch):
     async def scene(stage):
         maker = await grow(stage)
         user = await stage.mount("c0", mode)
-        has_read, may_arrive, real = trio.Event(), trio.Event(), ChunkClient.read
+        chunks = user.vfs.core.backend.chunks
+        has_read, may_arrive, real = trio.Event(), trio.Event(), chunks.read
 
-        async def read_slowly(self, location, offset, length):
-            buffers = await real(self, location, offset, length)
+        async def read_slowly(location, offset, length):
+            buffers = await real(location, offset, length)
             if b"".join(buffers) == content(LAST_LARGE):
                 has_read.set()
                 await may_arrive.wait()
             return buffers
 
-        monkeypatch.setattr(ChunkClient, "start_read", lambda *_: None)
-        monkeypatch.setattr(ChunkClient, "read", read_slowly)
+        monkeypatch.setattr(chunks, "start_read", lambda *_: None)
+        monkeypatch.setattr(chunks, "read", read_slowly)
         for path in await find(user):
             if not has_read.is_set():
                 await read(user, path)

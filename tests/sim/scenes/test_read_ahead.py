@@ -302,5 +302,6 @@ def test_a_read_that_turns_to_another_replica_still_delays_recalls():
 
 def serving(site):
     """The chunkserver from which the laptop reads."""
-    replica = site.laptop.vfs.core.backend.chunks._in_order(site.cached.layout.readable(0))[0]
+    exchange = site.laptop.vfs.core.backend.chunks._exchange
+    replica = exchange.in_order(site.cached.layout.readable(0))[0]
     return next(one for one in site.stage.cluster.servers() if one.host == replica.host)
