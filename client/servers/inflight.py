@@ -186,12 +186,13 @@ class Repeater(Protocol):
         """Retry until there is a final reply, and free the slot of the change."""
         ...
 
+
+class References(Protocol):
+    """Corrects the leader's record of the open files."""
+
     async def keep_open(self, since: int, inode: int) -> None:
         """See ``OpenInodes.crossed``."""
         ...
-
-    counters: Counters
-    generations: Generations
 
     def release_unused(self, inode: int) -> None:
         """Release an inode that was opened for a cancelled caller."""
@@ -244,13 +245,23 @@ class InflightRequests:
     sent while that is unset."""
 
     def __init__(
-        self, links: LinkKeeper, opens: OpenInodes, slots: SlotTable, repeater: Repeater
+        self,
+        links: LinkKeeper,
+        opens: OpenInodes,
+        slots: SlotTable,
+        repeater: Repeater,
+        references: References,
+        counters: Counters,
+        generations: Generations,
     ) -> None:
         self.nursery: trio.Nursery | None = None
         self._links = links
         self._opens = opens
         self._slots = slots
         self._repeater = repeater
+        self._references = references
+        self._counters = counters
+        self._generations = generations
 
     def send(
         self, request: Request[Any], select: Select, payload: Sequence[Buffer] = ()
@@ -268,9 +279,9 @@ class InflightRequests:
         since = self._opens.begin_opening() if opens(request) else None
         result: Future[Any] = Future(lambda: self._cancelled(flight))
         flight = _Flight(
-            request, payload, link, change, since, select, result, self._repeater.generations.epoch
+            request, payload, link, change, since, select, result, self._generations.epoch
         )
-        self._repeater.counters.count_request(request)
+        self._counters.count_request(request)
         link.peer.post(
             request,
             payload=payload,
@@ -293,7 +304,7 @@ class InflightRequests:
             if since is not None:
                 inode = opened_inode(flight.request, outcome)
                 if flight.cancelled:
-                    self._repeater.release_unused(inode)
+                    self._references.release_unused(inode)
                 elif self._opens.crossed(since, inode):
                     self._continue(flight, self._reopen(flight, since, inode, outcome, payload))
                     return
@@ -337,7 +348,7 @@ class InflightRequests:
         )
         if flight.since is not None:
             await self._keep_open(flight, flight.since, opened_inode(request, reply))
-        return self._late_result(flight, reply, payload)
+        return self._result_in_task(flight, reply, payload)
 
     async def _reopen(
         self, flight: _Flight, since: int, inode: int, reply: Message, payload: memoryview
@@ -346,19 +357,19 @@ class InflightRequests:
             flight.change.outcome = reply
             self._slots.release(flight.change)
         await self._keep_open(flight, since, inode)
-        return self._late_result(flight, reply, payload)
+        return self._result_in_task(flight, reply, payload)
 
-    def _late_result(self, flight: _Flight, reply: Message, payload: memoryview) -> Any:
-        """The result of a reply that is handled late, without any lease that may have been
-        recalled."""
-        return flight.select(self._repeater.generations.checked(reply, flight.epoch), payload)
+    def _result_in_task(self, flight: _Flight, reply: Message, payload: memoryview) -> Any:
+        """The result of a reply that a task handles, without any lease that may have been
+        recalled meanwhile."""
+        return flight.select(self._generations.checked(reply, flight.epoch), payload)
 
     async def _keep_open(self, flight: _Flight, since: int, inode: int) -> None:
         try:
-            await self._repeater.keep_open(since, inode)
+            await self._references.keep_open(since, inode)
         finally:
             if flight.cancelled:
-                self._repeater.release_unused(inode)
+                self._references.release_unused(inode)
 
     def _cancelled(self, flight: _Flight) -> None:
         """Handle the caller's cancellation. A change that was already sent still completes."""

@@ -12,10 +12,18 @@ After the session has expired, the servers state the outcome of each change in f
 (`reclaim.py`). One that was not executed is resent in the new session, unless its caller was
 cancelled. If they have not retained the outcome, a change that is in doubt raises SESSION_EXPIRED:
 a retry could execute it twice, and only the caller knows whether that is harmful.
+
+``MetaClient`` assembles the parts, each of which uses those above it:
+
+| part               | job                                                           |
+|--------------------|---------------------------------------------------------------|
+| ``RequestRetries`` | waits after a failed attempt, and repeats queries             |
+| ``OpenReferences`` | keeps the leader's record of this client's open files correct |
+| ``ChangeSender``   | sends each change so that it is executed once                 |
 """
 
 import logging
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, TypeVar, cast
 
@@ -87,7 +95,6 @@ class MetaClient:
         self.known_history = owner.known_history
         self._timeout_ms = owner.timeout_ms
         self._nursery: trio.Nursery | None = None
-        self._closed = False
         self.counters = counters or Counters()
         self.transfer_meter = TransferMeter(ports.clock, self.counters)
         self.feeds = FeedSignals()
@@ -98,14 +105,27 @@ class MetaClient:
         self._opens = OpenInodes()
         self._links = LinkKeeper(ports, addresses, owner, self._opens, self, readdress, memory)
         self._slots = SlotTable(self._links)
-        self._inflight = InflightRequests(self._links, self._opens, self._slots, self)
+        self._retries = RequestRetries(ports, self._links, self.counters, self._release_unused)
+        self._references = OpenReferences(self._links, self._opens, self._retries)
+        self._changes = ChangeSender(
+            ports, self._links, self._slots, self.counters, self._retries, self._references
+        )
+        self._inflight = InflightRequests(
+            self._links,
+            self._opens,
+            self._slots,
+            self._changes,
+            self._references,
+            self.counters,
+            self.generations,
+        )
+        self.released = self._references.released  # a forwarding method would add a call
         self._events: SessionEvents | None = None
         """None in a client without a vfs, and until a mount has found its cluster."""
         self._unsent: UnsentChanges | None = None
-        self._something_closed = trio.Event()
-        self._last_refusal = 0, ""
-        self._refusals: dict[Backoff, TideError] = {}
-        """The errors of requests that are about to be sent again."""
+
+    def _release_unused(self, inode: int) -> None:
+        self._references.release_unused(inode)
 
     @property
     def cluster(self) -> str:
@@ -133,7 +153,7 @@ class MetaClient:
         link = self._links.current
         if link is None or link.ended.is_set():
             return self._links.describe_failure()
-        return "; ".join(dict.fromkeys(map(str, self._refusals.values())))
+        return self._retries.trouble
 
     # --- life cycle ----------------------------------------------------------------------
 
@@ -141,12 +161,11 @@ class MetaClient:
         """Keep the session alive until ``close`` is called or this task is cancelled."""
         try:
             async with trio.open_nursery() as nursery:
-                self._nursery = nursery
-                self._inflight.nursery = nursery
+                self._nursery = self._inflight.nursery = self._changes.nursery = nursery
                 nursery.start_soon(self._links.keep, nursery)
-                nursery.start_soon(self._keep_releasing)
+                nursery.start_soon(self._references.keep_releasing)
         finally:
-            self._nursery = self._inflight.nursery = None
+            self._nursery = self._inflight.nursery = self._changes.nursery = None
 
     async def wait_linked(self, timeout_ms: int = MOUNT_CONNECT_TIMEOUT_MS) -> None:
         """Wait until a leader has accepted the session.
@@ -166,8 +185,7 @@ class MetaClient:
     async def close(self) -> None:
         """Close the session, if a server is quickly reachable, and stop all tasks of this
         client."""
-        # From now on, no abandoned change is retried in the background.
-        self._closed = True
+        self._changes.close()
         link = self._links.current
         if link is not None:
             with trio.move_on_after(self.round_trip().timeout_s(CLOSE_TIMEOUT_MS)):
@@ -255,7 +273,7 @@ class MetaClient:
             try:
                 await self._links.renew(link)
             except TideError as error:
-                await self._recover(link, error, backoff)
+                await self._retries.recover(link, error, backoff)
             else:
                 return
 
@@ -306,15 +324,15 @@ class MetaClient:
     def start(self, request: Request[R], payload: Sequence[Buffer] = ()) -> Awaitable[R]:
         """Like ``call``, but returns a Future if no task is needed."""
         if self._needs_task(request) or (type(request) is Lookup and request.pin):
-            return self._late(request, payload)
+            return self._call_in_task(request, payload)
         sent = self._inflight.send(request, lambda reply, _: reply, payload)
-        return sent or self._late(request, payload)
+        return sent or self._call_in_task(request, payload)
 
     def start_exchange(self, request: Request[R]) -> Awaitable[tuple[R, memoryview]]:
         """Like ``start``, but the result includes the reply's payload."""
         if self._needs_task(request):
-            return self._late_exchange(request)
-        return self._inflight.send(request, lambda *both: both) or self._late_exchange(request)
+            return self._exchange_in_task(request)
+        return self._inflight.send(request, lambda *both: both) or self._exchange_in_task(request)
 
     def post(self, request: Request[R]) -> Future[R] | None:
         """Send a background request now, ahead of unsent changes and without a timeout. Returns
@@ -323,11 +341,11 @@ class MetaClient:
             return None
         return self._inflight.send(request, lambda reply, _: reply)
 
-    async def _late(self, request: Request[R], payload: Sequence[Buffer]) -> R:
-        reply, _ = await self._late_exchange(request, payload)
+    async def _call_in_task(self, request: Request[R], payload: Sequence[Buffer]) -> R:
+        reply, _ = await self._exchange_in_task(request, payload)
         return reply
 
-    async def _late_exchange(
+    async def _exchange_in_task(
         self, request: Request[R], payload: Sequence[Buffer] = ()
     ) -> tuple[R, memoryview]:
         # A task handles the reply later than it is read, so a recall or a new link may already have
@@ -338,21 +356,14 @@ class MetaClient:
 
     def _unanswered(self, what: str) -> str:
         """A metaserver that keeps refusing a request has named the cause."""
-        refused_ns, refusal = self._last_refusal
-        is_recent = self._ports.clock.monotonic_ns() - refused_ns < 2 * BACKOFF_MAX_MS * 10**6
-        if refusal and is_recent and self.is_linked:
+        refusal = self._retries.recent_refusal()
+        if refusal and self.is_linked:
             return f"{what}; the metaserver's last refusal: {refusal}"
         return f"{what}; {self._links.describe_failure()}"
 
     def opened(self, inode: int, *, known: bool = True) -> None:
         """Count one open of an inode. ``known``: the server knows of it."""
         self._opens.opened(inode, known=known)
-
-    def released(self, inode: int, *, known: bool = True) -> None:
-        """Count one close of an inode."""
-        self._opens.released(inode, known=known)
-        if self._opens.to_release:
-            self._something_closed.set()
 
     def reserved(self, inode: int, index: int, handle: int) -> None:
         """Record a reserved chunk, so that it is reserved again when the leader changes."""
@@ -445,26 +456,134 @@ class MetaClient:
         self, request: Request[R], payload: Sequence[Buffer], session: int | None
     ) -> tuple[R, memoryview]:
         if (type(request) is Lookup and request.pin) or type(request) is KeepUpload:
-            return await self._pin(cast("Request[R]", request))
-        send = self._change if is_change(request) else self._repeat
+            return await self._references.pin(cast("Request[R]", request))
+        send = self._changes.send if is_change(request) else self._retries.repeat
         if not opens(request):
             return await send(request, payload, session)
         assert session is None, "an open is not tied to a session: its holder reopens it"
         since = self._opens.begin_opening()
         try:
             answer = await send(request, payload, None)
-            await self.keep_open(since, opened_inode(request, answer[0]))
+            await self._references.keep_open(since, opened_inode(request, answer[0]))
         finally:
             self._opens.end_opening()
         return answer
 
-    async def _pin(self, request: Request[R]) -> tuple[R, memoryview]:
+
+class RequestRetries:
+    """Waits after a failed attempt of any request, and repeats those that are not changes."""
+
+    def __init__(
+        self,
+        ports: Ports,
+        links: LinkKeeper,
+        counters: Counters,
+        release_unused: Callable[[int], None],
+    ) -> None:
+        """``release_unused``: see ``OpenReferences``."""
+        self._clock = ports.clock
+        self._randomness = ports.randomness
+        self._links = links
+        self._counters = counters
+        self._release_unused = release_unused
+        self._refusals: dict[Backoff, TideError] = {}
+        """The errors of the requests that are about to be sent again. An entry lasts for one pause
+        in ``recover``."""
+        self._last_refusal = 0, ""
+        """The time and the text of the latest of these errors, other than a timeout. It outlasts
+        the pause."""
+
+    @property
+    def trouble(self) -> str:
+        """The errors of the requests that are about to be sent again."""
+        return "; ".join(dict.fromkeys(map(str, self._refusals.values())))
+
+    def recent_refusal(self) -> str:
+        """The cause that a metaserver has named, if it may still be refusing a request."""
+        refused_ns, refusal = self._last_refusal
+        is_recent = self._clock.monotonic_ns() - refused_ns < 2 * BACKOFF_MAX_MS * 10**6
+        return refusal if is_recent else ""
+
+    async def repeat(
+        self,
+        request: Request[R],
+        payload: Sequence[Buffer],
+        session: int | None,
+        failure: Failure | None = None,
+    ) -> tuple[R, memoryview]:
+        """Send a request that is not a change until it is answered. ``failure`` is that of the
+        first attempt, if any."""
+        backoff = Backoff(self._randomness)
+        sent = failure is not None
+        try:
+            if failure is not None:
+                await self.recover(*failure, backoff)
+            while True:
+                link = await self._links.wait()
+                if session not in (None, link.session.id):
+                    raise session_expired(session)
+                sent = True
+                try:
+                    self._counters.count_request(request)
+                    return await link.peer.exchange(request, payload=payload)
+                except TideError as error:
+                    if isinstance(request, CloseSession) and error.code is Code.SESSION_EXPIRED:
+                        # The error is about the named session, not about that of the link. A
+                        # machine with limited access gets it for any session but its own.
+                        return cast("R", Done()), memoryview(b"")
+                    await self.recover(link, error, backoff)
+        except trio.Cancelled:
+            if sent and isinstance(request, Open):  # it may be open on the server
+                self._release_unused(request.inode)
+            raise
+
+    async def recover(self, link: Link, error: TideError, backoff: Backoff) -> None:
+        """Wait until the request may be resent, or raise the error if it is final."""
+        # The first three cases need no backoff, because the caller then waits for the next link.
+        # The checkpoints let other tasks run, and deliver a cancellation.
+        if error.code is Code.DISCONNECTED:
+            # Also when the connection was closed before the request was sent.
+            link.end(error.detail)
+            await trio.lowlevel.checkpoint()
+        elif error.code is Code.NOT_LEADER:
+            link.end("it is not the leader any more")
+            await trio.lowlevel.checkpoint()
+        elif error.code is Code.SESSION_EXPIRED:
+            self._links.expire(link.session)
+            await trio.lowlevel.checkpoint()
+        elif error.code in (Code.BUSY, Code.UNAVAILABLE, Code.TIMED_OUT):
+            # After TIMED_OUT the keep-alive finds out whether the connection still works.
+            self._refusals[backoff] = error
+            if error.code is not Code.TIMED_OUT:
+                self._last_refusal = self._clock.monotonic_ns(), error.detail
+            try:
+                await trio.sleep(backoff.next_ms(error.delay_ms) / 1000)
+            finally:
+                del self._refusals[backoff]
+        else:
+            raise error
+
+
+class OpenReferences:
+    """Keeps the leader's record of this client's open files correct: releases the closed files,
+    and reopens a file whose open has crossed a Release."""
+
+    def __init__(self, links: LinkKeeper, opens: OpenInodes, retries: RequestRetries) -> None:
+        self._links = links
+        self._opens = opens
+        self._retries = retries
+        self._something_closed = trio.Event()
+        """Set by a close while a Release is due, and replaced after a round that leaves none."""
+
+    # --- opening
+
+    async def pin(self, request: Request[R]) -> tuple[R, memoryview]:
         """Repeat a query that opens an inode until no Release has crossed it."""
         while True:
             # A Release that the leader executes after the query would undo the open.
             since = self._opens.begin_opening()
             try:
-                answer = await self._repeat(request, (), None)
+                answer = await self._retries.repeat(request, (), None)
                 if not self._opens.crossed(since, opened_inode(request, answer[0])):
                     return answer
             finally:
@@ -475,14 +594,14 @@ class MetaClient:
         while self._opens.crossed(since, inode):
             since = self._opens.begin_opening()
             try:
-                await self._reopen(inode)
+                await self.reopen(inode)
             finally:
                 self._opens.end_opening()
 
-    async def _reopen(self, inode: int) -> bool:
+    async def reopen(self, inode: int) -> bool:
         """Open the inode on the leader again. Returns whether it still exists."""
         try:
-            await self._repeat(Open(inode, 0), (), None)
+            await self._retries.repeat(Open(inode, 0), (), None)
         except TideError as error:
             # if it was deleted, its user gets the error later
             if error.code is not Code.STALE_HANDLE:
@@ -490,44 +609,83 @@ class MetaClient:
             return False
         return True
 
-    async def _repeat(
+    # --- releasing
+
+    def released(self, inode: int, *, known: bool = True) -> None:
+        """Count one close of an inode."""
+        self._opens.released(inode, known=known)
+        if self._opens.to_release:
+            self._something_closed.set()
+
+    def release_unused(self, inode: int) -> None:
+        """Release an inode that was, or may have been, opened for a cancelled caller."""
+        # Through the count, so that no Release is sent while another user has the inode open.
+        self._opens.opened(inode)
+        self.released(inode)
+
+    async def keep_releasing(self) -> None:
+        """Send the releases in batches, until cancelled."""
+        while True:
+            await self._something_closed.wait()
+            # The delay gathers closes into one request, and saves it for a file that is reopened.
+            await trio.sleep(RELEASE_BATCH_MS / 1000)
+            try:
+                link = await self._links.wait()
+                batch = self._opens.next_batch(RELEASES_MAX)
+                if batch:
+                    await link.peer.call(Release(batch))
+                    self._opens.acknowledged(batch)
+            except TideError as error:
+                # Each attempt builds a new batch, since some inodes may have been reopened.
+                log.debug("a Release will be sent again: %s", error)
+            if not self._opens.to_release:
+                self._something_closed = trio.Event()
+
+
+class ChangeSender:
+    """Sends a change until its outcome is known, so that it is executed once. Implements
+    ``Repeater``. Abandoned changes complete in ``nursery``, while that is set."""
+
+    def __init__(
+        self,
+        ports: Ports,
+        links: LinkKeeper,
+        slots: SlotTable,
+        counters: Counters,
+        retries: RequestRetries,
+        references: OpenReferences,
+    ) -> None:
+        self.nursery: trio.Nursery | None = None
+        self._closed = False
+        self._randomness = ports.randomness
+        self._links = links
+        self._slots = slots
+        self._counters = counters
+        self._retries = retries
+        self._references = references
+
+    def close(self) -> None:
+        """Complete no further abandoned change in the background."""
+        self._closed = True
+
+    async def send(
+        self, request: Request[R], payload: Sequence[Buffer], session: int | None
+    ) -> tuple[R, memoryview]:
+        """Take a slot, and return the final reply to a change."""
+        change = await self._slots.take(session)
+        return await self._answered_change(change, request, payload, session)
+
+    async def repeat(
         self,
         request: Request[R],
         payload: Sequence[Buffer],
-        session: int | None,
-        failure: Failure | None = None,
+        change: PendingChange | None,
+        failure: Failure,
     ) -> tuple[R, memoryview]:
-        """Send a request that is not a change until it is answered. ``failure`` is that of the
-        first attempt, if any."""
-        backoff = Backoff(self._ports.randomness)
-        sent = failure is not None
-        try:
-            if failure is not None:
-                await self._recover(*failure, backoff)
-            while True:
-                link = await self._links.wait()
-                if session not in (None, link.session.id):
-                    raise session_expired(session)
-                sent = True
-                try:
-                    self.counters.count_request(request)
-                    return await link.peer.exchange(request, payload=payload)
-                except TideError as error:
-                    if isinstance(request, CloseSession) and error.code is Code.SESSION_EXPIRED:
-                        # The error is about the named session, not about that of the link. A
-                        # machine with limited access gets it for any session but its own.
-                        return cast("R", Done()), memoryview(b"")
-                    await self._recover(link, error, backoff)
-        except trio.Cancelled:
-            if sent and isinstance(request, Open):  # it may be open on the server
-                self.release_unused(request.inode)
-            raise
-
-    async def _change(
-        self, request: Request[R], payload: Sequence[Buffer], session: int | None
-    ) -> tuple[R, memoryview]:
-        change = await self._slots.take(session)
-        return await self._answered_change(change, request, payload, session)
+        """The final reply to a request that failed at the first attempt."""
+        if change is None:
+            return await self._retries.repeat(request, payload, None, failure)
+        return await self._answered_change(change, request, payload, None, failure)
 
     async def _answered_change(
         self,
@@ -544,7 +702,7 @@ class MetaClient:
                 # The reply was stored in the operation log, but only the leader that sent it knew
                 # that the file is open.
                 self._slots.release(change)  # the next link may wait for the slot
-                exists = await self._reopen(opened_inode(request, answer[0]))
+                exists = await self._references.reopen(opened_inode(request, answer[0]))
         except trio.Cancelled:
             self._abandon(change, request, payload, session)
             raise
@@ -561,7 +719,7 @@ class MetaClient:
         if is_unnamed and not exists:
             # The file has no name, and the new leader did not know that it was open, so it was
             # deleted. No application has seen it.
-            return await self._change(request, payload, session)
+            return await self.send(request, payload, session)
         return answer
 
     def _abandon(
@@ -573,12 +731,12 @@ class MetaClient:
     ) -> None:
         """Handle a change whose caller has stopped waiting. If it was sent, it completes in the
         background, and only then is its slot reused."""
-        if change.sent and not change.answered and self._nursery is not None and not self._closed:
+        if change.sent and not change.answered and self.nursery is not None and not self._closed:
             # The caller may reuse its buffers as soon as it has returned.
             copied = [bytes(buffer) for buffer in payload]
             change.in_doubt = True
             self._slots.abandon(change)
-            self._nursery.start_soon(self._complete_abandoned, change, request, copied, session)
+            self.nursery.start_soon(self._complete_abandoned, change, request, copied, session)
         else:
             self._slots.release(change)
 
@@ -592,9 +750,9 @@ class MetaClient:
         *,
         always: bool = False,
     ) -> tuple[R, memoryview]:
-        backoff = Backoff(self._ports.randomness)
+        backoff = Backoff(self._randomness)
         if failure is not None:
-            await self._recover(*failure, backoff)
+            await self._retries.recover(*failure, backoff)
         while True:
             link = await self._links.wait_for_change(change.session, change.mutation, always=always)
             if isinstance(link, StoredReply):
@@ -622,7 +780,7 @@ class MetaClient:
             if observer := self._slots.syncing(request):
                 await observer.sync(change.mutation, None)
             try:
-                self.counters.count_request(request)
+                self._counters.count_request(request)
                 answer = await link.peer.exchange(
                     request, payload=payload, mutation=change.mutation
                 )
@@ -642,9 +800,11 @@ class MetaClient:
     ) -> None:
         """A change waits for a frozen volume without its slot, which other volumes need."""
         if failure.error.data.is_frozen and not change.in_doubt:
-            await self._slots.move(change, session, partial(self._recover, *failure, backoff))
+            await self._slots.move(
+                change, session, partial(self._retries.recover, *failure, backoff)
+            )
         else:
-            await self._recover(*failure, backoff)
+            await self._retries.recover(*failure, backoff)
 
     async def _complete_abandoned(
         self,
@@ -656,76 +816,11 @@ class MetaClient:
         try:
             reply, _ = await self._send_change(change, request, payload, session, always=True)
             if opens(request):
-                self.release_unused(opened_inode(request, reply))
+                self._references.release_unused(opened_inode(request, reply))
         except TideError as error:
             log.info("%s, whose caller was cancelled: %s", type(request).__name__, error)
         finally:
             self._slots.release(change)
-
-    async def _recover(self, link: Link, error: TideError, backoff: Backoff) -> None:
-        """Wait until the request may be resent, or raise the error if it is final."""
-        # The first three cases need no backoff, because the caller then waits for the next link.
-        # The checkpoints let other tasks run, and deliver a cancellation.
-        if error.code is Code.DISCONNECTED:
-            # Also when the connection was closed before the request was sent.
-            link.end(error.detail)
-            await trio.lowlevel.checkpoint()
-        elif error.code is Code.NOT_LEADER:
-            link.end("it is not the leader any more")
-            await trio.lowlevel.checkpoint()
-        elif error.code is Code.SESSION_EXPIRED:
-            self._links.expire(link.session)
-            await trio.lowlevel.checkpoint()
-        elif error.code in (Code.BUSY, Code.UNAVAILABLE, Code.TIMED_OUT):
-            # After TIMED_OUT the keep-alive finds out whether the connection still works.
-            self._refusals[backoff] = error
-            if error.code is not Code.TIMED_OUT:
-                self._last_refusal = self._ports.clock.monotonic_ns(), error.detail
-            try:
-                await trio.sleep(backoff.next_ms(error.delay_ms) / 1000)
-            finally:
-                del self._refusals[backoff]
-        else:
-            raise error
-
-    # --- for requests in flight (Repeater) -------------------------------------------------
-
-    async def repeat(
-        self,
-        request: Request[R],
-        payload: Sequence[Buffer],
-        change: PendingChange | None,
-        failure: Failure,
-    ) -> tuple[R, memoryview]:
-        """The final reply to a request that failed at the first attempt."""
-        if change is None:
-            return await self._repeat(request, payload, None, failure)
-        return await self._answered_change(change, request, payload, None, failure)
-
-    def release_unused(self, inode: int) -> None:
-        """Release an inode that was, or may have been, opened for a cancelled caller."""
-        # Through the count, so that no Release is sent while another user has the inode open.
-        self.opened(inode)
-        self.released(inode)
-
-    # --- releases ------------------------------------------------------------------------
-
-    async def _keep_releasing(self) -> None:
-        while True:
-            await self._something_closed.wait()
-            # The delay gathers closes into one request, and saves it for a file that is reopened.
-            await trio.sleep(RELEASE_BATCH_MS / 1000)
-            try:
-                link = await self._links.wait()
-                batch = self._opens.next_batch(RELEASES_MAX)
-                if batch:
-                    await link.peer.call(Release(batch))
-                    self._opens.acknowledged(batch)
-            except TideError as error:
-                # Each attempt builds a new batch, since some inodes may have been reopened.
-                log.debug("a Release will be sent again: %s", error)
-            if not self._opens.to_release:
-                self._something_closed = trio.Event()
 
 
 def _outcome_of(request: Request[Any], stored: StoredReply) -> Message | TideError | None:

@@ -398,15 +398,15 @@ async def test_a_reply_and_a_notification_are_processed_in_the_order_sent(autoju
 
 
 @contextmanager
-def broken(client: MetaClient, method: str) -> Iterator[None]:
+def broken(part: object, method: str) -> Iterator[None]:
     async def fail(*_):
         raise ValueError("a bug")
 
-    setattr(client, method, fail)
+    setattr(part, method, fail)
     try:
         yield
     finally:
-        delattr(client, method)
+        delattr(part, method)
 
 
 async def test_a_bug_is_reported_and_the_connection_survives(autojump_clock, caplog):
@@ -435,7 +435,7 @@ async def test_a_bug_during_a_retry_is_reported_and_the_client_survives(autojump
     async with linked() as (meta, client):
         heard = Heard()
         meta.rules.append(once(GetAttributes, TideError(Code.UNAVAILABLE, "")))
-        with broken(client, "repeat"):
+        with broken(client._changes, "repeat"):
             heard.of(client.start(GET))
             assert isinstance(await heard.wait(), ValueError)
         assert await client.start(GET) == NODE
