@@ -102,7 +102,7 @@ def open_driver(name: DriverName, file_system: FileSystem, target: MountTarget) 
     device = attach(target.point, target.name, target.options)
     mode, is_snapshot = target.options.mode, bool(target.options.snapshot)
     # Without OPENDIR, each reader of a directory requests the attributes while it holds the
-    # directory, and must be recognised at a barrier (`invalidation.py`). Snapshots have none.
+    # directory, and must be recognised at a barrier (`barriers.py`). Snapshots have none.
     skips_opens = target.may_skip_opens and mode.leases and (is_snapshot or can_inspect_all())
     driver = KernelDriver(device, file_system, target, skips_opens=skips_opens)
     return IdleDriver(driver, driver.caches)

@@ -111,11 +111,11 @@ class DirectoryModes:
             return current.with_node(known)
         inode = known.attributes.inode
         if target.coherence is not None:
-            target.coherence.cached.inodes[inode].lookups += 1
+            target.coherence.count_lookup(inode)
         if current.coherence is None:
             current.forget([(inode, 1)])  # the kernel counts the lookup in the other mode
         else:
-            current.coherence.cached.inodes[inode].attributes = False
+            current.coherence.withhold_attributes(inode)
             target.named_by[inode] = current.coherence
         return target.with_node(replace(known, attributes_ttl_ms=0))
 

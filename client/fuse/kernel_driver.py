@@ -8,6 +8,8 @@
     served_mode.py          what the handlers of one consistency mode share
     notifications.py        sends invalidations to the kernel
     invalidation.py         keeps the kernel's caches coherent under leases
+    barriers.py             expires names, behind a barrier for each directory
+    page_invalidation.py    drops pages and listings
     file_sizes.py           raises the kernel's size of a file
     kernel_cache.py         what the kernel may have cached
     pruning.py              limits the number of inodes that the kernel caches

@@ -13,9 +13,9 @@ import msgspec
 import trio
 
 from ...fs.limits import KERNEL_MOVE_POLL_MS
+from .barriers import DirectoryBarriers
 from .callers import is_renaming, wait_scheduled
 from .dispatch import MS_PER_S, Dispatcher
-from .invalidation import KernelCoherence
 
 ATTEMPTS = 2
 """The number of lookups that are delayed after a move: those of a call and of its restart."""
@@ -33,9 +33,9 @@ class _Move(msgspec.Struct):
 class MovedDirectories:
     """The parent with which the kernel last received each directory of one mode."""
 
-    def __init__(self, dispatcher: Dispatcher, coherence: KernelCoherence | None) -> None:
+    def __init__(self, dispatcher: Dispatcher, barriers: DirectoryBarriers | None) -> None:
         self._dispatcher = dispatcher
-        self._coherence = coherence
+        self._barriers = barriers
         self._parents: dict[int, int] = {}
         self._moves: dict[int, _Move] = {}
 
@@ -62,7 +62,7 @@ class MovedDirectories:
         move = self._moves.get(directory)
         return move is not None and (
             any(map(self._dispatcher.may_hold, move.parents))
-            or (self._coherence is not None and any(map(self._coherence.is_expiring, move.parents)))
+            or (self._barriers is not None and any(map(self._barriers.is_expiring, move.parents)))
             or any(map(is_renaming, self._dispatcher.recent_threads() - {thread}))
         )
 

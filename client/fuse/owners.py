@@ -3,7 +3,7 @@
 The kernel refreshes invalid attributes before it checks permission bits (fs/fuse/dir.c,
 ``fuse_permission``), but not before it checks ownership (fs/attr.c, ``setattr_prepare``;
 fs/posix_acl.c, ``set_posix_acl``) or looks for set-id bits (fs/inode.c, ``file_remove_privs``). A
-call by path gets new attributes from its lookup (`invalidation.py`), but a call on a descriptor
+call by path gets new attributes from its lookup (`barriers.py`), but a call on a descriptor
 does not.
 
 Only the kernel knows all credentials of a caller. So its decision stands for root, and for an inode

@@ -72,17 +72,17 @@ class PagedReads:
         call = self._calls[thread, inode] = _Call(read.end, _due_s())
         if not self._is_polling:
             self._is_polling = True
-            self._dispatcher.nursery.start_soon(self._poll, coherence)
+            self._dispatcher.nursery.start_soon(self._poll)
         return self._answer(coherence, thread, call, Known(known.attributes, 0, 0))
 
     async def _answer(
         self, coherence: KernelCoherence, thread: int, call: _Call, known: Known
     ) -> Known:
-        inode = known.attributes.inode
-        await coherence.wait_pages_invalidated(inode)
-        if coherence.has_other_pages(inode, known.attributes.data_version):
-            coherence.invalidate_pages(inode)
-            await coherence.wait_pages_invalidated(inode)
+        inode, pages = known.attributes.inode, coherence.pages
+        await pages.wait_pages_invalidated(inode)
+        if pages.has_other_pages(inode, known.attributes.data_version):
+            pages.invalidate_pages(inode)
+            await pages.wait_pages_invalidated(inode)
         if coherence.sizes.is_new(known.attributes, thread, is_for_io=True):
             await coherence.sizes.send(known)
         call.is_answered, call.due_s = True, _due_s()
@@ -93,24 +93,24 @@ class PagedReads:
         if (call := self._calls.pop(key, None)) is not None:
             call.end()
 
-    async def _poll(self, coherence: KernelCoherence) -> None:
+    async def _poll(self) -> None:
         try:
             while self._calls:
                 await trio.sleep(KERNEL_PAGE_POLL_MS / 1000)
                 for key, call in list(self._calls.items()):
-                    if self._has_ended(coherence, call, *key):
+                    if self._has_ended(call, *key):
                         self._end(key)
         finally:
             self._is_polling = False
             for key in list(self._calls):
                 self._end(key)
 
-    def _has_ended(self, coherence: KernelCoherence, call: _Call, thread: int, inode: int) -> bool:
+    def _has_ended(self, call: _Call, thread: int, inode: int) -> bool:
         """The time limit also frees a call that is blocked on the page of a local write, which
         waits for the recall. Unanswered READs extend it."""
         file = self._mappings.files.get(inode)
         is_tracked = bool(call.is_answered and thread)
-        if file is None or (is_tracked and thread not in coherence.replies.unprocessed):
+        if file is None or (is_tracked and thread not in self._dispatcher.unprocessed):
             return True
         if file.reading:
             call.due_s += KERNEL_PAGE_POLL_MS / 1000

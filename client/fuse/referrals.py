@@ -42,7 +42,7 @@ class Referrals:
         """The reply to a lookup that has found a referral. ``home`` never forgets that lookup, so
         that a recall of the referral expires the name."""
         if home.coherence is not None:
-            home.coherence.cached.inodes[referral.attributes.inode].attributes = False
+            home.coherence.withhold_attributes(referral.attributes.inode)
         uncached = replace(referral, attributes_ttl_ms=0, entry_ttl_ms=0)
         unfollowed = partial(_unfollowed, home, uncached)
         try:

@@ -124,7 +124,8 @@ class ServedMode:
         self.cached_opens = vfs.cached_opens if leases and not number else None
         if self.cached_opens is not None:
             dispatcher.postponed.watch(self.cached_opens)
-        self.moved_directories = MovedDirectories(dispatcher, self.coherence)
+        barriers = None if self.coherence is None else self.coherence.barriers
+        self.moved_directories = MovedDirectories(dispatcher, barriers)
         self.modes = modes
         self.named_by: dict[int, KernelCoherence] = {}
         """The topmost directories of this mode, each with the coherence state of the mode that
@@ -137,7 +138,7 @@ class ServedMode:
     def _limit_inodes(self) -> None:
         # Only the records of the coherence include the inodes that a predecessor has sent.
         coherence = self.coherence
-        self._pruner.limit(self.owners.inodes if coherence is None else coherence.cached.inodes)
+        self._pruner.limit(self.owners.inodes if coherence is None else coherence.records)
 
     def mount_wide(self, inode: int) -> int:
         """The mount-wide number of an inode of this mode (`nodeids.py`)."""
@@ -169,7 +170,7 @@ class ServedMode:
         cache."""
         for coherence in (self.coherence, self.named_by.get(inode)):
             if coherence is not None:
-                coherence.cached.inodes[inode].lookups += 1
+                coherence.count_lookup(inode)
 
     def forget(self, inodes: Sequence[tuple[int, int]]) -> None:
         """Report the number of lookups that the kernel has dropped for each inode."""

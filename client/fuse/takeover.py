@@ -140,7 +140,7 @@ def inherit(
 
 def _inherit_mode(driver: KernelDriver, served: ServedMode, mode: ModeRecord) -> None:
     if served.coherence is not None and mode.coherence is not None:
-        served.coherence.cached.inherit(mode.coherence)
+        served.coherence.inherit(mode.coherence)
     served.mappings.inherit(mode.mappings)
     if served.timed is not None:
         served.timed.add(mode.timed)

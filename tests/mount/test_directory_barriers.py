@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 import trio
-from tidefs.client.fuse import invalidation
+from tidefs.client.fuse import barriers
 from tidefs.client.fuse.callers import Callers
 from tidefs.client.options import DriverName
 from tidefs.client.vfs.interface import Known, LeasedCaches
@@ -80,7 +80,7 @@ async def beside(mount: Mount, act: Callable[[Path], None]) -> None:
 
 
 async def test_lock_holders_are_not_mistaken_for_arriving_threads(mount: Mount) -> None:
-    mount.caches.leases._name_ttl_ms = invalidation.IMMUTABLE_TTL_MS  # a mistake is a deadlock
+    mount.caches.leases.barriers._name_ttl_ms = barriers.IMMUTABLE_TTL_MS  # a mistake is a deadlock
     with trio.fail_after(TIMEOUT_S):
         await beside(mount, partial(work, rounds=20))
 
@@ -90,7 +90,7 @@ async def close_barrier(mount: Mount) -> None:
     await mount.run(lambda path: (path / "file").touch())
     await mount.run(lambda path: (path / "file").stat())
     assert mount.caches.leases.forget([1]) is None
-    assert mount.caches.leases.is_closed(1, 0)
+    assert mount.caches.leases.barriers.is_closed(1, 0)
 
 
 async def test_no_call_fails_beside_a_holder_that_cannot_be_inspected(
@@ -99,13 +99,13 @@ async def test_no_call_fails_beside_a_holder_that_cannot_be_inspected(
     """fsetxattr(2) holds the directory while the kernel requests its attributes. After ESTALE,
     Linux restarts neither that call nor fstat(2)."""
     monkeypatch.setattr(Callers, "may_hold", lambda self, thread: None)
-    mount.caches.leases._name_ttl_ms = invalidation.KERNEL_SHORT_ENTRY_TTL_MS
+    mount.caches.leases.barriers._name_ttl_ms = barriers.KERNEL_SHORT_ENTRY_TTL_MS
     directory = await mount.run(lambda path: os.open(path, os.O_RDONLY))
     try:
         await close_barrier(mount)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(mount.run, lambda path: os.setxattr(directory, "user.a", b"1"))
-            while not mount.caches.leases.is_expiring(1):  # noqa: ASYNC110
+            while not mount.caches.leases.barriers.is_expiring(1):  # noqa: ASYNC110
                 await trio.sleep(0.001)
             await mount.run(lambda path: os.fstat(directory))
         assert await mount.run(lambda path: os.getxattr(directory, "user.a")) == b"1"

@@ -21,6 +21,7 @@ from ...servers.maybe_awaitable import MaybeAwaitable
 from ...vfs.interface import Known, NewAttributes
 from ..callers import makes_no_lookup, user_of, uses_descriptor
 from ..invalidation import KernelCoherence
+from ..page_invalidation import PageInvalidation
 from ..paged_reads import PagedReads
 from ..protocol import opcodes as o
 from ..protocol.opcodes import SetAttrValid
@@ -49,7 +50,9 @@ class AttributeHandlers:
         self._source = served.member or served.vfs
         self._directories = served.directories
         self._coherence = served.coherence
-        self._pages = None if served.sessions else served.coherence
+        coherence = served.coherence
+        self._pages = None if coherence is None else coherence.pages
+        self._sizes = None if coherence is None or served.sessions else coherence.sizes
         self._passthrough = served.passthrough
         self._owners = served.owners
         self._mappings = served.mappings
@@ -70,7 +73,7 @@ class AttributeHandlers:
             return self._getattr_of_seen(self._directories, header, arguments)
         if coherence is None:
             return self._attributes(header, arguments)
-        if coherence.is_closed(header[NODEID], header[PID]):
+        if coherence.barriers.is_closed(header[NODEID], header[PID]):
             return self._getattr_at_barrier(coherence, header, arguments)
         found = self._attributes(header, arguments)
         if type(found) is Known:
@@ -97,7 +100,7 @@ class AttributeHandlers:
     def _found(
         self, coherence: KernelCoherence, header: Header, arguments: Arguments, known: Known
     ) -> MaybeAwaitable[Known]:
-        if coherence.is_closed(header[NODEID], header[PID]):
+        if coherence.barriers.is_closed(header[NODEID], header[PID]):
             return self._getattr_at_barrier(coherence, header, arguments)
         is_for_io = arguments[0] & o.GETATTR_FH != 0
         has_new_size = coherence.sizes.is_new(known.attributes, header[PID], is_for_io=is_for_io)
@@ -106,35 +109,35 @@ class AttributeHandlers:
         if not is_for_io and coherence.sizes.sends_permissions(header[NODEID], header[PID]):
             return known if is_admitted else _uncached(known)
         if not is_admitted:
-            return self._getattr_without_pages(coherence, header, arguments)
+            return self._getattr_without_pages(coherence.pages, header, arguments)
         return coherence.sizes.send(known) if has_new_size else known
 
     async def _getattr_at_barrier(
         self, coherence: KernelCoherence, header: Header, arguments: Arguments
     ) -> Known:
-        inode = header[NODEID]
-        if await coherence.enter(inode, header[PID]):
+        inode, pages = header[NODEID], coherence.pages
+        if await coherence.barriers.enter(inode, header[PID]):
             return await settled(self.getattr(header, arguments))
         known = await settled(self._attributes(header, arguments))
-        while coherence.has_other_pages(inode, known.attributes.data_version):
-            coherence.invalidate_pages(inode)
-            await coherence.wait_pages_invalidated(inode)
+        while pages.has_other_pages(inode, known.attributes.data_version):
+            pages.invalidate_pages(inode)
+            await pages.wait_pages_invalidated(inode)
             known = await settled(self._attributes(header, arguments))
         return replace(known, attributes_ttl_ms=0)
 
     async def _getattr_without_pages(
-        self, coherence: KernelCoherence, header: Header, arguments: Arguments
+        self, pages: PageInvalidation, header: Header, arguments: Arguments
     ) -> Known:
-        coherence.invalidate_pages(header[NODEID])
-        await coherence.wait_pages_invalidated(header[NODEID])
+        pages.invalidate_pages(header[NODEID])
+        await pages.wait_pages_invalidated(header[NODEID])
         return await settled(self.getattr(header, arguments))
 
     # --- setattr
 
     def setattr(self, header: Header, arguments: Arguments) -> MaybeAwaitable[Known]:
         """The arguments are the fields of struct fuse_setattr_in."""
-        if self._coherence is not None and self._coherence.has_listing(header[NODEID]):
-            return _without_listing(self._coherence, self.setattr, header, arguments)
+        if self._pages is not None and self._pages.has_listing(header[NODEID]):
+            return _without_listing(self._pages, self.setattr, header, arguments)
         valid, handle, size, _, atime_s, mtime_s, _, atime_ns, mtime_ns = arguments[:9]
         mode, uid, gid = arguments[10:]
         atime_now, mtime_now = bool(valid & _ATIME_NOW), bool(valid & _MTIME_NOW)
@@ -149,13 +152,13 @@ class AttributeHandlers:
             mtime_now=mtime_now,
             kill_privileges=bool(valid & _KILL),
         )
-        if new.size and self._pages is not None:
-            self._pages.sizes.may_extend(header[NODEID], header[PID])
+        if new.size and self._sizes is not None:
+            self._sizes.may_extend(header[NODEID], header[PID])
         changed = self._owners.setattr(header, new, handle if valid & _FH else None)
         return after(changed, self._changed)
 
     def _changed(self, known: Known) -> Known:
-        """The kernel accepts the reply to a change even if a notification has overtaken it."""
+        """The kernel accepts the reply to a change despite any intervening notification."""
         self._owners.forget(known.attributes.inode)
         return known if self._coherence is None else replace(known, attributes_ttl_ms=0)
 
@@ -179,8 +182,8 @@ class AttributeHandlers:
         return after(self._vfs.listxattr(header[NODEID]), _sized_names, header[UID], arguments[0])
 
     def setxattr(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
-        if self._coherence is not None and self._coherence.has_listing(header[NODEID]):
-            return _without_listing(self._coherence, self.setxattr, header, arguments)
+        if self._pages is not None and self._pages.has_listing(header[NODEID]):
+            return _without_listing(self._pages, self.setxattr, header, arguments)
         checked = self._owners.check_xattr(header, arguments[3])
         return after(checked, self._setxattr, header, arguments)
 
@@ -192,24 +195,24 @@ class AttributeHandlers:
         )
 
     def removexattr(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
-        if self._coherence is not None and self._coherence.has_listing(header[NODEID]):
-            return _without_listing(self._coherence, self.removexattr, header, arguments)
+        if self._pages is not None and self._pages.has_listing(header[NODEID]):
+            return _without_listing(self._pages, self.removexattr, header, arguments)
         inode, name = header[NODEID], arguments[0]
         checked = self._owners.check_xattr(header, name)
         return after(checked, lambda _: self._vfs.removexattr(inode, name, uid=header[UID]))
 
 
 async def _without_listing(
-    coherence: KernelCoherence,
+    pages: PageInvalidation,
     change: Callable[[Header, Arguments], MaybeAwaitable[T]],
     header: Header,
     arguments: Arguments,
 ) -> T:
     """Invalidate the listing of a directory before its ctime changes: the next read must reach the
     vfs, which updates the atime. The caller holds the directory, so no reader intervenes."""
-    await coherence.wait_pages_invalidated(header[NODEID])
-    coherence.invalidate_pages(header[NODEID])
-    await coherence.wait_pages_invalidated(header[NODEID])
+    await pages.wait_pages_invalidated(header[NODEID])
+    pages.invalidate_pages(header[NODEID])
+    await pages.wait_pages_invalidated(header[NODEID])
     return await settled(change(header, arguments))
 
 

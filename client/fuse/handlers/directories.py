@@ -117,7 +117,7 @@ class DirectoryHandlers:
 def _opened_by(thread: int, directory: OpenedDirectory) -> OpenedDirectory:
     """Disable listing caching for a thread whose system call cannot be inspected. A thread that
     rereads a cached listing requests attributes while it holds the directory, and must be
-    recognised by its system call (see ``KernelCoherence.enter``)."""
+    recognised by its system call (see ``DirectoryBarriers.enter``)."""
     if directory.cache_listing and syscall_of(thread) is None:
         return directory._replace(keep_listing=True, cache_listing=False)
     return directory

@@ -37,8 +37,11 @@ class FileHandlers:
         self._served = served
         self._vfs = served.vfs
         self._coherence = served.coherence
-        self._pages = None if served.sessions else served.coherence
-        """The coherence state, if the pages of open files follow all writes."""
+        coherence = None if served.sessions else served.coherence
+        self._pages = None if coherence is None else coherence.pages
+        self._sizes = None if coherence is None else coherence.sizes
+        self._records = None if coherence is None else coherence.records
+        """These three exist if the pages of open files follow all writes."""
         self._mappings = served.mappings
         self._passthrough = served.passthrough
         self._postponed = served.dispatcher.postponed
@@ -135,15 +138,15 @@ class FileHandlers:
         handle, offset, length, flags = arguments[:4]
         inode = header[NODEID]
         if not flags & o.READ_LOCKOWNER:
-            if self._pages is not None:
-                self._pages.cached.inodes[inode].has_pages = True
+            if self._records is not None:
+                self._records[inode].has_pages = True
             if inode in self._mappings.files:
                 found = self._mappings.read_pages(inode, self._vfs.read, handle, offset, length)
             else:
                 found = self._vfs.read(handle, offset, length)
-            if self._pages is None:
+            if self._sizes is None:
                 return found
-            return after(found, self._pages.sizes.check_read, length)
+            return after(found, self._sizes.check_read, length)
         if self._mappings.through_pages and inode in self._mappings.files:
             written_back = self._mappings.write_back(inode, offset, length)
             return after(written_back, lambda _: self._vfs.read(handle, offset, length))
@@ -151,8 +154,8 @@ class FileHandlers:
 
     def write(self, header: Header, arguments: Arguments) -> MaybeAwaitable[int]:
         inode = header[NODEID]
-        if self._pages is not None and not arguments[3] & o.WRITE_CACHE:
-            self._pages.cached.inodes[inode].resizer = header[PID]  # ``may_extend``, inlined
+        if self._records is not None and not arguments[3] & o.WRITE_CACHE:
+            self._records[inode].resizer = header[PID]  # ``may_extend``, inlined
         if inode in self._mappings.files:
             written = self._mappings.write(inode, self._write, arguments)
         else:
@@ -189,8 +192,8 @@ class FileHandlers:
     def flush(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
         handle, owner = arguments
         thread = header[PID]
-        if self._pages is not None:
-            self._pages.sizes.flushed(header[NODEID], thread)
+        if self._sizes is not None:
+            self._sizes.flushed(header[NODEID], thread)
         if handle in self._unsettled:  # a lock or a write would have settled it
             return None
         if self._unsettled:
@@ -231,8 +234,8 @@ class FileHandlers:
 
     def fallocate(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
         handle, offset, length, mode = arguments
-        if self._pages is not None:
-            self._pages.sizes.may_extend(header[NODEID], header[PID])
+        if self._sizes is not None:
+            self._sizes.may_extend(header[NODEID], header[PID])
         killed = self._served.owners.kill_privileges(header, header[NODEID], handle)
         return after(killed, lambda _: self._vfs.fallocate(handle, mode, offset, length))
 
@@ -242,8 +245,8 @@ class FileHandlers:
     def copy_file_range(self, header: Header, arguments: Arguments) -> MaybeAwaitable[int]:
         source, source_offset, node, target, target_offset, length, flags = arguments
         inode = self._served.second_inode(node)
-        if self._pages is not None:
-            self._pages.sizes.may_extend(inode, header[PID])
+        if self._sizes is not None:
+            self._sizes.may_extend(inode, header[PID])
         if flags:
             raise TideError(Code.INVALID, f"copy_file_range with flags {flags:#x}")
         if header[OPCODE] == Opcode.COPY_FILE_RANGE:

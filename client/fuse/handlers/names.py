@@ -51,6 +51,7 @@ class NameHandlers:
         self._served = served
         self._vfs = served.vfs
         self._coherence = served.coherence
+        self._creators = {} if served.coherence is None else served.coherence.creators
         self._moved = served.moved_directories
         self._restarts = served.dispatcher.restarts
 
@@ -104,7 +105,7 @@ class NameHandlers:
         served, coherence = self._served, self._coherence
         if coherence is not None:
             inode, thread = known.attributes.inode, header[PID]
-            if coherence.created_files.creators.get(inode, thread) != thread:
+            if self._creators.get(inode, thread) != thread:
                 return self._lookup_after_creator(coherence, inode, header, arguments)
             known = coherence.looked_up(thread, header[NODEID], arguments[0], known)
         if known.attributes.caching and served.modes is not None:
@@ -210,18 +211,18 @@ class NameHandlers:
         coherence = self._coherence
         if coherence is None:
             return remove(*arguments)
-        removal = coherence.begin_removal(thread, names)
+        removal = coherence.barriers.begin_removal(thread, names)
         removing = coherence.change(thread, remove, *arguments)
         if removing is None:
             coherence.removed(names, is_exchange=is_exchange)
             return None
-        coherence.removal_waits(removal)
+        coherence.barriers.removal_waits(removal)
         removing = then(
             removing,
             lambda _: coherence.removed(names, is_exchange=is_exchange),
             partial(_removal_failed, coherence, names),
         )
-        return finally_(removing, partial(coherence.end_removal, removal))
+        return finally_(removing, partial(coherence.barriers.end_removal, removal))
 
 
 def _removal_failed(

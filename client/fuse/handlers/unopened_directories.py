@@ -13,7 +13,8 @@ only after a reply of length 0 has marked the end (fs/fuse/readdir.c, ``fuse_rea
 reply with an incomplete entry ends a read as well, but marks nothing. So the driver decides at the
 end of each read whether the kernel *keeps* the listing.
 
-A listing is kept only under a lease, and is tracked like the pages of a file (`invalidation.py`).
+A listing is kept only under a lease, and is tracked like the pages of a file
+(`page_invalidation.py`).
 The kernel checks the directory's attributes whenever a reader starts (``fuse_readdir_cached``), and
 gets them only after a listing of another version is invalidated.
 
@@ -125,7 +126,9 @@ class KeptListings:
     def __init__(self, coherence: KernelCoherence, dispatcher: Dispatcher) -> None:
         self._dispatcher = dispatcher
         self._coherence = coherence
-        self._inodes = coherence.cached.inodes
+        self._pages = coherence.pages
+        self._replies = coherence.replies
+        self._inodes = coherence.records
         self._expiring: deque[tuple[float, int, KernelListing]] = deque()
 
     def sent(
@@ -137,10 +140,10 @@ class KeptListings:
         listing = record.listing
         if listing is None:
             listing = record.listing = KernelListing(set())
-            if not self._coherence.cached.is_immutable:
+            if not self._coherence.is_immutable:
                 self._expire_after(state.ttl_ms or SESSION_LEASE_MS, inode, listing)
         listing.readers.add(thread)
-        self._coherence.replies.sent(thread)
+        self._replies.sent(thread)
         listing.is_kept = False
         if offset == 0:
             listing.end, listing.size_bytes, listing.may_be_kept = 0, 0, True
@@ -166,7 +169,7 @@ class KeptListings:
         listing = record.listing
         if listing is None or listing.end != offset or not listing.size_bytes % PAGESIZE:
             return False
-        listing.is_kept = listing.may_be_kept and self._coherence.has_one_version(inode)
+        listing.is_kept = listing.may_be_kept and self._pages.has_one_version(inode)
         return listing.is_kept
 
     def _expire_after(self, ttl_ms: int, inode: int, listing: KernelListing) -> None:
@@ -183,7 +186,7 @@ class KeptListings:
                 _, inode, listing = expiring.popleft()
                 if self._inodes.get(inode, NOTHING).listing is listing:
                     expired.append(inode)
-            self._coherence.invalidate_pages(*expired)
+            self._pages.invalidate_pages(*expired)
 
 
 def _size_with(size_bytes: int, name_lengths: list[int]) -> int:
@@ -273,7 +276,7 @@ class UnopenedDirectories(DirectoryHandlers):
         noted = self._note_entries(header, reply)
         if noted is reply:
             return reply
-        return after(noted, _sent_late, kept, header[PID], stream, state)
+        return after(noted, _sent_after_wait, kept, header[PID], stream, state)
 
     # --- sync
 
@@ -295,7 +298,7 @@ class UnopenedDirectories(DirectoryHandlers):
         """Take the error of a lost change, if the thread's process has not been told of it and may
         have had the directory open. With ``code``, take only an error that has this code."""
         coherence = self._coherence
-        loss = None if coherence is None else coherence.cached.inodes.get(inode, NOTHING).loss
+        loss = None if coherence is None else coherence.loss_of(inode)
         if loss is None or code not in (None, loss.error.code):
             return None
         process = process_of(thread)
@@ -305,9 +308,9 @@ class UnopenedDirectories(DirectoryHandlers):
         return loss.error
 
 
-def _sent_late(
+def _sent_after_wait(
     kept: KeptListings, thread: int, stream: Stream, state: ListingState, reply: Listing
 ) -> Listing:
-    """Record a reply again that had to wait: an invalidation may have overtaken it."""
+    """Record a reply again that had to wait: an invalidation may have run meanwhile."""
     kept.sent(thread, stream.inode, stream.offset, reply, ListingState(0, state.version, 0))
     return reply

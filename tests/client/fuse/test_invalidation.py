@@ -85,13 +85,13 @@ async def test_a_moved_name_expires_with_the_lease_of_its_inode(
     kernel, leases, autojump_clock, is_recalled_first, is_exchange
 ):
     names = [(DIRECTORY, b"file"), (ROOT, b"new")][:: -1 if is_exchange else 1]
-    leases.begin_removal(ONE, names)
+    leases.barriers.begin_removal(ONE, names)
     if is_recalled_first:
         leases.forget([FILE])
     leases.removed(names, is_exchange=is_exchange)
     if not is_recalled_first:
         leases.forget([FILE])
-    await leases.enter(ROOT, ONE)
+    await leases.barriers.enter(ROOT, ONE)
     assert kernel.told[-1] == notify.expire_name(ROOT, b"new")
 
 
@@ -105,10 +105,10 @@ async def test_the_barrier_blocks_until_dentries_are_expired(kernel, leases, aut
     ]
     assert not leases.may_cache_attributes(DIRECTORY, 1)
     with trio.move_on_after(0.01) as waited:
-        await leases.enter(DIRECTORY, ONE)
+        await leases.barriers.enter(DIRECTORY, ONE)
     assert waited.cancelled_caught
     kernel.free.set()
-    await leases.enter(DIRECTORY, ONE)
+    await leases.barriers.enter(DIRECTORY, ONE)
     assert kernel.told[3:] == [notify.expire_name(DIRECTORY, b"file")]
     assert leases.may_cache_attributes(DIRECTORY, 1)
     for _ in range(KERNEL_UNCACHED_LOOKUPS_MIN):
@@ -125,9 +125,9 @@ async def test_a_dentry_is_expired_after_revalidation_replies_are_processed(
     monkeypatch.setattr(leases.replies, "wait_processed", lambda thread: hears.wait())
     assert leases.looked_up(0, DIRECTORY, b"file", known(FILE)).entry_ttl_ms == 0
     assert leases.looked_up(OTHER, DIRECTORY, b"file", known(FILE)) == known(FILE)
-    leases.begin_removal(ONE, [(DIRECTORY, b"file"), (ROOT, b"moved")])
+    leases.barriers.begin_removal(ONE, [(DIRECTORY, b"file"), (ROOT, b"moved")])
     leases.forget([ROOT])
-    kernel.dispatcher.nursery.start_soon(leases.enter, ROOT, ONE)
+    kernel.dispatcher.nursery.start_soon(leases.barriers.enter, ROOT, ONE)
     await trio.testing.wait_all_tasks_blocked()
     assert notify.expire_name(ROOT, b"moved") not in kernel.told
     hears.set()
@@ -142,7 +142,7 @@ async def test_unordered_notifications_wait_until_all_replies_are_processed(
     monkeypatch.setattr(leases.replies, "wait_processed", lambda thread: hears.wait())
     leases.looked_up(ONE, ROOT, b"new", known(20))
     leases.forget([ROOT])
-    assert await leases.enter(ROOT, ONE), "he holds the directory until then"
+    assert await leases.barriers.enter(ROOT, ONE), "he holds the directory until then"
     kernel.notifies_unordered = True
     acts = [
         lambda: leases.looked_up(ONE, ROOT, b"found", known(21, leases.epoch)),
@@ -156,7 +156,7 @@ async def test_unordered_notifications_wait_until_all_replies_are_processed(
         act()
         leases.forget([ROOT])
         kernel.told.clear()
-        kernel.dispatcher.nursery.start_soon(leases.enter, ROOT, ONE)
+        kernel.dispatcher.nursery.start_soon(leases.barriers.enter, ROOT, ONE)
         await trio.testing.wait_all_tasks_blocked()
         assert kernel.told == []
         hears.set()
@@ -207,10 +207,10 @@ async def test_an_unknown_thread_passes_a_blocked_barrier_after_the_names_time_o
 ):
     kernel.free = trio.Event()
     leases.forget([DIRECTORY])
-    assert not await leases.enter(DIRECTORY, ONE)
+    assert not await leases.barriers.enter(DIRECTORY, ONE)
     assert trio.current_time() > KERNEL_ENTRY_TTL_MS / 1000
     kernel.free.set()
-    assert await leases.enter(DIRECTORY, ONE)
+    assert await leases.barriers.enter(DIRECTORY, ONE)
     assert not leases.name_ttl_ms(DIRECTORY, listed=True), "the wait is not repeated"
 
 
@@ -231,7 +231,7 @@ async def test_an_unknown_thread_never_passes_inherited_names(kernel, leases, au
     kernel.free = trio.Event()
     leases.forget_all([])
     with pytest.raises(TideError) as caught:
-        await leases.enter(DIRECTORY, ONE)
+        await leases.barriers.enter(DIRECTORY, ONE)
     assert caught.value.code is Code.STALE_HANDLE
 
 
@@ -245,11 +245,11 @@ async def test_a_known_holder_of_the_directory_passes_the_barrier_immediately(
     came = trio.Event()
 
     async def come():
-        assert await leases.enter(DIRECTORY, OTHER)
+        assert await leases.barriers.enter(DIRECTORY, OTHER)
         came.set()
 
     kernel.dispatcher.nursery.start_soon(come)
-    assert not await leases.enter(DIRECTORY, ONE)
+    assert not await leases.barriers.enter(DIRECTORY, ONE)
     assert trio.current_time() == 0
     await trio.sleep(60)
     assert not came.is_set()
@@ -260,15 +260,15 @@ async def test_a_known_holder_of_the_directory_passes_the_barrier_immediately(
 
 async def test_a_removal_closes_the_barrier_until_its_reply_is_processed(kernel, leases):
     thread = ONE
-    leases.begin_removal(thread, [(DIRECTORY, b"file")])
+    leases.barriers.begin_removal(thread, [(DIRECTORY, b"file")])
     assert kernel.told == [notify.invalidate_attributes(DIRECTORY)]
-    assert leases.is_closed(DIRECTORY, OTHER)
-    assert not leases.is_closed(DIRECTORY, thread), "who comes again has heard"
-    answered = leases.begin_removal(thread, [(DIRECTORY, b"file")]).answered = trio.Event()
+    assert leases.barriers.is_closed(DIRECTORY, OTHER)
+    assert not leases.barriers.is_closed(DIRECTORY, thread), "who comes again has heard"
+    answered = leases.barriers.begin_removal(thread, [(DIRECTORY, b"file")]).answered = trio.Event()
     entered = trio.Event()
 
     async def enter():
-        await leases.enter(DIRECTORY, OTHER)
+        await leases.barriers.enter(DIRECTORY, OTHER)
         entered.set()
 
     kernel.dispatcher.nursery.start_soon(enter)
@@ -276,8 +276,8 @@ async def test_a_removal_closes_the_barrier_until_its_reply_is_processed(kernel,
     assert not entered.is_set()
     answered.set()
     await entered.wait()
-    leases.begin_removal(thread, [(DIRECTORY, b"unknown")])
-    assert not leases.is_closed(DIRECTORY, OTHER)
+    leases.barriers.begin_removal(thread, [(DIRECTORY, b"unknown")])
+    assert not leases.barriers.is_closed(DIRECTORY, OTHER)
 
 
 async def test_the_thread_that_changes_an_entry_invalidates_the_directory_itself(kernel, leases):
@@ -294,11 +294,11 @@ async def test_the_thread_that_changes_an_entry_invalidates_the_directory_itself
 
 
 async def test_a_renamed_dentry_is_tracked_at_its_destination(kernel, leases, autojump_clock):
-    leases.begin_removal(ONE, [(DIRECTORY, b"file"), (ROOT, b"moved")])
-    await leases.enter(DIRECTORY, ONE)
-    await leases.enter(ROOT, ONE)
+    leases.barriers.begin_removal(ONE, [(DIRECTORY, b"file"), (ROOT, b"moved")])
+    await leases.barriers.enter(DIRECTORY, ONE)
+    await leases.barriers.enter(ROOT, ONE)
     leases.forget([ROOT])
-    await leases.enter(ROOT, ONE)
+    await leases.barriers.enter(ROOT, ONE)
     doubted = {notify.expire_name(ROOT, name) for name in (b"folder", b"moved")}
     assert doubted <= set(kernel.told)
 
@@ -386,7 +386,7 @@ async def test_a_blocked_invalidation_of_pages_does_not_delay_the_next_notificat
         await trio.testing.wait_all_tasks_blocked()
     assert len(blocked) == 2
     for notification in reversed(blocked):
-        assert FILE in leases.dropping
+        assert FILE in leases.pages.dropping
         notification.set()
         await trio.testing.wait_all_tasks_blocked()
-    assert FILE not in leases.dropping
+    assert FILE not in leases.pages.dropping

@@ -8,9 +8,8 @@ from mmap import PAGESIZE
 
 import pytest
 import trio
-from tidefs.client.fuse import invalidation, notifications
+from tidefs.client.fuse import barriers, notifications
 from tidefs.client.fuse.file_sizes import FileSizes
-from tidefs.client.fuse.invalidation import KernelCoherence
 from tidefs.client.fuse.late_replies import KernelReplies
 from tidefs.client.fuse.protocol.notify import invalidate_pages
 from tidefs.tests.depth import deep
@@ -176,7 +175,7 @@ def test_a_lookup_waits_for_a_slow_expiry_of_its_name(is_impatient):
         with nullcontext() if is_impatient else pytest.raises(FileNotFoundError):
             await here.resolve(LOG)
 
-    defect = patching(KernelCoherence, "_wait_for_expiry", _impatient)
+    defect = patching(barriers.DirectoryBarriers, "_wait_for_expiry", _impatient)
     with defect() if is_impatient else nullcontext():
         play(scene)
 
@@ -207,7 +206,7 @@ MUTATIONS = {
 def test_the_model_detects_a_defect(name, monkeypatch):
     patched, (subject, sight, message) = MUTATIONS[name]
     if subject == "names":  # the race needs a name with a time to live, and a slow thread
-        monkeypatch.setattr(invalidation, "KERNEL_UNCACHED_LOOKUPS_MIN", 1)
+        monkeypatch.setattr(barriers, "KERNEL_UNCACHED_LOOKUPS_MIN", 1)
         monkeypatch.setattr(linux_connection, "PREEMPTED_IN", 0.3)
     for seed in range(100):
         try:

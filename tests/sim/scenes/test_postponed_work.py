@@ -11,6 +11,7 @@ from mmap import PAGESIZE
 import pytest
 import trio
 from tidefs.client.fuse.invalidation import KernelCoherence
+from tidefs.client.fuse.page_invalidation import PageInvalidation
 from tidefs.client.fuse.postponed import Postponed
 from tidefs.client.fuse.protocol.opcodes import Opcode
 from tidefs.tests.sim.harness.linux_connection import CURRENT, Sight
@@ -135,7 +136,7 @@ def test_the_stored_pages_of_a_prefetched_file_are_dropped_by_a_recall(sight):
     def untracked(store_pages):
         def store(self, inode, version, data):
             is_stored = store_pages(self, inode, version, data)
-            self.cached.inodes[inode].has_pages, self.cached.inodes[inode].pages = False, None
+            self._inodes[inode].has_pages, self._inodes[inode].pages = False, None
             return is_stored
 
         return store
@@ -159,7 +160,7 @@ def test_the_stored_pages_of_a_prefetched_file_are_dropped_by_a_recall(sight):
         await there.write(await there.open(paths[-1], os.O_WRONLY), 0, bytes(PAGESIZE))
         assert await here.load(opened, 0) == bytes(PAGESIZE)
 
-    check(scene, patching(KernelCoherence, "store_pages", untracked))
+    check(scene, patching(PageInvalidation, "store_pages", untracked))
 
 
 # --- removals
