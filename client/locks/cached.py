@@ -29,7 +29,7 @@ class CachedLocks:
         """The locks as recorded on the servers: a superset of the held locks."""
         self._held = held
         self._write_lease = write_lease
-        self.pids: dict[Holder, int] = {}
+        self._pids: dict[Holder, int] = {}
         """The process that the servers record for each holder."""
         self._under: dict[Holder, tuple[int, IntervalSet]] = {}
         """By holder, a write lease and the ranges that were granted under it."""
@@ -50,6 +50,14 @@ class CachedLocks:
             self.expect_waiters(holder.inode)
         self.known.granted(holder, piece, token, handle)
 
+    def set_pid(self, holder: Holder, pid: int) -> None:
+        """Record the process that the servers have for a holder."""
+        self._pids[holder] = pid
+
+    def pid_of(self, holder: Holder) -> int:
+        """The process that the servers have for a holder; 0 if there is none."""
+        return self._pids.get(holder, 0)
+
     def expect_waiters(self, inode: int) -> None:
         """Stop caching the present locks of a file, because an older lock has changed: a client
         that has waited for the older lock may now wait for them."""
@@ -61,14 +69,14 @@ class CachedLocks:
         self.known.unlocked(holder, start, end)
         if not self.known.holds(holder):
             self._under.pop(holder, None)
-            self.pids.pop(holder, None)
+            self._pids.pop(holder, None)
         elif holder in self._under:
             self._under[holder][1].remove(start, end)
 
     def clear(self) -> None:
         """Drop all locks, because the session has expired."""
         self.known.clear()
-        self.pids.clear()
+        self._pids.clear()
         self._under.clear()
 
     def drop(self, inode: int) -> None:

@@ -1,10 +1,10 @@
 """The lock manager: acquires and releases locks of this mount's session, and reports lost ones.
 
 A lock counts as held once its application is notified. Until then it belongs to an *attempt*, which
-runs in its own task. An application that is interrupted meanwhile must not hold the lock, so even a
-late grant is released again. A request about a lock is repeated in a later session only if that has
-reclaimed the locks. An attempt then starts again: the servers grant a lock that is held at once.
-Such a lock may have waiters already, and is never cached.
+runs in its own task. An application that is interrupted meanwhile must not hold the lock, so a
+grant that arrives afterwards is released again. A request about a lock is repeated in a later
+session only if that has reclaimed the locks. An attempt then starts again: the servers grant a lock
+that is held at once. Such a lock may have waiters already, and is never cached.
 
 Released locks need not be reported at once (`cached.py`).
 
@@ -156,8 +156,116 @@ class _HolderMutex:
         self.users = 0
 
 
+class _Tickets:
+    """The attempts that wait in the queues of the servers. Wakes each when its lock is granted,
+    and polls for grants, because a notification may be lost."""
+
+    def __init__(self, meta: MetaServers, nursery: trio.Nursery) -> None:
+        self._meta = meta
+        self._nursery = nursery
+        self._waiting: dict[int, _Attempt] = {}
+        """By ticket, for the duration of ``wait``. The task that polls runs while it has any."""
+        self._early: set[int] = set()
+        """The tickets that were granted before the reply with the ticket was read."""
+        self._has_queued = trio.Event()
+        self._polling = False
+        self._poll_now = trio.Event()
+
+    async def wait(self, ticket: int, attempt: _Attempt, *, has_lapsed: bool) -> None:
+        """Wait until the attempt is woken. No grant can come in a session that ``has_lapsed``."""
+        self._waiting[ticket] = attempt
+        self._has_queued.set()
+        self._has_queued = trio.Event()
+        self._start_polling()
+        try:
+            if ticket not in self._early and not has_lapsed:
+                await attempt.wakeup.wait()
+        finally:
+            del self._waiting[ticket]
+
+    async def wait_queued(self, handle: int, owner: int, start: int) -> None:
+        """Return when such a request waits for a conflicting lock, and not just for the servers."""
+        while not any(
+            (attempt.wanted.handle, attempt.wanted.holder.owner, attempt.wanted.start)
+            == (handle, owner, start)
+            for attempt in self._waiting.values()
+        ):
+            await self._has_queued.wait()
+
+    def queued(self) -> dict[int, _Attempt]:
+        """The attempts of applications that only wait for their turn, by ticket."""
+        return {
+            ticket: attempt
+            for ticket, attempt in self._waiting.items()
+            if not attempt.wakeup.is_set() and attempt.wanted.holder.kind is not LockKind.APPEND
+        }
+
+    def wake(self, ticket: int) -> bool:
+        """Wake the attempt with this ticket. Return whether there is one."""
+        attempt = self._waiting.get(ticket)
+        if attempt is not None:
+            attempt.wakeup.set()
+        return attempt is not None
+
+    def wake_all(self) -> None:
+        """Wake all attempts."""
+        for attempt in self._waiting.values():
+            attempt.wakeup.set()
+
+    def granted_early(self, ticket: int) -> None:
+        """Record the grant for a ticket that no attempt has yet."""
+        self._early.add(ticket)
+
+    def forget_early(self) -> None:
+        """Drop the early grants, once no attempt is left that could claim one."""
+        self._early.clear()
+
+    # --- polling
+
+    def poll_now(self) -> None:
+        """End the pause before the next poll."""
+        self._poll_now.set()
+
+    def _start_polling(self) -> None:
+        if not self._polling:
+            self._polling = True
+            self._nursery.start_soon(self._poll)
+
+    async def _poll(self) -> None:
+        try:
+            while self._waiting:
+                with trio.move_on_after(LOCK_POLL_MS / 1000):
+                    await self._poll_now.wait()
+                self._poll_now = trio.Event()
+                with suppress(TideError):
+                    await self._check_tickets()
+        finally:
+            self._polling = False
+
+    async def _check_tickets(self) -> None:
+        # A copy, because a ticket that is issued after the request may be missing from the reply,
+        # and would then count as granted.
+        tickets = dict(self._waiting)
+        for session in {attempt.session for attempt in tickets.values()}:
+            locks = await self._meta.call(GetSessionLocks(session), session=session)
+            for ticket, attempt in tickets.items():
+                is_same = attempt.session == session and self._waiting.get(ticket) is attempt
+                if is_same and ticket not in locks.waiting:
+                    attempt.wakeup.set()
+
+
 class LockManager:
-    """All locks of one mount."""
+    """All locks of one mount.
+
+    ``known`` has the locks that the servers count as held, and ``held`` has those that applications
+    hold or are about to be notified of. A grant of the servers enters both. A local release or
+    downgrade changes only ``held``, and puts the file in ``released`` until the report has changed
+    ``known`` too. A local acquisition copies a range from ``known`` to ``held``.
+
+    An attempt is in ``_attempts`` until its outcome is known, and also in ``_tickets`` while it
+    waits for another holder. A holder is in ``_mutexes`` while one of its requests is in flight or
+    waits to be sent, but not during the wait for a ticket. No local operation is possible then.
+    """
 
     def __init__(
         self,
@@ -172,6 +280,7 @@ class LockManager:
         changed. ``timeout_ms``: of a soft mount, None on a hard one."""
         self.held = LockTable()
         self.cached = CachedLocks(self.held, write_lease)
+        self.known = self.cached.known
         self.session = 0
         """The session in which the locks are held."""
         self._lapsed: set[int] = set()
@@ -183,12 +292,9 @@ class LockManager:
         self._on_loss = on_loss
         self._timeout_ms = timeout_ms
         self._attempts: dict[_Attempt, None] = {}  # ordered, so that losses are handled in order
-        self._tickets: dict[int, _Attempt] = {}
-        self._has_queued = trio.Event()
-        self._early: set[int] = set()  # granted before the reply with the ticket was read
+        self._tickets = _Tickets(meta, nursery)
+        self.wait_queued = self._tickets.wait_queued
         self._mutexes: dict[Holder, _HolderMutex] = {}
-        self._polling = False
-        self._poll_now = trio.Event()
         self.inherited: dict[LockRequest, list[WaitRecord]] = {}
         """The waits of a predecessor, until ``acquire`` continues them."""
         self.released: dict[int, float] = {}
@@ -234,7 +340,7 @@ class LockManager:
 
     async def report_released(self, inode: int, but: Holder | None = None) -> None:
         """Report the released locks of a file, except those of ``but``."""
-        for holder in self.cached.known.holders(inode):
+        for holder in self.known.holders(inode):
             if holder != but and self.cached.unreported(holder):
                 async with self._serialised(holder):
                     await self._report(holder)
@@ -289,7 +395,7 @@ class LockManager:
             if isinstance(attempt.outcome, LockAnswer):
                 return attempt.waited
             attempt.give_up()
-            # An interrupted call should return only after a late grant has been released.
+            # An interrupted call should return only after a concurrent grant has been released.
             if isinstance(error, trio.Cancelled):
                 timeout_s = self._meta.round_trip().timeout_s(WITHDRAW_TIMEOUT_MS, 2)
                 with trio.move_on_after(timeout_s, shield=True):
@@ -298,15 +404,6 @@ class LockManager:
         if isinstance(attempt.outcome, LockAnswer):
             return attempt.waited
         raise attempt.outcome or TideError(Code.DEVICE_ERROR, "the file system is being unmounted")
-
-    async def wait_queued(self, handle: int, owner: int, start: int) -> None:
-        """Return when such a request waits for a conflicting lock, and not just for the servers."""
-        while not any(
-            (attempt.wanted.handle, attempt.wanted.holder.owner, attempt.wanted.start)
-            == (handle, owner, start)
-            for attempt in self._tickets.values()
-        ):
-            await self._has_queued.wait()
 
     async def release(self, holder: Holder, start: int, end: int) -> None:
         """Release all locks of ``holder`` in a range. Nothing is sent if it holds none.
@@ -328,7 +425,7 @@ class LockManager:
     ) -> None:
         try:
             async with self._serialised(holder):
-                if self.cached.known.holds(holder):
+                if self.known.holds(holder):
                     await self._unlock(holder, start, end)
         except TideError as error:
             failures.append(error)
@@ -341,11 +438,11 @@ class LockManager:
 
     def concerns(self, holder: Holder) -> bool:
         """Whether a holder has locks, or a request in flight."""
-        return self.cached.known.holds(holder) or holder in self._mutexes
+        return self.known.holds(holder) or holder in self._mutexes
 
     def concerns_file(self, inode: int) -> bool:
         """False if no holder has locks on a file, and no request is in flight."""
-        return inode in self.cached.known.files or bool(self._mutexes)
+        return inode in self.known.files or bool(self._mutexes)
 
     async def confirm_session(self) -> None:
         """Return when the session that holds the locks has renewed its lease, or has expired."""
@@ -359,16 +456,15 @@ class LockManager:
 
     def linked(self) -> None:
         """Poll for grants after a reconnection, because notifications may have been lost."""
-        self._poll_now.set()
+        self._tickets.poll_now()
 
     def granted(self, notice: LocksGranted) -> None:
         """Wake the attempts whose locks were granted."""
         for ticket, _ in notice.grants:
-            attempt = self._tickets.get(ticket)
-            if attempt is not None:
-                attempt.wakeup.set()
-            elif any(attempt.session == notice.session for attempt in self._attempts):
-                self._early.add(ticket)
+            if not self._tickets.wake(ticket) and any(
+                attempt.session == notice.session for attempt in self._attempts
+            ):
+                self._tickets.granted_early(ticket)
 
     def lapsed(self, session: int) -> None:
         """Drop what never outlasts a session: its waits and its append locks."""
@@ -376,8 +472,7 @@ class LockManager:
         self._lapsed.add(session)
         self.inherited.clear()
         # Their tickets have ended with the session, so no grant would wake them.
-        for attempt in self._tickets.values():
-            attempt.wakeup.set()
+        self._tickets.wake_all()
         for inode in sorted(self.held.inodes(LockKind.APPEND)):
             holder = Holder(inode, LockKind.APPEND, 0)
             self.held.unlocked(holder, 0, LOCK_END)
@@ -386,7 +481,7 @@ class LockManager:
 
     def reclaimed(self, session: int, locked: set[int]) -> None:
         """Move the locks on these files to a new session, and drop all others."""
-        known = self.cached.known.inodes(*_OF_APPLICATIONS)
+        known = self.known.inodes(*_OF_APPLICATIONS)
         self.session = session
         for inode in known - locked:
             self.cached.drop(inode)
@@ -415,7 +510,7 @@ class LockManager:
         held = inodes & self.held.inodes(*_OF_APPLICATIONS)
         for attempt in self._attempts:
             holder = attempt.wanted.holder
-            if holder.inode in held and holder.inode not in self.cached.known.files:
+            if holder.inode in held and holder.inode not in self.known.files:
                 attempt.lose()
         for holder in (holder for inode in held for holder in self.held.holders(inode)):
             if holder.kind is not LockKind.APPEND:
@@ -429,16 +524,18 @@ class LockManager:
         """The requests that would reacquire all held locks."""
         return [
             SetLock(
-                *holder, bool(piece.exclusive), piece.start, piece.end, False, self._pid(holder)
+                *holder,
+                bool(piece.exclusive),
+                piece.start,
+                piece.end,
+                False,
+                self.cached.pid_of(holder),
             )
             for inode in sorted(self.held.inodes(*LockKind))
             for holder in self.held.holders(inode)
             for piece in self.held.pieces(holder, 0, LOCK_END)
             if piece.exclusive is not None
         ]
-
-    def _pid(self, holder: Holder) -> int:
-        return self.cached.pids.get(holder, 0)
 
     def wanted(self) -> list[SetLock]:
         """The requests of waiting applications."""
@@ -453,7 +550,7 @@ class LockManager:
         for request, answer in answers:
             holder = Holder(request.inode, request.kind, request.owner)
             piece = LockedRange(request.start, request.end, request.exclusive)
-            for table in (self.held, self.cached.known):
+            for table in (self.held, self.known):
                 if request.inode in lost:
                     table.unlocked(holder, 0, LOCK_END)
                 elif answer is not None:
@@ -465,18 +562,10 @@ class LockManager:
 
     # --- takeover
 
-    def _queued(self) -> dict[int, _Attempt]:
-        """The attempts of applications that only wait for their turn, by ticket."""
-        return {
-            ticket: attempt
-            for ticket, attempt in self._tickets.items()
-            if not attempt.wakeup.is_set() and attempt.wanted.holder.kind is not LockKind.APPEND
-        }
-
     @property
     def queued_count(self) -> int:
         """The number of applications' requests that only wait for their turn."""
-        return len(self._queued())
+        return len(self._tickets.queued())
 
     @property
     def is_at_rest(self) -> bool:
@@ -491,21 +580,22 @@ class LockManager:
     def export(self, *, with_waits: bool) -> LocksRecord:
         """The locks of a manager that is at rest. Without ``with_waits``, the successor sends the
         waiting requests again."""
-        known = self.cached.known.export()
+        known = self.known.export()
         waits = [
             WaitRecord(attempt.wanted.request(), attempt.wanted.handle, attempt.session, ticket)
-            for ticket, attempt in self._queued().items()
+            for ticket, attempt in self._tickets.queued().items()
             if with_waits
         ]
-        pids = [self._pid(holder_of(record)) for record in known]
+        pids = [self.cached.pid_of(holder_of(record)) for record in known]
         return LocksRecord(self.session, self.held.export(), known, pids, waits)
 
     def inherit(self, record: LocksRecord) -> None:
         """Adopt the locks and waits of a predecessor."""
         self.session = record.session
         self.held.inherit(record.held)
-        self.cached.known.inherit(record.known)
-        self.cached.pids.update(zip(map(holder_of, record.known), record.pids, strict=True))
+        self.known.inherit(record.known)
+        for known, pid in zip(record.known, record.pids, strict=True):
+            self.cached.set_pid(holder_of(known), pid)
         for wait in record.waits:
             request = wait.request
             holder = Holder(request.inode, request.kind, request.owner)
@@ -539,7 +629,7 @@ class LockManager:
             attempt.requested.set()
             self._attempts.pop(attempt, None)
             if not self._attempts:
-                self._early.clear()
+                self._tickets.forget_early()
             attempt.done.set()
 
     async def _obtain(self, attempt: _Attempt) -> LockAnswer:
@@ -605,15 +695,7 @@ class LockManager:
         """Wait for the outcome, even of an abandoned attempt. Without a token the lock is not held:
         the attempt was withdrawn in time, or another thread of the process has released the lock.
         None: repeat the request."""
-        self._tickets[ticket] = attempt
-        self._has_queued.set()
-        self._has_queued = trio.Event()
-        self._start_polling()
-        try:
-            if ticket not in self._early and attempt.session not in self._lapsed:
-                await attempt.wakeup.wait()
-        finally:
-            del self._tickets[ticket]
+        await self._tickets.wait(ticket, attempt, has_lapsed=attempt.session in self._lapsed)
         if attempt.lost or attempt.has_moved():
             attempt.check()
             return None
@@ -647,7 +729,7 @@ class LockManager:
         if attempt.waited or not (answer.generation or write_lease == attempt.write_lease):
             write_lease = 0
         self.cached.granted(wanted.holder, piece, answer.token, wanted.handle, write_lease)
-        self.cached.pids[wanted.holder] = wanted.pid
+        self.cached.set_pid(wanted.holder, wanted.pid)
         self._on_change(wanted.holder.inode)
 
     def _release_for_conversion(self, wanted: LockRequest) -> None:
@@ -678,10 +760,10 @@ class LockManager:
 
     async def _downgrade_remotely(self, holder: Holder, start: int, end: int) -> int:
         """Convert a lock to shared mode on the servers. Return its token."""
-        pid = self.cached.pids.get(holder, 0)
+        pid = self.cached.pid_of(holder)
         request = SetLock(*holder, False, start, end, wait=False, pid=pid)
         answer = await self._call_while_held(holder, request)
-        self.cached.known.granted(holder, LockedRange(start, end, False), answer.token, 0)
+        self.known.granted(holder, LockedRange(start, end, False), answer.token, 0)
         return answer.token
 
     async def _unlock(self, holder: Holder, start: int, end: int) -> None:
@@ -716,7 +798,7 @@ class LockManager:
             try:
                 return await self._meta.call(request, session=session)
             except TideError as error:
-                has_moved = session != self.session and self.cached.known.holds(holder)
+                has_moved = session != self.session and self.known.holds(holder)
                 if error.code is not Code.SESSION_EXPIRED or not has_moved:
                     raise
 
@@ -731,35 +813,6 @@ class LockManager:
             mutex.users -= 1
             if not mutex.users:
                 del self._mutexes[holder]
-
-    # --- polling for grants whose notifications may be lost
-
-    def _start_polling(self) -> None:
-        if not self._polling:
-            self._polling = True
-            self._nursery.start_soon(self._poll)
-
-    async def _poll(self) -> None:
-        try:
-            while self._tickets:
-                with trio.move_on_after(LOCK_POLL_MS / 1000):
-                    await self._poll_now.wait()
-                self._poll_now = trio.Event()
-                with suppress(TideError):
-                    await self._check_tickets()
-        finally:
-            self._polling = False
-
-    async def _check_tickets(self) -> None:
-        # A copy, because a ticket that is issued after the request may be missing from the reply,
-        # and would then count as granted.
-        tickets = dict(self._tickets)
-        for session in {attempt.session for attempt in tickets.values()}:
-            held = await self._meta.call(GetSessionLocks(session), session=session)
-            for ticket, attempt in tickets.items():
-                is_same = attempt.session == session and self._tickets.get(ticket) is attempt
-                if is_same and ticket not in held.waiting:
-                    attempt.wakeup.set()
 
 
 def _record(kind: str, holder: Holder, start: int, **details: int) -> None:

@@ -50,7 +50,25 @@ class Process:
 
 
 class LockingProcesses:
-    """The table of one vfs. It is empty while no lock is held or lost."""
+    """The table of one vfs. It is empty while no lock is held or lost, and no process lingers.
+
+    ``by_pid`` has a process while it holds a lock, has lost one, or is in ``lingering``. Four
+    tables are indexes of these processes, and retain no empty set:
+
+    | index        | key    | has                                               |
+    |--------------|--------|---------------------------------------------------|
+    | ``_held``    | inode  | each lock in a ``Process.held``                   |
+    | ``_lost``    | handle | each lock in a ``Process.lost``                   |
+    | ``flocks``   | handle | the locks of flock(2) in either                   |
+    | ``_writers`` | inode  | each process that has the inode in its ``files``  |
+
+    A lost lock moves from ``held`` to ``lost`` if its handle is open, and leaves at a close.
+    ``files`` is emptied when the process holds no lock any more.
+
+    ``bound`` counts a process once for each of its ``calls`` on the inode, and once if the inode is
+    in its ``files``: a call that adds the inode passes its count on. Other users of ``bind`` add
+    their own counts. ``_owners`` is independent of ``by_pid``: an entry stays until ``ended``.
+    """
 
     def __init__(
         self,
@@ -67,7 +85,6 @@ class LockingProcesses:
         self._unsent_until = unsent_until
         self.by_pid: dict[int, Process] = {}
         self.flocks: dict[int, set[Acquired]] = {}
-        """The held and the lost locks of flock(2), by handle."""
         self.bound: dict[int, Counter[LockOwner]] = {}
         """By inode, the owners of the locks to which its changes are now bound."""
         self._owners: dict[int, WeakSet[Process]] = {}
@@ -79,9 +96,7 @@ class LockingProcesses:
         self._is_open = is_open
         self._held: dict[int, set[Acquired]] = {}
         self._lost: dict[int, set[Acquired]] = {}
-        """By handle, whereas ``_held`` is by inode."""
         self._writers: dict[int, set[Process]] = {}
-        """By inode, the processes that have it in ``files``."""
 
     def listen(self, changed: Callable[[], None]) -> None:
         """Call ``changed`` whenever the locks of a process have changed."""

@@ -6,7 +6,7 @@ from typing import Any
 from tidefs.chunkserver.replication.write_order import WriteOrder
 from tidefs.client.file_io.file import File
 from tidefs.client.file_io.push import Pusher
-from tidefs.client.locks.manager import LockManager
+from tidefs.client.locks.manager import LockManager, _Tickets
 from tidefs.client.vfs.append import Appender, _AppendLock
 from tidefs.client.vfs.paged_files import PagedFiles
 from tidefs.client.vfs.session_locks import SessionLocks
@@ -147,7 +147,7 @@ BROKEN_LOCKS: dict[str, Mutation] = {
     "hears-no-notice": Mutation(
         patched=all_of(
             patching(LockManager, "granted", nothing),
-            patching(LockManager, "_start_polling", nothing),
+            patching(_Tickets, "_start_polling", nothing),
         ),
         options=LOCKING,
     ),
