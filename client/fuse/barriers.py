@@ -43,10 +43,10 @@ from ...fs.limits import (
 from .callers import Callers
 from .dispatch import MS_PER_S, Dispatcher
 from .kernel_cache import NOTHING, UNKNOWN, KernelCache, KernelInode
-from .late_replies import KernelReplies, RepeatedLookups
 from .notifications import KernelNotifier
 from .postponed import PostponedRemoval
 from .protocol import notify
+from .unprocessed_replies import KernelReplies, RepeatedLookups
 
 IMMUTABLE_TTL_MS = 10 * 365 * 24 * 3_600_000
 

@@ -128,7 +128,7 @@ def _open_pyfuse3(file_system: FileSystem, target: MountTarget) -> IdleDriver:
                 target.point,
                 options,
                 invalidation,
-                sessions=target.options.mode.sessions,
+                session_semantics=target.options.mode.sessions,
             )
             return IdleDriver(driver, invalidation)
         except (RuntimeError, OSError) as error:

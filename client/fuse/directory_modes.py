@@ -196,7 +196,7 @@ class DirectoryModes:
             self._dispatcher,
             modes=self,
             leases=mode.leases,
-            sessions=mode.sessions,
+            session_semantics=mode.sessions,
             number=caches.mode,
             opens_directories=own.opens_directories,
         )

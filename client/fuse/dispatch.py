@@ -26,7 +26,6 @@ from ..servers.future import Future
 from ..servers.maybe_awaitable import MaybeAwaitable
 from .callers import is_dying
 from .device import Device
-from .late_replies import ASYNCHRONOUS, ImpliedInvalidations, Unprocessed
 from .nodeids import INODE_MASK, mode_of, node_of, with_inode
 from .postponed import FORGETS, OF_READERS, Postponed
 from .protocol import replies
@@ -43,6 +42,7 @@ from .protocol.requests import (
     decode_header,
 )
 from .recording import record_reply, record_request
+from .unprocessed_replies import ASYNCHRONOUS, ImpliedInvalidations, Unprocessed
 
 _RESOLVING = (Opcode.LOOKUP, Opcode.GETATTR, Opcode.GETXATTR, Opcode.READLINK)
 """The requests that may be followed by further requests of the same call."""

@@ -22,8 +22,8 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ..vfs.interface import Known
 from .kernel_cache import NOTHING, KernelCache, RemoteFileChanges
-from .late_replies import KernelReplies
 from .notifications import KernelNotifier
+from .unprocessed_replies import KernelReplies
 
 
 class FileSizes:
@@ -81,11 +81,12 @@ class FileSizes:
         """The reply to a READ of ``length`` bytes into pages. Read-ahead fails if it has a whole
         page beyond the end of the file, which the kernel requests only with an outdated size.
 
-        The kernel pads a short reply with zeros, and retains its size if anything has overtaken the
-        request (fs/fuse/file.c, ``fuse_read_update_size``). After an error, a thread that needs one
-        of the pages sends a new READ for that page. Only an error of that READ would reach the
-        application (mm/filemap.c, ``filemap_update_page`` and ``filemap_fault``). With large
-        folios, that READ can have several pages too, so no READ may fail.
+        The kernel pads a short reply with zeros, and retains its size if a notification or another
+        reply about the inode has come since the request (fs/fuse/file.c,
+        ``fuse_read_update_size``). After an error, a thread that needs one of the pages sends a new
+        READ for that page. Only an error of that READ would reach the application (mm/filemap.c,
+        ``filemap_update_page`` and ``filemap_fault``). With large folios, that READ can have
+        several pages too, so no READ may fail.
         """
         if length - len(data) >= PAGESIZE and length > PAGESIZE and self._kernel.has_single_pages:
             raise TideError(Code.UNAVAILABLE, "read-ahead beyond the end of a truncated file")

@@ -25,7 +25,7 @@ def look(point: str) -> None:
 
     The helper stays in this process group, which autofs may require of a new mount.
     """
-    _run_helper("look", point, new_session=False)
+    _run_helper("look", point, runs_setsid=False)
 
 
 def look_up(point: str, paths: Iterable[bytes]) -> None:
@@ -43,16 +43,16 @@ def unmount(point: str, *, lazy: bool) -> None:
     _run_helper("detach" if lazy else "unmount", point)
 
 
-def _run_helper(call: str, point: str, *, new_session: bool = True, paths: bytes = b"") -> None:
+def _run_helper(call: str, point: str, *, runs_setsid: bool = True, paths: bytes = b"") -> None:
     program = [sys.executable, "-I", "-S", __file__, call, point]
     try:
-        # In a session of its own, so that a second Ctrl-C reaches only the client.
+        # After setsid(2), a second Ctrl-C reaches only the client.
         code = subprocess.run(
             program,
             input=paths,
             check=False,
             stderr=subprocess.DEVNULL,
-            start_new_session=new_session,
+            start_new_session=runs_setsid,
         ).returncode
     except OSError:
         code = -1

@@ -29,11 +29,11 @@ from .callers import Callers, uptime_s
 from .dispatch import MS_PER_S, Dispatcher
 from .file_sizes import FileSizes
 from .kernel_cache import NOTHING, DirectoryLoss, KernelCache, KernelInode
-from .late_replies import CreatedFiles, KernelReplies, RepeatedLookups
 from .notifications import KernelNotifier
 from .page_invalidation import PageInvalidation
 from .protocol import notify
 from .protocol.listing import Listing
+from .unprocessed_replies import CreatedFiles, KernelReplies, RepeatedLookups
 
 _SEVERAL = -1
 """In place of a thread."""
@@ -136,7 +136,7 @@ class KernelCoherence:
         self, thread: int, directory: int, name: bytes, known: Known, *, is_open: bool = False
     ) -> Known:
         """The reply to a thread that created a name. The attributes may be cached only briefly, and
-        only for a new file that ``is_open`` (`late_replies.py`).
+        only for a new file that ``is_open`` (`unprocessed_replies.py`).
 
         A recall of that file waits for proof that the creator has processed the reply. A creator
         that next waits for the directory's lock gives none, and the holder of that lock may wait

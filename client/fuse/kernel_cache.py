@@ -3,12 +3,13 @@
 Lookups are counted as in the kernel: each entry in a reply is one lookup of an inode, and FORGET
 reports dropped lookups. The counts show which inodes the kernel can have. Nothing here waits.
 
-Many replies carry attributes. The kernel ignores attributes that a notification has overtaken,
-unless the reply has just created the inode or is the result of a change. Those attributes are sent
-with a time to live of 0, or with a very short one for a file that was created and opened
-(`late_replies.py`).
+Many replies carry attributes. The kernel ignores them if a notification about the inode has come
+since the request, unless the reply has just created the inode or is the result of a change. Those
+attributes are sent with a time to live of 0, or with a very short one for a file that was created
+and opened (`unprocessed_replies.py`).
 
-Names may be cached if a notification about them is certain to follow the reply (`late_replies.py`).
+Names may be cached if a notification about them is certain to follow the reply
+(`unprocessed_replies.py`).
 """
 
 from collections import defaultdict

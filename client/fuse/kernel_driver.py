@@ -14,7 +14,7 @@
     kernel_cache.py         what the kernel may have cached
     pruning.py              limits the number of inodes that the kernel caches
     offsets.py              the position of a reader in a directory without a handle
-    late_replies.py         the threads that an invalidation must wait for
+    unprocessed_replies.py  the threads that an invalidation must wait for
     callers.py              inspects the thread that sent a request
     owners.py               repeats the checks that may have used an old owner or mode
     fencing.py              refuses the changes of a process that has lost a lock
@@ -122,7 +122,7 @@ class KernelDriver:
             dispatcher,
             modes=self.modes if target.open_mode or target.clusters else None,
             leases=mode.leases,
-            sessions=mode.sessions,
+            session_semantics=mode.sessions,
             numbering=numbering,
             passthrough=self._passthrough,
             opens_directories=not skips_opens,

@@ -143,8 +143,8 @@ class BusyPoll:
         end_s = self._now_s() + BUSY_POLL_S
         while True:
             length = receive()
-            late = self._now_s() > end_s
-            if late:  # even if a request arrived: another process had the CPU meanwhile
+            is_overdue = self._now_s() > end_s
+            if is_overdue:  # even if a request arrived: another process had the CPU meanwhile
                 self._to_skip = min(2 * self._to_skip + 1, POLLS_SKIPPED_MAX)
                 return length
             if length:

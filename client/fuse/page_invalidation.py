@@ -13,9 +13,9 @@ from ..servers.maybe_awaitable import MaybeAwaitable
 from ..vfs.interface import MIXED
 from .dispatch import Dispatcher
 from .kernel_cache import NOTHING, KernelCache
-from .late_replies import KernelReplies
 from .notifications import KernelNotifier
 from .protocol import notify
+from .unprocessed_replies import KernelReplies
 
 
 class PageInvalidation:

@@ -6,7 +6,7 @@ any number of READs. But if the attributes are not cached, it first requests the
 (``fuse_cache_read_iter``). That request marks the start of the call:
 
 - Under a lease, a recall waits from then on until the call has ended, so all its pages are of one
-  version. The kernel does not report the end; `late_replies.py` has the proofs for it.
+  version. The kernel does not report the end; `unprocessed_replies.py` has the proofs for it.
 - Otherwise, the reply has a stamp of the contents in place of the mtime. The kernel drops its pages
   if the mtime changes (fs/fuse/inode.c, ``fuse_change_attributes``), whereas a notification would
   make it ignore the size in the reply. stat(2) sends no handle, and so never shows a stamp.

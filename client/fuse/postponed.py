@@ -16,8 +16,8 @@ from collections.abc import Callable, Collection
 import msgspec
 
 from ..vfs.interface import UnsettledOpens
-from .late_replies import ASYNCHRONOUS
 from .protocol.opcodes import Opcode
+from .unprocessed_replies import ASYNCHRONOUS
 
 FORGETS = frozenset(map(int, (Opcode.FORGET, Opcode.BATCH_FORGET)))
 """The requests that show nothing to any thread."""

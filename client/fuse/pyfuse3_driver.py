@@ -1,6 +1,6 @@
 """The portable driver: translates between pyfuse3 and the vfs.
 
-A process can have only one instance, since pyfuse3 stores its session in a global.
+A process can have only one instance, since pyfuse3 stores its connection in a global.
 
 pyfuse3 3.5 does not pass on everything. "Set this time to now" arrives as this machine's time.
 pyfuse3 checks XATTR_CREATE and XATTR_REPLACE with a getxattr before the setxattr, so two racing
@@ -478,13 +478,15 @@ class Pyfuse3Driver:
         options: set[str],
         invalidation: Invalidation,
         *,
-        sessions: bool,
+        session_semantics: bool,
     ) -> None:
         """Mount. Raises OSError or RuntimeError if libfuse fails; its reason is on stderr.
-        ``sessions`` is that of the ``Mode``."""
+        ``session_semantics`` is ``Mode.sessions``."""
         self._invalidation = invalidation
         self._detached = False
-        operations = Operations(file_system, invalidation, MappableFiles(sessions=sessions))
+        operations = Operations(
+            file_system, invalidation, MappableFiles(session_semantics=session_semantics)
+        )
         pyfuse3.init(operations, mount_point, options)
 
     async def serve_forever(self) -> None:

@@ -18,10 +18,10 @@ from ..vfs.interface import OpenedFile
 class MappableFiles:
     """The open files that use the page cache although their mode has direct I/O."""
 
-    def __init__(self, *, sessions: bool) -> None:
-        """``sessions``: each open file has its own version, as in mode ``afs``. These files retain
+    def __init__(self, *, session_semantics: bool) -> None:
+        """``session_semantics``: each open file has its own version (mode ``afs``). These retain
         direct I/O, because pyfuse3 does not show for which of them the kernel requests a size."""
-        self._sessions = sessions
+        self._session_semantics = session_semantics
         self._inodes: dict[int, int] = {}
         """By handle."""
         self._sent: dict[int, Attributes | None] = {}
@@ -31,7 +31,7 @@ class MappableFiles:
         """The reply to an open. An appender retains direct I/O, because the kernel can split a
         write through the page cache (``fuse_fill_write_pages``)."""
         is_mappable = flags & (os.O_ACCMODE | os.O_APPEND) == os.O_RDWR
-        if self._sessions or not (is_mappable and opened.direct_io):
+        if self._session_semantics or not (is_mappable and opened.direct_io):
             return opened
         self._inodes[opened.handle] = inode
         self._sent.setdefault(inode, None)

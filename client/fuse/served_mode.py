@@ -85,7 +85,7 @@ class ServedMode:
         *,
         modes: OtherModes | None = None,
         leases: bool = False,
-        sessions: bool = False,
+        session_semantics: bool = False,
         number: int = 0,
         numbering: Numbering = st_ino_of,
         passthrough: Passthrough | None = None,
@@ -93,16 +93,16 @@ class ServedMode:
         is_immutable: bool = False,
         callers: Callers | None = None,
     ) -> None:
-        """``leases`` and ``sessions`` are those of the ``Mode``. ``number`` is encoded in the node
-        ids, and is 0 for the mount's own mode. Without ``modes``, those of directories are ignored.
-        ``opens_directories``: the kernel sends OPENDIR. ``is_immutable``: the vfs shows a snapshot,
-        and the kernel sends no OPEN."""
+        """``leases`` and ``session_semantics`` come from the ``Mode``. ``number`` is encoded in the
+        node ids, and is 0 for the mount's own mode. Without ``modes``, those of directories are
+        ignored. ``opens_directories``: the kernel sends OPENDIR. ``is_immutable``: the vfs shows a
+        snapshot, and the kernel sends no OPEN."""
         self.opens_directories = opens_directories
         self.is_immutable = is_immutable
         self.directories = None if opens_directories or leases else SeenDirectories()
         self.vfs = vfs
         self.caches = caches
-        self.sessions = sessions
+        self.session_semantics = session_semantics
         self.number = number
         self.mode = ""
         """The name of the consistency mode, once the mode is served."""

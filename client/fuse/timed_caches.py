@@ -18,11 +18,11 @@ from ..takeover_record import Sent
 from ..vfs.interface import InodeOf
 from .dispatch import MS_PER_S, Call, Dispatcher
 from .handlers import after
-from .late_replies import KernelReplies
 from .protocol import notify
 from .protocol.opcodes import Opcode
 from .protocol.requests import NODEID, OPCODE, PID, Arguments, Header
 from .served_mode import ServedMode
+from .unprocessed_replies import KernelReplies
 
 _OPENING = (Opcode.CREATE, Opcode.TMPFILE)
 _RENAMES = (Opcode.RENAME, Opcode.RENAME2)

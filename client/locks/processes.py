@@ -244,9 +244,10 @@ class LockingProcesses:
     def inherit(self, locks: LocksRecord, records: list[ProcessRecord]) -> None:
         """Adopt the table of a predecessor."""
         pids = dict(zip(map(holder_of, locks.known), locks.pids, strict=True))
-        for held in locks.held:
-            for handle in held.handles:
-                self.acquired(Acquired(holder_of(held), handle, pids[holder_of(held)]))
+        for held_locks in locks.held:
+            holder = holder_of(held_locks)
+            for handle in held_locks.handles:
+                self.acquired(Acquired(holder, handle, pids[holder]))
         for record in records:
             for inode, kind, owner, handle in record.lost:
                 lock = Acquired(Holder(inode, LockKind(kind), owner), handle, record.pid)

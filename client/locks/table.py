@@ -30,7 +30,7 @@ class LockedRange(NamedTuple):
     exclusive: bool | None
 
 
-class _Held:
+class _HolderLocks:
     """The locks of one holder. ``handles``: the open files through which it acquired them."""
 
     __slots__ = ("exclusive", "handles", "shared", "token")
@@ -46,7 +46,7 @@ class LockTable:
     """All locks of one session."""
 
     def __init__(self) -> None:
-        self._files: dict[int, dict[Holder, _Held]] = {}
+        self._files: dict[int, dict[Holder, _HolderLocks]] = {}
         self.files: Container[int] = self._files.keys()
         """The files with locks."""
 
@@ -57,8 +57,8 @@ class LockTable:
         """The files with locks of these kinds."""
         return {
             inode
-            for inode, held in self._files.items()
-            if any(holder.kind in kinds for holder in held)
+            for inode, holders in self._files.items()
+            if any(holder.kind in kinds for holder in holders)
         }
 
     def holds(self, holder: Holder) -> bool:
@@ -71,47 +71,49 @@ class LockTable:
 
     def covers(self, holder: Holder, piece: LockedRange) -> bool:
         """Whether a holder has locked all of a range, in at least that mode."""
-        held = self._find(holder)
-        if held is None:
+        locks = self._find(holder)
+        if locks is None:
             return False
         start, end, exclusive = piece
-        if held.exclusive.covers(start, end):
+        if locks.exclusive.covers(start, end):
             return True
         if exclusive:
             return False
-        return held.exclusive.count(start, end) + held.shared.count(start, end) == end - start
+        return locks.exclusive.count(start, end) + locks.shared.count(start, end) == end - start
 
     def token_of(self, holder: Holder) -> int:
         """The highest token of a holder's locks."""
-        held = self._find(holder)
-        return 0 if held is None else held.token
+        locks = self._find(holder)
+        return 0 if locks is None else locks.token
 
     def holds_exclusively(self, holder: Holder) -> bool:
         """Whether a holder has an exclusive lock."""
-        held = self._find(holder)
-        return held is not None and bool(held.exclusive)
+        locks = self._find(holder)
+        return locks is not None and bool(locks.exclusive)
 
     def token(self, inode: int, *kinds: LockKind) -> int:
         """The highest token of the locks on a file, or of those of some kinds; 0: there are
         none."""
         token = 0
-        for holder, held in self._files.get(inode, {}).items():
-            if held.token > token and (not kinds or holder.kind in kinds):
-                token = held.token
+        for holder, locks in self._files.get(inode, {}).items():
+            if locks.token > token and (not kinds or holder.kind in kinds):
+                token = locks.token
         return token
 
     def through(self, inode: int, handle: int) -> list[Holder]:
         """The holders that acquired locks through this open file and still have some."""
-        held = self._files.get(inode)
-        return [holder for holder in held if handle in held[holder].handles] if held else []
+        holders = self._files.get(inode)
+        return (
+            [holder for holder in holders if handle in holders[holder].handles] if holders else []
+        )
 
     def pieces(self, holder: Holder, start: int, end: int) -> list[LockedRange]:
         """A range in parts, each with the mode in which the holder has locked it."""
-        held = self._find(holder)
-        if held is None:
+        locks = self._find(holder)
+        if locks is None:
             return [LockedRange(start, end, None)]
-        pieces = [LockedRange(*part, True) for part in held.exclusive.within(start, end)]
-        pieces += [LockedRange(*part, False) for part in held.shared.within(start, end)]
+        pieces = [LockedRange(*part, True) for part in locks.exclusive.within(start, end)]
+        pieces += [LockedRange(*part, False) for part in locks.shared.within(start, end)]
         covered = IntervalSet((piece.start, piece.end) for piece in pieces)
         pieces += [LockedRange(*part, None) for part in covered.gaps(start, end)]
         return sorted(pieces)
@@ -119,26 +121,26 @@ class LockTable:
     def granted(self, holder: Holder, piece: LockedRange, token: int, handle: int) -> None:
         """Record a lock, replacing the holder's locks in that range. ``handle`` 0: no open file."""
         holders = self._files.setdefault(holder.inode, {})
-        held = holders.get(holder)
-        if held is None:
-            held = holders[holder] = _Held()
-        into, other = held.shared, held.exclusive
+        locks = holders.get(holder)
+        if locks is None:
+            locks = holders[holder] = _HolderLocks()
+        into, other = locks.shared, locks.exclusive
         if piece.exclusive:
             into, other = other, into
         other.remove(piece.start, piece.end)
         into.add(piece.start, piece.end)
-        held.token = max(held.token, token)
+        locks.token = max(locks.token, token)
         if handle:
-            held.handles.add(handle)
+            locks.handles.add(handle)
 
     def unlocked(self, holder: Holder, start: int, end: int) -> None:
         """Remove a holder's locks in a range."""
-        held = self._find(holder)
-        if held is None:
+        locks = self._find(holder)
+        if locks is None:
             return
-        held.exclusive.remove(start, end)
-        held.shared.remove(start, end)
-        if not (held.exclusive.bytes or held.shared.bytes):
+        locks.exclusive.remove(start, end)
+        locks.shared.remove(start, end)
+        if not (locks.exclusive.bytes or locks.shared.bytes):
             del self._files[holder.inode][holder]
             if not self._files[holder.inode]:
                 del self._files[holder.inode]
@@ -151,20 +153,23 @@ class LockTable:
         """All locks, for a successor."""
         return [
             HolderRecord(
-                *holder, held.token, list(held.exclusive), list(held.shared), list(held.handles)
+                *holder, locks.token, list(locks.exclusive), list(locks.shared), list(locks.handles)
             )
             for holders in self._files.values()
-            for holder, held in holders.items()
+            for holder, locks in holders.items()
         ]
 
     def inherit(self, records: list[HolderRecord]) -> None:
         """Add the locks of a predecessor."""
         for record in records:
-            held = self._files.setdefault(record.inode, {})[holder_of(record)] = _Held()
-            held.exclusive, held.shared = IntervalSet(record.exclusive), IntervalSet(record.shared)
-            held.token, held.handles = record.token, set(record.handles)
+            locks = self._files.setdefault(record.inode, {})[holder_of(record)] = _HolderLocks()
+            locks.exclusive, locks.shared = (
+                IntervalSet(record.exclusive),
+                IntervalSet(record.shared),
+            )
+            locks.token, locks.handles = record.token, set(record.handles)
 
-    def _find(self, holder: Holder) -> _Held | None:
+    def _find(self, holder: Holder) -> _HolderLocks | None:
         return self._files.get(holder.inode, {}).get(holder)
 
 

@@ -186,7 +186,7 @@ class LinkEvents(ReclaimEvents, Protocol):
         ...
 
     def expired(self, session: int) -> None:
-        """Called when a session has expired, with everything that it held."""
+        """Called when a session has expired, with its leases, locks and open files."""
         ...
 
     async def resuming(self) -> None:
@@ -434,9 +434,11 @@ class LinkKeeper:
                 # Once the session is resumed, the leader lets others change what was leased,
                 # without a recall. So the client stops using that data first.
                 await self._events.resuming()
-                held = self._opens.all(), self._events.leases_to_reclaim()
+                inodes, leases = self._opens.all(), self._events.leases_to_reclaim()
                 owner = self._owner
-                for piece in resumption(session, *held, reclaims=owner.reclaims, mount=owner.mount):
+                for piece in resumption(
+                    session, inodes, leases, reclaims=owner.reclaims, mount=owner.mount
+                ):
                     await self._alive(session, peer.call(piece))
             except TideError as error:
                 if error.code is not Code.SESSION_EXPIRED:
@@ -526,7 +528,7 @@ class LinkKeeper:
         sent_ns = self._now_ns()
         alive = await answer
         lease_ms, self.cluster_version = alive.lease_ms, alive.cluster_version
-        # A late reply must neither extend the lease of another session nor shorten this one.
+        # A delayed reply must neither extend the lease of another session nor shorten this one.
         if self.session is session:
             self.lease_end_ns = max(self.lease_end_ns, sent_ns + lease_ms * NS_PER_MS)
 

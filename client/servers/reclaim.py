@@ -33,8 +33,8 @@ async def reclaim_locks(
     peer: Peer, silent: Session, session: Session, randomness: Randomness
 ) -> set[int]:
     """Return the files on which the new ``session`` holds locks afterwards."""
-    held = await _once_silent(peer, ReclaimSession(session.id, silent.id), randomness)
-    return {inode for inode, _ in held.tokens}
+    reclaimed = await _once_silent(peer, ReclaimSession(session.id, silent.id), randomness)
+    return {inode for inode, _ in reclaimed.tokens}
 
 
 async def _once_silent(peer: Peer, request: Request[R], randomness: Randomness) -> R:

@@ -52,7 +52,7 @@ class AttributeHandlers:
         self._coherence = served.coherence
         coherence = served.coherence
         self._pages = None if coherence is None else coherence.pages
-        self._sizes = None if coherence is None or served.sessions else coherence.sizes
+        self._sizes = None if coherence is None or served.session_semantics else coherence.sizes
         self._passthrough = served.passthrough
         self._owners = served.owners
         self._mappings = served.mappings

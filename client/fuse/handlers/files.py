@@ -37,7 +37,7 @@ class FileHandlers:
         self._served = served
         self._vfs = served.vfs
         self._coherence = served.coherence
-        coherence = None if served.sessions else served.coherence
+        coherence = None if served.session_semantics else served.coherence
         self._pages = None if coherence is None else coherence.pages
         self._sizes = None if coherence is None else coherence.sizes
         self._records = None if coherence is None else coherence.records
@@ -198,7 +198,9 @@ class FileHandlers:
             return None
         if self._unsettled:
             self._postponed.settle_opens()
-        inherited = self._served.sessions and has_inherited(thread, self._mappings.opener(handle))
+        inherited = self._served.session_semantics and has_inherited(
+            thread, self._mappings.opener(handle)
+        )
         flushing = self._vfs.flush(handle, owner, inherited=inherited)
         return None if flushing is None else self._flushed(thread, handle, flushing)
 

@@ -209,7 +209,7 @@ async def test_a_mode_with_leases_tracks_what_the_kernel_caches(kernel):
 async def test_a_dentry_is_covered_by_the_lease_of_the_parent_directory(kernel, monkeypatch):
     """A revalidating thread does not hold the directory, so the reply is not cacheable unless the
     thread is tracked."""
-    monkeypatch.setattr("tidefs.client.fuse.late_replies.LOOKUPS_MAX", 0)
+    monkeypatch.setattr("tidefs.client.fuse.unprocessed_replies.LOOKUPS_MAX", 0)
 
     async def name_trust_s():
         _, entry = await kernel.ask(Opcode.LOOKUP, ROOT, b"inner\0")

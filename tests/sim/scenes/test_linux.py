@@ -10,8 +10,8 @@ import pytest
 import trio
 from tidefs.client.fuse import barriers, notifications
 from tidefs.client.fuse.file_sizes import FileSizes
-from tidefs.client.fuse.late_replies import KernelReplies
 from tidefs.client.fuse.protocol.notify import invalidate_pages
+from tidefs.client.fuse.unprocessed_replies import KernelReplies
 from tidefs.tests.depth import deep
 from tidefs.tests.sim.harness import linux_connection
 from tidefs.tests.sim.harness.checkers.conditions import ViolationError

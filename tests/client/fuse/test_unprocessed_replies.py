@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 import trio
-from tidefs.client.fuse.late_replies import (
+from tidefs.client.fuse.unprocessed_replies import (
     CREATE_TTL_MS,
     LOOKUPS_MAX,
     CreatedFiles,
