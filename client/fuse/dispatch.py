@@ -73,6 +73,10 @@ class Restarts:
         restart = self.by_thread[thread] = Restart()
         nursery.start_soon(self._end, thread, restart, waiting)
 
+    def is_restarting(self, thread: int) -> bool:
+        """Whether a thread is in the second attempt of a call."""
+        return thread in self.by_thread
+
     def pins(self, thread: int) -> bool:
         """Whether a lookup by this thread must pin its inode."""
         restart = self.by_thread.get(thread)

@@ -60,7 +60,10 @@ class Fencing:
     ) -> None:
         self._served = served
         self._dispatcher = dispatcher
+        self._openers = served.openers
         self._processes = processes
+        self._by_pid = processes.by_pid
+        self._flocks = processes.flocks
         self._table = dispatcher.tables[served.number]
         self._plain = {
             opcode: operation for opcode, operation in self._table.items() if opcode in CHANGING
@@ -75,7 +78,7 @@ class Fencing:
 
     def _locks_changed(self) -> None:
         self._inherited.cache_clear()
-        self._table.update(self._checked if self._processes.by_pid else self._plain)
+        self._table.update(self._checked if self._by_pid else self._plain)
 
     def _check(self, call: Call, header: Header, arguments: Arguments) -> Any:
         opcode, unique = header[OPCODE], header[UNIQUE]
@@ -122,8 +125,8 @@ class Fencing:
 
     def _of(self, thread: int) -> list[tuple[Process, bool]]:
         """The processes whose locks a thread has, each with whether one of those locks is lost."""
-        by_pid = self._processes.by_pid
-        inherited = self._inherited(thread) if self._processes.flocks else {}
+        by_pid = self._by_pid
+        inherited = self._inherited(thread) if self._flocks else {}
         lost = {pid: locks & by_pid[pid].lost for pid, locks in inherited.items()}
         own = current_process_of(thread)
         if thread and not own:  # /proc hides the thread (`hidepid` in proc(5))
@@ -135,25 +138,25 @@ class Fencing:
     def _of_mapping(self, handle: int) -> list[tuple[Process, bool]]:
         """The pages of a mapping have no caller, and count as a change by the thread that opened
         the file. If that thread has ended, any process may have the mapping."""
-        opener = self._served.openers.thread_of(handle)
+        opener = self._openers.thread_of(handle)
         if not opener or exists(opener):
             return self._of(opener)
-        return [(process, bool(process.lost)) for process in self._processes.by_pid.values()]
+        return [(process, bool(process.lost)) for process in self._by_pid.values()]
 
     def _inherited_by(self, thread: int) -> dict[int, set[Acquired]]:
         """By process, the flock(2) locks of other processes that a thread has through fork(2), as
         with flock(1). Its descriptor is taken to be from its nearest ancestor that opened the
         file."""
         own = current_process_of(thread)
-        if self._processes.by_pid.keys() == {own}:
+        if self._by_pid.keys() == {own}:
             return {}
         locks: set[Acquired] = set()
         resolved: set[int] = set()
         for ancestor in lineage(thread):
-            files = self._served.openers.files_of(threads_of(ancestor))
+            files = self._openers.files_of(threads_of(ancestor))
             for handle, inode in files.items():
                 if inode not in resolved:
-                    locks.update(self._processes.flocks.get(handle, ()))
+                    locks.update(self._flocks.get(handle, ()))
             resolved.update(files.values())
         found: dict[int, set[Acquired]] = {}
         for lock in self._open_in(thread, {lock for lock in locks if lock.pid != own}):

@@ -32,25 +32,26 @@ class FileSizes:
     def __init__(self, kernel: KernelNotifier, cached: KernelCache, replies: KernelReplies) -> None:
         self._replies = replies
         self._kernel = kernel
-        self._cached = cached
+        self._inodes = cached.inodes
+        self._is_immutable = cached.is_immutable
 
     def has_grown(self, inode: int) -> None:
         """Record that another mount may have extended a file."""
-        record = self._cached.inodes.get(inode)
+        record = self._inodes.get(inode)
         if record is not None:
             record.remote = record.remote or RemoteFileChanges()
             record.remote.growths += 1
 
     def has_new_permissions(self, inode: int) -> None:
         """Record that the mode or owner of a file may have changed."""
-        record = self._cached.inodes.get(inode)
+        record = self._inodes.get(inode)
         if record is not None:
             record.remote = record.remote or RemoteFileChanges()
             record.remote.has_new_permissions = True
 
     def sends_permissions(self, inode: int, thread: int) -> bool:
         """Whether the reply that a thread is about to receive is the first with new permissions."""
-        remote = self._cached.inodes.get(inode, NOTHING).remote
+        remote = self._inodes.get(inode, NOTHING).remote
         if remote is None or not remote.has_new_permissions:
             return False
         remote.has_new_permissions, remote.permissions_thread = False, thread
@@ -59,18 +60,18 @@ class FileSizes:
 
     def may_extend(self, inode: int, thread: int) -> None:
         """Record a request that holds the file's lock if it extends the file."""
-        self._cached.inodes[inode].resizer = thread
+        self._inodes[inode].resizer = thread
 
     def flushed(self, inode: int, thread: int) -> None:
         """Record a close(2), before which its thread has processed all replies."""
-        if thread and self._cached.inodes.get(inode, NOTHING).resizer == thread:
-            self._cached.inodes[inode].resizer = None
+        if thread and self._inodes.get(inode, NOTHING).resizer == thread:
+            self._inodes[inode].resizer = None
 
     def is_new(self, attributes: Attributes, thread: int, *, is_for_io: bool) -> bool:
         """Whether the kernel may have another size for a file than a thread is about to receive."""
-        if self._cached.is_immutable or attributes.kind is not Kind.FILE:
+        if self._is_immutable or attributes.kind is not Kind.FILE:
             return False
-        record = self._cached.inodes.get(attributes.inode, NOTHING)
+        record = self._inodes.get(attributes.inode, NOTHING)
         by_another = record.resizer is not None and (record.resizer != thread or not thread)
         sent = record.sent_version, record.sent_size
         is_unsent = sent != (attributes.data_version, attributes.size)
@@ -96,7 +97,7 @@ class FileSizes:
         """Return the reply to a GETATTR once the kernel's size is at least the size in the reply.
         The kernel must have no pages of an earlier version."""
         attributes = known.attributes
-        record = self._cached.inodes[attributes.inode]
+        record = self._inodes[attributes.inode]
         remote = record.remote or RemoteFileChanges()
         growths = remote.growths
         if remote.permissions_thread:

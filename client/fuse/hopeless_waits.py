@@ -28,14 +28,17 @@ class HopelessWaits:
         self, member: MemberMode, referrals: Referrals, home: ServedMode, dispatcher: Dispatcher
     ) -> None:
         self._member = member
+        self._number = member.served.number
         self._referrals = referrals
+        self._clusters = referrals.clusters
         self._home = home
         self._dispatcher = dispatcher
+        self._requests = dispatcher.waiting
 
     async def end_forever(self) -> None:
         while True:
             await trio.sleep(_WAIT_S)
-            if not self._referrals.clusters.is_silent(self._member.cluster) or not self._waiting():
+            if not self._clusters.is_silent(self._member.cluster) or not self._waiting():
                 continue
             if self._member.is_offline:
                 for unique in self._waiting():
@@ -48,9 +51,8 @@ class HopelessWaits:
         """The inode of each request that may be cancelled, by unique id."""
         return {
             unique: request.header[NODEID]
-            for unique, request in self._dispatcher.waiting.items()
-            if mode_of(node_of(request.header)) == self._member.served.number
-            and not request.operation.outlives
+            for unique, request in self._requests.items()
+            if mode_of(node_of(request.header)) == self._number and not request.operation.outlives
         }
 
     async def _end_unlinked(self) -> None:
@@ -64,7 +66,7 @@ class HopelessWaits:
         if not unlinked:
             return
         is_last = len(unlinked) == len(referrals.roots[cluster])
-        known = {} if is_last else referrals.clusters.places(cluster)
+        known = {} if is_last else self._clusters.places(cluster)
         places = {inode: place for inode, place in known.items() if inode not in roots}
         for unique, inode in self._waiting().items():
             if is_last or path_in(places, inode, 0)[0] in unlinked:

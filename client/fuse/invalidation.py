@@ -61,6 +61,7 @@ class KernelCoherence:
         self._kernel = kernel
         self._dispatcher = dispatcher
         self._postponed = dispatcher.postponed
+        self._implied = dispatcher.implied
         self.is_immutable = is_immutable
         self.epoch = 0
         self.uncached: Container[int] = ()
@@ -317,7 +318,7 @@ class KernelCoherence:
         self.epoch += 1
         thread = self._changing_thread
         if thread and self._receivers.get(directory, thread) == thread:
-            self._dispatcher.implied[directory] = thread, self.changing
+            self._implied[directory] = thread, self.changing
         else:
             self.changing((directory,))
 

@@ -154,9 +154,11 @@ class MemberMode:
         self.cluster = cluster
         self._roots = roots
         self._clusters = clusters
-        self._home = home
+        self._home_caches = home.caches
         self._serve = serve
-        self._dispatcher = served.dispatcher
+        self._dispatcher = dispatcher = served.dispatcher
+        self._tables = dispatcher.tables
+        self._restarts = dispatcher.restarts
         self._attempt: trio.Event | None = None
         self._failure: TideError | None = None
 
@@ -231,7 +233,7 @@ class MemberMode:
         if not new.links:
             raise TideError(Code.STALE_HANDLE, "the volume was removed")
         if (old.caching, old.uid, old.gid) != (new.caching, new.uid, new.gid):
-            expire = self._home.caches.expire_entry
+            expire = self._home_caches.expire_entry
             self._dispatcher.nursery.start_soon(expire, root.parent, root.name)
         root.attributes, root.guess = new, None
         self._clusters.report(root.location, None)
@@ -295,7 +297,7 @@ class MemberMode:
         """Pass a request that has waited for the client to that client's handler."""
         if not self.is_open:
             raise TideError(Code.STALE_HANDLE, "the node is from a file handle of another mount")
-        return self._dispatcher.tables[self.served.number][header[OPCODE]].call(header, arguments)
+        return self._tables[self.served.number][header[OPCODE]].call(header, arguments)
 
     def _change(self, call: Call, header: Header, arguments: Arguments) -> Any:
         reads = header[OPCODE] == Opcode.OPEN and not arguments[0] & (os.O_ACCMODE | os.O_TRUNC)
@@ -329,7 +331,7 @@ class MemberMode:
             _permissions(real) != _permissions(guess)
             or (header[UID] != real.uid and await self._has_acl(real.inode))
         )
-        is_restart = header[PID] in self._dispatcher.restarts.by_thread
+        is_restart = self._restarts.is_restarting(header[PID])
         may_restart = not is_restart and header[OPCODE] not in _ON_DESCRIPTORS
         if is_doubtful or (may_restart and real.caching != guess.caching):
             raise TideError(Code.STALE_HANDLE, "the attributes of the root were guessed")

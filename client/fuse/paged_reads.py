@@ -46,7 +46,7 @@ class PagedReads:
 
     def __init__(self, served: ServedMode) -> None:
         self._vfs = served.vfs
-        self._mappings = served.mappings
+        self._files = served.mappings.files
         self._coherence = served.coherence
         self._callers = served.callers
         self._dispatcher = served.dispatcher
@@ -63,7 +63,7 @@ class PagedReads:
     def _begun(self, thread: int, inode: int, read: PagedRead) -> MaybeAwaitable[Known]:
         known, coherence = read.known, self._coherence
         if read.contents is not None:
-            stamp = hash((read.contents, self._mappings.files[inode].paged_writes)) % STAMPS
+            stamp = hash((read.contents, self._files[inode].paged_writes)) % STAMPS
             return Known(replace(known.attributes, mtime_ns=stamp), 0, 0)
         if read.end is None:
             return known
@@ -108,7 +108,7 @@ class PagedReads:
     def _has_ended(self, call: _Call, thread: int, inode: int) -> bool:
         """The time limit also frees a call that is blocked on the page of a local write, which
         waits for the recall. Unanswered READs extend it."""
-        file = self._mappings.files.get(inode)
+        file = self._files.get(inode)
         is_tracked = bool(call.is_answered and thread)
         if file is None or (is_tracked and thread not in self._dispatcher.unprocessed):
             return True

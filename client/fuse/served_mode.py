@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Protocol
 
 from msgspec.structs import replace
@@ -11,6 +11,7 @@ from ...fs.attributes import Attributes, Kind
 from ...fs.errors import Code, TideError
 from ...fs.messages.referrals import InMember
 from ..servers.maybe_awaitable import MaybeAwaitable
+from ..takeover_record import ModeRecord
 from ..vfs.interface import FileSystem, Known, TimedCaches
 from .callers import Callers
 from .dispatch import Dispatcher, Table
@@ -199,3 +200,43 @@ class ServedMode:
     def undo_lookup(self, known: Known) -> None:
         """Undo a lookup that the kernel did not count."""
         self.forget_nodes([(known.node or known.attributes.inode, 1)])
+
+    # --- takeover
+
+    async def wait_replies_processed(self) -> None:
+        """Wait until the threads have processed all replies that an invalidation would wait for."""
+        if self.coherence is not None:
+            await self.coherence.replies.wait_all()
+
+    def export(self, numbers: Mapping[KernelCoherence | None, int]) -> ModeRecord:
+        """The state, for a successor. ``numbers``: the number of the mode of each coherence."""
+        return ModeRecord(
+            self.mode,
+            None if self.coherence is None else self.coherence.export(),
+            self.mappings.export(),
+            self.caches.nodes.export(),
+            {inode: numbers[outer] for inode, outer in self.named_by.items()},
+            [] if self.directories is None else [*self.directories.attributes.values()],
+            self.openers.by_handle,
+            [] if self.timed is None else self.timed.export(),
+            self.number,
+            "" if self.member is None else self.member.cluster,
+        )
+
+    def inherit(self, mode: ModeRecord, by_number: Mapping[int, ServedMode]) -> None:
+        """Adopt the state of a predecessor. ``by_number``: all modes of the mount."""
+        if self.coherence is not None and mode.coherence is not None:
+            self.coherence.inherit(mode.coherence)
+        self.mappings.inherit(mode.mappings)
+        if self.timed is not None:
+            self.timed.add(mode.timed)
+        for handle, (inode, thread) in mode.openers.items():
+            self.openers.opened(handle, inode, thread)
+        self.caches.nodes.inherit(mode.variants)
+        for inode, number in mode.named_by.items():
+            if (outer := by_number[number].coherence) is not None:
+                self.named_by[inode] = outer
+        if self.directories is not None:
+            self.directories.attributes = {
+                attributes.inode: attributes for attributes in mode.seen_directories
+            }

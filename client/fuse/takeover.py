@@ -9,13 +9,12 @@ from collections.abc import Callable, Mapping
 
 import trio
 
-from ..takeover_record import DriverRecord, ModeRecord, client_name
+from ..takeover_record import DriverRecord, client_name
 from ..vfs.interface import BackingFile, FileSystem, LocalFile
 from .kernel_driver import KernelDriver
 from .protocol.negotiation import Negotiated
 from .protocol.opcodes import NAMES, InitFlag
 from .protocol.requests import OPCODE
-from .served_mode import ServedMode
 
 POLL_S = 0.001
 
@@ -26,6 +25,8 @@ class DriverPause:
 
     def __init__(self, driver: KernelDriver, lock_waits: Callable[[], int]) -> None:
         self._driver = driver
+        self._loop = driver.loop
+        self._waiting = driver.dispatcher.waiting
         self._lock_waits = lock_waits
         self._admitted = 0
         self._processed = -1
@@ -36,7 +37,7 @@ class DriverPause:
         while True:
             was_sending = self._is_sending
             await trio.sleep(POLL_S)
-            if was_sending and self._is_sending and self._driver.loop.answer_one():
+            if was_sending and self._is_sending and self._loop.answer_one():
                 self._admitted += 1
 
     @property
@@ -51,12 +52,11 @@ class DriverPause:
         admitted = self._admitted
         if self._processed != admitted:
             for served in self._driver.served_modes:
-                if served.coherence is not None:
-                    await served.coherence.replies.wait_all()
+                await served.wait_replies_processed()
             self._processed = admitted
 
     def _unanswered(self) -> str:
-        waiting = self._driver.dispatcher.waiting.values()
+        waiting = self._waiting.values()
         if len(waiting) == self._lock_waits() and all(
             request.is_plain_lock_wait for request in waiting
         ):
@@ -94,21 +94,7 @@ def export(driver: KernelDriver) -> DriverRecord:
         negotiated.minor,
         int(negotiated.flags),
         negotiated.max_readahead_bytes,
-        [
-            ModeRecord(
-                served.mode,
-                None if served.coherence is None else served.coherence.export(),
-                served.mappings.export(),
-                served.caches.nodes.export(),
-                {inode: numbers[outer] for inode, outer in served.named_by.items()},
-                [] if served.directories is None else [*served.directories.attributes.values()],
-                served.openers.by_handle,
-                [] if served.timed is None else served.timed.export(),
-                served.number,
-                "" if served.member is None else served.member.cluster,
-            )
-            for served in driver.served_modes
-        ],
+        [served.export(numbers) for served in driver.served_modes],
         None if passthrough is None else passthrough.export(),
         [waiting.request for waiting in driver.dispatcher.waiting.values()],
         [] if driver.modes.referrals is None else driver.modes.referrals.export(),
@@ -135,31 +121,14 @@ def inherit(
         vfs = others.get(client_name(mode.name, mode.cluster))
         modes.add_other(mode.name, vfs, modes.next_caches(mode.number), mode.cluster)
     for mode, served in zip(record.modes, driver.served_modes, strict=True):
-        _inherit_mode(driver, served, mode)
-
-
-def _inherit_mode(driver: KernelDriver, served: ServedMode, mode: ModeRecord) -> None:
-    if served.coherence is not None and mode.coherence is not None:
-        served.coherence.inherit(mode.coherence)
-    served.mappings.inherit(mode.mappings)
-    if served.timed is not None:
-        served.timed.add(mode.timed)
-    for handle, (inode, thread) in mode.openers.items():
-        served.openers.opened(handle, inode, thread)
-    served.caches.nodes.inherit(mode.variants)
-    for inode, number in mode.named_by.items():
-        if (outer := driver.modes.by_number[number].coherence) is not None:
-            served.named_by[inode] = outer
-    if served.directories is not None:
-        served.directories.attributes = {
-            attributes.inode: attributes for attributes in mode.seen_directories
-        }
+        served.inherit(mode, modes.by_number)
 
 
 def resume_requests(driver: KernelDriver, record: DriverRecord) -> None:
     """After the commit: continue the lock waits, and close the unused backing files."""
-    if driver.own_mode.passthrough is not None and record.passthrough is not None:
+    passthrough = driver.own_mode.passthrough
+    if passthrough is not None and record.passthrough is not None:
         for number in record.passthrough.unused:
-            driver.own_mode.passthrough.unregister(number)
+            passthrough.unregister(number)
     for request in record.lock_requests:
         driver.dispatcher.handle(memoryview(request), len(request))

@@ -367,13 +367,13 @@ class MetaClient:
 
     def reserved(self, inode: int, index: int, handle: int) -> None:
         """Record a reserved chunk, so that it is reserved again when the leader changes."""
-        if self._links.session is not None:
-            self._links.session.reserved.add((inode, index, handle))
+        if (session := self._links.session) is not None:
+            session.reserved.add((inode, index, handle))
 
     def committed(self, inode: int, index: int, handle: int) -> None:
         """Record that a reserved chunk was committed or abandoned."""
-        if self._links.session is not None:
-            self._links.session.reserved.discard((inode, index, handle))
+        if (session := self._links.session) is not None:
+            session.reserved.discard((inode, index, handle))
 
     # --- from the link (LinkEvents) ------------------------------------------------
 

@@ -28,6 +28,8 @@ class DirectoryHandlers:
         self._served = served
         self._vfs = served.vfs
         self._coherence = served.coherence
+        self._owners = served.owners
+        self._moved_directories = served.moved_directories
 
     # --- open, sync and close
 
@@ -98,9 +100,9 @@ class DirectoryHandlers:
         return self._note_entries(header, reply)
 
     def _note_entries(self, header: Header, reply: Listing) -> MaybeAwaitable[Listing]:
-        self._served.owners.sent(reply.attributes)
+        self._owners.sent(reply.attributes)
         for directory in reply.directories:
-            self._served.moved_directories.note(header[NODEID], directory)
+            self._moved_directories.note(header[NODEID], directory)
         coherence = self._coherence
         if coherence is None or not reply.inodes:
             return reply

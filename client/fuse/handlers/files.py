@@ -43,6 +43,8 @@ class FileHandlers:
         self._records = None if coherence is None else coherence.records
         """These three exist if the pages of open files follow all writes."""
         self._mappings = served.mappings
+        self._openers = served.openers
+        self._owners = served.owners
         self._passthrough = served.passthrough
         self._postponed = served.dispatcher.postponed
         self._cached_opens = served.cached_opens
@@ -55,7 +57,7 @@ class FileHandlers:
         if self._cached_opens is not None and self._postponed.is_allowed:
             opened = self._cached_opens.open(header[NODEID], flags)
             if opened is not None:
-                self._served.openers.opened(opened.handle, header[NODEID], header[PID])
+                self._openers.opened(opened.handle, header[NODEID], header[PID])
                 return opened
         if self._unsettled:
             self._postponed.settle_opens()
@@ -71,7 +73,7 @@ class FileHandlers:
                 opened = self._passthrough.opened(header, opened)
             except TideError as error:
                 return after(self._vfs.release(opened.handle), _raise, error)
-        self._served.openers.opened(opened.handle, header[NODEID], header[PID])
+        self._openers.opened(opened.handle, header[NODEID], header[PID])
         return self._mappings.opened(header[NODEID], opened, flags, header[PID])
 
     def create(
@@ -101,8 +103,8 @@ class FileHandlers:
     ) -> tuple[Known, OpenedFile]:
         flags, name, thread = arguments[0], arguments[4], header[PID]
         known, opened = both if self._passthrough is None else self._passthrough.created(both)
-        self._served.openers.opened(opened.handle, known.attributes.inode, thread)
-        self._served.owners.sent((known.attributes,))
+        self._openers.opened(opened.handle, known.attributes.inode, thread)
+        self._owners.sent((known.attributes,))
         if recorder.is_on:
             recorder.record_name(known.attributes.inode, header[NODEID], name)
         if self._coherence is not None:
@@ -221,7 +223,7 @@ class FileHandlers:
         handle, _, flags, owner = arguments
         if handle == NO_HANDLE:  # opened by the replayer (`client/notify/gate.py`)
             return None
-        self._served.openers.closed(handle)
+        self._openers.closed(handle)
         if self._unsettled.pop(handle, None):
             return None
         if self._unsettled:
@@ -238,7 +240,7 @@ class FileHandlers:
         handle, offset, length, mode = arguments
         if self._sizes is not None:
             self._sizes.may_extend(header[NODEID], header[PID])
-        killed = self._served.owners.kill_privileges(header, header[NODEID], handle)
+        killed = self._owners.kill_privileges(header, header[NODEID], handle)
         return after(killed, lambda _: self._vfs.fallocate(handle, mode, offset, length))
 
     def lseek(self, header: Header, arguments: Arguments) -> MaybeAwaitable[int]:
@@ -254,7 +256,7 @@ class FileHandlers:
         if header[OPCODE] == Opcode.COPY_FILE_RANGE:
             length = min(length, COPY_MAX_BYTES)
         what = source, source_offset, target, target_offset, length
-        killed = self._served.owners.kill_privileges(header, inode, target)
+        killed = self._owners.kill_privileges(header, inode, target)
         return after(killed, lambda _: self._vfs.copy_file_range(*what))
 
     # --- locks

@@ -206,6 +206,7 @@ class UnopenedDirectories(DirectoryHandlers):
     def __init__(self, served: ServedMode) -> None:
         super().__init__(served)
         self._streams = Streams(served.vfs)
+        self._directories = served.directories
         coherence = served.coherence
         self._kept = None if coherence is None else KeptListings(coherence, served.dispatcher)
 
@@ -261,9 +262,9 @@ class UnopenedDirectories(DirectoryHandlers):
         reply.add(entries, 0)
         if reply.last_offset > END:
             self._streams.park(stream, reply.last_offset)
-        if self._served.directories is not None:
+        if self._directories is not None:
             for _, known in entries[: len(reply.name_lengths)]:
-                self._served.directories.note(known)
+                self._directories.note(known)
         kept = self._kept
         if kept is None:
             return self._note_entries(header, reply)
