@@ -31,8 +31,10 @@ class Reader:
 
     def __init__(self, house, disk="/"):
         self.meta = Metaservers()
-        ports = Ports(PatientClock(), RealRandomness(), RealDisk(str(disk)), RealNetwork())
-        connections = Connections(ports, "here", "test", house.nursery)
+        self.ports = ports = Ports(
+            PatientClock(), RealRandomness(), RealDisk(str(disk)), RealNetwork()
+        )
+        self.connections = connections = Connections(ports, "here", "test", house.nursery)
         self.client = ChunkClient(ports, self.meta, connections, "here")
         self.place = ChunkLocation(0, HANDLE, 1, [server.place for server in house.servers], True)
         self.model = bytearray(LENGTH)

@@ -63,9 +63,9 @@ async def test_random_damage_changes_no_result_and_is_repaired(open_house, tmp_p
     start, end = DISK_CACHE_PART_BYTES - 4 * BLOCK_BYTES, DISK_CACHE_PART_BYTES + 150_000
     async with open_house(1) as house:
         reader, cache = Reader(house), await started(path, house.nursery, 64 * MIB)
-        plain, reader.model = reader.client, bytearray(end)
+        reader.model = bytearray(end)
         reader.client = ChunkClient(
-            plain._ports, reader.meta, plain._connections, "here", disk_cache=cache, cluster=CLUSTER
+            reader.ports, reader.meta, reader.connections, "here", disk_cache=cache, cluster=CLUSTER
         )
         await reader.write(end - 300_000, chance.randbytes(299_000) + bytes(1000), sync=True)
         for _ in range(20):
