@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Protocol
 
 from msgspec.structs import replace
@@ -11,6 +11,7 @@ from ...fs.attributes import Attributes, Kind
 from ...fs.errors import Code, TideError
 from ...fs.messages.referrals import InMember
 from ..servers.maybe_awaitable import MaybeAwaitable
+from ..takeover_record import ModeRecord
 from ..vfs.interface import FileSystem, Known, TimedCaches
 from .callers import Callers
 from .dispatch import Dispatcher, Table
@@ -85,7 +86,7 @@ class ServedMode:
         *,
         modes: OtherModes | None = None,
         leases: bool = False,
-        sessions: bool = False,
+        session_semantics: bool = False,
         number: int = 0,
         numbering: Numbering = st_ino_of,
         passthrough: Passthrough | None = None,
@@ -93,16 +94,16 @@ class ServedMode:
         is_immutable: bool = False,
         callers: Callers | None = None,
     ) -> None:
-        """``leases`` and ``sessions`` are those of the ``Mode``. ``number`` is encoded in the node
-        ids, and is 0 for the mount's own mode. Without ``modes``, those of directories are ignored.
-        ``opens_directories``: the kernel sends OPENDIR. ``is_immutable``: the vfs shows a snapshot,
-        and the kernel sends no OPEN."""
+        """``leases`` and ``session_semantics`` come from the ``Mode``. ``number`` is encoded in the
+        node ids, and is 0 for the mount's own mode. Without ``modes``, those of directories are
+        ignored. ``opens_directories``: the kernel sends OPENDIR. ``is_immutable``: the vfs shows a
+        snapshot, and the kernel sends no OPEN."""
         self.opens_directories = opens_directories
         self.is_immutable = is_immutable
         self.directories = None if opens_directories or leases else SeenDirectories()
         self.vfs = vfs
         self.caches = caches
-        self.sessions = sessions
+        self.session_semantics = session_semantics
         self.number = number
         self.mode = ""
         """The name of the consistency mode, once the mode is served."""
@@ -124,7 +125,8 @@ class ServedMode:
         self.cached_opens = vfs.cached_opens if leases and not number else None
         if self.cached_opens is not None:
             dispatcher.postponed.watch(self.cached_opens)
-        self.moved_directories = MovedDirectories(dispatcher, self.coherence)
+        barriers = None if self.coherence is None else self.coherence.barriers
+        self.moved_directories = MovedDirectories(dispatcher, barriers)
         self.modes = modes
         self.named_by: dict[int, KernelCoherence] = {}
         """The topmost directories of this mode, each with the coherence state of the mode that
@@ -137,7 +139,7 @@ class ServedMode:
     def _limit_inodes(self) -> None:
         # Only the records of the coherence include the inodes that a predecessor has sent.
         coherence = self.coherence
-        self._pruner.limit(self.owners.inodes if coherence is None else coherence.cached.inodes)
+        self._pruner.limit(self.owners.inodes if coherence is None else coherence.records)
 
     def mount_wide(self, inode: int) -> int:
         """The mount-wide number of an inode of this mode (`nodeids.py`)."""
@@ -169,7 +171,7 @@ class ServedMode:
         cache."""
         for coherence in (self.coherence, self.named_by.get(inode)):
             if coherence is not None:
-                coherence.cached.inodes[inode].lookups += 1
+                coherence.count_lookup(inode)
 
     def forget(self, inodes: Sequence[tuple[int, int]]) -> None:
         """Report the number of lookups that the kernel has dropped for each inode."""
@@ -198,3 +200,43 @@ class ServedMode:
     def undo_lookup(self, known: Known) -> None:
         """Undo a lookup that the kernel did not count."""
         self.forget_nodes([(known.node or known.attributes.inode, 1)])
+
+    # --- takeover
+
+    async def wait_replies_processed(self) -> None:
+        """Wait until the threads have processed all replies that an invalidation would wait for."""
+        if self.coherence is not None:
+            await self.coherence.replies.wait_all()
+
+    def export(self, numbers: Mapping[KernelCoherence | None, int]) -> ModeRecord:
+        """The state, for a successor. ``numbers``: the number of the mode of each coherence."""
+        return ModeRecord(
+            self.mode,
+            None if self.coherence is None else self.coherence.export(),
+            self.mappings.export(),
+            self.caches.nodes.export(),
+            {inode: numbers[outer] for inode, outer in self.named_by.items()},
+            [] if self.directories is None else [*self.directories.attributes.values()],
+            self.openers.by_handle,
+            [] if self.timed is None else self.timed.export(),
+            self.number,
+            "" if self.member is None else self.member.cluster,
+        )
+
+    def inherit(self, mode: ModeRecord, by_number: Mapping[int, ServedMode]) -> None:
+        """Adopt the state of a predecessor. ``by_number``: all modes of the mount."""
+        if self.coherence is not None and mode.coherence is not None:
+            self.coherence.inherit(mode.coherence)
+        self.mappings.inherit(mode.mappings)
+        if self.timed is not None:
+            self.timed.add(mode.timed)
+        for handle, (inode, thread) in mode.openers.items():
+            self.openers.opened(handle, inode, thread)
+        self.caches.nodes.inherit(mode.variants)
+        for inode, number in mode.named_by.items():
+            if (outer := by_number[number].coherence) is not None:
+                self.named_by[inode] = outer
+        if self.directories is not None:
+            self.directories.attributes = {
+                attributes.inode: attributes for attributes in mode.seen_directories
+            }

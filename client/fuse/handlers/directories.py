@@ -28,6 +28,8 @@ class DirectoryHandlers:
         self._served = served
         self._vfs = served.vfs
         self._coherence = served.coherence
+        self._owners = served.owners
+        self._moved_directories = served.moved_directories
 
     # --- open, sync and close
 
@@ -98,9 +100,9 @@ class DirectoryHandlers:
         return self._note_entries(header, reply)
 
     def _note_entries(self, header: Header, reply: Listing) -> MaybeAwaitable[Listing]:
-        self._served.owners.sent(reply.attributes)
+        self._owners.sent(reply.attributes)
         for directory in reply.directories:
-            self._served.moved_directories.note(header[NODEID], directory)
+            self._moved_directories.note(header[NODEID], directory)
         coherence = self._coherence
         if coherence is None or not reply.inodes:
             return reply
@@ -117,7 +119,7 @@ class DirectoryHandlers:
 def _opened_by(thread: int, directory: OpenedDirectory) -> OpenedDirectory:
     """Disable listing caching for a thread whose system call cannot be inspected. A thread that
     rereads a cached listing requests attributes while it holds the directory, and must be
-    recognised by its system call (see ``KernelCoherence.enter``)."""
+    recognised by its system call (see ``DirectoryBarriers.enter``)."""
     if directory.cache_listing and syscall_of(thread) is None:
         return directory._replace(keep_listing=True, cache_listing=False)
     return directory

@@ -37,9 +37,14 @@ class FileHandlers:
         self._served = served
         self._vfs = served.vfs
         self._coherence = served.coherence
-        self._pages = None if served.sessions else served.coherence
-        """The coherence state, if the pages of open files follow all writes."""
+        coherence = None if served.session_semantics else served.coherence
+        self._pages = None if coherence is None else coherence.pages
+        self._sizes = None if coherence is None else coherence.sizes
+        self._records = None if coherence is None else coherence.records
+        """These three exist if the pages of open files follow all writes."""
         self._mappings = served.mappings
+        self._openers = served.openers
+        self._owners = served.owners
         self._passthrough = served.passthrough
         self._postponed = served.dispatcher.postponed
         self._cached_opens = served.cached_opens
@@ -52,7 +57,7 @@ class FileHandlers:
         if self._cached_opens is not None and self._postponed.is_allowed:
             opened = self._cached_opens.open(header[NODEID], flags)
             if opened is not None:
-                self._served.openers.opened(opened.handle, header[NODEID], header[PID])
+                self._openers.opened(opened.handle, header[NODEID], header[PID])
                 return opened
         if self._unsettled:
             self._postponed.settle_opens()
@@ -68,7 +73,7 @@ class FileHandlers:
                 opened = self._passthrough.opened(header, opened)
             except TideError as error:
                 return after(self._vfs.release(opened.handle), _raise, error)
-        self._served.openers.opened(opened.handle, header[NODEID], header[PID])
+        self._openers.opened(opened.handle, header[NODEID], header[PID])
         return self._mappings.opened(header[NODEID], opened, flags, header[PID])
 
     def create(
@@ -98,8 +103,8 @@ class FileHandlers:
     ) -> tuple[Known, OpenedFile]:
         flags, name, thread = arguments[0], arguments[4], header[PID]
         known, opened = both if self._passthrough is None else self._passthrough.created(both)
-        self._served.openers.opened(opened.handle, known.attributes.inode, thread)
-        self._served.owners.sent((known.attributes,))
+        self._openers.opened(opened.handle, known.attributes.inode, thread)
+        self._owners.sent((known.attributes,))
         if recorder.is_on:
             recorder.record_name(known.attributes.inode, header[NODEID], name)
         if self._coherence is not None:
@@ -135,15 +140,15 @@ class FileHandlers:
         handle, offset, length, flags = arguments[:4]
         inode = header[NODEID]
         if not flags & o.READ_LOCKOWNER:
-            if self._pages is not None:
-                self._pages.cached.inodes[inode].has_pages = True
+            if self._records is not None:
+                self._records[inode].has_pages = True
             if inode in self._mappings.files:
                 found = self._mappings.read_pages(inode, self._vfs.read, handle, offset, length)
             else:
                 found = self._vfs.read(handle, offset, length)
-            if self._pages is None:
+            if self._sizes is None:
                 return found
-            return after(found, self._pages.sizes.check_read, length)
+            return after(found, self._sizes.check_read, length)
         if self._mappings.through_pages and inode in self._mappings.files:
             written_back = self._mappings.write_back(inode, offset, length)
             return after(written_back, lambda _: self._vfs.read(handle, offset, length))
@@ -151,8 +156,8 @@ class FileHandlers:
 
     def write(self, header: Header, arguments: Arguments) -> MaybeAwaitable[int]:
         inode = header[NODEID]
-        if self._pages is not None and not arguments[3] & o.WRITE_CACHE:
-            self._pages.cached.inodes[inode].resizer = header[PID]  # ``may_extend``, inlined
+        if self._records is not None and not arguments[3] & o.WRITE_CACHE:
+            self._records[inode].resizer = header[PID]  # ``may_extend``, inlined
         if inode in self._mappings.files:
             written = self._mappings.write(inode, self._write, arguments)
         else:
@@ -189,13 +194,15 @@ class FileHandlers:
     def flush(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
         handle, owner = arguments
         thread = header[PID]
-        if self._pages is not None:
-            self._pages.sizes.flushed(header[NODEID], thread)
+        if self._sizes is not None:
+            self._sizes.flushed(header[NODEID], thread)
         if handle in self._unsettled:  # a lock or a write would have settled it
             return None
         if self._unsettled:
             self._postponed.settle_opens()
-        inherited = self._served.sessions and has_inherited(thread, self._mappings.opener(handle))
+        inherited = self._served.session_semantics and has_inherited(
+            thread, self._mappings.opener(handle)
+        )
         flushing = self._vfs.flush(handle, owner, inherited=inherited)
         return None if flushing is None else self._flushed(thread, handle, flushing)
 
@@ -216,7 +223,7 @@ class FileHandlers:
         handle, _, flags, owner = arguments
         if handle == NO_HANDLE:  # opened by the replayer (`client/notify/gate.py`)
             return None
-        self._served.openers.closed(handle)
+        self._openers.closed(handle)
         if self._unsettled.pop(handle, None):
             return None
         if self._unsettled:
@@ -231,9 +238,9 @@ class FileHandlers:
 
     def fallocate(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
         handle, offset, length, mode = arguments
-        if self._pages is not None:
-            self._pages.sizes.may_extend(header[NODEID], header[PID])
-        killed = self._served.owners.kill_privileges(header, header[NODEID], handle)
+        if self._sizes is not None:
+            self._sizes.may_extend(header[NODEID], header[PID])
+        killed = self._owners.kill_privileges(header, header[NODEID], handle)
         return after(killed, lambda _: self._vfs.fallocate(handle, mode, offset, length))
 
     def lseek(self, header: Header, arguments: Arguments) -> MaybeAwaitable[int]:
@@ -242,14 +249,14 @@ class FileHandlers:
     def copy_file_range(self, header: Header, arguments: Arguments) -> MaybeAwaitable[int]:
         source, source_offset, node, target, target_offset, length, flags = arguments
         inode = self._served.second_inode(node)
-        if self._pages is not None:
-            self._pages.sizes.may_extend(inode, header[PID])
+        if self._sizes is not None:
+            self._sizes.may_extend(inode, header[PID])
         if flags:
             raise TideError(Code.INVALID, f"copy_file_range with flags {flags:#x}")
         if header[OPCODE] == Opcode.COPY_FILE_RANGE:
             length = min(length, COPY_MAX_BYTES)
         what = source, source_offset, target, target_offset, length
-        killed = self._served.owners.kill_privileges(header, inode, target)
+        killed = self._owners.kill_privileges(header, inode, target)
         return after(killed, lambda _: self._vfs.copy_file_range(*what))
 
     # --- locks
