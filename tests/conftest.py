@@ -1,25 +1,19 @@
-"""Fixtures for real clusters and mounts, which are cleaned up even after a killed run."""
+"""The hooks and fixtures of all tests. Clusters and mounts (``live_cluster.py``) are cleaned up
+even after a killed run."""
 
-import contextlib
 import ctypes
 import gc
-import json
 import logging
 import os
 import signal
 import subprocess
 import sys
 import uuid
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import msgspec
 import pytest
 from hypothesis import HealthCheck, settings
-from tidefs.deploy.admin.leader.target import Target
-from tidefs.deploy.commands.status import build_report, json_of
-from tidefs.deploy.local_cluster import cluster_file, processes
-from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
+from tidefs.deploy.local_cluster import processes
 from tidefs.fs.process.process import tune_memory
 from tidefs.tests import (
     capabilities,
@@ -32,14 +26,12 @@ from tidefs.tests import (
     waiting,
 )
 from tidefs.tests.depth import DEPTH
-from tidefs.tests.watchdog import Watch, cut_off, fuse_mounts
+from tidefs.tests.live_cluster import LiveCluster, Stage, call
+from tidefs.tests.watchdog import Watch
 from trio._core import _run as trio_loop
 
-TIDEFS = [sys.executable, "-m", "tidefs.deploy"]
 BUSY = 3
 """The factor by which test timeouts are extended, to allow for a busy machine."""
-COMMAND_TIMEOUT_S = 100
-UMOUNT_TIMEOUT_S = 20
 
 # These helper modules contain whole tests, so a failed assertion must show its values. A relative
 # import gives a module the name that starts with `tests`.
@@ -72,150 +64,6 @@ if sys.version_info < (3, 11, 5):
     # could not answer its own child. With fork(2), gRPC's handlers would write to its stderr.
     subprocess._USE_VFORK = False
     os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
-
-
-class Stage:
-    """A directory for clusters and mounts."""
-
-    def __init__(self, directory):
-        self.directory = directory
-
-    def close(self):
-        """Unmount and stop everything below the directory."""
-        clear(self.directory)
-
-
-def clear(directory):
-    """Stop every mount and server below a directory, by force if necessary."""
-    directory = directory.resolve()
-    for point, _ in fuse_mounts(directory):
-        asking = subprocess.Popen(
-            [*TIDEFS, "umount", point], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
-        )
-        try:
-            asking.wait(UMOUNT_TIMEOUT_S)
-        except subprocess.TimeoutExpired:
-            cut_off(directory)  # abort first: the process may be in an uninterruptible wait
-            asking.kill()
-            asking.wait()
-    for point in cut_off(directory):
-        isolation.unmount(point)
-    for pid in clients(directory):
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(pid, signal.SIGKILL)  # it would wait for stopped servers
-    for path in directory.glob("**/cluster.toml"):
-        call("down", path.parent, "--force", check=False)
-        internal_errors.scan_logs(path.parent)
-
-
-def clients(directory):
-    """The client processes of mounts below a directory, including already unmounted ones."""
-    for path in Path("/proc").glob("[0-9]*/cmdline"):
-        with contextlib.suppress(OSError):
-            words = path.read_bytes().decode(errors="replace").split("\0")
-            if {"tidefs.deploy", "mount", "--foreground"} <= set(words) and any(
-                Path(word).is_relative_to(directory) for word in words
-            ):
-                yield int(path.parent.name)
-
-
-def call(*arguments, check=True, release=None):
-    """Run ``tidefs``; with ``check`` it must succeed. ``release`` is the directory of another
-    release to run."""
-    done = subprocess.run(
-        [*TIDEFS, *map(str, arguments)],
-        env=None if release is None else {**os.environ, "PYTHONPATH": str(release)},
-        capture_output=True,
-        text=True,
-        timeout=COMMAND_TIMEOUT_S,
-        check=False,
-    )
-    if check:
-        said = done.stdout + done.stderr
-        assert done.returncode == 0, f"tidefs {arguments} ended with {done.returncode}: {said}"
-    return done
-
-
-class LiveCluster:
-    """A cluster of processes in a directory, which may not exist yet.
-
-    ``release`` selects the release whose commands are used, as for ``call``.
-    """
-
-    def __init__(self, directory, release=None):
-        self.directory = directory
-        self.release = release
-
-    def call(self, *arguments, **options):
-        """``tidefs`` of this release."""
-        return call(*arguments, release=self.release, **options)
-
-    def up(self, *options):
-        """``tidefs up``."""
-        return self.call("up", self.directory, *options)
-
-    def start(self, chunkservers=1, replicas=1, metaservers=1, *, background=False, **settings):
-        """Create the cluster and start it. ``settings`` are those of the metaservers.
-
-        Scrubbing and rebalancing run only with ``background``: they change the chunk files while a
-        test examines them.
-        """
-        shape = cluster_file.Shape(metaservers, chunkservers, replicas, tcp=True)
-        cluster, _ = open_or_create(make_directory(self.directory), shape)
-        file = msgspec.structs.replace(
-            cluster.file,
-            metaserver=settings if background else {"move_rate": "0", **settings},
-            chunkserver={} if background else {"scrub": "0"},
-        )
-        cluster_file.write(cluster.directory, file)
-        self.up()
-        return self
-
-    def down(self, *options):
-        """``tidefs down``."""
-        return self.call("down", self.directory, *options)
-
-    def mount(self, name="mnt", *options):
-        """``tidefs mount`` on a sibling of the cluster directory, which is created if missing."""
-        capabilities.require("fuse")
-        point = self.directory.parent / name
-        with contextlib.suppress(FileExistsError):
-            point.mkdir()
-        self.call("mount", self.directory, point, *options)
-        return point
-
-    def umount(self, point):
-        """``tidefs umount``."""
-        return self.call("umount", point)
-
-    def status(self):
-        """The output of ``tidefs status --json``. For the current release it is computed in this
-        process, because tests poll it."""
-        if self.release is not None:
-            return json.loads(self.call("status", self.directory, "--json", check=False).stdout)
-        with ThreadPoolExecutor(1) as thread:  # the caller may be within trio.run
-            report, _ = thread.submit(build_report, Target(str(self.directory))).result()
-        return json.loads(json.dumps(json_of(report)))
-
-    def healthy(self):
-        """The status, as soon as it reports no problem."""
-        return waiting.wait_until(lambda: status if (status := self.status())["healthy"] else None)
-
-    def leader(self):
-        """The process id of the leading metaserver, as soon as there is one."""
-
-        def leaders():
-            return [one["pid"] for one in self.status()["servers"] if one["state"] == "leader"]
-
-        return waiting.wait_until(leaders)[0]
-
-    def pids(self, role=None):
-        """Process ids of the servers that run, by name."""
-        return {
-            server["name"]: server["pid"]
-            for server in self.status()["servers"]
-            if server["pid"] and role in (None, server["role"])
-        }
 
 
 @pytest.fixture(autouse=True)
@@ -385,7 +233,7 @@ def pytest_enter_pdb(config):
 def shares_with_its_module(item):
     """Whether a test uses a module-scoped fixture; one worker runs all such tests of a module."""
     fixtures = item._fixtureinfo.name2fixturedefs.values()
-    return any(one.scope == "module" for found in fixtures for one in found)
+    return any(fixture.scope == "module" for overrides in fixtures for fixture in overrides)
 
 
 def deselect(config, items):

@@ -50,13 +50,14 @@ def main() -> None:
     options = parser.parse_args()
     if options.stream_to:
         sys.exit(not _stream(options.stream_to, round(options.stream_gib * 1024)))
-    from tidefs.tests.campaign.stage import stage  # noqa: PLC0415 - not in the measured process
+    # The measured process must not import the harness.
+    from tidefs.tests.live_cluster import temporary_cluster  # noqa: PLC0415
 
-    with stage(options.replicas, options.replicas) as cluster:
+    with temporary_cluster(options.replicas, options.replicas) as cluster:
         is_met = not options.rounds or _compare(cluster, options.rounds, options.mib)
         if options.stream_gib:
             child = [sys.executable, __file__, f"--stream-gib={options.stream_gib}"]
-            is_met &= not subprocess.call([*child, f"--stream-to={cluster.cluster}"])
+            is_met &= not subprocess.call([*child, f"--stream-to={cluster.directory}"])
     sys.exit(not is_met)
 
 
@@ -76,7 +77,7 @@ def _compare(cluster, rounds: int, mib: int) -> bool:
         for mode in MOUNTS
     }
     with ExitStack() as stack:
-        writer, reader = (stack.enter_context(tidefs.connect(cluster.cluster)) for _ in range(2))
+        writer, reader = (stack.enter_context(tidefs.connect(cluster.directory)) for _ in range(2))
         ways["API"] = Way(
             lambda name: writer.open(name, "wb"), writer.fsync, lambda name: reader.open(name, "rb")
         )
@@ -92,9 +93,11 @@ def _compare(cluster, rounds: int, mib: int) -> bool:
     sys.stdout.write("|---|" + "---:|" * (len(ways) + 2) + "\n")
     is_met = True
     for index, case in enumerate(("sequential write and fsync", "sequential read")):
-        *mounts, api = rates = [[figures[index] for figures in one] for one in found.values()]
+        *mounts, api = rates = [
+            [figures[index] for figures in results] for results in found.values()
+        ]
         ratios = sorted(own / max(others) for own, *others in zip(api, *mounts, strict=True))
-        cells = " | ".join(f"{sorted(one)[rounds // 2]:,.0f}" for one in rates)
+        cells = " | ".join(f"{sorted(series)[rounds // 2]:,.0f}" for series in rates)
         spread = f"{ratios[rounds // 2]:.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f})"
         sys.stdout.write(f"| {case} | {cells} | {spread} | {RATIO_MIN} |\n")
         is_met &= ratios[rounds // 2] >= RATIO_MIN

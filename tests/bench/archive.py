@@ -17,6 +17,6 @@ def library_archive(*, quick: bool = False) -> Path:
         names = library_files(LONG.tree_file_bytes)
         unfinished = archive.with_suffix(f".{os.getpid()}")
         with unfinished.open("wb") as file:
-            pack((one for one in names if not quick or one.parts[0] == "asyncio"), file)
+            pack((name for name in names if not quick or name.parts[0] == "asyncio"), file)
         unfinished.rename(archive)
     return archive

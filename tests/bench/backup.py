@@ -9,10 +9,8 @@ small files on a mount.
 import os
 import subprocess
 import sys
-import tempfile
 import threading
 import time
-from pathlib import Path
 
 import trio
 from growth_state import CLUSTER, Synthetic, apart, own_bytes
@@ -22,15 +20,15 @@ from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.storage.backup_file import BackupHeader, BackupWriter
 from tidefs.metaserver.storage.increment import in_blocks
 from tidefs.metaserver.storage.kv_lmdb import LmdbKeyValue
+from tidefs.tests.live_cluster import SCRIPT_TIMEOUT_S, TIDEFS, LiveCluster, temporary_stage
 
-TIDEFS = [sys.executable, "-m", "tidefs.deploy"]
 MIB = 1 << 20
 ALONE_S = 10
 
 
 def synthesize(directory, count):
     kv = LmdbKeyValue(str(directory / "state"))
-    Synthetic(State(kv), kv.commit).add_files([b"file-%d.txt" % one for one in range(count)])
+    Synthetic(State(kv), kv.commit).add_files([b"file-%d.txt" % number for number in range(count)])
     file = RealDisk(str(directory)).open("seed", create=True)
     writer = BackupWriter(file, BackupHeader(CLUSTER, 0, []))
     for block in in_blocks(kv.scan(b"")):
@@ -93,22 +91,15 @@ def beside_workload(directory, point):
 
 
 def main(count):
-    with tempfile.TemporaryDirectory(prefix="tidefs-bench.") as name:
-        directory = Path(name)
-        cluster, point = directory / "cluster", directory / "mnt"
-        point.mkdir()
+    with temporary_stage() as directory:
+        cluster = LiveCluster(directory / "cluster", timeout_s=SCRIPT_TIMEOUT_S)
         state_bytes = apart(lambda: synthesize(directory, count))
         sys.stdout.write(f"{count:,} files, a state of {state_bytes / MIB:.0f} MiB\n")
-        try:
-            took_s, cpu_s, mib, _ = measure(
-                "backup", "restore", directory / "seed", cluster, "--yes"
-            )
-            sys.stdout.write(f"restore: {took_s:.0f} s ({cpu_s:.0f} s of CPU), {mib:.0f} MiB\n")
-            measure("mount", cluster, point)
-            sys.stdout.write(beside_workload(directory, point))
-        finally:
-            subprocess.run([*TIDEFS, "umount", point], stdout=sys.stderr, check=False)
-            subprocess.run([*TIDEFS, "down", cluster, "--force"], stdout=sys.stderr, check=False)
+        took_s, cpu_s, mib, _ = measure(
+            "backup", "restore", directory / "seed", cluster.directory, "--yes"
+        )
+        sys.stdout.write(f"restore: {took_s:.0f} s ({cpu_s:.0f} s of CPU), {mib:.0f} MiB\n")
+        sys.stdout.write(beside_workload(directory, cluster.mount()))
 
 
 if __name__ == "__main__":

@@ -37,7 +37,7 @@ from tidefs.tests.bench.archive import library_archive
 from tidefs.tests.bench.counts_site import Cost, Mount, Site
 from tidefs.tests.bench.counts_tree import OWNER, TOP, Tree
 from tidefs.tests.bench.measuring import median
-from tidefs.tests.campaign.stage import CampaignError, run
+from tidefs.tests.campaign.steps import CampaignError, run
 
 OUR_TREE = Path(__file__).resolve().parents[2]
 READS = ("read-cold", "read-warm", "read-idle")
@@ -77,10 +77,14 @@ class Workloads:
             with new_mount() as mount:
                 yield from self._passes(mount, partial(_read, user=OWNER), "", "", "read-owner")
         if "read-snapshot" in wanted:
-            self._prepare(lambda top: self._site.tidefs("snapshot", "create", top.parent, "counts"))
+            self._prepare(
+                lambda top: self._site.cluster.call("snapshot", "create", top.parent, "counts")
+            )
             with new_mount("/@counts") as mount:
                 yield from self._passes(mount, _read, "", "", "read-snapshot")
-            self._prepare(lambda top: self._site.tidefs("snapshot", "remove", top.parent, "counts"))
+            self._prepare(
+                lambda top: self._site.cluster.call("snapshot", "remove", top.parent, "counts")
+            )
         if wanted & {*GITS}:
             self._prepare(self._add_repository)
             with new_mount() as mount:
@@ -169,7 +173,7 @@ def main() -> None:
             _write_details(name, summary)
     _write_totals(tree.entries, *found)
     if options.latency is not None:
-        seconds = [one["read-cold"]["seconds"] for one in found]
+        seconds = [summaries["read-cold"]["seconds"] for summaries in found]
         write(f"\ncold read with round trips of {options.latency:g} ms: {seconds[0]:.2f} s")
         for other in seconds[1:]:
             write(f", against {other:.2f} s: {other / seconds[0]:.2f} times as fast")
@@ -269,7 +273,9 @@ def _write_details(name: str, summary: Summary) -> None:
     trips = ", ".join(f"{count:,} {kind}" for kind, count in summary["round_trips"].items())
     write(f"\nRound trips: {trips or 'none'}\n\n")
     if functions := summary["functions"]:
-        write("".join(f"    {count:9,}  {one}\n" for one, count in functions.items()) + "\n")
+        write(
+            "".join(f"    {count:9,}  {function}\n" for function, count in functions.items()) + "\n"
+        )
 
 
 def _write_totals(

@@ -102,7 +102,10 @@ class Counts:
     def _calls(self) -> Counter[str]:
         """The calls by "GROUP FUNCTION". The name of a C function starts with "<"."""
         groups = [(_name(opcode), profile) for opcode, profile in self._profiles.copy().items()]
-        groups += [(BACKGROUND, self._background), *((THREADS, one) for one in self._threads)]
+        groups += [
+            (BACKGROUND, self._background),
+            *((THREADS, profile) for profile in self._threads),
+        ]
         calls: Counter[str] = Counter()
         for group, profile in groups:
             for entry in _entries(profile):

@@ -1,4 +1,4 @@
-"""A temporary cluster of one build of the product, and the counted mounts of `counts.py`."""
+"""The counted mounts of `counts.py`, on a cluster of one build of the product."""
 
 import json
 import os
@@ -15,7 +15,8 @@ from typing import Any, NamedTuple
 import msgspec
 from tidefs.deploy.fstest.testbed import relay_process
 from tidefs.deploy.local_cluster.cluster import open_cluster
-from tidefs.tests.campaign.stage import TIDEFS, CampaignError, run, wait_until
+from tidefs.tests.campaign.steps import CampaignError, run
+from tidefs.tests.live_cluster import temporary_cluster
 
 CLIENT = Path(__file__).with_name("counts_client.py")
 QUIET_S = 0.25
@@ -72,55 +73,31 @@ class Site:
         self._stack = stack
         self._mode = ["--mode", mode] if mode else []
         self._quiet_s = QUIET_S
-        self._directory = Path(stack.enter_context(tempfile.TemporaryDirectory(".tidefs-counts")))
+        release = Path(stack.enter_context(tempfile.TemporaryDirectory(".tidefs-counts")))
+        (release / "tidefs").symlink_to(build)
+        self.cluster = stack.enter_context(temporary_cluster(release=release))
+        self._directory = self.cluster.directory.parent
         self._directory.chmod(0o755)  # the owner of the tree reads the mount
-        self._cluster = self._directory / "cluster"
-        for name in ("path", "mnt", "remote"):
-            (self._directory / name).mkdir()
-        (self._directory / "path" / "tidefs").symlink_to(build)
-        self._environment = ("env", f"PYTHONPATH={self._directory}/path")
-        stack.callback(self.tidefs, "down", "--force", self._cluster)
-        sizes = ("--metaservers", "1", "--chunkservers", "1", "--replicas", "1")
-        self.tidefs("up", self._cluster, *sizes)
-
-    def tidefs(self, *arguments: str | Path) -> None:
-        """Run the `tidefs` command of this build."""
-        run(*self._environment, *TIDEFS, *arguments)
+        (self._directory / "remote").mkdir()
 
     @contextmanager
     def mount(self, kind: str, snapshot: str = "") -> Iterator[Mount]:
         """A new mount with empty caches. ``kind``: see `counts_client.py`."""
-        point, log = self._directory / "mnt", self._directory / "client.log"
-        with tempfile.TemporaryDirectory(dir=self._directory) as cache, log.open("w") as errors:
+        program = (sys.executable, "-P", CLIENT, kind)
+        cwd = self._directory / ("remote" if kind == "remote" else "")
+        with tempfile.TemporaryDirectory(dir=self._directory) as cache:
             options = (
                 ["--snapshot", snapshot] if snapshot else [*self._mode, f"-ocache_dir={cache}"]
             )
-            command = (CLIENT, kind, "mount", self._cluster, point, "--foreground", *options)
-            with subprocess.Popen(
-                [*self._environment, sys.executable, "-P", *command],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=errors,
-                cwd=self._directory / ("remote" if kind == "remote" else ""),
-            ) as client:
-                try:
-                    wait_until(
-                        lambda: client.poll() is not None or "mounted on" in log.read_text(),
-                        "the client has mounted",
-                    )
-                    if client.poll() is not None:
-                        raise CampaignError(f"the client did not mount:\n{log.read_text()}")
-                    mount = Mount(point, client, self._quiet_s)
-                    if (imported := mount.ask("requests")["build"]) != str(self.build):
-                        raise CampaignError(f"the client runs {imported}, not {self.build}")
-                    yield mount
-                finally:
-                    client.terminate()  # the client writes back and unmounts
-                    client.wait()
+            with self.cluster.foreground_mount(program, *options, cwd=cwd) as (point, client):
+                mount = Mount(point, client, self._quiet_s)
+                if (imported := mount.ask("requests")["build"]) != str(self.build):
+                    raise CampaignError(f"the client runs {imported}, not {self.build}")
+                yield mount
 
     def add_latency(self, round_trip_s: float) -> None:
         """Put the relay at the servers' addresses. It delays the mounts of the kind "remote"."""
-        cluster = open_cluster(self._cluster)
+        cluster = open_cluster(self.cluster.directory)
         servers = {}
         for member in cluster.file.members:
             front = Path(cluster.addresses(member)[0].removeprefix("unix:"))

@@ -6,7 +6,7 @@ import tarfile
 from collections import defaultdict
 from pathlib import Path, PurePosixPath
 
-from tidefs.tests.campaign.stage import run
+from tidefs.tests.campaign.steps import run
 
 TOP = "tree"
 OWNER = 4242
@@ -37,7 +37,7 @@ class Tree:
                 for member in chosen:
                     member.name = str(path / os.path.basename(member.name))
                     members.append(member)
-            for member in sorted(members, key=lambda one: one.name.split("/")):
+            for member in sorted(members, key=lambda entry: entry.name.split("/")):
                 member.uid = member.gid = OWNER
                 member.uname = member.gname = ""
                 member.pax_headers = {}

@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 from tidefs.tests.bench.crowd import in_shares, operations_per_s
 from tidefs.tests.bench.measuring import MIB, cpu_ns, median
-from tidefs.tests.campaign.stage import Stage, stage
+from tidefs.tests.live_cluster import temporary_cluster
 
 DRIVERS = ("kernel", "pyfuse3")
 ENTRIES = 10_000
@@ -67,8 +67,7 @@ def main() -> None:
     parser.add_argument("--count", type=int, default=2000)
     parser.add_argument("--mode", default="", help="the consistency mode of the mounts")
     options = parser.parse_args()
-    Stage.mode = options.mode
-    with stage(1, 1) as cluster:
+    with temporary_cluster(mode=options.mode) as cluster:
         first = cluster.mount("first")  # a third mount, so that both drivers start with cold caches
         _prepare(first)
         cluster.umount(first)
@@ -181,7 +180,7 @@ def _table(found: dict[str, list[list[float]]]) -> None:
     sys.stdout.write("|---|---|---:|---:|---:|---:|\n")
     for index, case in enumerate(CASES):
         ours, theirs = ([figures[index] for figures in found[driver]] for driver in DRIVERS)
-        ratios = [one / other for one, other in zip(ours, theirs, strict=True)]
+        ratios = [our / their for our, their in zip(ours, theirs, strict=True)]
         if case.less_is_better:
             ratios = [1 / ratio for ratio in ratios]
         sys.stdout.write(

@@ -9,19 +9,17 @@ instead, so that its connections stay open, as when its machine loses power.
 """
 
 import argparse
-import json
 import os
 import random
 import signal
 import statistics
-import subprocess
 import sys
-import tempfile
 import threading
 import time
 from pathlib import Path
 
-TIDEFS = [sys.executable, "-m", "tidefs.deploy"]
+from tidefs.tests.live_cluster import LiveCluster, kill_and_wait, temporary_cluster
+
 SETTLE_S = 1.5
 
 
@@ -48,33 +46,20 @@ class Prober(threading.Thread):
         self.join()
 
 
-def leader(directory: Path) -> tuple[str, int]:
-    """Name and process id of the leader."""
-    while True:
-        asked = [*TIDEFS, "cluster", "status", str(directory), "--json"]
-        done = subprocess.run(asked, check=False, capture_output=True)
-        members = json.loads(done.stdout or b'{"members": []}')["members"]
-        for member in members:
-            if member["role"] == "leader":
-                return member["name"], member["pid"]
-
-
 def rest(seconds: float) -> None:
     """Sleep."""
     threading.Event().wait(seconds)
 
 
-def measure(directory: Path, point: Path, kills: int, *, is_silent: bool) -> list[float]:
+def measure(cluster: LiveCluster, kills: int, *, is_silent: bool) -> list[float]:
     """The gaps, in seconds."""
-    up = [*TIDEFS, "up", str(directory), "--metaservers", "3", "--chunkservers", "1"]
-    subprocess.run([*up, "--replicas", "1"], check=True, capture_output=True)
-    subprocess.run([*TIDEFS, "mount", str(directory), str(point)], check=True, capture_output=True)
+    point = cluster.mount()
     prober = Prober(point)
     gaps: list[float] = []
     try:
         prober.start()
         for number in range(1, kills + 1):
-            _, pid = leader(directory)
+            pid = cluster.leader()
             rest(SETTLE_S + random.random() / 10)
             killed = time.monotonic()
             os.kill(pid, signal.SIGSTOP if is_silent else signal.SIGKILL)
@@ -82,16 +67,14 @@ def measure(directory: Path, point: Path, kills: int, *, is_silent: bool) -> lis
                 os.fsync(file)
             gap = time.monotonic() - killed
             if is_silent:
-                os.kill(pid, signal.SIGKILL)
+                kill_and_wait(pid)
             if prober.failure:
                 raise SystemExit(prober.failure)
             gaps.append(gap)
             sys.stderr.write(f"kill {number}: {gap * 1000:.0f} ms\n")
-            subprocess.run([*TIDEFS, "up", str(directory)], check=True, capture_output=True)
+            cluster.up()
     finally:
         prober.stop()
-        subprocess.run([*TIDEFS, "umount", str(point)], check=False, capture_output=True)
-        subprocess.run([*TIDEFS, "down", str(directory)], check=False, capture_output=True)
     return gaps
 
 
@@ -103,12 +86,8 @@ def main() -> int:
     parser.add_argument("--kills", type=int, default=50)
     parser.add_argument("--silent", action="store_true")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="tidefs-bench.") as name:
-        point = Path(name) / "mnt"
-        point.mkdir()
-        gaps = sorted(
-            measure(Path(name) / "cluster", point, options.kills, is_silent=options.silent)
-        )
+    with temporary_cluster(metaservers=3) as cluster:
+        gaps = sorted(measure(cluster, options.kills, is_silent=options.silent))
     ms = [gap * 1000 for gap in gaps]
     sys.stdout.write(
         f"{len(ms)} kills of the leader: unavailable for {ms[0]:.0f} ms at best,"

@@ -8,15 +8,9 @@ rounds. A sync is an fdatasync of the leader's operation log, counted by the lea
 """
 
 import argparse
-import contextlib
-import json
 import statistics
-import subprocess
 import sys
-import tempfile
 import time
-from collections.abc import Iterator
-from pathlib import Path
 from typing import NamedTuple
 
 import trio
@@ -30,8 +24,8 @@ from tidefs.fs.ports.network_real import RealNetwork
 from tidefs.fs.ports.randomness import RealRandomness
 from tidefs.fs.rpc.handshake import Identity
 from tidefs.fs.rpc.peer import Mutation, Peer, connect, no_requests
+from tidefs.tests.live_cluster import LiveCluster, temporary_cluster
 
-TIDEFS = [sys.executable, "-m", "tidefs.deploy"]
 CALLERS = (1, 16)
 ROOT = 1
 SYNCS = "log_syncs_total"
@@ -44,23 +38,10 @@ class Measured(NamedTuple):
     syncs_per_change: float
 
 
-@contextlib.contextmanager
-def group(directory: Path, metaservers: int) -> Iterator[str]:
-    """Run a cluster, and yield the address of its leader."""
-    up = [*TIDEFS, "up", str(directory), "--metaservers", str(metaservers)]
-    subprocess.run([*up, "--chunkservers", "1", "--replicas", "1"], check=True, capture_output=True)
-    try:
-        yield leader_address(directory)
-    finally:
-        subprocess.run([*TIDEFS, "down", str(directory)], check=False, capture_output=True)
-
-
-def leader_address(directory: Path) -> str:
+def leader_address(cluster: LiveCluster) -> str:
     """Where the leader listens, from `tidefs cluster status`."""
-    asked = [*TIDEFS, "cluster", "status", str(directory), "--json"]
-    members = json.loads(subprocess.run(asked, check=True, capture_output=True).stdout)["members"]
-    name = next(member["name"] for member in members if member["role"] == "leader")
-    return f"unix:{directory}/run/{name}.sock"
+    name = next(member["name"] for member in cluster.members() if member["role"] == "leader")
+    return f"unix:{cluster.directory}/run/{name}.sock"
 
 
 class Creator:
@@ -176,10 +157,9 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=3.0, help="duration of each measurement")
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="tidefs-bench.") as name:
-        directory = Path(name)
-        with group(directory / "one", 1) as one, group(directory / "three", 3) as three:
-            trio.run(measure, {1: one, 3: three}, options.rounds, options.seconds)
+    with temporary_cluster() as single, temporary_cluster(metaservers=3) as replicated:
+        addresses = {1: leader_address(single), 3: leader_address(replicated)}
+        trio.run(measure, addresses, options.rounds, options.seconds)
     return 0
 
 

@@ -5,13 +5,12 @@ The metaservers are separate processes. All clients run in this process, with on
 
 import os
 import signal
-import tempfile
 import time
 from dataclasses import dataclass
 from pathlib import Path
 
 import trio
-from group import group
+from group import leader_address
 from growth_state import own_bytes
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import MIB
@@ -31,6 +30,7 @@ from tidefs.fs.ports.network_real import RealNetwork
 from tidefs.fs.ports.randomness import RealRandomness
 from tidefs.fs.rpc.handshake import Identity
 from tidefs.fs.rpc.peer import Incoming, Mutation, Peer, connect
+from tidefs.tests.live_cluster import temporary_cluster
 
 ROOT = 1
 KEEP_ALIVE_S = 3.0
@@ -60,11 +60,10 @@ async def open_lease_holder(ports: Ports, address: str, nursery: trio.Nursery) -
 
 def measure(sessions: int, mounts: int) -> list[str]:
     """The rows of the table."""
-    with tempfile.TemporaryDirectory(prefix="tidefs-bench.") as name:
-        with group(Path(name) / "one", 1) as leader:
-            taken = trio.run(_memory, leader, sessions)
-        with group(Path(name) / "three", 3) as leader:
-            waited_s = trio.run(_failover, leader, mounts)
+    with temporary_cluster() as cluster:
+        taken = trio.run(_memory, leader_address(cluster), sessions)
+    with temporary_cluster(metaservers=3) as cluster:
+        waited_s = trio.run(_failover, leader_address(cluster), mounts)
     return [
         f"| memory of {sessions:,} sessions | MiB | {taken / MIB:,.1f} |",
         f"| failover, one of {mounts} mounts lost | s without changes | {waited_s:,.2f} |",
@@ -78,8 +77,8 @@ def _ports() -> Ports:
 async def _open(leader: str, count: int, nursery: trio.Nursery) -> list[LeaseHolder]:
     ports = _ports()
     found = [await open_lease_holder(ports, leader, nursery) for _ in range(count)]
-    for one in found:
-        nursery.start_soon(_keep_alive, one)
+    for session in found:
+        nursery.start_soon(_keep_alive, session)
     return found
 
 
@@ -120,14 +119,14 @@ async def _failover(leader: str, mounts: int) -> float:
     others = [f"unix:{path}" for path in directory.glob("meta*.sock") if f"unix:{path}" != leader]
     async with trio.open_nursery() as nursery:
         sessions = await _open(leader, mounts, nursery)
-        homes = [await _claim_directory(one, number) for number, one in enumerate(sessions)]
+        homes = [await _claim_directory(session, number) for number, session in enumerate(sessions)]
         await trio.sleep(SETTLED_S)
         pid = (await sessions[0].peer.call(GetMember())).pid
         began = time.monotonic()
         os.kill(pid, signal.SIGKILL)
         async with trio.open_nursery() as working:
-            for one, home in list(zip(sessions, homes, strict=True))[1:]:
-                working.start_soon(_go_on, one, home, others, nursery)
+            for session, home in list(zip(sessions, homes, strict=True))[1:]:
+                working.start_soon(_go_on, session, home, others, nursery)
         took_s = time.monotonic() - began
         nursery.cancel_scope.cancel()
     return took_s

@@ -9,11 +9,9 @@ time is that of all servers together, and memory is anonymous memory.
 
 import argparse
 import os
-import signal
-import tempfile
 import time
 from array import array
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 
 import click
@@ -29,7 +27,7 @@ from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import CHUNK_BYTES, KIB, LAYOUT_CHUNKS_MAX
 from tidefs.fs.messages.chunkservers import UP, ListChunkservers
 from tidefs.fs.messages.meta import Commit, Create, GetLayout, NewChunk
-from tidefs.tests.conftest import LiveCluster, Stage
+from tidefs.tests.live_cluster import LiveCluster, kill_and_wait, temporary_stage
 
 SERVERS, REPLICAS = 4, 2
 DATA = os.urandom(KIB)
@@ -123,7 +121,7 @@ def measure(cluster: LiveCluster, files: int) -> None:
     with tidefs.connect(cluster.directory) as fs, fs.open(names[-1], "rb") as file:
         assert file.read(len(DATA)) == DATA
     with row(cluster, f"{files:,}: repair after the loss of one of {SERVERS} servers"):
-        os.kill(cluster.pids()["chunk-1"], signal.SIGKILL)
+        kill_and_wait(cluster.pids()["chunk-1"])
         while cluster.status()["healthy"]:
             time.sleep(POLL_S)
         wait_for_replicas(cluster, files)
@@ -139,8 +137,8 @@ def main():
     click.echo("| chunk files: step | s | CPU s | metaserver MiB | chunkserver MiB |")
     click.echo(f"|---|{'---:|' * 4}")
     for files in map(int, parser.parse_args().files.split(",")):
-        with tempfile.TemporaryDirectory() as top, closing(Stage(Path(top))):
-            cluster = LiveCluster(Path(top) / "cluster")
+        with temporary_stage() as top:
+            cluster = LiveCluster(top / "cluster")
             measure(cluster.start(SERVERS, REPLICAS, trash="0s"), files)
 
 

@@ -21,7 +21,7 @@ def median(numbers: Sequence[str]) -> str:
     """The median with two digits. A constant stays as it is, because it may be part of a label."""
     if len(set(numbers)) == 1:
         return numbers[0]
-    value = statistics.median(float(one.replace(",", "")) for one in numbers)
+    value = statistics.median(float(number.replace(",", "")) for number in numbers)
     return f"{Decimal(f'{value:.1e}'):,f}"
 
 

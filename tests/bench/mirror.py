@@ -5,9 +5,7 @@ Fails if ten changes cost 20 % more requests in a tenfold tree, or tenfold chang
 
 import subprocess
 import sys
-import tempfile
 from functools import partial
-from pathlib import Path
 
 import click
 import tidefs
@@ -17,7 +15,7 @@ from tidefs.deploy.admin.leader.target import Target
 from tidefs.deploy.admin.tasks import run_all
 from tidefs.fs.attributes import Kind
 from tidefs.fs.messages.meta import Create
-from tidefs.tests.conftest import LiveCluster, clear
+from tidefs.tests.live_cluster import LiveCluster, temporary_stage
 
 MEASURED = """if True:
     import re, sys, time
@@ -49,15 +47,17 @@ def measure(source, target, files):
         root = cluster.create_volume(name).inode
     run()
     new = [
-        Create(root, b"%d" % one, Kind.FILE, 0o666, 0, 0, 0, True, False) for one in range(files)
+        Create(root, b"%d" % number, Kind.FILE, 0o666, 0, 0, 0, True, False)
+        for number in range(files)
     ]
     in_session(
-        Target(str(source)), lambda leader: run_all([partial(leader.call, one) for one in new])
+        Target(str(source)),
+        lambda leader: run_all([partial(leader.call, create) for create in new]),
     )
     _, peak_mib, cpu_s = run()
     with tidefs.connect(source, volume=name) as fs:
-        for one in range(0, files, files // 10):
-            with fs.open(f"/{one}", "wb") as file:
+        for number in range(0, files, files // 10):
+            with fs.open(f"/{number}", "wb") as file:
                 file.write(b"changed")
     requests = run()[0]
     click.echo(
@@ -69,12 +69,11 @@ def measure(source, target, files):
 @click.command(help=__doc__)
 @click.argument("sizes", type=click.IntRange(min=10), nargs=-1)
 def main(sizes):
-    with tempfile.TemporaryDirectory(prefix="mirror-") as directory:
-        try:
-            both = [LiveCluster(Path(directory, name)).start().directory for name in "ab"]
-            found = {one: measure(*both, one) for one in sizes or (2_000, 10_000, 20_000, 100_000)}
-        finally:
-            clear(Path(directory))
+    with temporary_stage() as directory:
+        both = [LiveCluster(directory / name).start().directory for name in "ab"]
+        found = {
+            files: measure(*both, files) for files in sizes or (2_000, 10_000, 20_000, 100_000)
+        }
     for files, (peak_mib, requests) in found.items():
         if larger := found.get(10 * files):
             assert larger[0] <= 2 * peak_mib

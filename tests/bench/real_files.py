@@ -12,31 +12,28 @@ import os
 import re
 import shutil
 import subprocess
-import sys
-import tempfile
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import click
 import tidefs.admin
-from tidefs.tests.conftest import LiveCluster, Stage
+from tidefs.tests.live_cluster import TIDEFS, LiveCluster, temporary_stage
 
 CONTENTS = os.urandom(2_000)
 FILES_PER_DIRECTORY = 100
 SYNCED_FILES = 4_800
 ROLES = "client", "metaserver"
-TIDEFS = sys.executable, "-m", "tidefs.deploy"
 SAMPLE_S = 0.2
 IDLE_S = 10
 
 
 @contextmanager
 def new_cluster():
-    with tempfile.TemporaryDirectory() as top, closing(Stage(Path(top))):
-        cluster = LiveCluster(Path(top) / "cluster")
+    with temporary_stage() as top:
+        cluster = LiveCluster(top / "cluster")
         cluster.up("--chunkservers", 1)
         yield cluster
 

@@ -10,9 +10,6 @@ exceeds its limit. The last line is the cost of the sessions that every client h
 
 import argparse
 import sys
-import tempfile
-from contextlib import closing
-from pathlib import Path
 from statistics import median
 
 import click
@@ -26,7 +23,7 @@ from tidefs.fs.ports.real import real_ports
 from tidefs.tests.api.linking import create_volume, link
 from tidefs.tests.api.urls import address_of
 from tidefs.tests.bench.measuring import cpu_ns
-from tidefs.tests.conftest import LiveCluster, Stage
+from tidefs.tests.live_cluster import LiveCluster, temporary_stage
 
 LIMITS = {1: 1.0, 2: 0.6, 4: 0.35}
 VOLUMES = 4
@@ -78,9 +75,9 @@ async def idle_us(address, leader, sessions):
     period_s, ports = SESSION_KEEPALIVE_MS / 1000, real_ports()
     async with trio.open_nursery() as nursery:
         for _ in range(sessions):
-            one = await open_lease_holder(ports, address, nursery)
-            nursery.start_soon(repeat, one.peer, KeepAlive(one.session), SESSION_KEEPALIVE_MS)
-            nursery.start_soon(repeat, one.peer, GetMember(), LEADER_REFRESH_MS)
+            holder = await open_lease_holder(ports, address, nursery)
+            nursery.start_soon(repeat, holder.peer, KeepAlive(holder.session), SESSION_KEEPALIVE_MS)
+            nursery.start_soon(repeat, holder.peer, GetMember(), LEADER_REFRESH_MS)
             await trio.sleep(period_s / sessions)
         before = cpu_ns(leader)
         await trio.sleep(2 * period_s)
@@ -91,7 +88,7 @@ async def idle_us(address, leader, sessions):
 def compare(layouts, callers, options, *, grows):
     """Print a row, and return whether it is within the limits. ``grows``: each cluster adds
     callers and files, as when a namespace is divided to serve more users."""
-    leaders = {size: [one.leader() for one in layouts[size]] for size in LIMITS}
+    leaders = {size: [cluster.leader() for cluster in layouts[size]] for size in LIMITS}
     factor = {size: size if grows else 1 for size in LIMITS}
     rounds = [
         {
@@ -106,9 +103,9 @@ def compare(layouts, callers, options, *, grows):
         }
         for _ in range(options.rounds)
     ]
-    ratios = {size: median(one[size] / one[1] for one in rounds) for size in LIMITS}
+    ratios = {size: median(costs[size] / costs[1] for costs in rounds) for size in LIMITS}
     cells = [
-        f"{median(one[size] for one in rounds):,.0f} µs ({ratios[size]:.2f})" for size in LIMITS
+        f"{median(costs[size] for costs in rounds):,.0f} µs ({ratios[size]:.2f})" for size in LIMITS
     ]
     where = "for each cluster" if grows else "in all"
     click.echo(f"| {callers} {where} | {' | '.join(cells)} |")
@@ -122,8 +119,8 @@ def main():
     parser.add_argument("--callers", default="1,4,16")
     parser.add_argument("--idle", type=int, default=1000)
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory() as top, closing(Stage(Path(top))):
-        alone, *linked = (LiveCluster(Path(top) / f"c{number}").start() for number in range(5))
+    with temporary_stage() as top:
+        alone, *linked = (LiveCluster(top / f"c{number}").start() for number in range(5))
         layouts = {1: [alone], 2: linked[:2], 4: linked}
         for clusters in layouts.values():
             divide(clusters)
@@ -131,9 +128,9 @@ def main():
             "| concurrent calls | 1 cluster | 2 clusters | 4 clusters |\n|---:|---:|---:|---:|"
         )
         passed = [
-            compare(layouts, int(one), options, grows=grows)
+            compare(layouts, int(callers), options, grows=grows)
             for grows in (False, True)
-            for one in options.callers.split(",")
+            for callers in options.callers.split(",")
         ]
         if options.idle:
             each_us = trio.run(idle_us, f"tcp:{address_of(alone)}", alone.leader(), options.idle)

@@ -136,7 +136,7 @@ async def measure(shape: Shape, watcher: AbstractContextManager[Any]) -> Cost:
         with watcher:
             await reconnect(anna)
         cpu_s = time.process_time() - began_s
-        requests = Counter(type(one).__name__ for one in anna.cluster.calls)
+        requests = Counter(type(request).__name__ for request in anna.cluster.calls)
         return Cost(changes, len(anna.conflicts()), cpu_s, requests)
 
 

@@ -18,7 +18,6 @@ import os
 import random
 import re
 import sys
-import tempfile
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -32,7 +31,7 @@ from tidefs.client.mount.status_file import log_name
 from tidefs.deploy.local_cluster import cluster_file
 from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.fs.limits import LOG_FILE_MAX_BYTES
-from tidefs.tests.conftest import LiveCluster, Stage
+from tidefs.tests.live_cluster import LiveCluster, temporary_stage
 
 ROUND_S = 60
 STEPS_PER_ROUND = 90
@@ -259,12 +258,8 @@ def main() -> int:
     parser.add_argument("--minutes", type=float, default=60)
     parser.add_argument("--samples", default=os.devnull, help="gets a line of JSON for each sample")
     asked = parser.parse_args()
-    with (
-        open(asked.samples, "w", 1) as record,
-        tempfile.TemporaryDirectory(prefix="tidefs-steady.") as top,
-        contextlib.closing(Stage(Path(top))),
-    ):
-        return 0 if judge(run(start(Path(top)), asked.minutes, record)) else 1
+    with open(asked.samples, "w", 1) as record, temporary_stage() as top:
+        return 0 if judge(run(start(top), asked.minutes, record)) else 1
 
 
 if __name__ == "__main__":

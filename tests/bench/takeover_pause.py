@@ -8,32 +8,28 @@ import fcntl
 import os
 import re
 import statistics
-import subprocess
 import sys
-import tempfile
 from pathlib import Path
 
-TIDEFS = [sys.executable, "-m", "tidefs.deploy"]
+from tidefs.tests.live_cluster import SCRIPT_TIMEOUT_S, LiveCluster, temporary_stage
+
 TAKEOVERS = 5
 OPEN_FILES = 100
 
 
-def tidefs(*words: object) -> str:
-    command = [*TIDEFS, *map(str, words)]
-    return subprocess.run(command, check=True, capture_output=True, text=True).stdout
-
-
-def median_pause_ms(cluster: Path, point: Path) -> float:
-    told = (tidefs("mount", "--takeover", cluster, point) for _ in range(TAKEOVERS))
+def median_pause_ms(cluster: LiveCluster, point: Path) -> float:
+    told = (
+        cluster.call("mount", "--takeover", cluster.directory, point).stdout
+        for _ in range(TAKEOVERS)
+    )
     return statistics.median(int(re.findall(r"(\d+) ms", text)[0]) for text in told)
 
 
 def measure(top: Path, mode: str, files: int) -> None:
-    cluster, point = top / "cluster", top / mode
-    point.mkdir()
-    tidefs("mount", cluster, point, "--mode", mode, f"-ocache_dir={top}/cache")
+    cluster = LiveCluster(top / "cluster", timeout_s=SCRIPT_TIMEOUT_S)
+    point = cluster.mount(mode, "--mode", mode, f"-ocache_dir={top}/cache")
     with contextlib.ExitStack() as stack:
-        stack.callback(tidefs, "umount", point)
+        stack.callback(cluster.umount, point)
         for number in range(OPEN_FILES):
             fcntl.lockf(stack.enter_context((point / f"open{number}").open("w")), fcntl.LOCK_EX)
         few_ms = median_pause_ms(cluster, point)
@@ -49,9 +45,9 @@ def measure(top: Path, mode: str, files: int) -> None:
 
 
 def main() -> None:
-    with tempfile.TemporaryDirectory(prefix="tidefs-bench.") as directory:
+    with temporary_stage() as directory:
         for mode in ("strict", "nfs", "coda"):
-            measure(Path(directory), mode, int(sys.argv[1]) if sys.argv[1:] else 50_000)
+            measure(directory, mode, int(sys.argv[1]) if sys.argv[1:] else 50_000)
 
 
 if __name__ == "__main__":

@@ -19,7 +19,7 @@ def _small_batches(monkeypatch):
 async def calls_per_change(shape, count):
     profile = cProfile.Profile()
     cost = await measure(SHAPES[shape](count), profile)
-    return sum(one.callcount for one in profile.getstats()) / cost.changes
+    return sum(entry.callcount for entry in profile.getstats()) / cost.changes
 
 
 @pytest.mark.full

@@ -7,6 +7,6 @@ from pathlib import Path
 
 def test_every_benchmark_can_be_imported():
     here = Path(__file__).parent
-    names = [one.stem for one in here.glob("*.py") if not one.name.startswith("test_")]
+    names = [path.stem for path in here.glob("*.py") if not path.name.startswith("test_")]
     assert "growth" in names
     subprocess.run([sys.executable, "-c", f"import {', '.join(names)}"], cwd=here, check=True)

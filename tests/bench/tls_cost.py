@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tidefs.tests.bench.measuring import MIB, read_mib_per_s
-from tidefs.tests.campaign.stage import TIDEFS, Stage, run, stage, tidefs
+from tidefs.tests.live_cluster import LiveCluster, temporary_cluster
 
 AS_ANOTHER = ("unshare", "--uts", "sh", "-c", 'hostname laptop && exec "$@"', "sh")
 APPEND_BYTES = 512
@@ -41,20 +41,22 @@ QUICK = Sizes(file_mib=16, files=200, appends=30)
 class Laptop:
     """A mount of one cluster over TCP."""
 
-    def __init__(self, cluster: Stage, source: str) -> None:
-        self.point = cluster.directory / "laptop"
+    def __init__(self, cluster: LiveCluster, source: str) -> None:
+        self._cluster = cluster
+        self.point = cluster.directory.parent / "laptop"
         self.point.mkdir()
-        self._identity = f"XDG_CONFIG_HOME={cluster.directory}"
+        self._identity = f"XDG_CONFIG_HOME={cluster.directory.parent}"
         self._mount(source)
-        cluster.mounts.append(self.point)
         self._source = source.rpartition("@")[2]
 
     def _mount(self, source: str) -> None:
-        run("env", self._identity, *AS_ANOTHER, *TIDEFS, "mount", source, self.point)
+        self._cluster.call(
+            "mount", source, self.point, wrapper=("env", self._identity, *AS_ANOTHER)
+        )
 
     def forget(self) -> None:
         """Remount, to empty the client's caches."""
-        tidefs("umount", self.point)
+        self._cluster.umount(self.point)
         self._mount(self._source)
 
 
@@ -65,9 +67,9 @@ def main() -> None:
     parser.add_argument("--quick", action="store_true", help="a smoke test: small sizes, one round")
     options = parser.parse_args()
     sizes, rounds = (QUICK, 1) if options.quick else (Sizes(), options.rounds)
-    with stage(1, 1) as plain, stage(1, 1) as closed:
-        tidefs("access", "enable", closed.cluster)
-        said = tidefs("access", "add", closed.cluster, "laptop")
+    with temporary_cluster() as plain, temporary_cluster() as closed:
+        closed.call("access", "enable", closed.directory)
+        said = closed.call("access", "add", closed.directory, "laptop").stdout
         found = re.search(r"tidefs mount (\S+@\S+)", said)
         assert found, said
         laptops = [Laptop(plain, _address(plain)), Laptop(closed, found[1])]
@@ -77,10 +79,10 @@ def main() -> None:
     _table(speeds)
 
 
-def _address(cluster: Stage) -> str:
+def _address(cluster: LiveCluster) -> str:
     """The TCP address of the metaserver of an unsecured cluster."""
-    ready = json.loads((cluster.cluster / "meta-1" / "ready").read_text())
-    (address,) = (one for one in ready["addresses"] if one.startswith("tcp:"))
+    ready = json.loads((cluster.directory / "meta-1" / "ready").read_text())
+    (address,) = (address for address in ready["addresses"] if address.startswith("tcp:"))
     return str(address).removeprefix("tcp:")
 
 
@@ -139,7 +141,7 @@ def _table(speeds: list[list[dict[str, float]]]) -> None:
     sys.stdout.write("| case | unit | without TLS | with TLS | ratio |\n|---|---|---:|---:|---:|\n")
     for name in speeds[0][0]:
         pairs = [(plain[name], closed[name]) for plain, closed in speeds]
-        plain, closed = (statistics.median(one) for one in zip(*pairs, strict=True))
+        plain, closed = (statistics.median(series) for series in zip(*pairs, strict=True))
         ratio = statistics.median(closed / plain for plain, closed in pairs)
         sys.stdout.write(f"| {name} | {plain:,.0f} | {closed:,.0f} | {ratio:.2f} |\n")
 

@@ -13,7 +13,6 @@ import shutil
 import sqlite3
 import subprocess
 import sys
-import tempfile
 import traceback
 from pathlib import Path
 
@@ -24,28 +23,44 @@ import lock_oracle
 import locking
 import programs
 import sharing
-import stage as s
 from registry import CAMPAIGNS, campaign
-from stage import CampaignError, compare, local_copy, run, say, stage, unpack, wait_until
+from tidefs.tests.campaign import steps
+from tidefs.tests.campaign.steps import CampaignError, check_status, run, say, wait_until
+from tidefs.tests.campaign.trees import compare, local_copy, unpack
+from tidefs.tests.capabilities import Missing
+from tidefs.tests.live_cluster import (
+    SCRIPT_TIMEOUT_S,
+    LiveCluster,
+    kill_and_wait,
+    temporary_cluster,
+    temporary_stage,
+)
+
+FAILURES = (
+    AssertionError,
+    CampaignError,
+    OSError,
+    Missing,
+    subprocess.SubprocessError,
+    sqlite3.Error,
+)
+"""What fails a campaign. ``LiveCluster`` raises AssertionError, and Missing without FUSE."""
 
 
 @campaign
 def remount(options: argparse.Namespace) -> None:
     """A tree copied with cp -a survives a remount of an embedded cluster."""
-    directory = Path(tempfile.mkdtemp(prefix="tidefs-campaign."))
     here = local_copy(options.tarball)
-    point = directory / "mnt"
-    point.mkdir()
     try:
-        s.tidefs("mount", directory / "tide", point)
-        run("cp", "-a", here, point)
-        compare(here, point / here.name)
-        s.tidefs("umount", point)
-        s.tidefs("mount", directory / "tide", point)
-        say(f"{compare(here, point / here.name)} entries are identical after a remount")
+        with temporary_stage() as stage:
+            cluster = LiveCluster(stage / "tide", timeout_s=SCRIPT_TIMEOUT_S)
+            point = cluster.mount()
+            run("cp", "-a", here, point)
+            compare(here, point / here.name)
+            cluster.umount(point)
+            cluster.mount()
+            say(f"{compare(here, point / here.name)} entries are identical after a remount")
     finally:
-        subprocess.run([*s.TIDEFS, "umount", str(point)], check=False)
-        shutil.rmtree(directory, ignore_errors=True)
         shutil.rmtree(here.parent, ignore_errors=True)
 
 
@@ -53,7 +68,7 @@ def remount(options: argparse.Namespace) -> None:
 def tools(options: argparse.Namespace) -> None:
     """tar, diff, git, venv and pip, and SQLite, with three replicas."""
     here = local_copy(options.tarball)
-    with stage(3, 3) as cluster:
+    with temporary_cluster(3, 3, mode=options.mode) as cluster:
         point = cluster.mount()
         there = unpack(options.tarball, point)
         run("diff", "-r", here, there)
@@ -61,14 +76,14 @@ def tools(options: argparse.Namespace) -> None:
         _git(there, point)
         _virtual_environment(point)
         _sqlite(point)
-        cluster.check_status()
+        check_status(cluster)
     shutil.rmtree(here.parent, ignore_errors=True)
 
 
 @campaign
 def stress(options: argparse.Namespace) -> None:
     """`tidefs stress` with all workloads, including fio and stress-ng, and all faults."""
-    s.stress(options.mode, "--duration", "10m", "--seed", str(options.seed))
+    steps.stress(options.mode, "--duration", "10m", "--seed", str(options.seed))
 
 
 def _git(tree: Path, point: Path) -> None:
@@ -116,21 +131,21 @@ def kills(options: argparse.Namespace) -> None:
     """kill -9 of the metaserver, a chunkserver and the client while an archive is unpacked."""
     here = local_copy(options.tarball)
     for role in ("metaserver", "chunkserver"):
-        with stage(3, 3) as cluster:
+        with temporary_cluster(3, 3, mode=options.mode) as cluster:
             point = cluster.mount()
             unpacking = _start_unpacking(options.tarball, point)
             for round_number in range(options.rounds):
                 _wait_for_entries(point, 100 * (round_number + 1), unpacking)
-                victim = cluster.pids(role)[round_number % len(cluster.pids(role))]
-                cluster.kill(victim)
+                pids = list(cluster.pids(role).values())
+                kill_and_wait(pids[round_number % len(pids)])
                 cluster.up()
             _finish(unpacking)
             say(f"{role} killed: {compare(here, point / here.name)} entries identical")
-    with stage(3, 3) as cluster:
+    with temporary_cluster(3, 3, mode=options.mode) as cluster:
         point = cluster.mount()
         unpacking = _start_unpacking(options.tarball, point)
         _wait_for_entries(point, 300, unpacking)
-        cluster.kill(*cluster.client_pids())
+        kill_and_wait(*cluster.client_pids())
         unpacking.wait(timeout=60)
         cluster.mount()
         shutil.rmtree(point / here.name)
@@ -162,7 +177,7 @@ def _finish(unpacking: "subprocess.Popen[bytes]") -> None:
 @campaign
 def everything(options: argparse.Namespace) -> None:
     """kill -9 of all servers at once and of clients, and power loss: no synced data is lost."""
-    s.stress(
+    steps.stress(
         options.mode,
         "--workload",
         "durability",
@@ -178,7 +193,7 @@ def everything(options: argparse.Namespace) -> None:
 @campaign
 def cut_off(options: argparse.Namespace) -> None:
     """Partitions, also of the leader with one client: no read is stale, and no change is lost."""
-    s.stress(
+    steps.stress(
         "uncached",
         "--workload",
         "registers,namespace,durability",
@@ -223,13 +238,12 @@ def main() -> int:
         for name, function in CAMPAIGNS.items():
             say(f"{name}: {function.__doc__}")
         return 0
-    s.Stage.mode = options.mode
     failed = 0
     for name in CAMPAIGNS if options.campaign == "all" else [options.campaign]:
         say(f"--- {name}: {CAMPAIGNS[name].__doc__}")
         try:
             CAMPAIGNS[name](options)
-        except (CampaignError, OSError, subprocess.SubprocessError, sqlite3.Error):
+        except FAILURES:
             traceback.print_exc()
             failed += 1
     say(f"{failed} campaigns failed" if failed else "all passed")

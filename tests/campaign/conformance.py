@@ -14,7 +14,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from registry import campaign
-from stage import CampaignError, Stage, say, stage, tidefs
+from tidefs.tests.campaign.steps import CampaignError, check_status, say
+from tidefs.tests.live_cluster import LiveCluster, temporary_cluster
 
 COPIES = (1, 3)
 SUITE_MAX_S = 3 * 3600.0
@@ -52,9 +53,9 @@ def pjdfstest(options: argparse.Namespace) -> None:
     """All of pjdfstest as root on a default mount, with 1 and with 3 replicas."""
     checkout = _checkout(options)
     for copies in options.copies or COPIES:
-        with stage(3, copies) as cluster:
+        with temporary_cluster(3, copies, mode=options.mode) as cluster:
             total = _run_suite(checkout, cluster.mount())
-            cluster.check_status()
+            check_status(cluster)
         say(
             f"pjdfstest, {copies} replicas: {total.files} files, {total.tests} tests,"
             f" {total.failed} failed, {total.skipped} skipped, {total.todo} todo"
@@ -65,13 +66,16 @@ def pjdfstest(options: argparse.Namespace) -> None:
 def pjdfstest_linked(options: argparse.Namespace) -> None:
     """All of pjdfstest as root, below a referral."""
     checkout = _checkout(options)
-    with stage(1, 1) as member, stage(1, 1) as home:
-        tidefs("volume", "create", member.cluster, "linked")
-        tidefs("volume", "link", home.cluster, "linked", "--to", member.cluster)
-        home.directory.chmod(0o755)
+    with (
+        temporary_cluster(1, 1, mode=options.mode) as member,
+        temporary_cluster(1, 1, mode=options.mode) as home,
+    ):
+        member.call("volume", "create", member.directory, "linked")
+        home.call("volume", "link", home.directory, "linked", "--to", member.directory)
+        home.directory.parent.chmod(0o755)
         total = _run_suite(checkout, home.mount() / "linked")
-        home.check_status()
-        member.check_status()
+        check_status(home)
+        check_status(member)
     say(f"pjdfstest below a referral: {total}")
 
 
@@ -116,7 +120,7 @@ CLIENT_MAX_BYTES = 700 * 1024 * 1024
 @campaign
 def million(options: argparse.Namespace) -> None:
     """A directory of a million entries: listed while it changes, in bounded memory, and removed."""
-    with stage(1, 1) as cluster:
+    with temporary_cluster(1, 1, mode=options.mode) as cluster:
         here, there = cluster.mount("here"), cluster.mount("there")
         _fill(here / "large", options.entries)
         say(f"{options.entries} files created")
@@ -131,7 +135,7 @@ def million(options: argparse.Namespace) -> None:
         if os.listdir(there):
             raise CampaignError(f"{os.listdir(there)} remains after the removal")
         say("removed while it was listed")
-        cluster.check_status()
+        check_status(cluster)
 
 
 def _fill(directory: Path, entries: int) -> None:
@@ -202,7 +206,7 @@ def _seek(directory: Path) -> None:
     say("telldir and seekdir return to the same positions")
 
 
-def _memory_bytes(cluster: Stage, point: Path) -> int:
+def _memory_bytes(cluster: LiveCluster, point: Path) -> int:
     status = Path(f"/proc/{cluster.client_pid(point)}/status").read_text()
     (line,) = [line for line in status.splitlines() if line.startswith("VmRSS:")]
     return int(line.split()[1]) * 1024

@@ -11,8 +11,8 @@ import subprocess
 import sys
 from contextlib import ExitStack
 
-from tidefs.tests.conftest import LiveCluster, Stage
 from tidefs.tests.deploy.csi.calls import Caller, Container, sockets
+from tidefs.tests.live_cluster import LiveCluster, Stage
 
 
 def main():

@@ -12,7 +12,9 @@ import threading
 from pathlib import Path
 
 from registry import campaign
-from stage import CampaignError, Stage, run, say, stage, wait_until
+from tidefs.tests.campaign.steps import CampaignError, run, say, wait_until
+from tidefs.tests.isolation import unmount
+from tidefs.tests.live_cluster import LiveCluster, kill_and_wait, temporary_cluster
 
 USER = "postgres"
 WRITERS = 3
@@ -25,17 +27,17 @@ class Database:
     """One data directory, served from either mount. ``committed`` maps each writer to its last
     acknowledged row."""
 
-    def __init__(self, cluster: Stage, point: Path) -> None:
+    def __init__(self, cluster: LiveCluster, point: Path) -> None:
         self.point = point
         self.committed = dict.fromkeys(range(WRITERS), 0)
         found = sorted(Path("/usr/lib/postgresql").glob("*/bin"))
         if not found:
             raise CampaignError("PostgreSQL is missing: apt install postgresql")
         self._programs = found[-1]
-        self._sockets = cluster.directory / "sockets"
+        self._sockets = cluster.directory.parent / "sockets"
         self._sockets.mkdir()
         account = pwd.getpwnam(USER)
-        cluster.directory.chmod(0o755)
+        cluster.directory.parent.chmod(0o755)
         (point / "base").mkdir()
         for directory in (self._sockets, point / "base"):
             os.chown(directory, account.pw_uid, account.pw_gid)
@@ -123,30 +125,32 @@ class Database:
 @campaign
 def database(options: argparse.Namespace) -> None:
     """PostgreSQL killed, moved to another mount, and everything killed at once, twice each."""
-    with stage(3, 3, metaservers=3) as cluster:
-        one, other = cluster.mount("one"), cluster.mount("other")
-        base, dice = Database(cluster, one), random.Random(1)
+    with temporary_cluster(3, 3, metaservers=3, mode=options.mode) as cluster:
+        active, standby = cluster.mount("one"), cluster.mount("other")
+        base, dice = Database(cluster, active), random.Random(1)
         base.start()
         base.ask("create table rows (writer int, row int, text text, primary key (writer, row))")
         for victim in VICTIMS * 2:
             _write_until_killed(cluster, base, victim, dice)
             if victim == "its machine":
-                subprocess.run(["umount", "-l", str(one)], check=False)
-                base.point, one, other = other, other, one
+                unmount(active)
+                base.point, active, standby = standby, standby, active
             elif victim == "everything":
-                for point in (one, other):
-                    subprocess.run(["umount", "-l", str(point)], check=False)
+                for point in (active, standby):
+                    unmount(point)
                 cluster.up()
-                cluster.mount(one.name)
+                cluster.mount(active.name)
             base.start()
             base.check()
-            if not os.path.ismount(other):
-                cluster.mount(other.name)
+            if not os.path.ismount(standby):
+                cluster.mount(standby.name)
             say(f"{victim} died; {sum(base.committed.values())} commits survived")
         base.verify()
 
 
-def _write_until_killed(cluster: Stage, base: Database, victim: str, dice: random.Random) -> None:
+def _write_until_killed(
+    cluster: LiveCluster, base: Database, victim: str, dice: random.Random
+) -> None:
     wanted = sum(base.committed.values()) + COMMITS_PER_TURN + dice.randrange(COMMITS_PER_TURN)
     writers = [
         threading.Thread(target=base.insert, args=(number, random.Random(number)))
@@ -159,8 +163,8 @@ def _write_until_killed(cluster: Stage, base: Database, victim: str, dice: rando
     if victim == "its machine":
         pids.append(cluster.client_pid(base.point))
     elif victim == "everything":
-        pids += cluster.client_pids() + cluster.pids("metaserver") + cluster.pids("chunkserver")
+        pids += [*cluster.client_pids(), *cluster.pids().values()]
     dice.shuffle(pids)
-    cluster.kill(*pids)
+    kill_and_wait(*pids, missing_ok=True)  # a backend can exit with its postmaster
     for writer in writers:
         writer.join()

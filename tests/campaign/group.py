@@ -1,13 +1,23 @@
-"""Campaigns for the metaserver group: leader kills and membership changes."""
+"""Campaigns for the metaserver group: leader kills and membership changes.
+
+Both campaigns check that no program of ``load.py`` fails, and that the members have the same state.
+`tidefs stress --fault kill-leader` checks the same under a lighter load. It does not check:
+
+- ``failover``: that the group is whole again within 5 s of each kill, and that all programs run at
+  each kill.
+- ``members``: the replacement of a wiped follower and leader by a Raft snapshot, added and removed
+  members, and transfers of the leadership.
+- both: the invariants in the database of every stopped member.
+"""
 
 import argparse
 import shutil
 import time
+from pathlib import Path
 
 import trio
 from load import PROGRAMS, Load, under_load
 from registry import campaign
-from stage import CampaignError, Stage, alive, say, stage, tidefs, wait_until
 from tidefs.deploy.admin.leader.group_view import GroupObserver
 from tidefs.deploy.admin.leader.target import Target
 from tidefs.deploy.exits import Failure
@@ -20,6 +30,8 @@ from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.storage.kv_lmdb import LmdbKeyValue
 from tidefs.tests.bench.group import CALLERS, leader_address, open_creator
+from tidefs.tests.campaign.steps import CampaignError, say, wait_until
+from tidefs.tests.live_cluster import LiveCluster, kill_and_wait, temporary_cluster
 
 STEP_S = 5.0
 KILLS = 10
@@ -29,7 +41,7 @@ LATE_MAX_S, POLL_S = 0.5, 0.02
 @campaign
 def failover(options: argparse.Namespace) -> None:
     """kill -9 of the leader every 5 s, ten times, under tar, fio and a loop over names."""
-    with stage(3, 3, metaservers=3) as cluster:
+    with temporary_cluster(3, 3, metaservers=3, mode=options.mode) as cluster:
         with under_load(cluster, options.tarball) as load:
             wait_until(lambda: load.complaints or load.at_work == PROGRAMS, "all programs run")
             try:
@@ -37,41 +49,41 @@ def failover(options: argparse.Namespace) -> None:
             except (Failure, TideError) as error:
                 raise CampaignError(str(error)) from error
         _members_agree(cluster)
-        _check_name_space(cluster)
+        _check_name_space(cluster, load.point)
 
 
 @campaign
 def members(options: argparse.Namespace) -> None:
     """Under load: replace a wiped disk, grow from 3 members to 5 and back, transfer leadership."""
-    with stage(3, 3, metaservers=3) as cluster:
+    with temporary_cluster(3, 3, metaservers=3, mode=options.mode) as cluster:
         _outgrow_the_log(cluster)
         with under_load(cluster, options.tarball) as load:
             _wait(STEP_S, load)
-            for victim in (_follower(cluster), cluster.leader()):
+            for victim in (_follower(cluster), _leader(cluster)):
                 _wipe(cluster, victim)
-                say(tidefs("cluster", "replace", cluster.cluster, str(victim["name"])).strip())
+                _administer(cluster, "replace", str(victim["name"]))
                 _came_by_snapshot(cluster, str(victim["name"]))
                 _wait(STEP_S, load)
-            say(tidefs("cluster", "add", cluster.cluster, "--count", "2").strip())
+            _administer(cluster, "add", "--count", "2")
             _wait(STEP_S, load)
-            say(tidefs("cluster", "transfer", cluster.cluster).strip())
+            _administer(cluster, "transfer")
             _wait(STEP_S, load)
-            leader = str(cluster.leader()["name"])
+            leader = str(_leader(cluster)["name"])
             others = [name for name in _names_of(cluster) if name != leader]
-            say(tidefs("cluster", "remove", cluster.cluster, leader, others[0]).strip())
+            _administer(cluster, "remove", leader, others[0])
             _wait(STEP_S, load)
-            say(tidefs("cluster", "transfer", cluster.cluster).strip())
+            _administer(cluster, "transfer")
             _wait(STEP_S, load)
         if len(cluster.members()) != 3:
             raise CampaignError(f"the members are {cluster.members()}")
         _members_agree(cluster)
-        _check_name_space(cluster)
+        _check_name_space(cluster, load.point)
 
 
-async def _kill_leaders(cluster: Stage, load: Load) -> None:
+async def _kill_leaders(cluster: LiveCluster, load: Load) -> None:
     """Kill number n is due after n * STEP_S, and the group must have recovered by then."""
-    health = Health(Target(str(cluster.cluster)))
-    async with employed("tidefs-campaign", cluster.cluster, say) as janitor:
+    health = Health(Target(str(cluster.directory)))
+    async with employed("tidefs-campaign", cluster.directory, say) as janitor:
         began_s = trio.current_time()
         for number in range(1, KILLS + 2):
             await trio.sleep_until(due_s := began_s + number * STEP_S)
@@ -99,15 +111,15 @@ async def _is_whole(observer: GroupObserver) -> bool:
     if view.leader is None or None in statuses:
         return False
     wanted = view.leader.server, view.leader.status.term
-    return 2 * sum((one.leader, one.term) == wanted for one in statuses) > len(statuses)
+    return 2 * sum((status.leader, status.term) == wanted for status in statuses) > len(statuses)
 
 
-def _outgrow_the_log(cluster: Stage) -> None:
+def _outgrow_the_log(cluster: LiveCluster) -> None:
     """Create files until every member has truncated its log at a checkpoint."""
 
     async def fill() -> None:
         async with trio.open_nursery() as nursery:
-            address = leader_address(cluster.cluster)
+            address = leader_address(cluster)
             creator = await open_creator(address, nursery, b"filling")
             creator.suffix = b"-" * 230
             await creator.work_until(CALLERS[-1], CHECKPOINT_ENTRIES + 1_000)
@@ -122,7 +134,7 @@ def _outgrow_the_log(cluster: Stage) -> None:
     say(f"{CHECKPOINT_ENTRIES + 1_000:,} files created; the log is truncated at a checkpoint")
 
 
-def _came_by_snapshot(cluster: Stage, name: str) -> None:
+def _came_by_snapshot(cluster: LiveCluster, name: str) -> None:
     """Check that the member caught up from a Raft snapshot: its log does not start at 1."""
     member = next(member for member in cluster.members() if member["name"] == name)
     if int(str(member["first_index"])) == 1:
@@ -137,36 +149,51 @@ def _wait(seconds: float, load: Load) -> None:
     load.check()
 
 
-def _names_of(cluster: Stage) -> list[str]:
+def _names_of(cluster: LiveCluster) -> list[str]:
     return [str(member["name"]) for member in cluster.members()]
 
 
-def _follower(cluster: Stage) -> dict[str, object]:
+def _administer(cluster: LiveCluster, command: str, *arguments: str) -> None:
+    """Run a subcommand of `tidefs cluster`, and show its output."""
+    done = cluster.call("cluster", command, cluster.directory, *arguments)
+    say((done.stderr + done.stdout).strip())
+
+
+def _leader(cluster: LiveCluster) -> dict[str, object]:
+    """The member that leads in the highest term; waits until there is one."""
+    leaders: list[dict[str, object]] = []
+
+    def has_leader() -> bool:
+        leaders[:] = [member for member in cluster.members() if member["role"] == "leader"]
+        return bool(leaders)
+
+    wait_until(has_leader, "a metaserver leads")
+    return max(leaders, key=lambda member: int(str(member["term"])))
+
+
+def _follower(cluster: LiveCluster) -> dict[str, object]:
     return next(member for member in cluster.members() if member["role"] == "follower")
 
 
-def _wipe(cluster: Stage, member: dict[str, object]) -> None:
+def _wipe(cluster: LiveCluster, member: dict[str, object]) -> None:
     """Kill a member and delete its data directory."""
-    pid = int(str(member["pid"]))
-    cluster.kill(pid)
-    assert not alive(pid)
-    shutil.rmtree(cluster.cluster / str(member["name"]) / "data")
+    kill_and_wait(int(str(member["pid"])))
+    shutil.rmtree(cluster.directory / str(member["name"]) / "data")
     say(f"{member['name']} ({member['role']}) was killed and its data directory removed")
 
 
-def _members_agree(cluster: Stage) -> None:
+def _members_agree(cluster: LiveCluster) -> None:
     """Check that all members have the same state."""
-    say(tidefs("cluster", "status", cluster.cluster, "--verify").strip())
+    _administer(cluster, "status", "--verify")
 
 
-def _check_name_space(cluster: Stage) -> None:
-    """Stop all members, and check the consistency of each member's state."""
-    for point in list(cluster.mounts):
-        cluster.umount(point)
+def _check_name_space(cluster: LiveCluster, point: Path) -> None:
+    """Unmount, stop all members, and check the consistency of each member's state."""
+    cluster.umount(point)
     names = _names_of(cluster)
     cluster.down()
     for name in names:
-        kv = LmdbKeyValue(str(cluster.cluster / name / "data" / "working" / "database"))
+        kv = LmdbKeyValue(str(cluster.directory / name / "data" / "working" / "database"))
         try:
             wrong = check(State(kv))
         finally:

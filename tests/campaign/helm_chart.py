@@ -11,7 +11,7 @@ import tempfile
 from pathlib import Path
 
 import yaml
-from stage import say
+from tidefs.tests.campaign.steps import say
 from tidefs.tests.deploy.kubernetes import image
 from tidefs.tests.deploy.kubernetes.control_plane import CHART, IMAGE, control_plane
 from tidefs.tests.deploy.kubernetes.release import SOURCE, release
@@ -50,13 +50,13 @@ def variants(plane, directory, crds):
         if name == "servers":
             level = "pod-security.kubernetes.io/enforce=restricted"
             plane.run("kubectl", "label", "namespace", namespace, level)
-        options = [f"--set={one}" for one in (f"image.repository={IMAGE}", *values)]
+        options = [f"--set={value}" for value in (f"image.repository={IMAGE}", *values)]
         plane.run("helm", "lint", "--strict", CHART, *options)
         text = plane.run("helm", "template", "tidefs", CHART, "-n", namespace, *options).stdout
         plane.run("kubectl", "create", "--dry-run=server", "--validate=strict", "-f-", stdin=text)
         with release(plane, None, directory / name, namespace) as made:
             made.apply(*values)
-            pods = [made.admit(one) for one in made.manifests().values()]
+            pods = [made.admit(manifest) for manifest in made.manifests().values()]
             made.helm("uninstall", "tidefs")
         objects = sum(map(bool, yaml.safe_load_all(text)))
         say(f"variant {name}: {objects} objects and {len(pods)} pods are accepted")

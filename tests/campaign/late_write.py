@@ -8,7 +8,6 @@ import os
 from pathlib import Path
 
 import trio
-from stage import CampaignError
 from tidefs.client.client import Identity, open_client
 from tidefs.client.options import MountOptions
 from tidefs.client.servers.chunkserver import ChunkClient
@@ -22,6 +21,7 @@ from tidefs.fs.ports.clock import RealClock
 from tidefs.fs.ports.disk_real import RealDisk
 from tidefs.fs.ports.network_real import RealNetwork
 from tidefs.fs.ports.randomness import RealRandomness
+from tidefs.tests.campaign.steps import CampaignError
 
 HOST = "late"
 LATE = b"late" * 1_000
@@ -36,7 +36,9 @@ async def _write(target: Target, inode: int, token: int) -> str:
     ports = Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
     assert target.cluster is not None
     servers = target.cluster.file.of(METASERVER)
-    addresses = [one for server in servers for one in target.cluster.address_of(server).addresses]
+    addresses = [
+        address for server in servers for address in target.cluster.address_of(server).addresses
+    ]
     async with trio.open_nursery() as nursery:
         client = await open_client(
             ports, Identity(addresses, HOST, os.getpid()), MountOptions(), nursery

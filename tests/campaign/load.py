@@ -1,4 +1,9 @@
-"""Applications at work on a mount: unpacking, fio with verify, and the workload `namespace`."""
+"""Applications at work on a mount: unpacking, fio with verify, and the workload `namespace`.
+
+The last is a call of `tidefs stress`. That command has no equivalent of the other two: its workload
+`fio` makes 20 calls a second on 512 KiB, and its `--run` retains no tree for a comparison after the
+last fault.
+"""
 
 import contextlib
 import os
@@ -8,7 +13,9 @@ import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from stage import TIDEFS, CampaignError, Stage, compare, local_copy, run, say, top_of
+from tidefs.tests.campaign.steps import CampaignError, run, say
+from tidefs.tests.campaign.trees import compare, local_copy, top_of
+from tidefs.tests.live_cluster import TIDEFS, LiveCluster
 
 PROGRAMS = frozenset({"tar", "fio", "names"})
 NAMES_DURATION = "20s"
@@ -32,7 +39,8 @@ class Load:
         self._done = dict.fromkeys(sorted(PROGRAMS), 0)
         works = {"tar": self._unpack, "fio": self._fio, "names": self._names}
         self._threads = [
-            threading.Thread(target=self._repeat, args=one, name=one[0]) for one in works.items()
+            threading.Thread(target=self._repeat, args=(name, work), name=name)
+            for name, work in works.items()
         ]
 
     @property
@@ -137,7 +145,7 @@ class Load:
 
 
 @contextlib.contextmanager
-def under_load(cluster: Stage, tarball: Path) -> Iterator[Load]:
+def under_load(cluster: LiveCluster, tarball: Path) -> Iterator[Load]:
     """Run the applications on a mount for the duration of the block."""
     load = Load(cluster.mount(), tarball.absolute())
     load.start()

@@ -8,7 +8,8 @@ import tempfile
 from pathlib import Path
 
 from registry import campaign
-from stage import CampaignError, say, stage
+from tidefs.tests.campaign.steps import CampaignError, check_status, say
+from tidefs.tests.live_cluster import temporary_cluster
 
 LOCKER = Path(__file__).parents[1] / "mount" / "locker.py"
 LOCKERS = 4
@@ -16,7 +17,7 @@ STEPS = 4_000
 PLACES = 12
 """Locks use few distinct offsets, so that they touch, overlap and cover each other."""
 
-HELD = "! EAGAIN"
+REFUSED = "! EAGAIN"
 
 
 class _Locker:
@@ -46,7 +47,10 @@ class _Locker:
 @campaign
 def locks(options: argparse.Namespace) -> None:
     """4,000 random locks of three kinds by processes on two mounts, as on a local disk."""
-    with stage(3, 3, metaservers=3) as cluster, tempfile.TemporaryDirectory() as directory:
+    with (
+        temporary_cluster(3, 3, metaservers=3, mode=options.mode) as cluster,
+        tempfile.TemporaryDirectory() as directory,
+    ):
         points = [cluster.mount("one"), cluster.mount("two")]
         local = Path(directory) / "local"
         lockers = [_Locker(points[n % 2] / "locked", local) for n in range(LOCKERS)]
@@ -56,7 +60,7 @@ def locks(options: argparse.Namespace) -> None:
             for locker in lockers:
                 locker.process.kill()
                 locker.process.wait()
-        cluster.check_status()
+        check_status(cluster)
     say(f"{STEPS:,} steps of {LOCKERS} processes, {refused} refused, each as on the local disk")
 
 
@@ -71,7 +75,7 @@ def _walk(lockers: list[_Locker], dice: random.Random) -> int:
         if tide != local:
             recent = "\n".join(history[-30:])
             raise CampaignError(f"{tide} on the mount, {local} on the disk, after\n{recent}")
-        refused += tide == HELD
+        refused += tide == REFUSED
     return refused
 
 

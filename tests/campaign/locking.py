@@ -1,4 +1,10 @@
-"""Campaigns for locks: with leader kills, and with a paused client."""
+"""Campaigns for locks: with leader kills, and with a paused client.
+
+``counter`` is a call of `tidefs stress`. That command also pauses clients and checks fencing
+tokens, but it only excuses errors after a lost lock. ``paused`` requires them: the blocked write,
+fsync, read and flock must fail with EIO, and a chunkserver must refuse the old token. The file must
+have only the successor's data, and a new open must get the lock with a higher token.
+"""
 
 import argparse
 import os
@@ -9,7 +15,8 @@ from pathlib import Path
 
 import late_write
 from registry import campaign
-from stage import CampaignError, Stage, say, stage, stress
+from tidefs.tests.campaign.steps import CampaignError, check_status, say, stress
+from tidefs.tests.live_cluster import LiveCluster, temporary_cluster
 
 WORKER = Path(__file__).with_name("worker.py")
 
@@ -71,7 +78,7 @@ SIZE_BYTES = 1 << 20
 @campaign
 def paused(options: argparse.Namespace) -> None:
     """A client is paused past its session lease: it loses its lock, and late writes are refused."""
-    with stage(3, 3, metaservers=3) as cluster:
+    with temporary_cluster(3, 3, metaservers=3, mode=options.mode) as cluster:
         points = [cluster.mount("one"), cluster.mount("two")]
         (points[0] / "shared").write_bytes(b"." * SIZE_BYTES)
         holders = [_Holder(point / "shared") for point in points]
@@ -79,35 +86,35 @@ def paused(options: argparse.Namespace) -> None:
             _pause(cluster, points, holders)
         finally:
             _end([holder.process for holder in holders])
-        cluster.check_status()
+        check_status(cluster)
 
 
-def _pause(cluster: Stage, points: list[Path], holders: list[_Holder]) -> None:
-    one, two = holders
-    one.must("flock")
-    one.must(f"write a {SIZE_BYTES}")
-    one.must("sync")
-    one.must(f"write x {SIZE_BYTES}")  # not synced: remains buffered in the paused client
-    old = int(one.do("token"))
+def _pause(cluster: LiveCluster, points: list[Path], holders: list[_Holder]) -> None:
+    stopped, successor = holders
+    stopped.must("flock")
+    stopped.must(f"write a {SIZE_BYTES}")
+    stopped.must("sync")
+    stopped.must(f"write x {SIZE_BYTES}")  # not synced: remains buffered in the paused client
+    old = int(stopped.do("token"))
     client = cluster.client_pid(points[0])
     os.kill(client, signal.SIGSTOP)
     try:
         say(f"the client of mount one is stopped; it holds the lock with token {old}")
-        one.tell("write y 10")
-        two.must("flock")
-        new = int(two.do("token"))
+        stopped.tell("write y 10")
+        successor.must("flock")
+        new = int(successor.do("token"))
         if new <= old:
             raise CampaignError(f"the new lock has token {new}, the old one {old}")
         say(f"its session expired; mount two has the lock, with token {new}")
-        two.must(f"write b {SIZE_BYTES}")
-        two.must("sync")
+        successor.must(f"write b {SIZE_BYTES}")
+        successor.must("sync")
     finally:
         os.kill(client, signal.SIGCONT)
-    refused = [one.answer(), *(one.do(words) for words in ("sync", "read 10", "flock"))]
+    refused = [stopped.answer(), *(stopped.do(words) for words in ("sync", "read 10", "flock"))]
     if set(refused) != {"Input/output error"}:
         raise CampaignError(f"the holder of the lost lock received {refused}")
     say("mount one resumes: the blocked write, fsync, read and flock fail with EIO")
-    refusal = late_write.refusal(cluster.cluster, points[1] / "shared", old)
+    refusal = late_write.refusal(cluster.directory, points[1] / "shared", old)
     say(f"a late write with the old token to the chunkserver: {refusal}")
     for point in points:
         if (point / "shared").read_bytes() != b"b" * SIZE_BYTES:
@@ -115,7 +122,7 @@ def _pause(cluster: Stage, points: list[Path], holders: list[_Holder]) -> None:
     say("both mounts read what the holder of the lock wrote, and nothing else")
     again = _Holder(points[0] / "shared")
     try:
-        two.must("unlock")
+        successor.must("unlock")
         again.must("flock")
         if int(again.do("token")) <= new:
             raise CampaignError("a later lock has no higher token")

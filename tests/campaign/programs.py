@@ -14,7 +14,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from registry import campaign
-from stage import CampaignError, run, say, stage
+from tidefs.tests.campaign.steps import CampaignError, check_status, run, say
+from tidefs.tests.live_cluster import temporary_cluster
 
 COPIES = (1, 3)
 SEEDS_AT_ONCE = 4
@@ -33,10 +34,10 @@ def fsx(options: argparse.Namespace) -> None:
     if program is None:
         return
     for copies in options.copies or COPIES:
-        with stage(copies, copies) as cluster:
+        with temporary_cluster(copies, copies, mode=options.mode) as cluster:
             point = cluster.mount()
             _fsx_seeds(program, point, options, copies)
-            cluster.check_status()
+            check_status(cluster)
 
 
 def _fsx_seeds(program: Path, point: Path, options: argparse.Namespace, copies: int) -> None:
@@ -90,14 +91,14 @@ def fsstress(options: argparse.Namespace) -> None:
     if program is None:
         return
     for copies in options.copies or COPIES:
-        with stage(copies, copies) as cluster:
+        with temporary_cluster(copies, copies, mode=options.mode) as cluster:
             top = cluster.mount() / "stress"
             top.mkdir()
             for seed in range(options.seed, options.seed + 3):
                 run(program, "-d", top, "-p", 4, "-n", 5_000, "-s", seed)
                 say(f"fsstress, {copies} replicas, seed {seed}: 20,000 operations")
             shutil.rmtree(top)
-            cluster.check_status()
+            check_status(cluster)
 
 
 class _Verdict(NamedTuple):
@@ -111,14 +112,14 @@ class _Verdict(NamedTuple):
 def stress_class(options: argparse.Namespace) -> None:
     """Each stressor of stress-ng's file system class for 30 s with --verify, with 3 replicas."""
     verdicts: dict[str, _Verdict] = {}
-    with stage(3, 3) as cluster:
+    with temporary_cluster(3, 3, mode=options.mode) as cluster:
         point = cluster.mount()
         for name in options.stressors or _class_members():
             verdicts[name] = _stress(name, point)
             say(f"stress-ng --{name}: {verdicts[name].word} {verdicts[name].reason}")
             if left := os.listdir(point):
                 shutil.rmtree(point / left[0])
-        cluster.check_status()
+        check_status(cluster)
     for word in ("passed", "skipped", "failed"):
         names = [name for name, verdict in verdicts.items() if verdict.word == word]
         say(f"{len(names)} {word}: {' '.join(names)}")
@@ -185,13 +186,13 @@ FIO_ENGINES = (
 def fio_engines(options: argparse.Namespace) -> None:
     """fio with verify: psync, mmap and libaio, buffered and direct, with 1 and 3 replicas."""
     for copies in options.copies or COPIES:
-        with stage(copies, copies) as cluster:
+        with temporary_cluster(copies, copies, mode=options.mode) as cluster:
             point = cluster.mount()
             for engine, direct in FIO_ENGINES:
                 _fio(point, engine, direct, options.seed)
                 how = "direct" if direct else "buffered"
                 say(f"fio verify, {copies} replicas, {engine}, {how}: 4 files of 64 MiB")
-            cluster.check_status()
+            check_status(cluster)
 
 
 def _fio(point: Path, engine: str, direct: int, seed: int) -> None:

@@ -1,4 +1,9 @@
-"""Campaigns in which two mounts write to one SQLite database or one git repository."""
+"""Campaigns in which two mounts write to one SQLite database or one git repository.
+
+``shared_sqlite`` is a call of `tidefs stress`, which has no workload for git. ``shared_git`` checks
+that each mount sees the other's commit and a clean working tree, that concurrent pushes and gc
+lose no commit, that `git fsck` passes, and that the cluster then reports no problem.
+"""
 
 import argparse
 import subprocess
@@ -8,7 +13,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 from registry import campaign
-from stage import CampaignError, run, say, stage, stress
+from tidefs.tests.campaign.steps import CampaignError, check_status, run, say, stress
+from tidefs.tests.live_cluster import temporary_cluster
 
 MODES = ("nfs", "uncached", "strict")
 """The modes to test, unless --mode selects one."""
@@ -53,7 +59,7 @@ return stale attributes."""
 @campaign
 def shared_git(options: argparse.Namespace) -> None:
     """Two mounts commit, push, fetch and gc in one git repository, in turn and at once; fsck."""
-    with stage(3, 3) as cluster:
+    with temporary_cluster(3, 3) as cluster:
         for mode in [options.mode] if options.mode else MODES:
             points = [cluster.mount(f"{mode}-{n}", "--mode", mode) for n in (1, 2)]
             _commit_in_turn([point / f"{mode}-tree" for point in points], STALE_S.get(mode, 0))
@@ -65,7 +71,7 @@ def shared_git(options: argparse.Namespace) -> None:
             )
             for point in points:
                 cluster.umount(point)
-        cluster.check_status()
+        check_status(cluster)
 
 
 def _git(directory: Path, *words: str | Path) -> str:

@@ -129,7 +129,7 @@ def result_of(run, code, output):
         ]
     if verdict != VIOLATED and code not in (Exit.OK, Exit.PARTIAL):
         verdict, findings = BROKEN, [failure]
-    return Result(run, verdict, [one.splitlines()[0] for one in findings], found["excuses"])
+    return Result(run, verdict, [finding.splitlines()[0] for finding in findings], found["excuses"])
 
 
 def schedule(commit, modes, duration_s, now_s):
@@ -166,21 +166,21 @@ def summary(modes, results):
     ]
     excuses = [["mode", "tool", "excuse", "kind", "used"]]
     for key in ((mode, tool) for mode in modes for tool in (STRESS, SIMULATOR)):
-        own = [one for one in results if (one.run.mode, one.run.tool) == key]
-        verdicts, used = Counter(one.verdict for one in own), Counter()
-        for excuse in (excuse for one in own for excuse in one.excuses):
+        own = [result for result in results if (result.run.mode, result.run.tool) == key]
+        verdicts, used = Counter(result.verdict for result in own), Counter()
+        for excuse in (excuse for result in own for excuse in result.excuses):
             used[excuse["name"], "known bug" if excuse["bug"] else "allowed"] += excuse["count"]
-        counts = [len(own), sum(one.run.is_busy for one in own)]
-        counts += [sum(one.run.disk_cache for one in own)]
+        counts = [len(own), sum(result.run.is_busy for result in own)]
+        counts += [sum(result.run.disk_cache for result in own)]
         counts += [verdicts[VIOLATED], verdicts[UNKNOWN], verdicts[BROKEN], used.total()]
         runs.append([*key, *map(str, counts)])
         excuses += [[*key, *excuse, str(count)] for excuse, count in sorted(used.items())]
     lines = [*table(excuses), ""] if excuses[1:] else []
     lines += table(runs)
     for verdict in UNKNOWN, BROKEN, VIOLATED:
-        for one in (one for one in results if one.verdict == verdict):
-            lines += ["", f"{verdict.upper()} {one.run.name}"]
-            lines += [f"  {finding}" for finding in one.findings]
+        for result in (result for result in results if result.verdict == verdict):
+            lines += ["", f"{verdict.upper()} {result.run.name}"]
+            lines += [f"  {finding}" for finding in result.findings]
     return lines
 
 
@@ -220,7 +220,9 @@ def main(minutes, modes, directory):
     text = "\n".join([title + ", interrupted" * bool(code), "", *summary(modes, results), ""])
     (directory / "summary.txt").write_text(text)
     click.echo(f"\n{text}\nThe evidence is in {directory}")
-    sys.exit(Exit.FAILURE if any(one.verdict in (VIOLATED, BROKEN) for one in results) else code)
+    sys.exit(
+        Exit.FAILURE if any(result.verdict in (VIOLATED, BROKEN) for result in results) else code
+    )
 
 
 if __name__ == "__main__":

@@ -3,7 +3,6 @@
 import json
 import os
 import random
-import signal
 import subprocess
 import threading
 from hashlib import sha256
@@ -15,26 +14,19 @@ from tidefs.deploy.admin.leader.target import Target
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.fsck.report import FsckReport
 from tidefs.deploy.fsck.run import FsckOptions, FsckRun
-from tidefs.deploy.local_cluster.processes import wait_for_end
 from tidefs.fs.chunk_blocks import BLOCK_BYTES
 from tidefs.fs.limits import MIB
 from tidefs.metaserver.state import keys
 from tidefs.metaserver.state.tables.catalog import Tables
 from tidefs.metaserver.storage.kv_lmdb import LmdbKeyValue
-from tidefs.tests.conftest import TIDEFS
 from tidefs.tests.deploy.fsck_steps import flip, fsck, restart
+from tidefs.tests.live_cluster import TIDEFS, kill_and_wait
 
 pytestmark = [pytest.mark.mount, pytest.mark.timeout(400)]
 
 FILES = 5
 FILE_BYTES = 16 * MIB + 5
 FLIPS = 1_000
-
-
-def kill(pid):
-    """Send SIGKILL, and wait until the process has exited."""
-    os.kill(pid, signal.SIGKILL)
-    wait_for_end([pid], 10_000)
 
 
 class Reader:
@@ -93,7 +85,7 @@ def test_unreachable_servers_are_reported_as_not_checked(make_cluster, wait_unti
     (point / "file").write_bytes(b"x" * MIB)
     cluster.umount(point)
     assert fsck(cluster) == (Exit.OK, fsck(cluster)[1])
-    kill(cluster.pids()["chunk-2"])
+    kill_and_wait(cluster.pids()["chunk-2"])
     wait_until(lambda: "chunk-2" not in cluster.pids())
     code, report = fsck(cluster, "--read")
     assert (code, report["findings"], report["healthy"]) == (Exit.PARTIAL, [], False)
@@ -103,7 +95,7 @@ def test_unreachable_servers_are_reported_as_not_checked(make_cluster, wait_unti
     said = cluster.call("fsck", cluster.directory, check=False).stdout
     assert "the check is incomplete" in said
     assert "not checked: chunk-2: it is down" in said
-    kill(cluster.pids()["meta-1"])
+    kill_and_wait(cluster.pids()["meta-1"])
     done = cluster.call("fsck", cluster.directory, check=False)
     assert done.returncode == Exit.UNREACHABLE
     assert done.stderr.startswith("tidefs: ")
@@ -120,7 +112,7 @@ def test_each_unavailable_file_is_named(make_cluster, wait_until):
         fs.put("inline", b"needs no chunkserver")
     cluster.call("chunkserver", "add", source)
     with tidefs.connect(source) as fs:
-        kill(cluster.pids()["chunk-1"])
+        kill_and_wait(cluster.pids()["chunk-1"])
         wait_until(lambda: "down" in cluster.call("chunkserver", "list", source).stdout)
         fs.put("available", os.urandom(300_000))
 
@@ -149,7 +141,7 @@ def test_each_unavailable_file_is_named(make_cluster, wait_until):
 
 def test_a_server_that_starts_during_the_check_is_reported_as_skipped(make_cluster, wait_until):
     cluster = make_cluster(chunkservers=2, replicas=2)
-    kill(cluster.pids()["chunk-2"])
+    kill_and_wait(cluster.pids()["chunk-2"])
     wait_until(lambda: "down" in cluster.call("chunkserver", "list", cluster.directory).stdout)
     target, report = Target(str(cluster.directory)), FsckReport("cluster")
 
@@ -242,7 +234,7 @@ def test_each_metaserver_checks_its_own_state(make_cluster, wait_until):
         for one in cluster.healthy()["servers"]
         if one["role"] == "metaserver" and one["state"] == "follower"
     )
-    kill(cluster.pids()[follower])
+    kill_and_wait(cluster.pids()[follower])
     code, report = fsck(cluster)
     assert (code, report["findings"]) == (Exit.PARTIAL, [])
     assert [one["thing"] for one in report["skipped"]] == [f"the state of {follower}"]

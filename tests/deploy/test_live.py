@@ -2,7 +2,6 @@
 
 import json
 import os
-import signal
 import socket
 import subprocess
 import sys
@@ -11,7 +10,7 @@ import threading
 import pytest
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.cluster import open_cluster
-from tidefs.deploy.local_cluster.processes import wait_for_end
+from tidefs.tests.live_cluster import kill_and_wait
 
 pytestmark = pytest.mark.timeout(400)
 """These tests start dozens of processes, and each start takes seconds on a busy machine."""
@@ -22,12 +21,6 @@ NAMES = ["meta-1", "chunk-1", "chunk-2", "chunk-3"]
 @pytest.fixture
 def cluster(make_cluster):
     return make_cluster(chunkservers=3, replicas=3)
-
-
-def kill(pid):
-    """Send SIGKILL, and wait until the process has exited."""
-    os.kill(pid, signal.SIGKILL)
-    wait_for_end([pid], 10_000)
 
 
 def test_up_status_down(cluster, tidefs_command, wait_until):
@@ -66,7 +59,7 @@ def test_up_status_down(cluster, tidefs_command, wait_until):
 
 def test_a_second_up_starts_the_stopped_servers(cluster, tidefs_command, wait_until):
     before = cluster.pids()
-    kill(before["chunk-2"])
+    kill_and_wait(before["chunk-2"])
 
     def told():
         done = tidefs_command("status", cluster.directory, check=False)
@@ -83,13 +76,13 @@ def test_a_second_up_starts_the_stopped_servers(cluster, tidefs_command, wait_un
 
 def test_the_cluster_restarts_after_all_servers_are_killed(cluster, wait_until):
     for pid in cluster.pids().values():
-        kill(pid)
+        kill_and_wait(pid)
     cluster.up()
     wait_until(lambda: cluster.status()["healthy"])
 
 
 def test_a_killed_metaserver(cluster, tidefs_command, wait_until):
-    kill(cluster.pids()["meta-1"])
+    kill_and_wait(cluster.pids()["meta-1"])
     done = tidefs_command("status", cluster.directory, "--json", check=False)
     assert done.returncode == Exit.UNREACHABLE
     report = json.loads(done.stdout)

@@ -2,9 +2,7 @@
 
 import contextlib
 import json
-import os
 import shutil
-import signal
 import threading
 from functools import partial
 
@@ -13,7 +11,7 @@ from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster import member_slots
 from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.deploy.local_cluster.processes import wait_for_end
-from tidefs.tests.conftest import LiveCluster
+from tidefs.tests.live_cluster import LiveCluster, kill_and_wait
 
 pytestmark = pytest.mark.timeout(400)
 """These tests start dozens of processes, and each start takes seconds on a busy machine."""
@@ -57,15 +55,9 @@ def leader(members, wait_until):
     return find
 
 
-def kill(pid):
-    """Send SIGKILL, and wait until the process has exited."""
-    os.kill(pid, signal.SIGKILL)
-    wait_for_end([pid], 10_000)
-
-
 def wipe(cluster, name):
     """Kill a metaserver and delete its data directory."""
-    kill(cluster.pids()[name])
+    kill_and_wait(cluster.pids()[name])
     shutil.rmtree(cluster.directory / name / "data")
 
 
@@ -227,7 +219,7 @@ def test_a_group_of_one_grows_to_three(make_cluster, tidefs_command, wait_until)
     cluster = make_cluster()
     tidefs_command("cluster", "add", cluster.directory)
     wait_until(lambda: agree(cluster, tidefs_command))
-    kill(cluster.pids()["meta-1"])
+    kill_and_wait(cluster.pids()["meta-1"])
     assert "started meta-1\n" in cluster.up().stdout
     tidefs_command("cluster", "remove", cluster.directory, "meta-1", "meta-3")
     assert list(cluster.pids("metaserver")) == ["meta-2"]
@@ -285,7 +277,7 @@ def test_member_changes_under_load_cause_no_application_errors(
     load = Load(group.mount())
     with load.running():
         wait_until(lambda: load.rounds > 5)
-        kill(group.pids()[leader()])
+        kill_and_wait(group.pids()[leader()])
         after = load.rounds
         wait_until(lambda: load.rounds > after + 5 or load.errors)
         group.up()

@@ -1,9 +1,6 @@
 """A group of three metaserver processes, and a session that follows its leader."""
 
 import itertools
-import signal
-import subprocess
-import sys
 
 import trio
 from tidefs.fs.attributes import Kind
@@ -15,6 +12,7 @@ from tidefs.fs.ports.network_real import RealNetwork
 from tidefs.fs.ports.randomness import RealRandomness
 from tidefs.fs.rpc.handshake import Identity
 from tidefs.fs.rpc.peer import Mutation, connect, no_requests
+from tidefs.tests.live_cluster import LiveServer
 from tidefs.tests.patient_clock import PatientClock
 
 from .live import TIMEOUT_S, until
@@ -23,9 +21,9 @@ CONFIG = """
 cluster = "cluster"
 server = {server}
 host = "here"
-data = "{directory}/data-{server}"
+data = "{directory}/{server}/data"
 listen = ["unix:{directory}/meta-{server}.sock"]
-ready_file = "{directory}/ready-{server}"
+ready_file = "{directory}/{server}/ready"
 replicas = 1
 checkpoint_entries = 300
 session_lease = "10m"
@@ -41,7 +39,11 @@ SERVERS = (1, 2, 3)
 
 
 class Processes:
-    """The members as processes, which are killed at the end of the test."""
+    """The configuration of the members, and requests to those that run.
+
+    ``members`` has every member by its id. ``running`` has the ids of the members that were
+    started, and have not been killed or terminated since.
+    """
 
     nursery: trio.Nursery
 
@@ -50,51 +52,42 @@ class Processes:
         self.ports = Ports(
             PatientClock(), RealRandomness(), RealDisk(str(directory)), RealNetwork()
         )
-        self.running = {}
+        self.members = {}
+        self.running = set()
         for server in SERVERS:
+            (directory / str(server)).mkdir()
+            self.members[server] = LiveServer("metaserver", directory / str(server))
             self.configure(server)
 
     def configure(self, server, members=SERVERS, election_timeout="250ms"):
         text = CONFIG.format(
             directory=self.directory, server=server, election_timeout=election_timeout
         )
-        text += "".join(MEMBER.format(directory=self.directory, server=one) for one in members)
-        (self.directory / f"{server}.toml").write_text(text)
+        for member in members:
+            text += MEMBER.format(directory=self.directory, server=member)
+        self.members[server].config.write_text(text)
 
-    def command(self, server, *more):
-        config = self.directory / f"{server}.toml"
-        return [sys.executable, "-m", "tidefs.deploy", "metaserver", "--config", config, *more]
-
-    def run(self, server, *more):
-        """Run the command to completion, and return its exit code and output."""
-        done = subprocess.run(
-            self.command(server, *more),
-            capture_output=True,
-            text=True,
-            timeout=TIMEOUT_S,
-            check=False,
-        )
-        return done.returncode, done.stdout + done.stderr
+    def run(self, server, *options):
+        return self.members[server].run(*options)
 
     async def start(self, server):
-        ready = self.directory / f"ready-{server}"
-        ready.unlink(missing_ok=True)
-        process = self.running[server] = self._spawn(server)
-
-        def there():
-            assert process.poll() is None, (self.directory / f"log-{server}").read_text()
-            return ready.exists()
-
-        await until(there)
-
-    def _spawn(self, server):
-        with (self.directory / f"log-{server}").open("ab") as log:
-            return subprocess.Popen(self.command(server), stdout=log, stderr=log)
+        self.members[server].start()
+        self.running.add(server)
+        await until(self.members[server].is_ready)
 
     def kill(self, server):
-        process = self.running.pop(server)
-        process.send_signal(signal.SIGKILL)
-        process.wait()
+        self.running.remove(server)
+        self.members[server].kill()
+
+    def terminate(self, server):
+        """Returns the member, whose process may still run."""
+        self.running.remove(server)
+        self.members[server].terminate()
+        return self.members[server]
+
+    def close(self):
+        for member in self.members.values():
+            member.kill()
 
     async def connect(self, server):
         address = f"unix:{self.directory}/meta-{server}.sock"
@@ -121,7 +114,7 @@ class Processes:
     async def leader(self):
         """Return the id of the leader, once it serves requests."""
         with trio.fail_after(TIMEOUT_S):
-            for server in itertools.cycle(list(self.running)):
+            for server in itertools.cycle(sorted(self.running)):
                 try:
                     await self.ask(server, meta.GetStatus())
                 except TideError:
@@ -131,7 +124,7 @@ class Processes:
         raise AssertionError
 
     async def digests(self):
-        return [await self.tell(server, raft.GetDigest()) for server in self.running]
+        return [await self.tell(server, raft.GetDigest()) for server in sorted(self.running)]
 
 
 class Caller:

@@ -14,9 +14,7 @@ pytestmark = pytest.mark.timeout(400)
 def group(tmp_path):
     made = Processes(tmp_path)
     yield made
-    for process in made.running.values():
-        process.kill()
-        process.wait()
+    made.close()
 
 
 async def test_successor_of_a_killed_leader_has_all_changes(group, nursery):
@@ -60,11 +58,10 @@ async def test_terminated_leader_hands_over(group, nursery):
     await caller.create("before")
     leader = await group.leader()
     term = (await group.tell(leader, raft.GetMember())).term
-    process = group.running.pop(leader)
-    process.terminate()
+    terminated = group.terminate(leader)
     await caller.create("after")
-    assert await trio.to_thread.run_sync(process.wait) == 0
-    log = (group.directory / f"log-{leader}").read_text()
+    assert await trio.to_thread.run_sync(terminated.wait) == 0
+    log = terminated.log.read_text()
     assert "handing over to" in log
     assert "Traceback" not in log
     found = await group.tell(await group.leader(), raft.GetMember())

@@ -3,9 +3,6 @@
 import json
 import os
 import resource
-import signal
-import subprocess
-import sys
 from contextlib import contextmanager
 
 import pytest
@@ -20,6 +17,7 @@ from tidefs.fs.ports.network_real import RealNetwork
 from tidefs.fs.ports.randomness import RealRandomness
 from tidefs.fs.rpc.handshake import Identity
 from tidefs.fs.rpc.peer import Mutation, connect, no_requests
+from tidefs.tests.live_cluster import LiveServer
 from tidefs.tests.patient_clock import PatientClock
 
 from .live import TIMEOUT_S, eventually, until
@@ -41,38 +39,22 @@ pytestmark = pytest.mark.timeout(400)
 
 
 def start(directory, config=CONFIG):
-    """Start the process, after formatting the data directory if it does not exist."""
-    (directory / "ready").unlink(missing_ok=True)
-    (directory / "config.toml").write_text(config.format(directory=directory))
-    command = [sys.executable, "-m", "tidefs.deploy", "metaserver"]
-    command += ["--config", directory / "config.toml"]
-    with (directory / "log").open("ab") as log:
-        if not (directory / "data").exists():
-            subprocess.run([*command, "--format"], stdout=log, stderr=log, check=False)
-        return subprocess.Popen(command, stdout=log, stderr=log)
+    """Start a server, after formatting the data directory if it does not exist."""
+    server = LiveServer("metaserver", directory)
+    server.config.write_text(config.format(directory=directory))
+    if not (directory / "data").exists():
+        server.run("--format")
+    server.start()
+    return server
 
 
 @contextmanager
-def running(directory, **options):
-    process = start(directory, **options)
+def running(directory):
+    server = start(directory)
     try:
-        yield process
+        yield server
     finally:
-        process.kill()
-        process.wait()
-
-
-async def ready(directory, process):
-    def there():
-        assert process.poll() is None, (directory / "log").read_text()
-        return (directory / "ready").exists()
-
-    await until(there)
-
-
-def ended(process):
-    """Wait for the process and return its exit code."""
-    return process.wait(timeout=TIMEOUT_S)
+        server.kill()
 
 
 class Caller:
@@ -120,17 +102,17 @@ async def test_nothing_acknowledged_is_lost_by_a_kill(tmp_path, nursery):
     caller = Caller(tmp_path, nursery)
     acknowledged = set()
     for life in range(4):
-        with running(tmp_path) as process:
-            await ready(tmp_path, process)
+        with running(tmp_path) as server:
+            await until(server.is_ready)
             await caller.connect()
             assert acknowledged <= await caller.names()
             async with trio.open_nursery() as tasks:
                 tasks.start_soon(_create_until_killed, caller, f"life{life}", acknowledged)
                 await until(lambda life=life: len(acknowledged) > 200 * (life + 1))
-                process.send_signal(signal.SIGKILL)
+                server.process.kill()
         caller.sequence += 1  # the request in flight may have been applied
-    with running(tmp_path) as process:
-        await ready(tmp_path, process)
+    with running(tmp_path) as server:
+        await until(server.is_ready)
         await caller.connect()
         found = await caller.names()
         assert acknowledged <= found
@@ -154,25 +136,25 @@ async def _create_until_killed(caller, prefix, acknowledged):
 
 
 async def test_exits_cleanly_on_sigterm(tmp_path, nursery):
-    with running(tmp_path) as process:
-        await ready(tmp_path, process)
+    with running(tmp_path) as server:
+        await until(server.is_ready)
         told = json.loads((tmp_path / "ready").read_text())
-        assert told == {"pid": process.pid, "addresses": [f"unix:{tmp_path}/meta.sock"]}
+        assert told == {"pid": server.process.pid, "addresses": [f"unix:{tmp_path}/meta.sock"]}
         caller = Caller(tmp_path, nursery)
         await caller.connect()
         await caller.create("file")
-        process.send_signal(signal.SIGTERM)
-        assert ended(process) == 0
+        server.terminate()
+        assert server.wait() == 0
     assert "listening on" in (tmp_path / "log").read_text()
-    with running(tmp_path) as process:
-        await ready(tmp_path, process)
+    with running(tmp_path) as server:
+        await until(server.is_ready)
         await caller.connect()
         assert await caller.names() == {"file"}
 
 
 async def test_a_damaged_log_is_refused_with_file_and_index(tmp_path, nursery):
-    with running(tmp_path) as process:
-        await ready(tmp_path, process)
+    with running(tmp_path) as server:
+        await until(server.is_ready)
         caller = Caller(tmp_path, nursery)
         await caller.connect()
         for number in range(20):
@@ -181,20 +163,20 @@ async def test_a_damaged_log_is_refused_with_file_and_index(tmp_path, nursery):
     data = bytearray(path.read_bytes())
     data[700] ^= 1
     path.write_bytes(data)
-    process = start(tmp_path)
-    assert ended(process) == 6
+    server = start(tmp_path)
+    assert server.wait() == 6
     text = (tmp_path / "log").read_text()
     assert path.name in text
     assert "cannot be read, and it was acknowledged" in text
 
 
 async def test_two_processes_do_not_share_a_directory(tmp_path):
-    with running(tmp_path) as process:
-        await ready(tmp_path, process)
+    with running(tmp_path) as server:
+        await until(server.is_ready)
         second = start(tmp_path)
-        assert ended(second) == 4
+        assert second.wait() == 4
         assert "in use by another metaserver" in (tmp_path / "log").read_text()
-        assert process.poll() is None
+        assert server.process.poll() is None
 
 
 @pytest.mark.parametrize(
@@ -208,16 +190,16 @@ async def test_two_processes_do_not_share_a_directory(tmp_path):
     ],
 )
 def test_bad_configuration_is_refused_with_a_reason(tmp_path, config, code, words):
-    process = start(tmp_path, config)
-    assert ended(process) == code, (tmp_path / "log").read_text()
+    server = start(tmp_path, config)
+    assert server.wait() == code, (tmp_path / "log").read_text()
     assert words in (tmp_path / "log").read_text()
 
 
 def test_foreign_directory_is_refused(tmp_path):
     (tmp_path / "data").mkdir()
     (tmp_path / "data" / "thesis.tex").write_text("x")
-    process = start(tmp_path)
-    assert ended(process) == 6
+    server = start(tmp_path)
+    assert server.wait() == 6
     assert "thesis.tex" in (tmp_path / "log").read_text()
     assert sorted(os.listdir(tmp_path / "data")) == ["lock", "thesis.tex"]
 
@@ -228,15 +210,14 @@ async def test_descriptor_limit_is_raised_to_the_hard_limit(tmp_path):
     assert low < hard
     resource.setrlimit(resource.RLIMIT_NOFILE, (low, hard))  # inherited by the server
     try:
-        process = start(tmp_path)
+        server = start(tmp_path)
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
     try:
-        await ready(tmp_path, process)
-        assert resource.prlimit(process.pid, resource.RLIMIT_NOFILE) == (hard, hard)
+        await until(server.is_ready)
+        assert resource.prlimit(server.process.pid, resource.RLIMIT_NOFILE) == (hard, hard)
     finally:
-        process.kill()
-        process.wait()
+        server.kill()
 
 
 async def test_a_full_disk_refuses_changes_and_recovers(tmp_path, nursery):
@@ -248,8 +229,8 @@ async def test_a_full_disk_refuses_changes_and_recovers(tmp_path, nursery):
 
 
 async def _fill_and_recover(directory, nursery):
-    with running(directory) as process:
-        await ready(directory, process)
+    with running(directory) as server:
+        await until(server.is_ready)
         caller = Caller(directory, nursery)
         await caller.connect()
         inode = await caller.create("kept")

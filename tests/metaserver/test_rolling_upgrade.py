@@ -2,8 +2,6 @@
 
 import contextlib
 import os
-import subprocess
-import sys
 
 import pytest
 import trio
@@ -19,7 +17,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
 LAST_VERSION = 6
 """The cluster version of the last release."""
-RUN = "from tidefs.metaserver import server; server.metaserver()"
 
 
 class Mixed(Processes):
@@ -33,16 +30,10 @@ class Mixed(Processes):
         """Use a long election timeout, because these tests check behaviour and not speed."""
         super().configure(server, election_timeout="1s")
 
-    def command(self, server, *more):
-        return [sys.executable, "-c", RUN, "--config", self.directory / f"{server}.toml", *more]
-
-    def _spawn(self, server):
+    async def start(self, server):
         release = self.releases[server]
-        path = {"PYTHONPATH": str(unpack(release))} if release else {}
-        with (self.directory / f"log-{server}").open("ab") as log:
-            return subprocess.Popen(
-                self.command(server), stdout=log, stderr=log, env=os.environ | path
-            )
+        self.members[server].release = unpack(release) if release else None
+        await super().start(server)
 
     async def digests_agree(self):
         with trio.fail_after(60):
@@ -72,17 +63,15 @@ class Mixed(Processes):
         await self.start(server)
 
     async def reaches(self, version):
-        logs = [self.directory / f"log-{server}" for server in SERVERS]
-        await until(lambda: any(f"is at version {version}" in one.read_text() for one in logs))
+        logs = [member.log for member in self.members.values()]
+        await until(lambda: any(f"is at version {version}" in log.read_text() for log in logs))
 
 
 @pytest.fixture
 def group(tmp_path):
     made = Mixed(tmp_path)
     yield made
-    for process in made.running.values():
-        process.kill()
-        process.wait()
+    made.close()
 
 
 async def work(group, caller, name, version):

@@ -1,7 +1,6 @@
 """Runs `synced_writer.py`, and checks what a crash has left of its files."""
 
 import os
-import signal
 import sqlite3
 import subprocess
 import sys
@@ -10,7 +9,6 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import trio
-from tidefs.deploy.local_cluster.processes import STOP_TIMEOUT_MS, wait_for_end
 from tidefs.deploy.recovery.backups import reading
 from tidefs.fs.codec import unpack
 from tidefs.fs.limits import INLINE_MAX_BYTES
@@ -126,14 +124,6 @@ class Database:
 
 def first_difference(found, expected):
     return next(at for at, one in enumerate(found) if one != expected[at])
-
-
-def kill(pids):
-    """Send all signals before the first wait, so that no process reacts to the death of another."""
-    for pid in pids:
-        os.kill(pid, signal.SIGKILL)
-    for pid in pids:
-        wait_for_end([pid], STOP_TIMEOUT_MS)
 
 
 def inode_and_size(path):

@@ -4,7 +4,7 @@ import os
 import signal
 
 import pytest
-from tidefs.tests.mount.client_processes import client_pids, kill_and_wait
+from tidefs.tests.live_cluster import kill_and_wait
 
 pytestmark = pytest.mark.mount
 
@@ -45,7 +45,7 @@ def test_the_connection_is_lost_while_a_tree_is_unpacked(
     for name in ("connected", "cut off"):
         (point / name).mkdir()
     unpack(point / "connected")
-    (pid,) = client_pids(cluster)
+    (pid,) = cluster.client_pids()
     (server,) = cluster.pids("metaserver").values()
     os.kill(server, signal.SIGSTOP)
     try:

@@ -9,8 +9,7 @@ from pathlib import Path
 
 import pytest
 from tidefs.fs.limits import INLINE_MAX_BYTES
-
-from .client_processes import client_pids, kill_and_wait
+from tidefs.tests.live_cluster import kill_and_wait
 
 pytestmark = pytest.mark.mount
 
@@ -114,7 +113,7 @@ def test_synced_data_survives_a_kill_of_all_processes(make_cluster, noise):
             synced[name] = content
             with open(point / f"{name}-unsynced", "wb") as handle:
                 handle.write(content)
-        kill_and_wait(*cluster.pids().values(), *client_pids(cluster))
+        kill_and_wait(*cluster.pids().values(), *cluster.client_pids())
         cluster.up()
     point = cluster.mount()
     for name, content in synced.items():

@@ -5,13 +5,13 @@ import random
 from contextlib import ExitStack
 
 import pytest
+from tidefs.tests.live_cluster import kill_and_wait
 from tidefs.tests.mount.lock_processes import client_pid
 from tidefs.tests.mount.synced_files import (
     SETTINGS,
     Database,
     Log,
     inode_and_size,
-    kill,
     recovered_sizes,
     writing,
 )
@@ -77,7 +77,7 @@ class Rounds:
             writers[0].let_run(chance.uniform(0, DELAY_MAX_S))
             for writer in writers:
                 writer.assert_running()
-            kill(victims)
+            kill_and_wait(*victims)
             for writer in writers:
                 writer.wait_for_failure()
 

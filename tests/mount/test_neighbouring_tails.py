@@ -5,7 +5,7 @@ import os
 from contextlib import contextmanager, suppress
 
 import pytest
-from tidefs.tests.conftest import LiveCluster
+from tidefs.tests.live_cluster import LiveCluster, kill_and_wait
 from tidefs.tests.mount.lock_processes import client_pid
 from tidefs.tests.mount.round_trips import round_trips
 from tidefs.tests.mount.synced_files import (
@@ -13,7 +13,6 @@ from tidefs.tests.mount.synced_files import (
     Database,
     Log,
     inode_and_size,
-    kill,
     recovered_sizes,
     writing,
 )
@@ -118,7 +117,7 @@ def test_an_earlier_mount_uses_the_log_of_a_killed_writer(this, earlier):
         inode, _ = inode_and_size(mount / log.NAME)
         with logging_to(log, mount) as logger:
             logger.get_ahead()
-            kill([pid])
+            kill_and_wait(pid)
         size = len(log.data)
         use(log, other)
         log.check(other)
@@ -137,7 +136,7 @@ def test_a_killed_earlier_mount_loses_nothing(this, earlier):
         logger.get_ahead()
         with writing(other, 1, *files) as writer:
             writer.wait_for(20)
-            kill([pid])
+            kill_and_wait(pid)
             writer.wait_for_failure()
     for reader in (mount, earlier.mount("earlier")):
         for file in files:
@@ -161,7 +160,7 @@ def test_a_killed_writer_loses_nothing_beside_an_earlier_chunkserver(this, earli
     with writing(mount, 1, log) as writer:
         writer.wait_for(30)
         assert "OpenTail" in round_trips(mount)
-        kill([pid, pids["chunk-1"], pids["chunk-2"]])
+        kill_and_wait(pid, pids["chunk-1"], pids["chunk-2"])
         writer.wait_for_failure()
     log.check(this.mount())
 
@@ -188,15 +187,15 @@ def test_a_replica_with_an_open_tail_moves_to_an_earlier_chunkserver(
         add_earlier_chunkserver(this, earlier)
         logger.get_ahead()
         if writer == "killed":
-            kill([pid])
+            kill_and_wait(pid)
         if replica == "lost":
-            kill([pids["chunk-1"]])
+            kill_and_wait(pids["chunk-1"])
         else:
             this.call("chunkserver", "drain", this.directory, "chunk-1")
         wait_until(has_moved)
         if writer != "killed":
             for _ in range(10):
                 logger.sync()
-            kill([pid])
-    kill([pids["chunk-2"], *([pids["chunk-1"]] if replica == "drained" else [])])
+            kill_and_wait(pid)
+    kill_and_wait(pids["chunk-2"], *([pids["chunk-1"]] if replica == "drained" else []))
     log.check(this.mount())

@@ -18,8 +18,9 @@ import trio
 from tidefs.deploy.fstest.testbed.disks import Disk
 from tidefs.tests.deploy.stress.crash_programs import provide_redis_server
 from tidefs.tests.depth import deep
+from tidefs.tests.live_cluster import kill_and_wait
 from tidefs.tests.mount.lock_processes import client_pid
-from tidefs.tests.mount.synced_files import SETTINGS, Log, kill, writing
+from tidefs.tests.mount.synced_files import SETTINGS, Log, writing
 from tidefs.tests.waiting import wait_until
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow]
@@ -97,7 +98,7 @@ def work_until_the_cut(cluster, disks, mount, directory, chance):
             logger.wait(chance.uniform(2, 6))
         for disk in chance.sample(disks, len(disks)):
             disk.cut_power()
-        kill(pids)
+        kill_and_wait(*pids)
     subprocess.run(["umount", "--lazy", mount], check=True)
     for disk in disks:
         trio.run(disk.reboot)
@@ -147,7 +148,7 @@ def test_the_api_shows_no_size_that_is_unknown(make_cluster):
     log = Log(mount)
     with writing(mount, 0, log) as writer:
         writer.wait_for(20)
-        kill([client_pid(cluster, mount), *cluster.pids("chunkserver").values()])
+        kill_and_wait(client_pid(cluster, mount), *cluster.pids("chunkserver").values())
     with tidefs.connect(cluster.directory, timeout=10) as files:
         with pytest.raises(OSError, match="size of inode"):
             files.stat(Log.NAME)

@@ -16,7 +16,7 @@ from tidefs.client.vfs.files import KEEP_SIZE, PUNCH_HOLE, ZERO_RANGE
 from tidefs.fs import linux
 from tidefs.fs.limits import CHUNK_BYTES, MIB
 from tidefs.tests.depth import deep
-from tidefs.tests.mount.client_processes import kill_and_wait
+from tidefs.tests.live_cluster import kill_and_wait
 from tidefs.tests.mount.drivers import needs
 from tidefs.tests.mount.posix import failed
 

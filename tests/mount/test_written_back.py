@@ -7,8 +7,7 @@ import textwrap
 import threading
 
 import pytest
-
-from .client_processes import client_pids, kill_and_wait
+from tidefs.tests.live_cluster import kill_and_wait
 
 pytestmark = pytest.mark.mount
 
@@ -67,7 +66,7 @@ def test_a_killed_client_leaves_a_prefix_of_its_changes(make_cluster, mode):
         working.append(start_making_more(directory))
     for writer in working:
         assert writer.stdout.readline() == b"200\n"
-    kill_and_wait(*client_pids(cluster))
+    kill_and_wait(*cluster.client_pids())
     for writer in working:
         writer.wait()
         writer.stdout.close()
