@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from tidefs.tests.conftest import TIDEFS
+from tidefs.tests.live_cluster import TIDEFS
 
 PIPES = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
 

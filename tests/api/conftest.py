@@ -6,7 +6,7 @@ import pytest
 import tidefs
 from tidefs.deploy.api.fsspec.file_system import TideFileSystem
 from tidefs.tests.api.urls import address_of
-from tidefs.tests.conftest import LiveCluster, Stage
+from tidefs.tests.live_cluster import LiveCluster, Stage
 
 
 @pytest.fixture(scope="module")

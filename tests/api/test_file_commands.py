@@ -13,7 +13,7 @@ from typing import NamedTuple
 import pytest
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
-from tidefs.tests.conftest import TIDEFS
+from tidefs.tests.live_cluster import TIDEFS
 
 pytestmark = pytest.mark.smoke
 

@@ -22,7 +22,7 @@ from tidefs.tests.api.kernel_comparison import CALLS, compare
 from tidefs.tests.api.linking import create_volume, link
 from tidefs.tests.api.random_calls import ACLS, acting_as
 from tidefs.tests.api.urls import address_of
-from tidefs.tests.conftest import LiveCluster, Stage
+from tidefs.tests.live_cluster import LiveCluster, Stage
 from tidefs.tests.mount.posix import failed, write
 from tidefs.tests.tiers import seeds
 from tidefs.tests.waiting import wait_until

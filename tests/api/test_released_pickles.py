@@ -8,7 +8,7 @@ import sys
 import fsspec
 import pytest
 import tidefs
-from tidefs.tests.conftest import LiveCluster
+from tidefs.tests.live_cluster import LiveCluster
 from tidefs.tests.released.source import unpack
 
 STORE = """import pickle, sys, fsspec, tidefs

@@ -3,7 +3,7 @@
 import pytest
 import tidefs
 from tidefs.deploy.exits import Exit
-from tidefs.tests.conftest import call
+from tidefs.tests.live_cluster import call
 
 pytestmark = pytest.mark.smoke
 

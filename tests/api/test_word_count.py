@@ -12,7 +12,7 @@ import pytest
 import tidefs
 from tidefs.deploy.local_cluster.cluster import free_ports
 from tidefs.fs.limits import CHUNK_BYTES, MIB
-from tidefs.tests.conftest import TIDEFS, call
+from tidefs.tests.live_cluster import TIDEFS, call
 from tidefs.tests.tidy.packages import ROOT
 from tidefs.tests.waiting import wait_until
 

@@ -3,7 +3,7 @@
 import os
 import subprocess
 
-from tidefs.tests.conftest import TIDEFS
+from tidefs.tests.live_cluster import TIDEFS
 
 
 class Machine:

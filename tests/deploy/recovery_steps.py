@@ -5,8 +5,8 @@ import shutil
 import signal
 
 from tidefs.deploy.local_cluster.cluster import open_cluster
-from tidefs.tests.conftest import call
 from tidefs.tests.deploy.machines import fails
+from tidefs.tests.live_cluster import call
 from tidefs.tests.waiting import wait_until
 
 CHUNKED = 200_000

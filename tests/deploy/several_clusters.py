@@ -2,7 +2,7 @@
 
 import json
 
-from tidefs.tests.conftest import LiveCluster, call
+from tidefs.tests.live_cluster import LiveCluster, call
 
 
 def start(directory, count=2, **options):

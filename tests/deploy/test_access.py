@@ -9,8 +9,8 @@ import subprocess
 
 import pytest
 from tidefs.deploy.exits import Exit
-from tidefs.tests.conftest import TIDEFS
 from tidefs.tests.deploy.machines import Machine, fails
+from tidefs.tests.live_cluster import TIDEFS
 from tidefs.tests.namespaces import Net
 
 pytestmark = pytest.mark.timeout(400)

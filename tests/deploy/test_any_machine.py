@@ -9,8 +9,8 @@ from contextlib import contextmanager
 
 import pytest
 from tidefs.deploy.exits import Exit
-from tidefs.tests.conftest import TIDEFS
 from tidefs.tests.deploy.machines import Machine
+from tidefs.tests.live_cluster import TIDEFS
 from tidefs.tests.namespaces import Net, run
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]

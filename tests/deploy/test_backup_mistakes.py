@@ -14,10 +14,10 @@ from tidefs.deploy import cli
 from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.deploy.recovery import backup_program, file_backup, file_restore
-from tidefs.tests.conftest import LiveCluster, call
 from tidefs.tests.deploy.file_backups import back_up, follow, has_failed, leftovers, of_manual
 from tidefs.tests.deploy.recovery_steps import kill
 from tidefs.tests.docs.shell import run_in_shell
+from tidefs.tests.live_cluster import LiveCluster, call
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 from tidefs.tests.waiting import wait_until
 

@@ -8,10 +8,10 @@ from contextlib import ExitStack
 
 import pytest
 from tidefs.tests.capabilities import require
-from tidefs.tests.conftest import Stage, clear
 from tidefs.tests.deploy.machines import Machine
 from tidefs.tests.deploy.server_room import Server, found
 from tidefs.tests.deploy.synced_files import SyncedFiles
+from tidefs.tests.live_cluster import Stage, clear
 from tidefs.tests.namespaces import Net
 from tidefs.tests.waiting import wait_until
 

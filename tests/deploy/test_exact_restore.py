@@ -5,8 +5,8 @@ import os
 import random
 
 import pytest
-from tidefs.tests.conftest import call
 from tidefs.tests.deploy.recovery_steps import lose
+from tidefs.tests.live_cluster import call
 
 pytestmark = [pytest.mark.mount, pytest.mark.full, pytest.mark.timeout(600)]
 

@@ -24,8 +24,8 @@ from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.recovery import file_backup, manifest
 from tidefs.deploy.recovery.file_backup import PREFIX, living_volumes
 from tidefs.tests.capabilities import require
-from tidefs.tests.conftest import TIDEFS
 from tidefs.tests.deploy.file_backups import back_up, follow, has_failed, leftovers, of_manual
+from tidefs.tests.live_cluster import TIDEFS
 from tidefs.tests.mount.posix import a_list
 from tidefs.tests.mount.sample_trees import look
 from tidefs.tests.waiting import wait_until

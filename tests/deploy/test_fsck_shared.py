@@ -6,9 +6,9 @@ from tidefs import admin
 from tidefs.chunkserver.storage.chunk_format import DATA_START, unpack_header
 from tidefs.deploy.exits import Exit
 from tidefs.fs.chunk_blocks import BLOCK_BYTES, block_sum
-from tidefs.tests.conftest import call
 from tidefs.tests.deploy.fsck_steps import flip, fsck, restart
 from tidefs.tests.deploy.recovery_steps import lose
+from tidefs.tests.live_cluster import call
 from tidefs.tests.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]

@@ -7,8 +7,8 @@ import sys
 
 import pytest
 from tidefs.fs.messages.health import InternalErrors
-from tidefs.tests.conftest import LiveCluster, call
 from tidefs.tests.deploy.builds import changed_build
+from tidefs.tests.live_cluster import LiveCluster, call
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 from tidefs.tests.waiting import wait_until
 

@@ -13,7 +13,7 @@ from tidefs.deploy.local_cluster.cluster import open_cluster, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED
 from tidefs.fs.ports.ballast import BALLAST
 from tidefs.fs.ports.disk_real import RealDisk
-from tidefs.tests.conftest import LiveCluster
+from tidefs.tests.live_cluster import LiveCluster
 
 pytestmark = pytest.mark.requires("mounts")
 

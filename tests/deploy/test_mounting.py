@@ -11,7 +11,7 @@ import pytest
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.mount_refs import live_refs
 from tidefs.deploy.local_cluster.processes import wait_for_end
-from tidefs.tests.conftest import TIDEFS, call
+from tidefs.tests.live_cluster import TIDEFS, call
 from tidefs.tests.mount.drivers import both_drivers
 
 pytestmark = [pytest.mark.mount, pytest.mark.timeout(400)]

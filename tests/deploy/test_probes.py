@@ -8,8 +8,8 @@ from contextlib import closing
 import pytest
 from tidefs.deploy import probes
 from tidefs.deploy.exits import Exit
-from tidefs.tests.conftest import TIDEFS
 from tidefs.tests.deploy.private_machine import USER, Machine
+from tidefs.tests.live_cluster import TIDEFS
 
 
 def without(capability, *command):

@@ -13,7 +13,6 @@ from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.local_cluster import cluster_file
 from tidefs.deploy.local_cluster.cluster import Started, open_cluster
 from tidefs.fs.errors import TideError
-from tidefs.tests.conftest import LiveCluster, call
 from tidefs.tests.deploy.machines import fails
 from tidefs.tests.deploy.manual_servers import servers  # noqa: F401
 from tidefs.tests.deploy.recovery_steps import (
@@ -26,6 +25,7 @@ from tidefs.tests.deploy.recovery_steps import (
     says,
     write,
 )
+from tidefs.tests.live_cluster import LiveCluster, call
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 from tidefs.tests.waiting import wait_until
 

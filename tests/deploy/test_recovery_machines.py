@@ -24,9 +24,9 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.authority import KEY_ID_BYTES, Phase
 from tidefs.fs.messages.hello import CHUNKSERVER
 from tidefs.fs.tls.certificates import holder_of
-from tidefs.tests.conftest import TIDEFS, LiveCluster, call
 from tidefs.tests.deploy.recovery_steps import CHUNKED, has, lose, refused, says, write
 from tidefs.tests.deploy.service_manager import service  # noqa: F401
+from tidefs.tests.live_cluster import TIDEFS, LiveCluster, call
 from tidefs.tests.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.full, pytest.mark.mount, pytest.mark.timeout(600)]

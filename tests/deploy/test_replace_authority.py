@@ -28,8 +28,8 @@ from tidefs.fs.rpc.handshake import Identity
 from tidefs.fs.rpc.peer import connect, no_requests
 from tidefs.fs.tls.certificates import Authority, issue, new_key, public_key_of
 from tidefs.fs.tls.network import Credentials, TlsNetwork
-from tidefs.tests.conftest import TIDEFS, LiveCluster, call
 from tidefs.tests.deploy.synced_files import SyncedFiles
+from tidefs.tests.live_cluster import TIDEFS, LiveCluster, call
 from tidefs.tests.mount.laptop import Laptop
 from tidefs.tests.released.source import unpack
 from tidefs.tests.waiting import wait_until

@@ -6,9 +6,9 @@ import subprocess
 import threading
 
 import pytest
-from tidefs.tests.conftest import TIDEFS
 from tidefs.tests.deploy.machines import Machine, fails
 from tidefs.tests.deploy.synced_files import SyncedFiles
+from tidefs.tests.live_cluster import TIDEFS
 from tidefs.tests.namespaces import Net
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]

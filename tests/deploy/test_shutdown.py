@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 import tidefs
-from tidefs.tests.conftest import clients
+from tidefs.tests.live_cluster import clients
 
 pytestmark = pytest.mark.mount
 

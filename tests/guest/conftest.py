@@ -5,9 +5,9 @@ import re
 
 import pytest
 import tidefs
-from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.guest.disks import HOST, KERNELS, call
 from tidefs.tests.guest.machine import Guest, python
+from tidefs.tests.live_cluster import LiveCluster
 
 CLONE_NEWNET = 0x4000_0000
 

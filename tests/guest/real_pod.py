@@ -14,12 +14,12 @@ import pytest
 import tidefs
 from tidefs.deploy.kubernetes.clients import FILES
 from tidefs.fs.access.keyring import keyring_directory
-from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.deploy.kubernetes import image
 from tidefs.tests.deploy.kubernetes.control_plane import CHART, IMAGE, control_plane
 from tidefs.tests.guest.disks import DISKS, GUEST, HOST, call
 from tidefs.tests.guest.machine import Guest
 from tidefs.tests.guest.node_disk import PAUSE, TIDEFS
+from tidefs.tests.live_cluster import LiveCluster
 from tidefs.tests.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(1_200)

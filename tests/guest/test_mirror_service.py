@@ -4,8 +4,8 @@ import re
 
 import pytest
 import tidefs
-from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.guest.disks import HOST
+from tidefs.tests.live_cluster import LiveCluster
 
 SOURCE = f"{HOST}:7000"
 DATA = bytes(range(256)) * 4_096

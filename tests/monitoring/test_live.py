@@ -14,7 +14,7 @@ from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster import cluster_file
 from tidefs.deploy.local_cluster.cluster import free_ports
 from tidefs.fs.metrics.catalog import HELP, PREFIX
-from tidefs.tests.conftest import TIDEFS, LiveCluster, call
+from tidefs.tests.live_cluster import TIDEFS, LiveCluster, call
 from tidefs.tests.monitoring.scraping import (
     RELEASED_WITH_UNITS,
     SHIPPED,

@@ -7,7 +7,7 @@ import pytest
 from tidefs.client.options import DriverName
 from tidefs.tests import tiers
 from tidefs.tests.capabilities import require
-from tidefs.tests.conftest import LiveCluster, Stage
+from tidefs.tests.live_cluster import LiveCluster, Stage
 from tidefs.tests.mount.drivers import PYFUSE3_CANNOT, Mount, mounted
 from tidefs.tests.mount.memory_file_system import MemoryFileSystem
 from tidefs.tests.mount.standing import Standing

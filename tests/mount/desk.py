@@ -6,7 +6,7 @@ from pathlib import Path
 
 from click.testing import CliRunner
 from tidefs.deploy.cli import tidefs
-from tidefs.tests.conftest import call
+from tidefs.tests.live_cluster import call
 from tidefs.tests.released.source import unpack
 
 LARGE = "0123456789" * 200_000

@@ -4,7 +4,7 @@ import os
 import subprocess
 
 from tidefs.tests.capabilities import require
-from tidefs.tests.conftest import COMMAND_TIMEOUT_S, TIDEFS
+from tidefs.tests.live_cluster import COMMAND_TIMEOUT_S, TIDEFS
 
 AS_ANOTHER = ["unshare", "--uts", "sh", "-c", 'hostname "$0" && exec "$@"']
 

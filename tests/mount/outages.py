@@ -11,8 +11,8 @@ from pathlib import Path
 import msgspec
 from tidefs.deploy.local_cluster import cluster_file
 from tidefs.deploy.local_cluster.cluster import open_cluster
-from tidefs.tests.conftest import Stage, clients
 from tidefs.tests.deploy.machines import Machine
+from tidefs.tests.live_cluster import Stage, clients
 from tidefs.tests.namespaces import Net
 from tidefs.tests.waiting import wait_until
 

@@ -3,7 +3,7 @@
 from itertools import count
 from pathlib import Path
 
-from tidefs.tests.conftest import LiveCluster
+from tidefs.tests.live_cluster import LiveCluster
 
 
 class Standing:

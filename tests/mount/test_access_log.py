@@ -11,7 +11,7 @@ import threading
 
 import pytest
 from tidefs.deploy.exits import Exit
-from tidefs.tests.conftest import call
+from tidefs.tests.live_cluster import call
 from tidefs.tests.waiting import wait_until
 
 pytestmark = pytest.mark.mount

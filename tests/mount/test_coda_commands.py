@@ -11,8 +11,8 @@ from subprocess import PIPE, Popen
 
 import pytest
 from tidefs.deploy.exits import Exit
-from tidefs.tests.conftest import TIDEFS
 from tidefs.tests.deploy.private_machine import USER, Machine
+from tidefs.tests.live_cluster import TIDEFS
 
 pytestmark = pytest.mark.mount
 NAMES = count()

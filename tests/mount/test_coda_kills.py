@@ -8,7 +8,7 @@ import subprocess
 from contextlib import contextmanager
 
 import pytest
-from tidefs.tests.conftest import call, clients
+from tidefs.tests.live_cluster import call, clients
 from tidefs.tests.mount.coda_sites import ENVIRONMENT, shell
 
 pytestmark = pytest.mark.mount

@@ -7,8 +7,8 @@ import signal
 import pytest
 import tidefs
 from tidefs.deploy.exits import Exit
-from tidefs.tests.conftest import call
 from tidefs.tests.deploy.several_clusters import migrate, start
+from tidefs.tests.live_cluster import call
 
 pytestmark = pytest.mark.mount
 

@@ -6,7 +6,7 @@ import signal
 
 import pytest
 from tidefs.deploy.exits import Exit
-from tidefs.tests.conftest import LiveCluster, call
+from tidefs.tests.live_cluster import LiveCluster, call
 from tidefs.tests.released.source import unpack
 from tidefs.tests.waiting import wait_until
 

@@ -8,7 +8,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from tidefs.tests.conftest import LiveCluster
+from tidefs.tests.live_cluster import LiveCluster
 from tidefs.tests.mount.descriptions import shown
 from tidefs.tests.mount.desk import (
     LARGE,

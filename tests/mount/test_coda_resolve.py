@@ -15,7 +15,7 @@ from tidefs.deploy.admin.offline import conflict_files
 from tidefs.deploy.admin.offline.conflict_files import ConflictFiles
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.mount import ChangeNames, NameChange
-from tidefs.tests.conftest import LiveCluster
+from tidefs.tests.live_cluster import LiveCluster
 from tidefs.tests.mount.desk import LARGE, Desk, ReleasedDesk, contents, save_with_backup, write
 from tidefs.tests.mount.laptop import Laptop
 from tidefs.tests.mount.limited_laptop import USER, as_user, offline_laptop

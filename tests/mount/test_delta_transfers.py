@@ -6,7 +6,7 @@ import re
 
 import pytest
 from tidefs.fs.limits import MIB
-from tidefs.tests.conftest import LiveCluster
+from tidefs.tests.live_cluster import LiveCluster
 from tidefs.tests.mount.laptop import Laptop
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 

@@ -10,7 +10,7 @@ import sys
 from contextlib import closing, contextmanager, suppress
 
 import pytest
-from tidefs.tests.conftest import clients
+from tidefs.tests.live_cluster import clients
 
 pytestmark = pytest.mark.mount
 

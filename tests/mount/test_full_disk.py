@@ -13,7 +13,7 @@ import subprocess
 import pytest
 import tidefs
 from tidefs.fs.limits import WRITE_BACK_FREE_MIN_BYTES
-from tidefs.tests.conftest import clients
+from tidefs.tests.live_cluster import clients
 from tidefs.tests.mount.small_disk import small_disk
 
 __all__ = ["small_disk"]

@@ -15,7 +15,7 @@ import tidefs
 from tidefs.client.mount import status_file
 from tidefs.deploy.fstest.stress.workloads.file_calls import sync_directory
 from tidefs.fs.linux import rename_exchange
-from tidefs.tests.conftest import call
+from tidefs.tests.live_cluster import call
 from tidefs.tests.mount.drivers import NEEDS_PYFUSE3
 from tidefs.tests.mount.watching import Watcher, client_of, replayers, stats, status
 from tidefs.tests.waiting import wait_until

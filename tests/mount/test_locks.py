@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tidefs.tests.conftest import LiveCluster
+from tidefs.tests.live_cluster import LiveCluster
 from tidefs.tests.mount.lock_processes import (
     SHORT_LEASE,
     Locker,

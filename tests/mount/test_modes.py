@@ -11,7 +11,7 @@ import time
 import pytest
 from tidefs.client.vfs.mount_xattrs import STATS_XATTR
 from tidefs.fs import linux
-from tidefs.tests.conftest import call
+from tidefs.tests.live_cluster import call
 from tidefs.tests.mount.drivers import errno_of
 
 pytestmark = pytest.mark.mount

@@ -5,7 +5,7 @@ import signal
 
 import pytest
 from tidefs.deploy.local_cluster.processes import STOP_TIMEOUT_MS, wait_for_end
-from tidefs.tests.conftest import LiveCluster
+from tidefs.tests.live_cluster import LiveCluster
 from tidefs.tests.mount.last_release import last_release
 
 pytestmark = pytest.mark.mount

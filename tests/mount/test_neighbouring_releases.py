@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from tidefs.deploy.local_cluster.processes import STOP_TIMEOUT_MS, wait_for_end
-from tidefs.tests.conftest import LiveCluster, Stage
+from tidefs.tests.live_cluster import LiveCluster, Stage
 from tidefs.tests.mount.last_release import last_release
 from tidefs.tests.mount.lock_processes import SHORT_LEASE, client_pid, new_locker  # noqa: F401
 from tidefs.tests.mount.outages import set_session_lease

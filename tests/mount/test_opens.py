@@ -6,7 +6,7 @@ import os
 import pytest
 from tidefs.client.vfs.mount_xattrs import STATS_XATTR
 from tidefs.fs.limits import MIB
-from tidefs.tests.conftest import call
+from tidefs.tests.live_cluster import call
 from tidefs.tests.waiting import wait_until
 
 pytestmark = pytest.mark.mount

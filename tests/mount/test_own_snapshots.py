@@ -14,7 +14,7 @@ from tidefs.deploy.commands import snapshot as _loaded  # noqa: F401 - users may
 from tidefs.fs.codec import pack
 from tidefs.fs.messages.own_snapshots import REQUEST_XATTR, CreateOwnSnapshot
 from tidefs.fs.messages.snapshots import CreateSnapshot
-from tidefs.tests.conftest import LiveCluster
+from tidefs.tests.live_cluster import LiveCluster
 from tidefs.tests.mount.laptop import Laptop
 from tidefs.tests.mount.posix import as_user
 from tidefs.tests.mount.sample_trees import look

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from tidefs.client.options import DriverName
 from tidefs.tests import tiers
-from tidefs.tests.conftest import LiveCluster, Stage
+from tidefs.tests.live_cluster import LiveCluster, Stage
 from tidefs.tests.mount import posix_suite
 from tidefs.tests.mount.drivers import both_drivers_in_ci, privileged_options
 

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from tidefs.client.fuse.notifications import KernelNotifier
 from tidefs.client.vfs.mount_xattrs import STATS_XATTR
-from tidefs.tests.conftest import TIDEFS
 from tidefs.tests.deploy.private_machine import Machine
+from tidefs.tests.live_cluster import TIDEFS
 
 pytestmark = pytest.mark.mount
 

@@ -12,7 +12,7 @@ from tidefs.deploy.admin.leader.target import Target
 from tidefs.deploy.exits import Exit
 from tidefs.fs.messages.roles import SetRole
 from tidefs.fs.messages.volumes import ListVolumes, Role
-from tidefs.tests.conftest import LiveCluster, call
+from tidefs.tests.live_cluster import LiveCluster, call
 from tidefs.tests.mount.standing import link
 from tidefs.tests.waiting import wait_until
 

@@ -19,7 +19,7 @@ from tidefs.client.mount.status_file import status_of
 from tidefs.client.wholefile.cache_dir import all_directories, has_lost_changes
 from tidefs.fs import linux
 from tidefs.tests.capabilities import require
-from tidefs.tests.conftest import TIDEFS, LiveCluster, Stage
+from tidefs.tests.live_cluster import TIDEFS, LiveCluster, Stage
 from tidefs.tests.mount.standing import link
 from tidefs.tests.mount.watching import Watcher, stats, until_reported
 from tidefs.tests.released.source import LAST_RELEASE, unpack

@@ -8,7 +8,7 @@ import signal
 import pytest
 from tidefs import __version__
 from tidefs.deploy.local_cluster.processes import STOP_TIMEOUT_MS, wait_for_end
-from tidefs.tests.conftest import LiveCluster
+from tidefs.tests.live_cluster import LiveCluster
 from tidefs.tests.released.held_back import held_back
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 

@@ -11,8 +11,8 @@ import tarfile
 import pytest
 import tidefs
 from tidefs.client.wholefile.cache_dir import default_directory
-from tidefs.tests.conftest import LiveCluster, Stage, call
 from tidefs.tests.deploy.several_clusters import states
+from tidefs.tests.live_cluster import LiveCluster, Stage, call
 from tidefs.tests.released.source import AS_DATA
 from tidefs.tests.released.write_sites import CLUSTERS, archive_of, content
 

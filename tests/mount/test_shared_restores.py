@@ -17,8 +17,8 @@ from tidefs.deploy.admin.restores import sharing
 from tidefs.deploy.admin.restores.mount_files import MOUNT
 from tidefs.fs.limits import CHUNK_BYTES, MIB
 from tidefs.tests.capabilities import require
-from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.deploy.full_disks import chunk_files, fill_chunkservers
+from tidefs.tests.live_cluster import LiveCluster
 from tidefs.tests.released.held_back import held_back
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 

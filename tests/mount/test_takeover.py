@@ -22,8 +22,8 @@ from tidefs.client.mount import status_file
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.tests.capabilities import require
-from tidefs.tests.conftest import TIDEFS, LiveCluster
 from tidefs.tests.inherited_mounts import without_foreign_mounts
+from tidefs.tests.live_cluster import TIDEFS, LiveCluster
 from tidefs.tests.mount import watching
 from tidefs.tests.mount.lock_processes import new_locker  # noqa: F401 - a fixture
 from tidefs.tests.mount.watching import Watcher, replayers, until_reported

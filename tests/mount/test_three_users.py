@@ -11,7 +11,7 @@ import pytest
 import trio
 from tidefs.fs.acl import ACCESS
 from tidefs.tests import tiers
-from tidefs.tests.conftest import call
+from tidefs.tests.live_cluster import call
 from tidefs.tests.three_users.comparison import MismatchError
 from tidefs.tests.three_users.model import TEAM, Permissions
 from tidefs.tests.three_users.system import QUOTA_BYTES, Status, decode_acl

@@ -12,7 +12,7 @@ import time
 import pytest
 import tidefs.admin
 from tidefs.deploy.local_cluster.processes import STOP_TIMEOUT_MS, wait_for_end
-from tidefs.tests.conftest import LiveCluster
+from tidefs.tests.live_cluster import LiveCluster
 from tidefs.tests.mount.laptop import Laptop
 
 pytestmark = [

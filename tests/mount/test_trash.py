@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.cluster_file import read, write
-from tidefs.tests.conftest import call
+from tidefs.tests.live_cluster import call
 from tidefs.tests.mount.posix import as_user
 
 from .sample_trees import grow, look

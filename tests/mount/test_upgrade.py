@@ -11,8 +11,8 @@ import pytest
 from tidefs.deploy.local_cluster.cluster_file import read
 from tidefs.deploy.local_cluster.processes import STOP_TIMEOUT_MS, wait_for_end
 from tidefs.fs.messages.hello import METASERVER
-from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.deploy.machines import fails
+from tidefs.tests.live_cluster import LiveCluster
 from tidefs.tests.mount import busy
 from tidefs.tests.mount.laptop import Laptop
 from tidefs.tests.released.source import LAST_RELEASE, unpack

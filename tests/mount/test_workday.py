@@ -10,7 +10,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from tidefs.tests.conftest import clients
+from tidefs.tests.live_cluster import clients
 from tidefs.tests.mount.workday import FIXED, machines
 
 __all__ = ["machines"]

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from tidefs.tests.capabilities import require
-from tidefs.tests.conftest import TIDEFS
+from tidefs.tests.live_cluster import TIDEFS
 from tidefs.tests.namespaces import Net
 
 PORT = 7000

@@ -1,7 +1,7 @@
 """A cluster of this release that an absent metaserver holds at an old cluster version."""
 
 from tidefs.deploy.exits import Exit
-from tidefs.tests.conftest import LiveCluster
+from tidefs.tests.live_cluster import LiveCluster
 from tidefs.tests.released.source import unpack
 
 

@@ -24,7 +24,7 @@ import tempfile
 from pathlib import Path
 
 from tidefs import admin
-from tidefs.tests.conftest import LiveCluster, Stage
+from tidefs.tests.live_cluster import LiveCluster, Stage
 from tidefs.tests.released.source import RELEASES, unpack
 
 CLUSTERS = "home", "member", "standby"

@@ -16,7 +16,7 @@ from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED
 from tidefs.deploy.waits import quiet_for, report_wait
-from tidefs.tests.conftest import COMMAND_TIMEOUT_S, TIDEFS
+from tidefs.tests.live_cluster import COMMAND_TIMEOUT_S, TIDEFS
 
 TRIGGER = """
 import os, subprocess

@@ -27,7 +27,7 @@ from tidefs.fs.messages.meta import (
     Unlink,
 )
 from tidefs.fs.rpc.connection import Mutation
-from tidefs.tests.conftest import LiveCluster
+from tidefs.tests.live_cluster import LiveCluster
 from tidefs.tests.metaserver.live import eventually
 
 pytestmark = pytest.mark.timeout(400)

@@ -19,8 +19,8 @@ from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
 from tidefs.deploy.fstest.semantics.mounts import DIRECTORY_PREFIX
 from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.deploy.local_cluster.mount_refs import live_refs
-from tidefs.tests.conftest import TIDEFS
 from tidefs.tests.deploy.private_machine import Machine
+from tidefs.tests.live_cluster import TIDEFS
 
 pytestmark = pytest.mark.timeout(400)
 """These tests start dozens of processes, and each start takes seconds on a busy machine."""

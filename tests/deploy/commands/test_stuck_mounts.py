@@ -15,7 +15,7 @@ from tidefs.client.mount.status_file import began, status_of
 from tidefs.deploy.exits import Exit
 from tidefs.fs.errors import TideError
 from tidefs.fs.process.proc_stat import stat_fields
-from tidefs.tests.conftest import TIDEFS
+from tidefs.tests.live_cluster import TIDEFS
 
 pytestmark = [pytest.mark.mount, pytest.mark.full]
 

@@ -4,7 +4,7 @@ import re
 import shlex
 
 import pytest
-from tidefs.tests.conftest import call
+from tidefs.tests.live_cluster import call
 
 
 def follow(said, verb):

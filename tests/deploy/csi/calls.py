@@ -12,8 +12,8 @@ from tidefs.deploy.kubernetes.csi.errors import CallError
 from tidefs.deploy.kubernetes.csi.init_process import children
 from tidefs.deploy.kubernetes.csi.settings import DRIVER_NAME, DriverSettings, Role
 from tidefs.tests.capabilities import require
-from tidefs.tests.conftest import TIDEFS
 from tidefs.tests.inherited_mounts import without_foreign_mounts
+from tidefs.tests.live_cluster import TIDEFS
 from tidefs.tests.waiting import wait_until
 
 MIB = 1 << 20

@@ -2,8 +2,8 @@
 
 import pytest
 from tidefs import admin
-from tidefs.tests.conftest import LiveCluster, Stage
 from tidefs.tests.deploy.csi.calls import in_process
+from tidefs.tests.live_cluster import LiveCluster, Stage
 
 
 @pytest.fixture(scope="module")

@@ -15,9 +15,9 @@ from tidefs.client.fuse.mountinfo import TYPE, Mount, mount_at
 from tidefs.deploy.kubernetes.csi import mount_service, roster
 from tidefs.deploy.kubernetes.csi.init_process import children
 from tidefs.tests.capabilities import require
-from tidefs.tests.conftest import clear
 from tidefs.tests.deploy.csi.calls import Caller, Container, sockets, status
 from tidefs.tests.deploy.verifying_writer import VerifyingWriter
+from tidefs.tests.live_cluster import clear
 from tidefs.tests.waiting import wait_until
 
 

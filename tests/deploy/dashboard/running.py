@@ -9,7 +9,7 @@ from contextlib import closing, contextmanager
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
-from tidefs.tests.conftest import TIDEFS
+from tidefs.tests.live_cluster import TIDEFS
 
 
 class Reply(NamedTuple):

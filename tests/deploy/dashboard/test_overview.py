@@ -6,9 +6,9 @@ import signal
 
 import pytest
 import tidefs
-from tidefs.tests.conftest import LiveCluster, Stage
 from tidefs.tests.deploy.dashboard.browsing import PHONE, expect, fits_its_window
 from tidefs.tests.deploy.racks import Racks
+from tidefs.tests.live_cluster import LiveCluster, Stage
 from tidefs.tests.waiting import wait_until
 
 MIB = 2**20

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 from tidefs import admin
 from tidefs.deploy.dashboard.semantics import CANCEL, COMPARE, RUN, TESTS
-from tidefs.tests.conftest import Stage
 from tidefs.tests.deploy.dashboard.browsing import PHONE, expect, fits_its_window
 from tidefs.tests.deploy.dashboard.running import Dashboard
+from tidefs.tests.live_cluster import Stage
 from tidefs.tests.waiting import wait_until
 from tidefs.tests.watchdog import fuse_mounts
 

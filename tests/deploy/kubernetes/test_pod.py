@@ -17,8 +17,8 @@ from tidefs.deploy.kubernetes.servers import Claim
 from tidefs.deploy.local_cluster.cluster import free_ports
 from tidefs.fs.access.keyring import credentials_in
 from tidefs.fs.tls.certificates import holder_of, new_authority, new_key
-from tidefs.tests.conftest import TIDEFS
 from tidefs.tests.deploy.kubernetes.secrets_api import secrets_api, self_signed
+from tidefs.tests.live_cluster import TIDEFS
 from tidefs.tests.waiting import wait_until
 
 

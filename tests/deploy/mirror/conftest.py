@@ -4,8 +4,8 @@ import os
 
 import pytest
 from tidefs import admin
-from tidefs.tests.conftest import LiveCluster, Stage
 from tidefs.tests.deploy.mirror.pairs import Pair
+from tidefs.tests.live_cluster import LiveCluster, Stage
 
 
 @pytest.fixture(scope="module")

@@ -15,7 +15,6 @@ from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.mirror import contents, rounds, sites, state, worklist
 from tidefs.fs.attributes import MODE_XATTR, RESTORE_XATTR
 from tidefs.fs.messages import meta
-from tidefs.tests.conftest import TIDEFS, LiveCluster
 from tidefs.tests.deploy.mirror.pairs import (
     MIB,
     KilledError,
@@ -27,6 +26,7 @@ from tidefs.tests.deploy.mirror.pairs import (
     overwrite,
     send,
 )
+from tidefs.tests.live_cluster import TIDEFS, LiveCluster
 from tidefs.tests.mount.small_disk import small_disk  # noqa: F401
 from tidefs.tests.waiting import wait_until
 

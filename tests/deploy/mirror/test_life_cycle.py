@@ -14,7 +14,6 @@ from tidefs import admin
 from tidefs.deploy.mirror import contents
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.roles import SetRole
-from tidefs.tests.conftest import LiveCluster, Stage, call
 from tidefs.tests.deploy.mirror.pairs import (
     KilledError,
     Pair,
@@ -24,6 +23,7 @@ from tidefs.tests.deploy.mirror.pairs import (
     look,
     overwrite,
 )
+from tidefs.tests.live_cluster import LiveCluster, Stage, call
 
 smoke = pytest.mark.smoke
 

@@ -8,9 +8,9 @@ import tidefs
 import trio
 from tidefs.deploy.mirror.sites import open_site
 from tidefs.deploy.mirror.state import States
-from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.deploy.full_disks import chunk_files, fill_chunkservers
 from tidefs.tests.deploy.mirror.pairs import MIB, Pair, command, look, overwrite
+from tidefs.tests.live_cluster import LiveCluster
 
 
 @pytest.mark.smoke

@@ -1,9 +1,9 @@
 """Three clusters that the tests of one file share."""
 
 import pytest
-from tidefs.tests.conftest import Stage
 from tidefs.tests.deploy import several_clusters
 from tidefs.tests.deploy.referrals.volume_v import create, states, volume
+from tidefs.tests.live_cluster import Stage
 
 
 @pytest.fixture(scope="module")

@@ -16,7 +16,6 @@ from tidefs.deploy import probes
 from tidefs.deploy.referrals import switch
 from tidefs.fs.attributes import MIRROR_XATTR
 from tidefs.fs.messages.referrals import Contact
-from tidefs.tests.conftest import call
 from tidefs.tests.deploy import several_clusters
 from tidefs.tests.deploy.mirror.pairs import after_changes, command, look
 from tidefs.tests.deploy.referrals.paused import PausedMigration
@@ -30,6 +29,7 @@ from tidefs.tests.deploy.referrals.volume_v import (
     states,
     volume,
 )
+from tidefs.tests.live_cluster import call
 from tidefs.tests.waiting import wait_until
 
 # --- link ----------------------------------------------------------------------------------------

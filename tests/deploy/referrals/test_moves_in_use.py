@@ -14,9 +14,9 @@ import tidefs
 from tidefs import admin
 from tidefs.deploy.console import echo
 from tidefs.tests import tiers
-from tidefs.tests.conftest import LiveCluster, call
 from tidefs.tests.deploy.referrals.paused import FORK, PausedMigration, fork
 from tidefs.tests.deploy.several_clusters import migrate, states
+from tidefs.tests.live_cluster import LiveCluster, call
 from tidefs.tests.waiting import wait_until
 
 pytestmark = [pytest.mark.mount, pytest.mark.slow, pytest.mark.timeout(600)]

@@ -8,7 +8,6 @@ import tidefs
 from tidefs.deploy.admin.leader.session import in_session
 from tidefs.deploy.admin.leader.target import Target
 from tidefs.metaserver.state.versions import NEWEST
-from tidefs.tests.conftest import LiveCluster, call
 from tidefs.tests.deploy.referrals.volume_v import (
     create,
     everything,
@@ -18,6 +17,7 @@ from tidefs.tests.deploy.referrals.volume_v import (
     states,
     volume,
 )
+from tidefs.tests.live_cluster import LiveCluster, call
 from tidefs.tests.released.held_back import held_back
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 from tidefs.tests.waiting import wait_until

@@ -11,7 +11,6 @@ from tidefs.deploy.referrals import comparison
 from tidefs.deploy.referrals.incoming import IncomingCopy
 from tidefs.fs.limits import CHUNK_BYTES
 from tidefs.fs.messages.referrals import BeginMove
-from tidefs.tests.conftest import call
 from tidefs.tests.deploy import several_clusters
 from tidefs.tests.deploy.mirror.pairs import KilledError, after_changes, command, overwrite
 from tidefs.tests.deploy.referrals.volume_v import (
@@ -22,6 +21,7 @@ from tidefs.tests.deploy.referrals.volume_v import (
     states,
     volume,
 )
+from tidefs.tests.live_cluster import call
 
 COMPARING_ALL = "comparing all data"
 

@@ -5,9 +5,9 @@ import tidefs
 import trio
 from tidefs.deploy.mirror.sites import MirrorSite
 from tidefs.fs.messages.referrals import FreezeVolume
-from tidefs.tests.conftest import call
 from tidefs.tests.deploy.mirror.pairs import command
 from tidefs.tests.deploy.several_clusters import link, migrate, start, states, unlink
+from tidefs.tests.live_cluster import call
 
 
 @pytest.mark.smoke

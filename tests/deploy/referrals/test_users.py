@@ -10,8 +10,8 @@ from contextlib import contextmanager
 
 import pytest
 from tidefs.deploy.referrals import switch
-from tidefs.tests.conftest import call
 from tidefs.tests.deploy.referrals.volume_v import migrate, states
+from tidefs.tests.live_cluster import call
 
 pytestmark = pytest.mark.mount
 

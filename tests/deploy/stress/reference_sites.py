@@ -16,7 +16,7 @@ from tidefs.deploy.fstest.stress.workloads.reference.comparison import (
 from tidefs.deploy.fstest.stress.workloads.reference.generation import OTHER_USER, random_program
 from tidefs.deploy.fstest.stress.workloads.reference.traveller import Traveller
 from tidefs.tests.capabilities import has
-from tidefs.tests.conftest import LiveCluster, Stage
+from tidefs.tests.live_cluster import LiveCluster, Stage
 from tidefs.tests.mount.standing import link
 
 BATCH = 20

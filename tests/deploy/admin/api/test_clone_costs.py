@@ -25,8 +25,8 @@ from tidefs.fs.messages.meta import GetStatus
 from tidefs.fs.messages.modlog import Reintegrate
 from tidefs.fs.rpc.peer import Peer
 from tidefs.tests.api.urls import address_of
-from tidefs.tests.conftest import LiveCluster, call
 from tidefs.tests.deploy.recovery_steps import chunk_files
+from tidefs.tests.live_cluster import LiveCluster, call
 from tidefs.tests.released.held_back import held_back
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 from tidefs.tests.waiting import wait_until

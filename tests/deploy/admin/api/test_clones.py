@@ -26,7 +26,6 @@ from tidefs.fs.messages.clones import MARK_XATTR, UNFINISHED
 from tidefs.fs.messages.meta import GetAttributes
 from tidefs.fs.messages.own_snapshots import CreateOwnSnapshot
 from tidefs.tests.api.urls import address_of
-from tidefs.tests.conftest import LiveCluster, Stage, call
 from tidefs.tests.deploy.admin.api.sample_volumes import (  # noqa: F401
     ANN,
     BOB,
@@ -39,6 +38,7 @@ from tidefs.tests.deploy.admin.api.sample_volumes import (  # noqa: F401
     volume,
 )
 from tidefs.tests.deploy.recovery_steps import chunk_files
+from tidefs.tests.live_cluster import LiveCluster, Stage, call
 from tidefs.tests.mount.posix import as_user
 from tidefs.tests.waiting import wait_until
 
