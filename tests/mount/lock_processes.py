@@ -1,19 +1,15 @@
-"""Starts and commands the processes of ``locker.py``, and finds the client of a mount."""
+"""Starts and commands the processes of ``locker.py``."""
 
 import contextlib
-import os
 import queue
-import select
 import signal
 import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
-from tidefs.fs import linux
 
 LOCKER = Path(__file__).with_name("locker.py")
 ANSWER_TIMEOUT_S = 60.0
@@ -84,13 +80,6 @@ class Locker:
                 stream.close()
 
 
-def kill_and_wait(pid: int) -> None:
-    descriptor = linux.pidfd_open(pid)
-    linux.pidfd_send_signal(descriptor, signal.SIGKILL)
-    assert select.select([descriptor], [], [], 30)[0]
-    os.close(descriptor)
-
-
 @pytest.fixture
 def new_locker() -> Iterator[Callable[[Path], Locker]]:
     """A factory of processes that have opened a file."""
@@ -105,9 +94,3 @@ def new_locker() -> Iterator[Callable[[Path], Locker]]:
     yield make
     for locker in made:
         locker.end()
-
-
-def client_pid(cluster: Any, point: Path) -> int:
-    """The process that serves a mount."""
-    (pid,) = [m["pid"] for m in cluster.status()["mounts"] if m["mount_point"] == str(point)]
-    return int(pid)

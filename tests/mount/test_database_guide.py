@@ -16,7 +16,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pytest
-from tidefs.tests.mount.lock_processes import SHORT_LEASE, client_pid, kill_and_wait
+from tidefs.tests.live_cluster import kill_and_wait
+from tidefs.tests.mount.lock_processes import SHORT_LEASE
 from tidefs.tests.tidy.packages import ROOT
 from tidefs.tests.waiting import wait_until
 
@@ -105,7 +106,7 @@ def test_sqlite_and_lmdb(make_cluster, mode, machines):
                 writer = user(killed, one, kind, 2 * COMMITS + 1)
                 ask(writer, "add")
                 ask(writer, "begin")
-            kill_and_wait(client_pid(cluster, one))
+            kill_and_wait(cluster.client_pid(one))
         for kind in kinds if two != one else ():
             assert ask(others[kind], "add") == 2 * COMMITS + 3, kind
         mount(cluster, "one", mode)
@@ -185,7 +186,7 @@ def test_postgresql(make_cluster, postgresql, mode):
             session = sessions.enter_context(postgresql.session())
             assert ask(session, add) == 2 * COMMITS + 1
             ask(session, begin + read)
-            kill_and_wait(client_pid(cluster, one))
+            kill_and_wait(cluster.client_pid(one))
     with postgresql.serving(two / "data") as server:
         with postgresql.session() as session:
             assert ask(session, read) == 2 * COMMITS + 1

@@ -6,7 +6,6 @@ from contextlib import ExitStack
 
 import pytest
 from tidefs.tests.live_cluster import kill_and_wait
-from tidefs.tests.mount.lock_processes import client_pid
 from tidefs.tests.mount.synced_files import (
     SETTINGS,
     Database,
@@ -67,7 +66,7 @@ class Rounds:
         chance, cluster, mount = self._chance, self._cluster, self._mount
         run = chance.randrange(10**9)
         pids = cluster.pids() | {LEADER: cluster.leader()} if servers else {}
-        victims = [client_pid(cluster, mount), *(pids[name] for name in servers)]
+        victims = [cluster.client_pid(mount), *(pids[name] for name in servers)]
         chance.shuffle(victims)
         with ExitStack() as stack:
             writers = [stack.enter_context(writing(mount, run, *files)) for files in groups]

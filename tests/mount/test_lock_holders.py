@@ -10,7 +10,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from tidefs.tests.mount.lock_processes import SHORT_LEASE, client_pid, new_locker  # noqa: F401
+from tidefs.tests.mount.lock_processes import SHORT_LEASE, new_locker  # noqa: F401
 
 pytestmark = pytest.mark.mount
 
@@ -52,7 +52,7 @@ def test_a_former_holder_changes_nothing(make_cluster, new_locker, mode):  # noq
         assert [shell.stdout.readline() for shell in shells] == ["locked\n"] * 2
         cluster.mount("one", "--takeover")
         holder.must("maps['mapped'].write(b'late')")
-        os.kill(client := client_pid(cluster, one), signal.SIGSTOP)
+        os.kill(client := cluster.client_pid(one), signal.SIGSTOP)
         try:
             successor.must("flockw('w')")
             for name in ("command-lock", "shell-lock"):
@@ -81,7 +81,7 @@ def test_a_former_holder_changes_nothing(make_cluster, new_locker, mode):  # noq
 def test_idle_holders_add_no_inspections_to_a_write(standing):
     """The client's read calls (proc_pid_io(5)) include those on /proc."""
     here, _ = standing.pair("-o", "inotify=off")
-    counters = Path(f"/proc/{client_pid(standing.cluster, here.parent)}/io")
+    counters = Path(f"/proc/{standing.cluster.client_pid(here.parent)}/io")
 
     def reads():
         return int(counters.read_text().partition("syscr:")[2].split()[0])

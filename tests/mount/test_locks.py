@@ -16,12 +16,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tidefs.tests.live_cluster import LiveCluster
+from tidefs.tests.live_cluster import LiveCluster, kill_and_wait
 from tidefs.tests.mount.lock_processes import (
     SHORT_LEASE,
     Locker,
-    client_pid,
-    kill_and_wait,
     new_locker,
 )
 from tidefs.tests.mount.standing import Standing
@@ -366,7 +364,7 @@ def test_a_dead_client_keeps_its_locks_until_its_session_expires(
     holder.must("flock('w')", "lock('w')")
     waiter.tell("flockw('w')")
     until_queued(cluster, waiter)
-    kill_and_wait(client_pid(cluster, one))
+    kill_and_wait(cluster.client_pid(one))
     assert waiter.still_waits()
     assert waiter.answer() == "= None", "once the session has expired"
     waiter.must("lock('w')")
@@ -381,7 +379,7 @@ def test_a_paused_client_loses_the_lock_and_its_late_write_is_refused(
     size = 100_000
     early, late = new_locker(one / "file"), new_locker(two / "file")
     early.must("flock('w')", f"write(b'1' * {size})", "sync()", f"write(b'x' * {size})")
-    client = client_pid(cluster, one)
+    client = cluster.client_pid(one)
     os.kill(client, signal.SIGSTOP)
     try:
         late.must("flockw('w')", f"write(b'2' * {size})", "sync()")

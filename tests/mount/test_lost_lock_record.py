@@ -6,7 +6,7 @@ import signal
 from pathlib import Path
 
 import pytest
-from tidefs.tests.mount.lock_processes import SHORT_LEASE, client_pid, new_locker  # noqa: F401
+from tidefs.tests.mount.lock_processes import SHORT_LEASE, new_locker  # noqa: F401
 from tidefs.tests.tiers import ci, full
 from tidefs.tests.waiting import wait_until
 
@@ -23,7 +23,7 @@ def test_each_lost_lock_is_listed_with_its_path_and_process(make_cluster, new_lo
     for holder in holders:
         holder.must("flock('r')")
     (there / "mail/other").touch()  # recalls the names of the directory
-    os.kill(client := client_pid(cluster, here), signal.SIGSTOP)
+    os.kill(client := cluster.client_pid(here), signal.SIGSTOP)
     try:
         new_locker(there / box).must("flockw('w')")
     finally:

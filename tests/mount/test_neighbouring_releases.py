@@ -11,7 +11,7 @@ import pytest
 from tidefs.deploy.local_cluster.processes import STOP_TIMEOUT_MS, wait_for_end
 from tidefs.tests.live_cluster import LiveCluster, Stage
 from tidefs.tests.mount.last_release import last_release
-from tidefs.tests.mount.lock_processes import SHORT_LEASE, client_pid, new_locker  # noqa: F401
+from tidefs.tests.mount.lock_processes import SHORT_LEASE, new_locker  # noqa: F401
 from tidefs.tests.mount.outages import set_session_lease
 
 __all__ = ["last_release"]
@@ -129,7 +129,7 @@ def test_an_outage_loses_nothing(last_release, stage, new_locker, wait_until, ea
     servers.up()
     other = servers.mount("other")
     points = [mounts.mount(mode, "--mode", mode) for mode in MODES]
-    pids = [client_pid(this, point) for point in points]
+    pids = [this.client_pid(point) for point in points]
     holders = [new_locker(point / f"{point.name}.lock") for point in points]
     writers = [new_locker(point / point.name) for point in points]
     for holder in holders:

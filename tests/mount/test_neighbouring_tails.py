@@ -6,7 +6,6 @@ from contextlib import contextmanager, suppress
 
 import pytest
 from tidefs.tests.live_cluster import LiveCluster, kill_and_wait
-from tidefs.tests.mount.lock_processes import client_pid
 from tidefs.tests.mount.round_trips import round_trips
 from tidefs.tests.mount.synced_files import (
     SETTINGS,
@@ -113,7 +112,7 @@ def test_an_earlier_mount_uses_the_log_of_a_killed_writer(this, earlier):
     def use_after_kill(use):
         """Returns False if the mount has logged the size just before its death."""
         mount = this.mount()
-        log, pid = new_log(mount), client_pid(this, mount)
+        log, pid = new_log(mount), this.client_pid(mount)
         inode, _ = inode_and_size(mount / log.NAME)
         with logging_to(log, mount) as logger:
             logger.get_ahead()
@@ -131,7 +130,7 @@ def test_a_killed_earlier_mount_loses_nothing(this, earlier):
     """It continues a log whose tail another mount has open."""
     mount, other = this.mount(), earlier.mount("earlier")
     files = log, _ = Log(mount), Database(mount)
-    pid = client_pid(this, other)
+    pid = this.client_pid(other)
     with logging_to(log, mount) as logger:
         logger.get_ahead()
         with writing(other, 1, *files) as writer:
@@ -156,7 +155,7 @@ def test_a_killed_writer_loses_nothing_beside_an_earlier_chunkserver(this, earli
     add_earlier_chunkserver(this, earlier)
     this.call("cluster", "set", this.directory, "--replicas", 3)
     mount, pids = this.mount(), this.pids()
-    log, pid = Log(mount), client_pid(this, mount)
+    log, pid = Log(mount), this.client_pid(mount)
     with writing(mount, 1, log) as writer:
         writer.wait_for(30)
         assert "OpenTail" in round_trips(mount)
@@ -172,7 +171,7 @@ def test_a_replica_with_an_open_tail_moves_to_an_earlier_chunkserver(
 ):
     """In the end, that chunkserver has the only replica."""
     mount, pids = this.mount(), this.pids()
-    log, pid = Log(mount), client_pid(this, mount)
+    log, pid = Log(mount), this.client_pid(mount)
 
     def has_moved():
         if writer == "busy":

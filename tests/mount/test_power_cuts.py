@@ -19,7 +19,6 @@ from tidefs.deploy.fstest.testbed.disks import Disk
 from tidefs.tests.deploy.stress.crash_programs import provide_redis_server
 from tidefs.tests.depth import deep
 from tidefs.tests.live_cluster import kill_and_wait
-from tidefs.tests.mount.lock_processes import client_pid
 from tidefs.tests.mount.synced_files import SETTINGS, Log, writing
 from tidefs.tests.waiting import wait_until
 
@@ -86,7 +85,7 @@ def with_disks(cluster, stack):
 
 def work_until_the_cut(cluster, disks, mount, directory, chance):
     """Kill the servers and the client in the middle of the work, without their unsynced pages."""
-    stage, pids = cluster.directory.parent, [*cluster.pids().values(), client_pid(cluster, mount)]
+    stage, pids = cluster.directory.parent, [*cluster.pids().values(), cluster.client_pid(mount)]
     socket, load = stage / "redis", ("-t", "set", "-r", "1000", "-d", "200", "-c", "1", "-l")
     with (
         redis(directory, socket),
@@ -148,7 +147,7 @@ def test_the_api_shows_no_size_that_is_unknown(make_cluster):
     log = Log(mount)
     with writing(mount, 0, log) as writer:
         writer.wait_for(20)
-        kill_and_wait(client_pid(cluster, mount), *cluster.pids("chunkserver").values())
+        kill_and_wait(cluster.client_pid(mount), *cluster.pids("chunkserver").values())
     with tidefs.connect(cluster.directory, timeout=10) as files:
         with pytest.raises(OSError, match="size of inode"):
             files.stat(Log.NAME)

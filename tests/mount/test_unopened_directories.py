@@ -12,7 +12,7 @@ from itertools import islice
 import pytest
 from tidefs.client.modes import MODES
 from tidefs.tests.mount.listings import LIBC, listed, make_files, read, stream
-from tidefs.tests.mount.lock_processes import SHORT_LEASE, client_pid
+from tidefs.tests.mount.lock_processes import SHORT_LEASE
 
 pytestmark = [
     pytest.mark.mount,
@@ -212,7 +212,7 @@ def test_a_paused_client_shows_no_outdated_listing(make_cluster, wait_until):
     wait_until(lambda: is_kept(paused / "folder"))
     descriptor = os.open(paused / "folder", os.O_RDONLY)
     with ThreadPoolExecutor(1) as pool:
-        pid = client_pid(cluster, paused)
+        pid = cluster.client_pid(paused)
         os.kill(pid, signal.SIGSTOP)
         try:
             (other / "folder" / "new").touch()  # returns when the paused session has expired

@@ -23,7 +23,7 @@ from tidefs.fs.flight_recorder import (
     events_in,
 )
 from tidefs.fs.ids import ROOT
-from tidefs.tests.mount.lock_processes import SHORT_LEASE, client_pid, new_locker  # noqa: F401
+from tidefs.tests.mount.lock_processes import SHORT_LEASE, new_locker  # noqa: F401
 
 HARMS = {
     "alone": {},
@@ -97,7 +97,7 @@ def test_each_harm(make_cluster, stage, new_locker, monkeypatch, wait_until):  #
     cluster = make_cluster(session_lease=SHORT_LEASE)
     reader, leader = cluster.mount("reader"), cluster.leader()
     other = cluster.mount("other", "--mode", "uncached")  # it prefetches nothing
-    pids = {name: client_pid(cluster, cluster.mount(name)) for name in HARMS}
+    pids = {name: cluster.client_pid(cluster.mount(name)) for name in HARMS}
     for name in HARMS:
         (other / name).mkdir()
         (other / name / "lock").touch()
