@@ -6,11 +6,11 @@ needs root, /dev/fuse, and the programs that it runs.
 
 import subprocess
 import sys
-import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
 
+from tidefs.tests import waiting
 from tidefs.tests.live_cluster import TIDEFS, LiveCluster
 
 POLL_S = 0.05
@@ -64,7 +64,12 @@ def check_status(cluster: LiveCluster) -> None:
 def wait_until(condition: Callable[[], object], what: str, timeout_s: float = 60) -> None:
     """Poll a condition until it holds. Raises CampaignError after the timeout."""
     end = time.monotonic() + timeout_s
-    while not condition():
+
+    def holds() -> bool:
+        if condition():
+            return True
         if time.monotonic() > end:
             raise CampaignError(f"timed out after {timeout_s} s waiting until: {what}")
-        threading.Event().wait(POLL_S)
+        return False
+
+    waiting.wait_until(holds, POLL_S)
