@@ -5,13 +5,12 @@ import random
 from contextlib import ExitStack
 
 import pytest
-from tidefs.tests.mount.lock_processes import client_pid
+from tidefs.tests.live_cluster import kill_and_wait
 from tidefs.tests.mount.synced_files import (
     SETTINGS,
     Database,
     Log,
     inode_and_size,
-    kill,
     recovered_sizes,
     writing,
 )
@@ -67,7 +66,7 @@ class Rounds:
         chance, cluster, mount = self._chance, self._cluster, self._mount
         run = chance.randrange(10**9)
         pids = cluster.pids() | {LEADER: cluster.leader()} if servers else {}
-        victims = [client_pid(cluster, mount), *(pids[name] for name in servers)]
+        victims = [cluster.client_pid(mount), *(pids[name] for name in servers)]
         chance.shuffle(victims)
         with ExitStack() as stack:
             writers = [stack.enter_context(writing(mount, run, *files)) for files in groups]
@@ -77,7 +76,7 @@ class Rounds:
             writers[0].let_run(chance.uniform(0, DELAY_MAX_S))
             for writer in writers:
                 writer.assert_running()
-            kill(victims)
+            kill_and_wait(*victims)
             for writer in writers:
                 writer.wait_for_failure()
 
