@@ -59,8 +59,10 @@ async def log_changes_in_flight(
             log.info("a change that was in flight is not repeated: %s", error)
     sessions = [sent.attempt.mutation.session for sent in requests]
     sessions += [] if batch is None else [batch.session]
-    if sessions and local.log and not local.log.sender:
-        local.log.set_sender(max(sessions))  # it is closed first, so that nothing arrives late
+    if sessions and local.log and not local.parts.send_progress.sender:
+        local.parts.send_progress.set_sender(
+            max(sessions)
+        )  # it is closed first, so that nothing arrives late
     in_flight.forget()
     in_flight.commit()
 
@@ -70,7 +72,9 @@ def _show_finished_uploads(local: Local, containers: Containers) -> None:
     for inode, upload in left_uploads(local.journal):
         newest, known = containers.newest(inode), local.tree.inode(inode)
         if newest and known and known.data_version < newest.version and newest.size == upload.size:
-            local.tree.show_version(inode, newest.version, newest.size, None, is_stated=False)
+            local.parts.merger.show_version(
+                inode, newest.version, newest.size, None, is_stated=False
+            )
             local.tree.undo.rewritten(inode)
 
 

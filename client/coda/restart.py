@@ -96,7 +96,7 @@ class LoggedWork:
     """Implements ``OfflineWork``."""
 
     def __init__(self, ports: Ports, local: Local, capacity_bytes: int) -> None:
-        self.ancestors = Ancestors(ports.disk, capacity_bytes, local.log.is_based_on)
+        self.ancestors = Ancestors(ports.disk, capacity_bytes, local.parts.bases.is_based_on)
         self.copies: NamedCopies = HoardedCopies(local.journal, local.tree)
         self.hoard: Hoarded = AllOrNone(bool(hoard_entries(local.journal)))
         self.stores, self.sync = local.log.stores, local.journal.sync
@@ -191,7 +191,9 @@ async def _resume(ports: Ports, local: Local, containers: Containers, work: Logg
     journal = local.journal
     local.connectivity.was_connected = not local.log  # before the leftovers enter the log
     # No program runs yet, so none waits for a lock or edits a conflict copy.
-    emulator = Emulator(journal, local.log, ports.clock, ports.disk, lambda _: None, lambda _: None)
+    emulator = Emulator(
+        journal, local.parts, ports.clock, ports.disk, lambda _: None, lambda _: None
+    )
     in_flight = InFlight(journal, ports.disk)
     if journal.is_same_boot:
         await remains.log_changes_in_flight(in_flight, local, emulator, containers)

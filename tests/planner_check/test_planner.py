@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 from tidefs.client import private_directories
-from tidefs.client.coda.disconnected.offline_log import OfflineLog
+from tidefs.client.coda.disconnected.send_progress import SendProgress
 from tidefs.client.coda.planner import content_rules, privacy
 from tidefs.client.coda.planner.draft import Draft
 from tidefs.client.coda.reintegration.channel import Channel
@@ -111,7 +111,7 @@ async def test_a_late_remote_call_needs_the_guards(
 async def test_a_late_local_call_needs_a_frozen_log(autojump_clock, monkeypatch):
     case = Case(("write a", "write a"), ())
     await check(case)
-    monkeypatch.setattr(OfflineLog, "freeze", lambda *_: None)
+    monkeypatch.setattr(SendProgress, "freeze", lambda *_: None)
     with pytest.raises(AssertionError) as caught:
         await check(case)
     assert caught.value.case.fault == "late local"

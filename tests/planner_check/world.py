@@ -8,11 +8,10 @@ from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
 import trio
-from tidefs.client.coda.disconnected.conflicts import Conflicts
 from tidefs.client.coda.disconnected.emulator import Emulator
 from tidefs.client.coda.disconnected.inode_numbers import InodeNumbers
-from tidefs.client.coda.disconnected.local import Local
-from tidefs.client.coda.disconnected.offline_log import OfflineLog
+from tidefs.client.coda.disconnected.local import local_in
+from tidefs.client.coda.disconnected.local_parts import LocalParts
 from tidefs.client.coda.disconnected.replies import TreeUpdater
 from tidefs.client.coda.planner.plan import Setting
 from tidefs.client.coda.reintegration.channel import Channel, Ledger
@@ -142,11 +141,10 @@ class Cache:
 
     def _open(self, pairs):
         journal = Journal(pairs)
-        log = OfflineLog(journal)
-        self.local = Local(journal, log.tree, log, Conflicts(journal), None)
-        self.tables, self.numbers = log.tree.tables, InodeNumbers(journal)
+        self.local = local_in(journal)
+        self.tables, self.numbers = self.local.tree.tables, InodeNumbers(journal)
         self._emulator = Emulator(
-            journal, self.local.log, self.clock, None, lambda _: None, lambda _: None
+            journal, self.local.parts, self.clock, None, lambda _: None, lambda _: None
         )
         self.do = self._emulator.answer
 
@@ -237,7 +235,7 @@ def walk(tables, path="", chain=None):
 def hoarded(servers):
     """The journal of a cache that has the whole tree."""
     journal = Journal()
-    replies = TreeUpdater(OfflineLog(journal).tree)
+    replies = TreeUpdater(LocalParts(journal))
     for inode in (
         ROOT,
         *(one.number for _, (*_, one) in walk(servers.tables) if one.kind is Kind.DIRECTORY),

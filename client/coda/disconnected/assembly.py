@@ -31,11 +31,11 @@ from .forked_sets import ForkedSets
 from .in_flight import InFlight
 from .inode_numbers import InodeNumbers
 from .journal import Journal
+from .local_parts import LocalParts
 from .lock_transfer import LockTransfer
 from .log_writer import LogWriter
 from .mount_parts import MountParts
 from .mount_session import MountSession
-from .offline_log import OfflineLog
 from .open_counts import OpenCounts
 from .orphans import Orphans
 from .phases import State
@@ -53,7 +53,7 @@ def assemble(
     remote: MetaClient,
     ports: Ports,
     storage: Journal,
-    changes: OfflineLog,
+    parts: LocalParts,
     connectivity: Connectivity,
     numbers: InodeNumbers,
     forked_sets: ForkedSets,
@@ -66,17 +66,23 @@ def assemble(
     move the locks, which wait for the connection; and an exclusive creation and a remote read each
     send requests through the router that calls them.
     """
-    clock = ports.clock
+    clock, changes = ports.clock, parts.log
     session = MountSession(remote, connectivity)
-    emulator = Emulator(storage, changes, clock, ports.disk, session.granted_locally, edited)
-    orphans = Orphans(emulator.tree, emulator.tree.opened)
+    emulator = Emulator(storage, parts, clock, ports.disk, session.granted_locally, edited)
+    orphans = Orphans(parts.tree, parts.tree.opened)
     opens = OpenCounts(remote, emulator, connectivity, numbers, orphans)
     updates = TreeUpdates(
-        remote, emulator, connectivity, numbers, storage, lambda inode: mount().rely_on(inode)
+        remote,
+        emulator,
+        parts,
+        connectivity,
+        numbers,
+        storage,
+        lambda inode: mount().rely_on(inode),
     )
     work = ServerWork(connectivity)
     doubts = Doubts(storage, InFlight(storage, ports.disk), changes, numbers, updates.learn)
-    connection = Connection(connectivity, remote, emulator.log, clock, lambda: transitions)
+    connection = Connection(connectivity, remote, changes, clock, lambda: transitions)
     log_writer = LogWriter(emulator, connectivity, connection, numbers, doubts, storage, mount)
 
     def call(request: Request[Any]) -> Awaitable[Any]:
@@ -96,9 +102,9 @@ def assemble(
         emulator, connectivity, connection, numbers, orphans, clock, call, mount
     )
     users = Users(lambda: mount().written(), refreshed, exclusive.note_shared)
-    revalidation = Revalidation(remote, emulator.log, numbers, connectivity, users)
+    revalidation = Revalidation(remote, parts, numbers, connectivity, users)
     reads = RemoteReads(
-        remote, emulator, numbers, connectivity, revalidation, updates.learner, call
+        remote, emulator, parts, numbers, connectivity, revalidation, updates.learner, call
     )
     locks = LockTransfer(
         remote,
@@ -111,7 +117,7 @@ def assemble(
         emulates=connectivity.emulates,
     )
     transitions: Transitions = Transitions(
-        remote, emulator, connectivity, session, opens, work, revalidation, locks, mount
+        remote, parts, connectivity, session, opens, work, revalidation, locks, mount
     )
     servers = DisconnectableServers(
         remote=remote,
@@ -132,6 +138,7 @@ def assemble(
         reads=reads,
         locks=locks,
         forked_sets=forked_sets,
+        unread=parts.unread,
         succession=Succession(
             remote, emulator, connectivity, session, orphans, locks, storage, clock
         ),

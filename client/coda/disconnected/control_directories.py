@@ -128,6 +128,6 @@ class ControlDirectories:
         if known is None or known.kind is not Kind.DIRECTORY:
             return None
         entries = ((directory, required) for required in BARE_ENTRIES)
-        if name in TOOLS or all(self._tree.find(*at) or self._log.trails.at(at) for at in entries):
+        if name in TOOLS or all(self._tree.find(*at) or self._log.changes_at(at) for at in entries):
             return Place(directory, tool_of(name))
         return None

@@ -71,9 +71,9 @@ from ...cache_format import LOCAL_VERSIONS
 from ...modlog.log import Record, SentBatch
 from . import records
 from .local_locks import REQUESTS, LocalLocks
-from .offline_log import OfflineLog
+from .local_parts import LocalParts
 from .records import Doubt, Origin
-from .tree import Named
+from .tree_merger import Named
 from .volumes import VolumeBoundaries
 
 READ = (Lookup, GetAttributes, ReadLink, ReadDirectory, ListXattrs, GetXattr, Open, GetContent)
@@ -107,7 +107,7 @@ class Emulator:
     def __init__(
         self,
         storage: Storage,
-        log: OfflineLog,
+        parts: LocalParts,
         clock: Clock,
         disk: Disk,
         granted: Callable[[LocksGranted], None],
@@ -115,15 +115,23 @@ class Emulator:
     ) -> None:
         """``granted``: see ``LocalLocks``. ``edited``: called with logged changes, including all
         that write data or give a name."""
+        self._bases = parts.bases
+        self._entries = parts.entries
+        self._merger = parts.merger
+        self._send_progress = parts.send_progress
+        self._unread = parts.unread
+        self._xattrs = parts.xattrs
         self._edited = edited
-        self.tree = tree = log.tree
-        self.log = log
-        self.locks = LocalLocks(tree.tables.inodes, log.sets.locked, granted)
+        self.tree = tree = parts.tree
+        self.log = parts.log
+        self._sets, self._undo = parts.log.sets, tree.undo
+        self.locks = LocalLocks(tree.tables.inodes, self._sets.locked, granted)
         self._volumes = VolumeBoundaries(tree)
         self.unnamed = self._volumes.unnamed
         self._storage = storage
         self._state = tree.state
         self._tables = tree.tables
+        self._inodes = tree.tables.inodes
         self._clock = clock
         self._disk = disk
         self._others: dict[type[Request[Any]], Callable[[Any], Message]] = {
@@ -197,7 +205,7 @@ class Emulator:
         if isinstance(request, Lookup | ReadDirectory) and not self.tree.was_listed(
             inode, attributes.data_version
         ):
-            self.tree.guessed.add(inode)
+            self.tree.guess(inode)
         try:
             message, _ = READS[type(request)](self._state, request)
         except TideError as error:
@@ -238,14 +246,12 @@ class Emulator:
             and request.inode in self.unnamed
             and self._is_nameless(request)
         ):
-            self._tables.inodes.begin_unnamed(
-                self._tables.inodes.require(request.inode), linkable=True
-            )
+            self._inodes.begin_unnamed(self.tree.require(request.inode), linkable=True)
         end = self.log.end
         reply = self._apply_and_log(request, is_in_doubt=doubt is not None)
         self._record_doubt(end, doubt)
         if isinstance(request, CreateUnnamed) and isinstance(reply, Node):
-            self._volumes.unnamed[reply.attributes.inode] = request.parent
+            self.unnamed[reply.attributes.inode] = request.parent
         self._storage.commit()
         return reply
 
@@ -281,16 +287,16 @@ class Emulator:
                 raise _not_cached(error.detail) from None
             raise
         if isinstance(request, SetXattr | RemoveXattr):
-            self.tree.begin_xattrs(request.inode)
+            self._xattrs.mark_complete(request.inode)
         if self._is_nameless(request):
             made = self.log.next_inode() if isinstance(request, CreateUnnamed) else 0
             reply = self._performed(perform, now_ns, made)
             if isinstance(request, Link):
                 self._log_named(request, now_ns)
             return reply
-        self.log.record_bases([*touched, target, displaced])
-        self.log.unread.forget([target] if isinstance(request, Unlink) else [displaced])
-        self.log.unread.forget((), records.entries_of(request))
+        self._bases.record([*touched, target, displaced])
+        self._unread.forget([target] if isinstance(request, Unlink) else [displaced])
+        self._unread.forget((), records.entries_of(request))
         is_whiteout = isinstance(request, Rename) and request.flags & RenameFlags.WHITEOUT
         made = 0
         if isinstance(request, CREATING) or is_whiteout:
@@ -324,9 +330,9 @@ class Emulator:
     def _log_named(self, request: Link, now_ns: int) -> None:
         """Log the first link of a file that was created unnamed as a file creation, followed by all
         earlier changes to the file."""
-        inode = self._tables.inodes.require(request.inode)
+        inode = self.tree.require(request.inode)
         number = inode.number
-        self.log.record_bases([request.parent])
+        self._bases.record([request.parent])
         made = Create(
             request.parent,
             request.name,
@@ -339,7 +345,7 @@ class Emulator:
             open=False,
         )
         self.log.add(made, now_ns, made=number)
-        for name, value in list(self._tables.xattrs.of(number)):
+        for name, value in self.tree.xattrs(number).items():
             self.log.add(SetXattr(number, name, value, 0), now_ns)
         if inode.size or inode.data_version >= LOCAL_VERSIONS:
             self.log.add(Publish(number, 0, inode.size, inode.mtime_ns, 0), now_ns)
@@ -362,15 +368,15 @@ class Emulator:
     def withdraw(self, number: int, request: Change[Any], end: int) -> bool:
         """Undo the logged change of a request that has given an inode a free name. Return False if
         the changes from ``end`` on rely on it."""
-        change, trails = self.log.change(number), self.log.trails
+        change = self.log.change(number)
         subject, entries = records.subject_of(change, request), records.entries_of(request)
-        inode = self._tables.inodes.require(subject)
+        inode = self.tree.require(subject)
         is_same = change.method == request.METHOD or (change.made and isinstance(request, Link))
         if change.displaced or not is_same:  # the request has only cancelled a rename
             return False
-        if any(logged >= end for entry in entries for logged in trails.at(entry)):
+        if any(logged >= end for entry in entries for logged in self.log.changes_at(entry)):
             return False
-        if change.made and trails.of(subject).last >= end:
+        if change.made and self.log.trail(subject).last >= end:
             return False
         if not change.made and isinstance(request, Link) and inode.links == 1:  # its only name
             return False
@@ -383,22 +389,22 @@ class Emulator:
             perform = decide(self._tables, inverse, b"")
         except TideError:
             return False
-        self.log.record_bases(records.directories_of(inverse))
+        self._bases.record(records.directories_of(inverse))
         self._performed(perform, now_ns := self._clock.wall_ns(), 0)
         self.log.withdraw(number, inverse, now_ns)
         self._record_entries(inverse, subject)
         if change.made and isinstance(request, Link):  # a file of O_TMPFILE can get another name
-            self._tables.inodes.begin_unnamed(inode, linkable=True)
+            self._inodes.begin_unnamed(inode, linkable=True)
         self._storage.commit()
         return True
 
     def closed(self, number: int) -> None:
         """Delete an unlinked inode after its last close."""
-        self._volumes.unnamed.pop(number, None)
+        self.unnamed.pop(number, None)
         inode = self.tree.inode(number)
         if inode is None or inode.links or self.log.touches(number):
             return
-        if self._tables.inodes.is_orphan(number) and number not in self.tree.undo.inodes:
+        if self._inodes.is_orphan(number) and not self._undo.has_record(number):
             self._performed(decide(self._tables, Reap([number]), b""), self._clock.wall_ns(), 0)
             self._storage.commit()
 
@@ -409,7 +415,7 @@ class Emulator:
             raise reply
         inode = self.tree.inode(made)
         if inode is not None and inode.xattrs:  # an ACL inherited from the directory
-            self.tree.begin_xattrs(made)
+            self._xattrs.mark_complete(made)
         assert isinstance(reply, Message)
         return reply
 
@@ -427,28 +433,28 @@ class Emulator:
     def _record_entries(self, request: Change[Any], inode: int) -> None:
         self._edited(request)
         if isinstance(request, Rename):
-            self.tree.set_entry(inode, request.new_parent, request.new_name)
+            self._entries.set_entry(inode, request.new_parent, request.new_name)
             if exchanged := self.tree.find(request.parent, request.name):
-                self.tree.set_entry(exchanged, request.parent, request.name)
+                self._entries.set_entry(exchanged, request.parent, request.name)
         elif isinstance(request, Create | MakeDirectory | MakeSymlink):
-            self.tree.set_entry(inode, request.parent, request.name)
+            self._entries.set_entry(inode, request.parent, request.name)
             if isinstance(request, MakeDirectory):
-                self.tree.begin_names(inode)
+                self._entries.mark_complete(inode)
             elif isinstance(request, Create):
-                self.log.sets.created((request.parent, request.name), self.locks.is_locked)
+                self._sets.created((request.parent, request.name), self.locks.is_locked)
         elif isinstance(request, Link):
-            self.tree.set_entry(request.inode, request.parent, request.name)
+            self._entries.set_entry(request.inode, request.parent, request.name)
 
     def fetched(self, remote: Attributes) -> Attributes:
         """Record the remote attributes of a file whose data was fetched. Return its attributes,
         with local changes preserved."""
         inode = self.tree.inode(remote.inode)
-        self.log.unread.will_adopt(remote)
+        self._unread.will_adopt(remote)
         if inode is None or not self.log.touches(remote.inode):
-            self.tree.node(remote)
+            self._merger.update_inode(remote)
             return remote
         inode.size, inode.data_version = remote.size, remote.data_version
-        self._tables.inodes.put(inode)
+        self.tree.put(inode)
         return inode.attributes()
 
     def store(
@@ -499,13 +505,13 @@ class Emulator:
         is_append: bool = False,
         written_ns: int | None = None,
     ) -> Node:
-        inode = self._tables.inodes.get(number)
+        inode = self.tree.inode(number)
         if inode is None:
             raise _not_cached(f"inode {number}")
         if inode.links:
             self._record_base(number, base, is_append=is_append)
         inode.size, inode.chunks = size, 1
-        self._tables.inodes.set_stored(inode, stored_bytes)
+        self._inodes.set_stored(inode, stored_bytes)
         if inode.data_version < LOCAL_VERSIONS:
             inode.data_version += LOCAL_VERSIONS
         ctime_ns = ctime_after_write(inode.ctime_ns, written_ns, now_ns)
@@ -513,7 +519,7 @@ class Emulator:
         inode.ctime_ns = ctime_ns
         if mtime_ns is not None:
             inode.mtime_ns = mtime_ns
-        self._tables.inodes.put(inode)
+        self.tree.put(inode)
         if inode.links:
             request = Publish(number, 0, size, inode.mtime_ns, 0)
             self.log.add(
@@ -550,7 +556,7 @@ class Emulator:
                 for change in changes[: sent.changes]
                 if change.created_inode
             ]
-            self.log.send(records.Sending(sent.log, sent.batch, of_batch, made))
+            self._send_progress.send(records.Sending(sent.log, sent.batch, of_batch, made))
         return lost
 
     def _replay(self, change: Record, *, is_sent: bool) -> None:
@@ -568,7 +574,7 @@ class Emulator:
             )
             return
         if isinstance(request, RemoveDirectory):
-            self.tree.is_empty(after.inode)
+            self._entries.make_empty(after.inode)
         self._apply_and_log(
             request, is_sent=is_sent, time_ns=change.time_ns, number=change.created_inode
         )
@@ -596,25 +602,25 @@ class Emulator:
                 name: attributes.inode if attributes else 0 for name, attributes in wanted.items()
             }
             if inode is not None and known != expected:
-                self.tree.update_entries((inode.attributes(), wanted))
+                self._merger.update_entries((inode.attributes(), wanted))
 
     def _learn(self, attributes: Attributes, *, only_missing: bool = False) -> None:
         is_missing = self.tree.inode(attributes.inode) is None
-        if (is_missing or not only_missing) and self.tree.node(attributes):
-            self.tree.check_name(attributes.inode)
+        if (is_missing or not only_missing) and self._merger.update_inode(attributes):
+            self._entries.check_name(attributes.inode)
 
     def _record_base(self, number: int, origin: Origin | None, *, is_append: bool) -> None:
-        is_first, unread = not self.log.stores(number), self.log.unread
-        self.log.record_bases([number])
+        is_first, unread = not self.log.stores(number), self._unread
+        self._bases.record([number])
         if (earlier := unread.origin(number)) is not None:
             unread.note(number)  # the conflict of this change tells the user
             if origin is None or (not is_append and earlier < origin):
                 origin = earlier
-        base = self.log.base(number)
+        base = self._bases.of(number)
         if base is None or origin is None or origin.data_version >= LOCAL_VERSIONS:
             return
         if is_first and base.attributes.data_version != origin.data_version:
-            self.log.rebase(replace(base.attributes, **origin._asdict()))
+            self._bases.rebase(replace(base.attributes, **origin._asdict()))
 
     def _lock(self, request: Request[Any]) -> Message:
         try:

@@ -95,7 +95,7 @@ class ExclusiveCreations:
     @property
     def awaited_until(self) -> int:
         """A call waits for a change below this number, or other machines for a lock's removal."""
-        removals = (number for entry in self._names for number in self._log.trails.at(entry)[-1:])
+        removals = (number for entry in self._names for number in self._log.changes_at(entry)[-1:])
         return max([*self.awaited, *removals], default=-1) + 1
 
     def concern(self, request: Request[Any]) -> bool:
@@ -122,7 +122,7 @@ class ExclusiveCreations:
         is_orphan = self._orphans.concern(request)
         reply = await self._call(request)
         # No checkpoint lies between the logging and this line, so the change is not planned yet.
-        numbers = self._log.trails.at(entries_of(request)[-1])
+        numbers = self._log.changes_at(entries_of(request)[-1])
         if not numbers or self._connectivity.phase is ConnectionPhase.CONNECTED:
             return reply
         if self._must_wait(excludes_in(request)):

@@ -27,6 +27,7 @@ from .forked_sets import ForkedSets
 from .frames import Writes
 from .inode_numbers import InodeNumbers
 from .journal import ExternalContents, Journal, Verifier, always
+from .local_parts import LocalParts
 from .mount_parts import MountParts
 from .offline_log import OfflineLog
 from .phases import State
@@ -60,6 +61,8 @@ class Local(NamedTuple):
     """The state in the cache directory of a mount, apart from its containers."""
 
     journal: Journal
+    parts: LocalParts
+    """The tree and the log, and the parts that change them."""
     tree: Tree
     log: OfflineLog
     conflicts: Conflicts
@@ -110,7 +113,15 @@ class Local(NamedTuple):
         forked = ForkedSets(self.conflicts, self.log, numbers)
         edited = partial(self._note_edit, numbers)
         return assemble(
-            remote, ports, self.journal, self.log, self.connectivity, numbers, forked, edited, mount
+            remote,
+            ports,
+            self.journal,
+            self.parts,
+            self.connectivity,
+            numbers,
+            forked,
+            edited,
+            mount,
         )
 
     def _note_edit(self, numbers: InodeNumbers, request: Change[Any]) -> None:
@@ -128,14 +139,19 @@ class Local(NamedTuple):
                 self.conflicts.edited(RemoteEntry(numbers.to_remote(directory), remote_name))
 
 
+def local_in(journal: Journal) -> Local:
+    """The state in a loaded journal."""
+    parts = LocalParts(journal)
+    return Local(journal, parts, parts.tree, parts.log, Conflicts(journal), Connectivity(0))
+
+
 async def load_local(
     disk: Disk, contents: Callable[[], ExternalContents | None], verifier: Verifier = always
 ) -> Local:
     """Read the journal and its tables. Nothing is committed before ``Journal.begin``."""
     journal = Journal(disk, JOURNAL, contents)
     await journal.load(verifier)
-    log = OfflineLog(journal)
-    return Local(journal, log.tree, log, Conflicts(journal), Connectivity(0))
+    return local_in(journal)
 
 
 async def open_local(
@@ -174,13 +190,10 @@ async def quarantine_log(disk: Disk) -> tuple[str, int]:
         return "", 0
     lines = []
     try:
-        journal = Journal(disk, JOURNAL, lambda: None)
-        await journal.load()
-        log = OfflineLog(journal)
-        lines += [described(change, log.tree) for _, change in log.all()]
+        local = await load_local(disk, lambda: None)
+        lines += [described(change, local.tree) for _, change in local.log.all()]
         lines += [
-            f"conflict: {conflict.path}: {conflict.detail}"
-            for _, conflict in Conflicts(journal).all()
+            f"conflict: {conflict.path}: {conflict.detail}" for _, conflict in local.conflicts.all()
         ]
     except TideError as error:
         lines.append(str(error))

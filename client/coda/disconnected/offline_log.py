@@ -1,13 +1,13 @@
 """The offline log: changes that were made while no server was reachable. Pure.
 
 This is Coda's client modify log (Kistler and Satyanarayanan 1992, section 4.4). It is optimised as
-it grows (`optimise.py`). For each inode that exists on the servers it also stores the *base*: the
-remote state at the first local change. Reintegration uses the base to detect remote changes.
+it grows (`optimise.py`). `log_bases.py` has the remote states on which the changes were made, and
+`send_progress.py` the changes in flight.
 
 All writes of one change are in one journal commit.
 """
 
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import islice, takewhile
 from typing import Any, NamedTuple
@@ -16,8 +16,8 @@ from weakref import WeakSet
 from msgspec.structs import replace
 
 from ....fs import acl
-from ....fs.attributes import Attributes, Kind
-from ....fs.codec import pack, unpack
+from ....fs.attributes import Kind
+from ....fs.codec import pack
 from ....fs.errors import Code, TideError
 from ....fs.limits import (
     OFFLINE_CHANGES_MAX,
@@ -29,23 +29,22 @@ from ....fs.messages.base import to_version_1
 from ....fs.messages.meta import Change, RemoveDirectory, Rename, RenameFlags, Unlink
 from ....fs.messages.modlog import Ancestor
 from ....metaserver.state import keys
-from ....metaserver.state.kv import KeyValue
 from ....metaserver.state.tables.inode import Inode
 from . import optimise, records
 from .file_sets import FileSets
-from .optimise import Trails
+from .log_bases import LogBases
+from .optimise import Trail, Trails
 from .records import (
     Base,
-    ChannelRecord,
+    EntryKey,
     LoggedChange,
-    Sending,
-    Settings,
     entry_given_by,
     inodes_of,
     request_of,
 )
+from .send_progress import SendProgress
+from .stored_settings import StoredSettings
 from .tree import DEPTH_MAX, Tree, decoded
-from .unread import UnreadVersions
 
 
 def deletes_in(request: Change[Any], displaced: int) -> int:
@@ -78,7 +77,7 @@ class Deletions:
         """An inode in a directory. Local changes do not count as those on the servers do, so only
         an ACL that is not cached is stated by a revision: that of the base."""
         seen = Ancestor.of(known.attributes(), directory if known.kind is Kind.DIRECTORY else 0)
-        xattrs = dict(self._tree.tables.xattrs.of(known.number)) if known.xattrs else {}
+        xattrs = self._tree.xattrs(known.number) if known.xattrs else {}
         if xattrs or not known.xattrs:
             return seen.with_acl(xattrs.get(acl.ACCESS, b""))
         base = self._base(known.number)
@@ -118,18 +117,34 @@ class Barrier:
 
 
 class OfflineLog:
-    """All logged changes, in order, and the ``tree`` to which they were applied."""
+    """All logged changes, in order, and the ``tree`` to which they were applied.
 
-    def __init__(self, kv: KeyValue, *, optimises: bool = True) -> None:
-        self.trails = Trails()
-        self.tree = tree = Tree(kv, self.trails)
-        self.sets = FileSets(tree, lambda dentry: bool(self.trails.at(dentry)))
-        self.deletions = Deletions(tree, self.base)
-        self.unread = UnreadVersions(tree)
-        self._kv = kv
+    The ``LOGGED`` records are the log. The tables in memory are derived from them: ``_note`` enters
+    a change in ``_trails``, ``_written_in`` and the totals, and in ``in_doubt`` if it is marked,
+    and ``_removed`` takes it out of all tables. So an inode is in ``_trails`` exactly while a
+    change affects it, and for that time the tree ignores replies about it. ``_rewritten`` is a
+    subset of the changes. ``_deleted`` has only candidates, which ``skip_superseded`` checks.
+    """
+
+    def __init__(
+        self,
+        tree: Tree,
+        trails: Trails,
+        settings: StoredSettings,
+        bases: LogBases,
+        progress: SendProgress,
+        *,
+        optimises: bool,
+    ) -> None:
+        """``trails``: empty, and the tree's view of the changed inodes."""
+        self.tree, self._kv, self._undo = tree, tree.kv, tree.undo
+        self._trails = trails
+        self._settings = settings
+        self._bases = bases
+        self._progress = progress
+        self.deletions = Deletions(tree, bases.of)
+        self.sets = FileSets(tree, lambda dentry: bool(trails.at(dentry)))
         self._optimises = optimises
-        packed = kv.get(records.SETTINGS)
-        self._settings = Settings() if packed is None else decoded(Settings, packed)
         self._count = 0
         self._bytes = 0
         self.offline_until = self.end
@@ -153,9 +168,6 @@ class OfflineLog:
             self._note(number, change, request_of(change))
             if change.displaced:
                 self._deleted.add(change.target)
-        sending = self.sending
-        self._frozen = {*(() if sending is None else sending.changes), *self.channel.changes}
-        """The changes in flight, which must not be modified."""
 
     def __len__(self) -> int:
         return self._count
@@ -163,7 +175,7 @@ class OfflineLog:
     @property
     def end(self) -> int:
         """The number that the next change gets."""
-        return self._settings.next_change
+        return self._settings.value.next_change
 
     @property
     def fill(self) -> Fill:
@@ -173,7 +185,7 @@ class OfflineLog:
     @property
     def has_doubts(self) -> bool:
         """Whether the servers may have applied changes that are still in the log."""
-        return bool(self.in_doubt or self.channel.effects) or self.sending is not None
+        return bool(self.in_doubt) or self._progress.is_in_doubt
 
     def first(self, skipping: Container[int] = ()) -> int:
         """The number of the first change; ``end`` if there is none."""
@@ -193,19 +205,31 @@ class OfflineLog:
 
     def touches(self, inode: int) -> bool:
         """Whether the log has a change of the inode."""
-        return inode in self.trails
+        return inode in self._trails
+
+    def trail(self, inode: int) -> Trail:
+        """The changes of an inode."""
+        return self._trails.of(inode)
+
+    def changes_at(self, dentry: EntryKey) -> Sequence[int]:
+        """The numbers of the changes that use a name, in order."""
+        return self._trails.at(dentry)
+
+    def touched(self) -> Iterator[int]:
+        """The inodes that have changes."""
+        return iter(self._trails)
 
     def may_have_taken(self, inode: int, directory: int, name: bytes) -> bool:
         """Whether a logged change may have removed, moved or replaced this name of the inode."""
-        trail = self.trails.of(inode)
+        trail = self._trails.of(inode)
         if trail.count > len(trail.own):
             return True  # another inode has replaced it somewhere
-        changes = map(self.change, self.trails.at((directory, name)))
+        changes = map(self.change, self._trails.at((directory, name)))
         return any(inode in (change.target, change.displaced) for change in changes)
 
     def inode_before(self, dentry: tuple[int, bytes], done: Container[int] = ()) -> int:
         """The inode that had a name before all changes except those ``done``; 0: none."""
-        first = next((number for number in self.trails.at(dentry) if number not in done), 0)
+        first = next((number for number in self._trails.at(dentry) if number not in done), 0)
         if not first:
             return self.tree.find(*dentry) or 0
         change = self.change(first)
@@ -213,11 +237,11 @@ class OfflineLog:
 
     def stores(self, inode: int) -> bool:
         """Whether the file has unsent data."""
-        return bool(self.trails.of(inode).stores)
+        return bool(self._trails.of(inode).stores)
 
     def stored(self) -> list[int]:
         """All files with unsent data."""
-        return self.trails.stored()
+        return self._trails.stored()
 
     def all(self, after: int = 0) -> Iterator[tuple[int, LoggedChange]]:
         """Yield the changes after a number, with their numbers. Do not write while iterating."""
@@ -229,29 +253,12 @@ class OfflineLog:
         found = islice(self._kv.scan(records.LOGGED), first, first + count)
         return {keys.last_number(key): decoded(LoggedChange, packed) for key, packed in found}
 
-    def base(self, inode: int) -> Base | None:
-        """The base of an inode; None if it has no local change or was created locally."""
-        packed = self._kv.get(keys.numbered(records.BASE, inode))
-        return None if packed is None else decoded(Base, packed)
-
-    def is_based_on(self, number: int, version: int) -> bool:
-        """Whether a remote data version of a file is the common ancestor of the local and any
-        remote changes. It is if the file still exists locally, or another file has taken its name
-        (as when an editor saves)."""
-        base = self.base(number)
-        if base is None or base.attributes.data_version != version:
-            return False
-        inode = self.tree.inode(number)
-        exists_locally = inode is not None and inode.links > 0
-        return exists_locally or bool(self.tree.find(base.parent, base.name))
-
     # --- making changes
 
     def next_inode(self) -> int:
         """Allocate a number for a locally created inode."""
-        number = self._settings.next_inode
-        self._settings = replace(self._settings, next_inode=number + 1)
-        self._kv.put(records.SETTINGS, pack(self._settings))
+        number = self._settings.value.next_inode
+        self._settings.update(next_inode=number + 1)
         return number
 
     def check_space(self, request: Change[Any] | None = None) -> None:
@@ -271,29 +278,6 @@ class OfflineLog:
                 " reintegrate it",
             )
 
-    def record_bases(self, inodes: Iterable[int]) -> None:
-        """Record the bases of inodes that are about to be changed."""
-        for number in inodes:
-            key = keys.numbered(records.BASE, number)
-            if self._kv.get(key) is not None or not self._is_on_servers(number):
-                continue
-            inode = self.tree.inode(number)
-            if inode is not None:
-                dentry = self.tree.entry(number) or (0, b"")
-                xattrs = dict(self.tree.tables.xattrs.of(number))
-                attributes = inode.attributes()
-                if origin := self.unread.origin(number):
-                    attributes = replace(attributes, **origin._asdict())
-                self._kv.put(key, pack(Base(attributes, *dentry, xattrs)))
-
-    def _is_on_servers(self, number: int) -> bool:
-        """Whether an inode exists on the servers. A locally created inode keeps its local
-        number."""
-        packed = self._kv.get(keys.numbered(records.SERVER_NUMBER, number))
-        if packed is None:
-            return number < records.FIRST_LOCAL_INODE
-        return int(unpack(packed)) != records.NOT_ON_SERVERS
-
     def add(
         self,
         request: Change[Any],
@@ -311,7 +295,7 @@ class OfflineLog:
         ``is_sent``: the change is in a batch that was sent. Neither kind is optimised, because a
         later change that undoes it must reach the servers too."""
         fields = list(to_version_1(request))  # the format of the journal
-        self.tree.undo.made(request, made or target or getattr(request, "inode", 0), displaced)
+        self._undo.made(request, made or target or getattr(request, "inode", 0), displaced)
         directory = deletes_in(request, displaced)
         change = LoggedChange(
             request.METHOD,
@@ -327,30 +311,30 @@ class OfflineLog:
         )
         if is_sent:
             self.append(change)
-            self.freeze([self.end - 1])
+            self._progress.freeze([self.end - 1])
         elif self._optimises and not is_in_doubt:
             with self._superseding():
                 optimise.add(self, change, request)
         else:
             self.append(change)
         for inode in inodes_of(change, request):
-            if inode not in self.trails:
-                self._kv.delete(keys.numbered(records.BASE, inode))
+            if inode not in self._trails:
+                self._bases.drop(inode)
         deleted = target if isinstance(request, Unlink) else displaced
-        if deleted in self.trails:
+        if deleted in self._trails:
             self._deleted.add(deleted)
 
     def withdraw(self, number: int, inverse: Change[Any], time_ns: int) -> None:
         """Drop a change that ``inverse`` has just undone locally: see ``optimise.withdraw``."""
         change = self.change(number)
-        self.tree.undo.made(inverse, records.subject_of(change, request_of(change)))
+        self._undo.made(inverse, records.subject_of(change, request_of(change)))
         optimise.withdraw(self, number, inverse, time_ns)
 
     def skip_superseded(self) -> None:
         """Apply ``optimise.skip_superseded`` to the deleted files. No change may be in flight."""
         deleted, self._deleted = self._deleted, set()
         for inode in sorted(deleted) if self._optimises else ():
-            base, known = self.base(inode), self.tree.inode(inode)
+            base, known = self._bases.of(inode), self.tree.inode(inode)
             is_file = known is not None and known.kind is Kind.FILE
             if is_file and (base is None or not base.attributes.size):
                 with self._superseding():
@@ -376,7 +360,7 @@ class OfflineLog:
 
     def is_open(self, number: int) -> bool:
         """Whether a change may still be replaced."""
-        is_free = number not in self._frozen and self.has(number)
+        is_free = not self._progress.is_frozen(number) and self.has(number)
         return is_free and not self.change(number).is_in_doubt
 
     def has(self, number: int) -> bool:
@@ -385,15 +369,14 @@ class OfflineLog:
 
     def is_last(self, number: int) -> bool:
         """Whether no change was added after this one."""
-        return number == self._settings.next_change - 1
+        return number == self._settings.value.next_change - 1
 
     def append(self, change: LoggedChange) -> None:
         """Append a change without optimising it."""
         if not self._count:
             self._forget_renamed()
-        number = self._settings.next_change
-        self._settings = replace(self._settings, next_change=number + 1)
-        self._kv.put(records.SETTINGS, pack(self._settings))
+        number = self._settings.value.next_change
+        self._settings.update(next_change=number + 1)
         self._write(number, change)
 
     def put(self, number: int, change: LoggedChange) -> None:
@@ -422,7 +405,7 @@ class OfflineLog:
         self._note(number, change, request_of(change))
 
     def _note(self, number: int, change: LoggedChange, request: Change[Any]) -> None:
-        self.trails.added(number, change, request)
+        self._trails.added(number, change, request)
         if change.is_in_doubt:
             self.in_doubt.add(number)
         self.revision += 1
@@ -433,57 +416,15 @@ class OfflineLog:
     def _removed(self, number: int, change: LoggedChange) -> set[int]:
         """Delete a change. Return the inodes that it affected."""
         self._kv.delete(keys.numbered(records.LOGGED, number))
-        self._frozen.discard(number)
+        self._progress.unfreeze(number)
         self._rewritten.discard(number)
         self.in_doubt.discard(number)
         del self._written_in[number]
         self._count -= 1
         self._bytes -= _size(change)
-        return self.trails.removed(number, change, request_of(change))
+        return self._trails.removed(number, change, request_of(change))
 
-    # --- sending
-
-    @property
-    def sending(self) -> Sending | None:
-        """The batch that is in doubt, if any."""
-        packed = self._kv.get(records.SENDING)
-        return None if packed is None else decoded(Sending, packed)
-
-    def send(self, sending: Sending) -> None:
-        """Record a batch that is about to be sent, and freeze its changes."""
-        self._kv.put(records.SENDING, pack(sending))
-        self.freeze(sending.changes)
-
-    def sent(self) -> None:
-        """Record that the outcome of the batch is known, and unfreeze the remaining changes."""
-        self._kv.delete(records.SENDING)
-        self.note_channel(changes=[], effects=b"")
-        self._frozen.clear()
-
-    @property
-    def channel(self) -> ChannelRecord:
-        """The state of the transactions."""
-        packed = self._kv.get(records.CHANNEL)
-        return ChannelRecord() if packed is None else decoded(ChannelRecord, packed)
-
-    def note_channel(self, **fields: Any) -> None:
-        """Change fields of ``channel``."""
-        self._kv.put(records.CHANNEL, pack(replace(self.channel, **fields)))
-
-    @property
-    def sender(self) -> int:
-        """The session in which changes were last sent; 0: it was closed cleanly."""
-        return self._settings.sender
-
-    def set_sender(self, session: int) -> None:
-        """Record the session in which changes are sent; 0: none."""
-        if session != self._settings.sender:
-            self._settings = replace(self._settings, sender=session)
-            self._kv.put(records.SETTINGS, pack(self._settings))
-
-    def freeze(self, numbers: Iterable[int]) -> None:
-        """Freeze changes that are being sent, until they are ``done``."""
-        self._frozen.update(numbers)
+    # --- changes that were sent
 
     def done(self, number: int, change: LoggedChange) -> dict[int, Base | None]:
         """Remove a change that was applied or recorded as a conflict. Return the bases of the
@@ -491,40 +432,10 @@ class OfflineLog:
         settled = {}
         self.done_count += 1
         for inode in self._removed(number, change):
-            if inode not in self.trails:
-                settled[inode] = self.base(inode)
-                self._kv.delete(keys.numbered(records.BASE, inode))
+            if inode not in self._trails:
+                settled[inode] = self._bases.of(inode)
+                self._bases.drop(inode)
         return settled
-
-    def rebase(
-        self,
-        attributes: Attributes,
-        dentry: tuple[int, bytes] | None = None,
-        xattrs: dict[bytes, bytes] | None = None,
-    ) -> None:
-        """Update the base of an inode after local changes were applied remotely. ``entry``
-        (directory and name) and ``xattrs`` are given if they changed."""
-        inode = attributes.inode
-        base = self.base(inode) or Base(attributes, *(self.tree.entry(inode) or (0, b"")))
-        parent, name = dentry or (base.parent, base.name)
-        before, key = base.attributes, keys.numbered(records.COMMON_SIZE, inode)
-        if attributes.data_version > before.data_version:
-            self._kv.delete(key)
-        elif (
-            attributes.data_version == before.data_version
-            and before.kind is Kind.FILE
-            and attributes.size > before.size
-        ):
-            self._kv.put(key, pack((before.data_version, self.common_size(before))))
-        new = Base(attributes, parent, name, base.xattrs if xattrs is None else xattrs)
-        self._kv.put(keys.numbered(records.BASE, inode), pack(new))
-
-    def common_size(self, base: Attributes) -> int:
-        """The size that the remote file had at the version of a base. The size of the base also
-        counts the local appends that have arrived behind those of other clients."""
-        packed = self._kv.get(keys.numbered(records.COMMON_SIZE, base.inode))
-        found: Any = (0, 0) if packed is None else unpack(packed)
-        return int(found[1]) if found[0] == base.data_version else base.size
 
     # --- remote names of local entries
 

@@ -158,11 +158,21 @@ def _swaps(change: LoggedChange, request: Change[Any]) -> bool:
 class Log(Protocol):
     """The log operations that the optimisations need."""
 
-    trails: Trails
-
     @property
     def end(self) -> int:
         """The number that the next change gets."""
+        ...
+
+    def touches(self, inode: int) -> bool:
+        """Whether the log has a change of the inode."""
+        ...
+
+    def trail(self, inode: int) -> Trail:
+        """The changes of an inode."""
+        ...
+
+    def changes_at(self, dentry: EntryKey) -> Sequence[int]:
+        """The numbers of the changes that use a name, in order."""
         ...
 
     def change(self, number: int) -> LoggedChange:
@@ -226,7 +236,7 @@ def _merged(log: Log, at: int, change: LoggedChange, request: Change[Any]) -> No
 
 def _open_store(log: Log, inode: int) -> int:
     """The modifiable change that will send the newest data of a file; 0: none."""
-    stores = log.trails.of(inode).stores
+    stores = log.trail(inode).stores
     return stores[-1] if stores and log.is_open(stores[-1]) else 0
 
 
@@ -252,7 +262,7 @@ def _set_attributes(log: Log, change: LoggedChange, request: SetAttributes) -> N
         request = replace(request, mtime_ns=None)
         if _is_empty(request):
             return
-    at = log.trails.of(request.inode).attributes
+    at = log.trail(request.inode).attributes
     if at and log.is_open(at):
         before = request_of(log.change(at))
         assert isinstance(before, SetAttributes)
@@ -280,7 +290,7 @@ def _may_move_earlier(log: Log, at: int, before: SetAttributes, request: SetAttr
     if request.mode is not None and (before.mode is None or request.mode & ~before.mode):
         return False  # the intermediate state would be exposed to more users
     # Changing the entries of a directory changes its mtime.
-    return request.mtime_ns is None or log.trails.of(request.inode).last == at
+    return request.mtime_ns is None or log.trail(request.inode).last == at
 
 
 def _combined(log: Log, before: SetAttributes, request: SetAttributes) -> SetAttributes:
@@ -324,7 +334,7 @@ def _drop_times(log: Log, at: int, *, atime: bool = False, mtime: bool = False) 
 
 def _append_entry_change(log: Log, change: LoggedChange, request: Change[Any]) -> None:
     for directory in directories_of(request):
-        at = log.trails.of(directory).attributes
+        at = log.trail(directory).attributes
         if at and log.is_open(at):
             _drop_times(log, at, mtime=True)
     log.append(change)
@@ -355,7 +365,7 @@ def _remove_name(log: Log, change: LoggedChange, request: Unlink | RemoveDirecto
 def _forget(log: Log, number: int, parent: int, name: bytes) -> int | None:
     """Drop the unobservable changes of an inode that has lost its last link, ``name``. Return the
     inode that the servers then have under that name; 0: none; None: this inode."""
-    trail = log.trails.of(number)
+    trail = log.trail(number)
     own = [(at, log.change(at)) for at in sorted(trail.own) if log.is_open(at)]
     changes = [(at, change, request_of(change)) for at, change in own]
     is_all = len(changes) == trail.count
@@ -386,7 +396,7 @@ def skip_superseded(log: Log, number: int) -> None:
     the file was deleted. It would leave an empty file until the deletion arrives. So the rename
     becomes a removal of the old name, and the deletion applies to the replaced file instead.
     """
-    own = {at: request_of(log.change(at)) for at in log.trails.of(number).own}
+    own = {at: request_of(log.change(at)) for at in log.trail(number).own}
     renames = [(at, request) for at, request in own.items() if isinstance(request, Rename)]
     if (
         _exists(log, number)
@@ -397,7 +407,7 @@ def skip_superseded(log: Log, number: int) -> None:
     at, rename = max(renames, key=lambda pair: pair[0])
     later = [
         position
-        for position in log.trails.at((rename.new_parent, rename.new_name))
+        for position in log.changes_at((rename.new_parent, rename.new_name))
         if position > at
     ]
     if not later or not (log.is_open(at) and log.is_open(min(later))) or _is_exchange(rename):
@@ -424,7 +434,7 @@ def withdraw(log: Log, at: int, inverse: Change[Any], time_ns: int) -> None:
     change, request = log.change(at), request_of(log.change(at))
     subject = subject_of(change, request)
     if change.made:
-        for number in list(log.trails.of(subject).own):
+        for number in list(log.trail(subject).own):
             log.remove(number)
     elif isinstance(inverse, Rename) and entries_of(inverse)[1] != entries_of(request)[0]:
         assert isinstance(request, Rename), "it was merged with an earlier rename, which remains"
@@ -432,7 +442,7 @@ def withdraw(log: Log, at: int, inverse: Change[Any], time_ns: int) -> None:
         log.put(at, with_request(change, earlier))
     else:
         log.remove(at)
-        if subject not in log.trails:  # its ctime is new
+        if not log.touches(subject):  # its ctime is new
             touch = SetAttributes(subject)
             log.append(with_request(LoggedChange(touch.METHOD, [], time_ns), touch))
     for directory in sorted(directories_of(inverse)):
@@ -474,14 +484,14 @@ def _rename(log: Log, change: LoggedChange, request: Rename) -> None:
 
 def _moved_on(log: Log, change: LoggedChange, request: Rename) -> bool:
     """Merge two renames of an inode, if neither it nor the directories changed in between."""
-    at = log.trails.of(change.target).last
+    at = log.trail(change.target).last
     before = _move_before(log, at, change, request)
     if before is None:
         return False
     directories = {before.parent, before.new_parent, request.new_parent}
     if (before.parent, before.name) == (request.new_parent, request.new_name):
         log.remove(at)
-        if change.target not in log.trails:  # its ctime is new
+        if not log.touches(change.target):  # its ctime is new
             log.append(with_request(replace(change, target=0), SetAttributes(change.target)))
         for directory in directories:
             _keep_time(log, directory)
@@ -504,7 +514,7 @@ def _move_before(log: Log, at: int, change: LoggedChange, request: Rename) -> Re
     if (before.new_parent, before.new_name) != (request.parent, request.name):
         return None  # another name of the same file
     others = [before.parent, before.new_parent, request.new_parent, change.displaced]
-    if any(log.trails.of(inode).last > at for inode in others):
+    if any(log.trail(inode).last > at for inode in others):
         return None
     moved = log.inode(change.target)
     is_directory = moved is None or moved.kind is Kind.DIRECTORY

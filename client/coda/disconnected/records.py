@@ -13,7 +13,7 @@ empty in a client:
 | ``H``                  | (path, priority, recursive) of each HoardEntry                    |
 | ``K`` number           | Conflict                                                          |
 | ``L`` number           | LoggedChange: an unsent change, in order                          |
-| ``N`` directory, name  | the remote name of the entry: see ``OfflineLog.renamed``           |
+| ``N`` directory, name  | the remote name of the entry: see ``OfflineLog.renamed``          |
 | ``P`` inode            | the remote number of a locally created inode, or a marker that an |
 |                        | inode with a reserved number does not exist on the servers        |
 | ``R`` inode, entry     | empty: the inode has, or had, this entry (directory, name)        |
@@ -23,7 +23,7 @@ empty in a client:
 | ``X`` inode            | its ``change`` when all its extended attributes were cached       |
 | 0xe0 directory, name   | a file that was locked offline: the suffixes of its companions    |
 | 0xe1                   | ChannelRecord: the transaction that is in doubt                   |
-| 0xe2 inode             | (data version, size): see ``OfflineLog.common_size``              |
+| 0xe2 inode             | (data version, size): see ``LogBases.common_size``                |
 | 0xe5 directory, name   | the group of the hoard that covers the entry, raw: see `undo.py`  |
 | 0xec inode             | EarlierInode: the inode in the last complete state of the hoard   |
 | 0xed directory, name   | EarlierEntry: the entry in that state                             |

@@ -30,6 +30,7 @@ from ...servers.interface import MetaServers
 from .connectivity import Connectivity
 from .emulator import READ, Emulator
 from .inode_numbers import InodeNumbers
+from .local_parts import LocalParts
 from .phases import State
 from .records import EntryKey
 from .revalidation import Revalidation
@@ -48,14 +49,17 @@ class RemoteReads:
         self,
         remote: MetaServers,
         emulator: Emulator,
+        parts: LocalParts,
         numbers: InodeNumbers,
         connectivity: Connectivity,
         revalidation: Revalidation,
         learner: Callable[[Request[Any]], Callable[[Any], Any]],
         again: Callable[[Request[Any]], Awaitable[Any]],
     ) -> None:
+        self._entries = parts.entries
+        self._merger = parts.merger
         self._remote = remote
-        self._emulator, self._log, self._tree = emulator, emulator.log, emulator.tree
+        self._emulator, self._log, self._tree = emulator, parts.log, parts.tree
         self._numbers = numbers
         self._connectivity = connectivity
         self._revalidation = revalidation
@@ -113,7 +117,7 @@ class RemoteReads:
         """List an incompletely cached directory that has local changes, by merging the remote
         entries with the local ones."""
         directory, cookie, found = request.inode, 0, list[DirectoryEntry]()
-        log, tree = self._log, self._tree
+        log = self._log
 
         def remains(entry: DirectoryEntry) -> bool:
             return not log.may_have_taken(entry.attributes.inode, directory, entry.name)
@@ -128,8 +132,8 @@ class RemoteReads:
         if not self._connectivity.state.emulates:
             return await self._again(request)
         for entry in filter(remains, found):
-            tree.add_remote_entry(directory, entry.name, entry.attributes)
-        tree.begin_names(directory)
+            self._merger.add_remote_entry(directory, entry.name, entry.attributes)
+        self._entries.mark_complete(directory)
         return self._emulator.answer(request)
 
     def _learner_of_name(self, request: Any) -> Callable[[Any], Any]:
@@ -137,12 +141,12 @@ class RemoteReads:
 
         def learn(reply: Any) -> Any:
             found: EntryReply = self._numbers.from_servers(reply)
-            dentry, emulator = (request.parent, request.name), self._emulator
-            if emulator.log.may_have_taken(found.attributes.inode, *dentry):
+            dentry = request.parent, request.name
+            if self._log.may_have_taken(found.attributes.inode, *dentry):
                 raise TideError(Code.NO_ENTRY, f"{request.name!r} was removed on this machine")
             learned = self._learner(request)(reply)
-            if emulator.log.touches(request.parent):
-                emulator.tree.add_remote_entry(*dentry, found.attributes)
+            if self._log.touches(request.parent):
+                self._merger.add_remote_entry(*dentry, found.attributes)
             return learned
 
         return learn

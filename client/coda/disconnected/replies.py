@@ -36,7 +36,8 @@ from ....fs.messages.trash import Restore, Restored, RestoredEntries, RestoreEnt
 from ....fs.messages.volumes import Volumes
 from ....fs.snapshot_inodes import is_in_snapshot
 from ....metaserver.state.tables.dentries import Dentry
-from .tree import Named, Tree
+from .local_parts import LocalParts
+from .tree_merger import Named
 from .undo import OWN_CHANGES, writes
 from .volumes import put_volume_roots
 
@@ -57,8 +58,12 @@ class _Part:
 class TreeUpdater:
     """Applies replies to a tree."""
 
-    def __init__(self, tree: Tree) -> None:
-        self._tree = tree
+    def __init__(self, parts: LocalParts) -> None:
+        self._entries = parts.entries
+        self._merger = parts.merger
+        self._refreshes = parts.refreshes
+        self._xattrs = parts.xattrs
+        self._tree, self._undo = parts.tree, parts.tree.undo
         self._parts: OrderedDict[int, _Part] = OrderedDict()
         """The partial listings, by directory."""
         self._named: list[tuple[Attributes, dict[bytes, Named | None]]] = []
@@ -87,8 +92,8 @@ class TreeUpdater:
         if rule is None or _is_about_view(request, reply):
             return
         self._named.clear()
-        if isinstance(request, OWN_CHANGES) and self._tree.undo.covered:
-            with self._tree.undo.own(is_writing=writes(request)):
+        if isinstance(request, OWN_CHANGES) and self._undo.covered:
+            with self._undo.own(is_writing=writes(request)):
                 rule(request, reply)
             self._made(request, reply)
         else:
@@ -96,7 +101,7 @@ class TreeUpdater:
 
     def _made(self, request: Any, reply: Any) -> None:
         """Add a change by this mount to the complete state of the hoard."""
-        tree, undo = self._tree, self._tree.undo
+        tree, undo = self._tree, self._undo
         displaced = reply.displaced if isinstance(reply, RenameDone) else None
         undo.made(request, reply.attributes.inode, displaced.inode if displaced else 0)
         for directory, names in self._named:
@@ -112,7 +117,7 @@ class TreeUpdater:
         if error.code is not Code.NO_ENTRY or not isinstance(request, Lookup):
             return
         if self._tree.find(request.parent, request.name) != 0:
-            self._tree.want(request.parent, names=True)
+            self._refreshes.want(request.parent, names=True)
 
     def _volumes(self, request: Any, reply: Volumes) -> None:
         put_volume_roots(self._tree, (volume.root for volume in reply.volumes))
@@ -120,13 +125,13 @@ class TreeUpdater:
     # --- inodes
 
     def _one(self, request: Any, reply: Content | LockAnswer | Node) -> None:
-        if self._tree.node(reply.attributes):
-            self._tree.check_name(reply.attributes.inode)
+        if self._merger.update_inode(reply.attributes):
+            self._entries.check_name(reply.attributes.inode)
 
     def _many(self, request: Any, reply: Nodes | Contents) -> None:
         for attributes in reply.attributes:
-            if self._tree.node(attributes):
-                self._tree.check_name(attributes.inode)
+            if self._merger.update_inode(attributes):
+                self._entries.check_name(attributes.inode)
 
     def _node(self, request: Any, reply: Node) -> None:
         """Update an inode. ACLs and the mode affect each other, so a change to either causes all
@@ -136,22 +141,22 @@ class TreeUpdater:
             return
         if request.name not in (MODE_XATTR, acl.ACCESS, acl.DEFAULT):
             value = request.value if isinstance(request, SetXattr) else None
-            self._tree.xattr(reply.attributes, request.name, value)
+            self._xattrs.update_one(reply.attributes, request.name, value)
 
     def _target(self, request: ReadLink, reply: Target) -> None:
         if self._tree.inode(request.inode) is not None:
-            self._tree.target(request.inode, reply.target)
+            self._tree.set_target(request.inode, reply.target)
 
     # --- names
 
     def _entry(self, request: Any, reply: EntryReply) -> None:
         self._one(request, Node(reply.parent))
-        self._tree.node(reply.attributes)
+        self._merger.update_inode(reply.attributes)
         if isinstance(request, Lookup) and request.name in (b".", b".."):
-            self._tree.check_name(reply.attributes.inode)
+            self._entries.check_name(reply.attributes.inode)
             return
         if isinstance(request, MakeSymlink):
-            self._tree.target(reply.attributes.inode, request.target)
+            self._tree.set_target(reply.attributes.inode, request.target)
         self._update_entries((reply.parent, {request.name: _named(reply.attributes)}))
 
     def _removed(self, request: Any, reply: Removed) -> None:
@@ -163,7 +168,7 @@ class TreeUpdater:
         moved, displaced, stays = reply.attributes, reply.displaced, reply.whiteout
         for attributes in (moved, reply.whiteout):
             if attributes is not None:
-                self._tree.node(attributes)
+                self._merger.update_inode(attributes)
         for attributes in (reply.parent, reply.new_parent):
             self._one(request, Node(attributes))
         if displaced is not None and displaced.inode == moved.inode:  # both names stay
@@ -171,7 +176,7 @@ class TreeUpdater:
             self._update_entries((reply.new_parent, {request.new_name: _named(moved)}))
             return
         if displaced is not None and request.flags & RenameFlags.EXCHANGE:
-            self._tree.node(displaced)
+            self._merger.update_inode(displaced)
             stays = displaced
         old = {request.name: None if stays is None else _named(stays)}
         new: dict[bytes, Named | None] = {request.new_name: _named(moved)}
@@ -193,10 +198,10 @@ class TreeUpdater:
         """A directory with another version is listed again."""
         self._one(request, Node(reply.directory))
         for attributes in reply.restored:
-            self._tree.node(attributes, only_known=True)
+            self._merger.update_inode(attributes, only_known=True)
 
     def _update_entries(self, *directories: tuple[Attributes, dict[bytes, Named | None]]) -> None:
-        self._tree.update_entries(*directories)
+        self._merger.update_entries(*directories)
         self._named += directories
         for directory, names in directories:
             part = self._parts.get(directory.inode)
@@ -219,7 +224,7 @@ class TreeUpdater:
         inode = reply.directory.inode
         self._one(request, Node(reply.directory))
         for entry in reply.entries:
-            self._tree.node(entry.attributes, only_known=True)
+            self._merger.update_inode(entry.attributes, only_known=True)
         part = self._parts.pop(inode, None)
         if request.cookie == 0:
             part = _Part(reply.directory)
@@ -227,7 +232,7 @@ class TreeUpdater:
             return
         known = self._tree.inode(inode)
         if known is None or known.data_version != reply.directory.data_version:
-            self._tree.want(inode, names=True)  # a newer reply arrived first
+            self._refreshes.want(inode, names=True)  # a newer reply arrived first
             return
         for entry in reply.entries:
             attributes = entry.attributes
@@ -236,8 +241,8 @@ class TreeUpdater:
             part.last = entry.cookie
         if reply.end:
             for attributes in part.attributes:
-                self._tree.node(attributes)
-            self._tree.all_names(part.directory, part.names)
+                self._merger.update_inode(attributes)
+            self._merger.update_listing(part.directory, part.names)
             return
         self._parts[inode] = part
         if len(self._parts) > LISTED_AT_ONCE:

@@ -29,10 +29,11 @@ from ...servers.interface import MetaServers
 from .connectivity import Connectivity
 from .control_directories import ControlDirectories, Role
 from .inode_numbers import InodeNumbers
+from .local_parts import LocalParts
 from .offline_log import OfflineLog
 from .phases import State
 from .records import FIRST_LOCAL_INODE, EntryKey
-from .tree import Named
+from .tree_merger import Named
 
 log = logging.getLogger(__name__)
 
@@ -81,7 +82,7 @@ class _Pins:
     def places(self) -> set[int]:
         """The inodes that must keep their names: those that are written, and their ancestors."""
         found: set[int] = set()
-        todo = [*self._log.trails, *self._written]
+        todo = [*self._log.touched(), *self._written]
         for inode in todo:
             if inode not in found:
                 found.add(inode)
@@ -93,12 +94,12 @@ class _Pins:
         """The control directories with offline changes. The attributes of directories do not
         count: each lock file that comes and goes leaves a time in the log."""
         changes, tree, directories = self._log, self._tree, set[int]()
-        for inode in changes.trails:
-            trail, known = changes.trails.of(inode), tree.inode(inode)
+        for inode in changes.touched():
+            trail, known = changes.trail(inode), tree.inode(inode)
             if known is None or min(trail.own, default=changes.end) >= self._offline_until:
                 continue
             entry = tree.entry(inode)
-            if entry and (known.kind is not Kind.DIRECTORY or changes.trails.at(entry)):
+            if entry and (known.kind is not Kind.DIRECTORY or changes.changes_at(entry)):
                 directories.add(entry[0])
         places = map(self._controls.of_directory, directories)
         return {place.top for place in places if place is not None}
@@ -114,13 +115,13 @@ class _Pins:
         if place is not None and place.role in (Role.DATA, Role.CACHE):
             return True
         changes, files = self._log, self._log.sets.of(entry)
-        if changes.trails.at(entry) or (changes and changes.remote_name(*entry) != entry[1]):
+        if changes.changes_at(entry) or (changes and changes.remote_name(*entry) != entry[1]):
             return True
         members = (
             (member, self._tree.find(*member) or 0) for member in (files.entries if files else ())
         )
         return any(
-            changes.trails.at(member) or changes.touches(inode) or inode in self._unprotected
+            changes.changes_at(member) or changes.touches(inode) or inode in self._unprotected
             for member, inode in members
         )
 
@@ -131,15 +132,19 @@ class Revalidation:
     def __init__(
         self,
         remote: MetaServers,
-        changes: OfflineLog,
+        parts: LocalParts,
         numbers: InodeNumbers,
         connectivity: Connectivity,
         users: Users,
     ) -> None:
         self.listing = trio.Lock()
         """The sender holds it too: a listing must not show a transaction that is not recorded."""
+        self._entries = parts.entries
+        self._merger = parts.merger
+        self._unread = parts.unread
+        self._xattrs = parts.xattrs
         self._remote = remote
-        self._log, self._tree = changes, changes.tree
+        self._log, self._tree = parts.log, parts.tree
         self._numbers = numbers
         self._connectivity = connectivity
         self._users = users
@@ -242,7 +247,7 @@ class Revalidation:
             if not self._is_active:
                 return
             changed += self._learn(found)
-            await each(self._xattrs, list(filter(self._lacks_xattrs, found)), AT_ONCE)
+            await each(self._fetch_xattrs, list(filter(self._lacks_xattrs, found)), AT_ONCE)
             if directories := list(filter(self._lacks_names, found)):
                 async with self.listing:
                     await each(partial(self._names, leased, changed), directories, AT_ONCE)
@@ -298,8 +303,8 @@ class Revalidation:
             if is_pinned:
                 self._pinned.add(now.inode)
             else:
-                self._log.unread.will_adopt(now)
-                self._tree.node(now)
+                self._unread.will_adopt(now)
+                self._merger.update_inode(now)
                 yield now.inode
 
     def _lacks_xattrs(self, now: Attributes) -> bool:
@@ -307,11 +312,11 @@ class Revalidation:
         is_wanted = now.has_xattrs and not self._log.touches(now.inode)
         return is_wanted and known is not None and self._tree.lacks(known)
 
-    async def _xattrs(self, now: Attributes) -> None:
+    async def _fetch_xattrs(self, now: Attributes) -> None:
         if (listed := await self._ask(ListXattrs(now.inode))) is not None:
             replies = {name: await self._ask(GetXattr(now.inode, name)) for name in listed.names}
             values = {name: reply.value for name, reply in replies.items() if reply}
-            self._tree.all_xattrs(now.inode, now.change, values)
+            self._xattrs.update_all(now.inode, now.change, values)
 
     # --- directories
 
@@ -363,29 +368,29 @@ class Revalidation:
         for name, theirs in remote.items():
             both = {tree.find(directory, name) or 0, theirs.inode if theirs else 0}
             is_own = theirs is None or self._log.touches(theirs.inode)
-            if len(both) == 1 or (is_own and self._log.trails.at((directory, name))):
+            if len(both) == 1 or (is_own and self._log.changes_at((directory, name))):
                 continue
             is_ancestor = not both.isdisjoint(tree.upwards(directory))
             if is_ancestor or pins.has_entry((directory, name)) or both & pins.places:
                 is_exact = False
             else:
                 new[name] = theirs
-                self._log.unread.will_replace((directory, name))
+                self._unread.will_replace((directory, name))
         for theirs in filter(None, new.values()):
-            tree.node(theirs)
+            self._merger.update_inode(theirs)
         if self._log.touches(directory):
             for name, theirs in new.items():
-                tree.set_name(directory, name, 0)
+                self._entries.set_name(directory, name, 0)
                 if theirs is not None:
-                    tree.add_remote_entry(directory, name, theirs)
+                    self._merger.add_remote_entry(directory, name, theirs)
         elif is_exact and listing is not None:
-            tree.all_names(now, listing)
+            self._merger.update_listing(now, listing)
         else:
             named = {
                 name: Named(attributes.inode, attributes.kind) if attributes else None
                 for name, attributes in new.items()
             }
-            tree.update_entries((now, named))
+            self._merger.update_entries((now, named))
         if is_exact:
             self._merged[directory] = now.data_version
         else:

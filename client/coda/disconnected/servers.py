@@ -47,6 +47,7 @@ from .server_work import ServerWork
 from .succession import Succession
 from .transitions import Transitions
 from .tree_updates import TreeUpdates
+from .unread import UnreadVersions
 
 R = TypeVar("R", bound=Message)
 
@@ -101,6 +102,7 @@ class DisconnectableServers:
         reads: RemoteReads,
         locks: LockTransfer,
         forked_sets: ForkedSets,
+        unread: UnreadVersions,
         succession: Succession,
         clock: Clock,
         mount: Callable[[], MountParts],
@@ -120,7 +122,7 @@ class DisconnectableServers:
         self.succession = succession
         self.clock = clock
         self.mount = mount
-        self.unread = emulator.log.unread
+        self.unread = unread
         self.counters: Counters = remote.counters
         self.round_trip = remote.round_trip
         self.gate = remote.gate

@@ -28,7 +28,7 @@ class Succession:
         clock: Clock,
     ) -> None:
         self._remote = remote
-        self._emulator = emulator
+        self._emulator, self._tree = emulator, emulator.tree
         self._connectivity = connectivity
         self._session = session
         self._orphans = orphans
@@ -46,7 +46,7 @@ class Succession:
             connectivity.round_trip_ms,
             self._session.emulated_id,
             self._locks.export(),
-            list(emulator.tree.guessed),
+            list(self._tree.guessed),
             emulator.unnamed,
             list(self._orphans.inodes),
         )
@@ -59,7 +59,7 @@ class Succession:
         connectivity.order, connectivity.is_flushing = order, record.is_flushing
         connectivity.round_trip_ms = record.round_trip_ms
         self._session.emulated_id = record.session
-        self._emulator.tree.guessed.update(record.guessed)
+        self._tree.guess(*record.guessed)
         self._emulator.unnamed.update(record.unnamed)
         self._orphans.inodes.update(record.orphans)
         self._remote.set_offline(self._connectivity.state is State.DISCONNECTED)

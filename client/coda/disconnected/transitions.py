@@ -13,7 +13,7 @@ import trio
 
 from ...servers.metaserver import MetaClient
 from .connectivity import Connectivity
-from .emulator import Emulator
+from .local_parts import LocalParts
 from .lock_transfer import LockTransfer
 from .mount_parts import MountParts
 from .mount_session import MountSession
@@ -29,7 +29,7 @@ class Transitions:
     def __init__(
         self,
         remote: MetaClient,
-        emulator: Emulator,
+        parts: LocalParts,
         connectivity: Connectivity,
         session: MountSession,
         opens: OpenCounts,
@@ -40,8 +40,10 @@ class Transitions:
     ) -> None:
         self.changed = trio.Event()
         """Set, and replaced, at each change of the state."""
+        self._send_progress = parts.send_progress
+        self._unread = parts.unread
         self._remote = remote
-        self._emulator = emulator
+        self._log, self._tree, self._sets = parts.log, parts.tree, parts.log.sets
         self._connectivity = connectivity
         self._session = session
         self._opens = opens
@@ -62,7 +64,7 @@ class Transitions:
     def switch(self, after: ConnectionPhase, enter: Callable[[], None]) -> None:
         before = self._connectivity.phase
         if before.locks_are_local:
-            self._emulator.log.offline_until = self._emulator.log.end
+            self._log.offline_until = self._log.end
         if after in (ConnectionPhase.CONNECTED, ConnectionPhase.DISCONNECTED):
             self._revalidation.reset()
         if after.state.emulates is not before.state.emulates:
@@ -91,8 +93,8 @@ class Transitions:
             self._work.cancel_publications()
             # Requests in flight may still be applied in this session. After a crash, the next
             # mount finds the session here, and closes it before it sends the log.
-            if not self._emulator.log.sender:
-                self._emulator.log.set_sender(self._remote.session)
+            if not self._send_progress.sender:
+                self._send_progress.set_sender(self._remote.session)
             self._mount().hand_over()
             self._mount().cut_off(is_disconnected=after is State.DISCONNECTED)
             self._opens.withdraw()
@@ -103,9 +105,9 @@ class Transitions:
             self._locks.take(self._session.emulated_id)
             self._session.events.linked()
             return
-        self._mount().resume(self._emulator.tree.take_guessed())
-        self._emulator.log.sets.clear()
-        self._emulator.log.unread.connected()
+        self._mount().resume(self._tree.take_guessed())
+        self._sets.clear()
+        self._unread.connected()
         self._opens.restore()
         session, self._session.emulated_id = self._session.emulated_id, self._remote.session
         self._locks.give(self._session.emulated_id)

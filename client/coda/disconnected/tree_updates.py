@@ -17,6 +17,7 @@ from ...servers.session import opened_inode, opens
 from .connectivity import Connectivity
 from .emulator import Emulator, Storage
 from .inode_numbers import InodeNumbers
+from .local_parts import LocalParts
 from .records import is_metadata_change
 from .replies import TreeUpdater
 
@@ -35,6 +36,7 @@ class TreeUpdates:
         self,
         remote: MetaClient,
         emulator: Emulator,
+        parts: LocalParts,
         connectivity: Connectivity,
         numbers: InodeNumbers,
         storage: Storage,
@@ -47,7 +49,7 @@ class TreeUpdates:
         self._numbers = numbers
         self._storage = storage
         self._named = named
-        self._rules = TreeUpdater(emulator.tree)
+        self._rules = TreeUpdater(parts)
 
     async def run(self) -> None:
         """Commit the tree periodically, forever."""

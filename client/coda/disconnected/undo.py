@@ -107,6 +107,14 @@ class Undo:
         named = {record.group for record in self.entries.values()}
         return named | {record.group for record in self.inodes.values()}
 
+    def has_record(self, inode: int) -> bool:
+        """Whether an inode differs from the complete state."""
+        return inode in self.inodes
+
+    def earlier(self, inode: int) -> EarlierInode | None:
+        """The record of an inode, if it has one."""
+        return self.inodes.get(inode)
+
     def group_of(self, inode: int) -> Group | None:
         """The group in whose complete state an inode is, if any."""
         if not self.covered:

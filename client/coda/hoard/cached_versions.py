@@ -9,27 +9,27 @@ emulation. Hoarded paths have the stronger guarantee of `rollback.py`.
 
 from ...vfs.metadata import Metadata
 from ...wholefile.store import Containers
-from ..disconnected.tree import Tree
+from ..disconnected.tree_merger import TreeMerger
 
 
 class CachedVersions:
     """The cached versions of one mount."""
 
-    def __init__(self, tree: Tree, containers: Containers, metadata: Metadata) -> None:
-        self._tree = tree
+    def __init__(self, merger: TreeMerger, containers: Containers, metadata: Metadata) -> None:
+        self._merger = merger
         self._containers = containers
         self._metadata = metadata
         # The last mount ended at an unknown time.
-        tree.replaced.update(dict.fromkeys(containers.inodes(), False))
+        merger.suspect(containers.inodes())
 
     def show(self) -> None:
         """Switch replaced files to their cached versions when emulation starts."""
         shown = []
-        for inode, is_stated in self._tree.take_replaced().items():
+        for inode, is_stated in self._merger.take_replaced().items():
             container = self._containers.newest(inode)
             if container is None or container.changed or not container.version:
                 continue
-            if self._tree.show_version(
+            if self._merger.show_version(
                 inode, container.version, container.size, container.mtime_ns, is_stated=is_stated
             ):
                 shown.append(inode)

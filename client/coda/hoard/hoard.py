@@ -64,13 +64,13 @@ class Hoard:
         self, local: Local, servers: DisconnectableServers, containers: Containers, vfs: Vfs
     ) -> None:
         self._journal = local.journal
-        self._tree = local.tree
+        self._parts, self._tree, self._undo = local.parts, local.tree, local.tree.undo
         self._servers = servers
         self._containers = containers
-        self.refresher = Refresher(servers, local.tree, vfs)
+        self.refresher = Refresher(servers, local.parts, vfs)
         self._core = vfs.core
         self._states = CompleteStates(local.tree, containers, self.refresher)
-        self._cached = CachedVersions(local.tree, containers, vfs.core.metadata)
+        self._cached = CachedVersions(local.parts.merger, containers, vfs.core.metadata)
         self._earlier: set[int] = set()
         """The inodes of the complete states that the last walk could not find."""
         self._members: Members | None = None
@@ -139,7 +139,7 @@ class Hoard:
         """Whether a complete state or a walk has an inode, or the first walk may still find it."""
         if self._members is None or inode in self._members.inodes:
             return True
-        if inode in self._earlier or inode in self._tree.undo.inodes:
+        if inode in self._earlier or self._undo.has_record(inode):
             return True
         return self._unfinished is not None and inode in self._unfinished.inodes
 
@@ -239,7 +239,7 @@ class Hoard:
             await self.refresher.volumes()
         if not walk.has_compared or state_changed.is_set() or entries != self.all():
             return walk.walked._replace(check=self._last_check()), behind
-        earlier = self._tree.undo.inodes
+        earlier = self._undo.inodes
         replaced = {number for number, record in earlier.items() if record.inode.kind is Kind.FILE}
         check = HoardCheck(began_ns, len(walk.outdated | replaced))
         self._journal.put(records.HOARD_CHECK, pack(check))
@@ -251,7 +251,7 @@ class Hoard:
     ) -> list[Group]:
         """Run a walk, adopt the states that it completes, and return the groups that are behind."""
         began_s = trio.current_time()
-        with self._tree.undo.observing() as walked:
+        with self._undo.observing() as walked:
             await walk.run(entries)
             for inode in walk.members.inodes:  # before a complete state relies on the copies
                 self._containers.rely_on(inode, is_hoarded=True)
@@ -312,14 +312,14 @@ class Hoard:
     # --- what programs have read
 
     def _note_read(self, inode: int) -> None:
-        if self._tree.undo.covered:
+        if self._undo.covered:
             self._read.add(inode)
             self._was_read.set()
 
     def _take_reads(self) -> bool:
         """See ``CompleteStates.note_reads``."""
         read, self._read = self._read, set()
-        return bool(self._tree.undo) and self._states.note_reads(read, self.all())
+        return bool(self._undo) and self._states.note_reads(read, self.all())
 
     async def _follow_reads(self) -> None:
         """Add what programs read to the complete states, so that no rollback takes it back."""
@@ -340,7 +340,7 @@ class Hoard:
 
     def cut_off(self, *, is_disconnected: bool) -> None:
         """Show only what is cached, because emulation starts or the servers become unreachable."""
-        if is_disconnected and self._tree.undo.covered:
+        if is_disconnected and self._undo.covered:
             self._roll_back()
         self._cached.show()
 
@@ -354,7 +354,7 @@ class Hoard:
             container.inode
             for container in (*containers.index.all_changed(), *containers.index.left)
         ]
-        rollback = Rollback(self._tree, containers)
+        rollback = Rollback(self._parts, containers)
         changed = rollback.run(in_use)
         self._hidden |= rollback.hidden
         self._states.rolled_back()
@@ -379,8 +379,7 @@ class Hoard:
         """Schedule a walk if other clients are about to change hoarded inodes."""
         awaited = () if self._members is None else self._members.awaited
         if any(
-            self.has(inode) or inode in awaited or self._tree.undo.group_of(inode)
-            for inode in inodes
+            self.has(inode) or inode in awaited or self._undo.group_of(inode) for inode in inodes
         ):
             self._changed.set()
 
@@ -402,7 +401,7 @@ class Hoard:
             while await self._wait_for_changes(state_changed, pause_s, retry_s):
                 self._changed, existing = trio.Event(), self._states.existing()
                 await self._walk_quietly()
-                retry_s = retry_s + HOARD_CHANGED_MS / 1000 if self._tree.undo else 0
+                retry_s = retry_s + HOARD_CHANGED_MS / 1000 if self._undo else 0
                 retry_s = min(retry_s, RETRY_MAX_MS / 1000)
                 is_first = existing != self._states.existing()
                 pause_s = 0 if is_first else min(PAUSES * self._fetching_s, HOARD_WALK_MS / 1000)
@@ -422,11 +421,11 @@ class Hoard:
             waited_s = trio.current_time() - began_s
             is_due = self._is_urgent or (was_due and waited_s >= retry_s)
             if self._servers.state is State.DISCONNECTED:
-                if self._tree.undo:  # from a reply that arrived with the disconnection
+                if self._undo:  # from a reply that arrived with the disconnection
                     self.cut_off(is_disconnected=True)
             elif (is_due and waited_s >= pause_s) or waited_s >= HOARD_WALK_MS / 1000:
                 return True
-            was_due = self._changed.is_set() or bool(self._tree.undo)  # more changes may follow
+            was_due = self._changed.is_set() or bool(self._undo)  # more changes may follow
 
     async def _walk_quietly(self) -> None:
         self._fetching_s, self._is_urgent = 0, False
@@ -470,7 +469,7 @@ def open_hoard(
 ) -> Hoard:
     """Start the hoard of a mount, and the other tasks that prepare it for offline use."""
     hoard = Hoard(local, servers, containers, vfs)
-    used = UsedInodes(servers, local.tree, hoard.refresher, hoard.has)
+    used = UsedInodes(servers, local.parts, hoard.refresher, hoard.has)
     nursery.start_soon(hoard.run)
     nursery.start_soon(used.run)
     return hoard

@@ -33,10 +33,12 @@ from ....fs.messages.volumes import ListVolumes
 from ...servers.future import settled, then
 from ...vfs.vfs import Vfs
 from ...wholefile.whole_files import FOR_HOARD
+from ..disconnected.local_parts import LocalParts
 from ..disconnected.phases import State
 from ..disconnected.revalidation import BATCH
 from ..disconnected.servers import DisconnectableServers
-from ..disconnected.tree import KnownInode, Tree, Wanted
+from ..disconnected.tree import KnownInode
+from ..disconnected.tree_refreshes import Wanted
 
 ATTEMPTS = 3
 RECENT = 65_536
@@ -45,9 +47,11 @@ RECENT = 65_536
 class Refresher:
     """Fetches for one mount. The methods raise TideError when a fetch fails."""
 
-    def __init__(self, servers: DisconnectableServers, tree: Tree, vfs: Vfs) -> None:
+    def __init__(self, servers: DisconnectableServers, parts: LocalParts, vfs: Vfs) -> None:
+        self._merger = parts.merger
+        self._xattrs = parts.xattrs
         self._servers = servers
-        self._tree = tree
+        self._tree = parts.tree
         self._vfs = vfs
         self._metadata = vfs.core.metadata
         self._attributes = vfs.core.metadata.attributes
@@ -138,13 +142,13 @@ class Refresher:
         """Fetch the volume roots if a directory may be a new one. After a failure the next call
         retries."""
         async with self._listing_volumes:
-            if not self._tree.has_new_directories:
+            if not self._merger.has_new_directories:
                 return
-            self._tree.has_new_directories = False
+            self._merger.has_new_directories = False
             try:
                 await self._servers.call(ListVolumes())
             except BaseException:
-                self._tree.has_new_directories = True
+                self._merger.has_new_directories = True
                 raise
 
     async def details(self, inode: KnownInode) -> None:
@@ -152,9 +156,9 @@ class Refresher:
         if inode.kind is Kind.SYMLINK and not self._tree.has_target(inode.number):
             await self._servers.call(ReadLink(inode.number))
         if inode.xattrs:
-            await self._xattrs(inode.number)
+            await self._fetch_xattrs(inode.number)
 
-    async def _xattrs(self, inode: int) -> None:
+    async def _fetch_xattrs(self, inode: int) -> None:
         """Fetch all extended attributes at a single version."""
         for _ in range(ATTEMPTS):
             await self._metadata.fetch(inode)
@@ -176,7 +180,7 @@ class Refresher:
                 known = self._tree.inode(inode)
                 if self._servers.emulates and known is not None and self._tree.has_xattrs(known):
                     return  # the replies were emulated, and may be stale
-                self._tree.all_xattrs(inode, change, values)
+                self._xattrs.update_all(inode, change, values)
                 return
         raise TideError(Code.BUSY, "other clients keep changing it")
 
@@ -208,12 +212,15 @@ class UsedInodes:
     def __init__(
         self,
         servers: DisconnectableServers,
-        tree: Tree,
+        parts: LocalParts,
         refresher: Refresher,
         is_hoarded: Callable[[int], bool],
     ) -> None:
+        self._entries = parts.entries
+        self._eviction = parts.eviction
+        self._refreshes = parts.refreshes
         self._servers = servers
-        self._tree = tree
+        self._tree = parts.tree
         self._refresher = refresher
         self._is_hoarded = is_hoarded
         self._not_before: dict[int, float] = {}
@@ -242,7 +249,7 @@ class UsedInodes:
         self._not_before = {inode: time for inode, time in self._not_before.items() if time > now}
         todo = [
             wanted
-            for wanted in self._tree.wanted(WANTED_AT_ONCE)
+            for wanted in self._refreshes.wanted(WANTED_AT_ONCE)
             if wanted.inode.number not in self._not_before
         ]
 
@@ -259,7 +266,7 @@ class UsedInodes:
         is_too_long = wanted.names and wanted.inode.size > PREFETCHED_ENTRIES_MAX
         try:
             if is_too_long:
-                self._tree.cancel_refresh(number)
+                self._refreshes.cancel(number)
             elif wanted.names:
                 await self._refresher.names(number)
             if self._tree.lacks(wanted.inode):
@@ -268,11 +275,11 @@ class UsedInodes:
             if error.code is Code.NOT_CACHED:
                 return  # the mount went offline
             log.debug("inode %d stays incomplete: %s", number, error)
-            self._tree.cancel_refresh(number)
+            self._refreshes.cancel(number)
             if error.code is Code.STALE_HANDLE:  # so an entry for it is stale
                 dentry = self._tree.entry(number)
                 if dentry is not None:
-                    self._tree.want(dentry[0], names=True)
+                    self._refreshes.want(dentry[0], names=True)
         ended = trio.current_time()
         self._not_before[number] = ended + PAUSES * (ended - began)
 
@@ -285,7 +292,7 @@ class UsedInodes:
                 self._evict_after = trio.current_time() + HOARD_WALK_MS / 1000
 
     async def _drop_nameless(self) -> None:
-        while self._tree.drop_nameless(DROPPED_AT_ONCE):
+        while self._eviction.drop_nameless(DROPPED_AT_ONCE):
             await trio.lowlevel.checkpoint()
 
     async def _evict(self) -> None:
@@ -301,7 +308,7 @@ class UsedInodes:
             stays = any(is_needed(inode) for is_needed in needs for inode in inodes)
             if stays or not recent.isdisjoint(inodes) or self._has_names(inodes - {directory}):
                 continue
-            self._tree.forget_names(directory)
+            self._entries.forget_names(directory)
             await self._drop_nameless()
 
     def _has_names(self, inodes: set[int]) -> bool:

@@ -9,16 +9,19 @@ from itertools import takewhile
 
 from ....fs.attributes import Kind
 from ...wholefile.store import Containers
+from ..disconnected.local_parts import LocalParts
 from ..disconnected.records import EntryKey
-from ..disconnected.tree import KnownInode, Tree
+from ..disconnected.tree import KnownInode
 from ..disconnected.undo import UNKNOWN
 
 
 class Rollback:
     """One rollback. No other task runs meanwhile."""
 
-    def __init__(self, tree: Tree, containers: Containers) -> None:
-        self._tree, self._undo = tree, tree.undo
+    def __init__(self, parts: LocalParts, containers: Containers) -> None:
+        self._entries = parts.entries
+        self._merger = parts.merger
+        self._tree, self._undo = parts.tree, parts.tree.undo
         self._containers = containers
         self._changed: set[int] = set()
         self.hidden: set[bytes] = set()
@@ -104,7 +107,7 @@ class Rollback:
 
     def _set(self, entry: EntryKey, number: int) -> None:
         self._changed.add(entry[0])
-        self._tree.restore_entry(*entry, number)
+        self._entries.restore_entry(*entry, number)
 
     def _is_readable(self, number: int) -> bool:
         inode = self._tree.inode(number)
@@ -128,7 +131,7 @@ class Rollback:
                 self._restore_contents(inode, earlier)
             else:
                 inode.mtime_ns, inode.ctime_ns = earlier.mtime_ns, earlier.ctime_ns
-        self._tree.restore(inode)
+        self._merger.restore(inode)
 
     def _restore_contents(self, inode: KnownInode, earlier: KnownInode) -> None:
         if inode.data_version != earlier.data_version:

@@ -33,7 +33,7 @@ class VolumeUses:
         if tree.inode(volume) is None:
             return 0
         outside: set[int] = set()
-        for inode in self._local.log.trails:
+        for inode in self._local.log.touched():
             entry = tree.entry(inode)
             if inode == volume or entry is None or entry[0] not in outside:
                 path = tree.upwards(inode)

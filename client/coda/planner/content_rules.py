@@ -74,7 +74,7 @@ class ContentRules:
 
     def _is_append(self, inode: int) -> bool:
         draft, held = self._draft, self._draft.contents(inode)
-        writes = map(draft.local.item, draft.log.trails.of(inode).stores)
+        writes = map(draft.local.item, draft.log.trail(inode).stores)
         return (
             held is not None
             and (held.is_append or not held.changed)
@@ -90,7 +90,7 @@ class ContentRules:
             return False
         if base.size > min(held.size, now.size) or held.size + now.size > MERGED_MAX_BYTES:
             return False
-        common_size, ask = draft.log.common_size(base), draft.facts.ask
+        common_size, ask = draft.local.common_size(base), draft.facts.ask
         # The local data between the two sizes has arrived already. While it ends the remote file,
         # the rest only continues it.
         theirs = ask((Ask.THEIR_ADDITION, now.inode, inode, common_size, base.size), Shape.OTHER)

@@ -73,7 +73,7 @@ class Effects(msgspec.Struct, array_like=True):
     forked: list[tuple[int, bytes]] = []
     """The entries of a file set that now has a conflict name."""
     refused_entries: list[tuple[int, int, bytes]] = []
-    """See ``Tree.set_former_entry``."""
+    """See ``EntryEditor.set_former_entry``."""
 
 
 class PlannedOutcome(NamedTuple):
@@ -247,11 +247,11 @@ class Draft:
         return [entry for entry in candidates if self.occupant(entry) == inode]
 
     def _candidates(self, inode: int) -> Iterator[EntryKey]:
-        base = self.progress.bases.get(inode) or self.log.base(inode)
+        base = self.progress.bases.get(inode) or self.local.base(inode)
         if base and base.parent:
             yield base.parent, base.name
         yield from self.tree.names_of(inode)
-        for number in sorted(self.log.trails.of(inode).own):
+        for number in sorted(self.log.trail(inode).own):
             yield from entries_of(self.local.item(number).request)
 
     def entry(self, inode: int) -> EntryKey | None:
@@ -259,7 +259,7 @@ class Draft:
         for entry in self._candidates(inode):
             if self.occupant(entry) == inode:
                 return entry
-        base = self.log.base(inode)
+        base = self.local.base(inode)
         return (base.parent, base.name) if base and base.parent else self.tree.entry(inode)
 
     def upwards(self, directory: int) -> list[int]:
@@ -273,10 +273,10 @@ class Draft:
 
     def last(self, inode: int) -> tuple[Attributes, Xattrs]:
         """The local state of an inode after all changes."""
-        known = self.tree.tables.inodes.require(inode)
+        known = self.tree.require(inode)
         if not self.tree.has_xattrs(known):
             return known.attributes(), self.base(inode).xattrs
-        return known.attributes(), dict(self.tree.tables.xattrs.of(inode)) if known.xattrs else {}
+        return known.attributes(), self.tree.xattrs(inode) if known.xattrs else {}
 
     def last_permissions(self, inode: int) -> Permissions:
         """The local permissions of an inode after all changes."""
@@ -371,7 +371,7 @@ class Draft:
         """The extended attributes of a remote inode."""
         if now.inode in self.progress.xattrs or not now.has_xattrs:
             return self.progress.xattrs.get(now.inode, {})
-        base = self.log.base(self.to_local(now.inode))
+        base = self.local.base(self.to_local(now.inode))
         if base is not None and base.xattrs and base.attributes.change == now.change:
             return base.xattrs
         return self.facts.ask((Ask.XATTRS, now.inode), {})
@@ -578,7 +578,7 @@ class Draft:
 
     def consume_writes(self, inode: int) -> None:
         """Let the logged writes of a file leave the log."""
-        self.consume(map(self.local.item, self.log.trails.of(inode).stores))
+        self.consume(map(self.local.item, self.log.trail(inode).stores))
 
 
 def _guard_of(seen: Attributes, data_version: int) -> Guard:
@@ -592,9 +592,9 @@ def is_unchanged(local: LocalState, held: Contents | None, inode: int, now: Attr
 
 
 def _stored_base(local: LocalState, held: Contents | None, inode: int) -> Base:
-    if (base := local.log.base(inode)) is not None:
+    if (base := local.base(inode)) is not None:
         return base
-    known = local.tree.tables.inodes.require(inode).attributes()
+    known = local.tree.require(inode).attributes()
     if held is not None and 0 < held.version < known.data_version:
         known = replace(known, data_version=held.version)
-    return Base(known, xattrs=dict(local.tree.tables.xattrs.of(inode)))
+    return Base(known, xattrs=local.tree.xattrs(inode))

@@ -421,7 +421,7 @@ class NameRules:
         else:
             cause = "removed its other names: it is kept"
         detail = f"it was removed locally, and another client {cause}"
-        follows_refusal = self._draft.change < self._draft.log.channel.refused_until
+        follows_refusal = self._draft.change < self._draft.local.refused_until
         if follows_refusal and former.fate is Fate.CHANGED and former.base.kind is Kind.DIRECTORY:
             detail = "it was removed locally, but the servers still have entries in it: it is kept"
         report(self._draft, ConflictKind.REMOVE_UPDATE, entry, detail, their_version=theirs)

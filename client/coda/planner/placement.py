@@ -99,7 +99,7 @@ def creation_of(
 ) -> Create | MakeDirectory | MakeSymlink:
     """The request that begins the copy of an inode. Only the owner can read its result."""
     if ours.kind is Kind.SYMLINK:
-        return MakeSymlink(*entry, tree.tables.inline.get(ours.inode), ours.uid, ours.gid)
+        return MakeSymlink(*entry, tree.target(ours.inode), ours.uid, ours.gid)
     if ours.kind is Kind.DIRECTORY:
         return MakeDirectory(*entry, OWNER_ONLY, ours.uid, ours.gid)
     return Create(*entry, ours.kind, 0o600, ours.uid, ours.gid, ours.device, True, False)
@@ -193,7 +193,7 @@ class Placement:
         draft, reserved = self._draft, max(map(len, suffixes), default=0)
 
         def is_used(name: bytes) -> bool:
-            is_local = draft.tree.find(entry[0], name) or draft.log.trails.at((entry[0], name))
+            is_local = draft.tree.find(entry[0], name) or draft.log.changes_at((entry[0], name))
             return bool(is_local or draft.lookup(entry, name))
 
         is_ref = draft.local.controls.of_entry(entry) is not None
@@ -235,7 +235,7 @@ class Placement:
         return ours.kind is not Kind.FILE or not ours.size or draft.contents(inode) is not None
 
     def _target(self, link: int) -> bytes:
-        return self._draft.tree.tables.inline.get(link)
+        return self._draft.tree.target(link)
 
     def needs_copy(self, inode: int, parent: int) -> bool:
         """Whether the logged creation of an inode would give it other readers than it has."""

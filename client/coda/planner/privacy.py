@@ -147,9 +147,7 @@ def _subtree(draft: Draft, top: int) -> list[int]:
     inodes, found = [top], {top}
     for inode in inodes:
         if draft.local.is_kind(inode, Kind.DIRECTORY):
-            changes = [
-                draft.local.item(number).change for number in draft.log.trails.of(inode).entries
-            ]
+            changes = [draft.local.item(number).change for number in draft.log.trail(inode).entries]
             below = {child for _, child in draft.tree.names(inode)}
             below.update(child for change in changes for child in (change.target, change.displaced))
             inodes += sorted(child for child in below - found if draft.tree.inode(child))

@@ -57,7 +57,7 @@ class Refusals:
     def __init__(self, draft: Draft, errors: Mapping[int, TideError]) -> None:
         self._draft, self._local = draft, draft.local
         self._errors = errors
-        self._refused_until = draft.log.channel.refused_until
+        self._refused_until = draft.local.refused_until
 
     def spread(self, unit: Unit) -> dict[int, TideError]:
         """The refused changes of a unit, and those that fall with them."""

@@ -12,7 +12,7 @@ from functools import cache
 from typing import Any, NamedTuple, Protocol
 
 from ....fs import acl
-from ....fs.attributes import Kind
+from ....fs.attributes import Attributes, Kind
 from ....fs.messages.meta import (
     Change,
     Link,
@@ -25,8 +25,10 @@ from ....fs.messages.meta import (
 from ..disconnected.conflicts import Conflicts
 from ..disconnected.control_directories import ControlDirectories
 from ..disconnected.file_sets import FileSet
+from ..disconnected.local_parts import LocalParts
 from ..disconnected.offline_log import OfflineLog
 from ..disconnected.records import (
+    Base,
     EntryKey,
     LoggedChange,
     directories_of,
@@ -79,6 +81,9 @@ class LocalFacts(Protocol):
     def tree(self) -> Tree: ...
 
     @property
+    def parts(self) -> LocalParts: ...
+
+    @property
     def conflicts(self) -> Conflicts: ...
 
 
@@ -89,6 +94,8 @@ class LocalState:
         self.log, self.tree = local.log, local.tree
         self.controls = ControlDirectories(local.log)
         self._conflicts = local.conflicts
+        self._bases = local.parts.bases
+        self._send_progress = local.parts.send_progress
         self._items: dict[int, Item] = {}
         self._sets: dict[EntryKey, FileSet | None] = {}
         self._paths: dict[int, list[int]] = {}
@@ -102,13 +109,26 @@ class LocalState:
 
     def own(self, inode: int) -> list[Item]:
         """The changes whose subject is this inode, in order."""
-        return [self.item(number) for number in sorted(self.log.trails.of(inode).own)]
+        return [self.item(number) for number in sorted(self.log.trail(inode).own)]
 
     def next_at(self, entry: EntryKey, after: int) -> Item | None:
         """The next change of a name."""
-        numbers = self.log.trails.at(entry)
+        numbers = self.log.changes_at(entry)
         at = bisect_right(numbers, after)
         return self.item(numbers[at]) if at < len(numbers) else None
+
+    def base(self, inode: int) -> Base | None:
+        """The stored base of an inode."""
+        return self._bases.of(inode)
+
+    def common_size(self, base: Attributes) -> int:
+        """See ``LogBases.common_size``."""
+        return self._bases.common_size(base)
+
+    @property
+    def refused_until(self) -> int:
+        """See ``ChannelRecord``."""
+        return self._send_progress.channel.refused_until
 
     def is_linked(self, inode: int) -> bool:
         """Whether an inode has a name after all changes."""
@@ -153,7 +173,7 @@ class LocalState:
 
     def saved_entry(self, item: Item) -> EntryKey | None:
         """If a Link makes the backup of a file that a rename then replaces, the file's entry."""
-        base = self.log.base(item.subject) if isinstance(item.request, Link) else None
+        base = self.base(item.subject) if isinstance(item.request, Link) else None
         if base is None or not entries_of(item.request)[0][1].startswith(base.name):
             return None
         if (base.parent, base.name) in entries_of(item.request):
@@ -168,11 +188,11 @@ class LocalState:
 
     def needs(self, item: Item) -> Iterator[int]:
         """The changes that stand or fall with a change."""
-        request, trails = item.request, self.log.trails
+        request = item.request
         if item.change.made:
-            yield from trails.of(item.subject).stores
+            yield from self.log.trail(item.subject).stores
         if isinstance(request, Publish):  # it sends the newest data, which belongs to later names
-            stores = trails.of(item.subject).stores
+            stores = self.log.trail(item.subject).stores
             until = max(max(store, self.item(store).change.until) for store in stores)
             own = (other for other in self.own(item.subject) if not other.sets_attributes)
             yield from (
@@ -186,15 +206,15 @@ class LocalState:
                     yield later.number
         for files in filter(None, map(self.set_of, self.entries_affected(item))):
             for entry in files.entries:
-                yield from trails.at(entry)
-                yield from trails.of(self.tree.find(*entry) or 0).stores
+                yield from self.log.changes_at(entry)
+                yield from self.log.trail(self.tree.find(*entry) or 0).stores
 
     def protections(self, item: Item) -> Iterator[int]:
         """The changes that may restrict the access to the data of a Publish."""
         if isinstance(item.request, Publish):
             yield from (other.number for other in self.own(item.subject) if other.sets_attributes)
             for directory in self.above(item.subject) if item.change.until else ():
-                own = self.log.trails.of(directory).own
+                own = self.log.trail(directory).own
                 yield from (number for number in own if number < item.change.until)
 
     def position(self, item: Item) -> tuple[int, int]:
@@ -216,20 +236,19 @@ class LocalState:
                 (other.number for other in self.own(item.subject) if other.change.displaced),
                 default=0,
             )
-        base = self.log.base(item.subject) if item.change.until else None
+        base = self.base(item.subject) if item.change.until else None
         overwrites = base is not None and base.attributes.size and not item.change.is_append
         return item.change.until - 1 if overwrites else 0
 
     def prerequisites(self, item: Item) -> Iterator[int]:
         """The earlier changes that a change cannot overtake."""
-        trails = self.log.trails
         inodes = {item.subject, item.change.displaced}
         inodes.update(*map(self.upwards, directories_of(item.request)))
         related = [
-            *(trails.of(inode).own for inode in inodes),
+            *(self.log.trail(inode).own for inode in inodes),
             *(
                 trail[: bisect_left(trail, item.number)]
-                for trail in map(trails.at, entries_of(item.request))
+                for trail in map(self.log.changes_at, entries_of(item.request))
             ),
         ]
         return (number for numbers in related for number in numbers if number < item.number)

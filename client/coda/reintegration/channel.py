@@ -71,6 +71,10 @@ class Ledger:
     ) -> None:
         self.done = 0
         """How many changes have left the log."""
+        self._bases = local.parts.bases
+        self._entries = local.parts.entries
+        self._merger = local.parts.merger
+        self._send_progress = local.parts.send_progress
         self._queries = queries
         self._local, self._log, self._tree = local, local.log, local.tree
         self._servers, self._numbers = servers, servers.numbers
@@ -108,7 +112,7 @@ class Ledger:
         for number in (number for effect in effects for number in effect.changes):
             settled |= self._log.done(number, self._log.change(number))
             self.done += 1
-        self._log.sent()
+        self._send_progress.sent()
         for effect in effects:
             settled |= self._rename_set(effect.forked, settled)
         self.settle(settled, copied=numbers)
@@ -123,7 +127,7 @@ class Ledger:
                 conflict, base=await durability.ancestor(self._containers, ancestor.inode, ancestor)
             )
         if listed.retained:
-            self._log.note_channel(refused_until=self._log.end)
+            self._send_progress.note_channel(refused_until=self._log.end)
             # After a kill, the restart has listed the data. A redo would write an empty file.
             ours = await self._quarantine(listed.retained)
             conflict = replace(conflict, ours=ours, redo=conflict.redo if ours else None)
@@ -161,9 +165,9 @@ class Ledger:
         for conflict in conflicts:  # the log can have grown since the plan
             self._local.conflicts.add(replace(conflict, until=self._log.end))
         for directory in effects.diverged:
-            self._tree.mark_incomplete(directory)
+            self._entries.mark_incomplete(directory)
         for refused in effects.refused_entries:
-            self._tree.set_former_entry(*refused)
+            self._entries.set_former_entry(*refused)
 
     def _rebase(self, base: Base, now: Attributes | None) -> dict[int, Base | None]:
         """Store a base, or return it if the log has no change of its inode."""
@@ -173,10 +177,10 @@ class Ledger:
             if at.name != base.name:
                 self._local.conflicts.replaced(at, replace(attributes, inode=now.inode))
             if now.kind is Kind.DIRECTORY and now.data_version != attributes.data_version:
-                self._tree.mark_incomplete(attributes.inode)
+                self._entries.mark_incomplete(attributes.inode)
         if not self._log.touches(attributes.inode):
             return {attributes.inode: base}
-        self._log.rebase(attributes, entry, base.xattrs)
+        self._bases.rebase(attributes, entry, base.xattrs)
         return {}
 
     def _rename_set(
@@ -185,14 +189,14 @@ class Ledger:
         """Give a forked set its conflict name locally too, so that a program which has the set open
         notices that before it creates the next journal."""
         log, tree = self._log, self._tree
-        if not entries or any(map(log.trails.at, entries)):
+        if not entries or any(map(log.changes_at, entries)):
             return {}
         directory = entries[0][0]
-        before = Base(tree.tables.inodes.require(directory).attributes())
+        before = Base(tree.require(directory).attributes())
         for entry in entries:
-            tree.set_own_name(directory, log.remote_name(*entry), tree.find(*entry) or 0)
+            self._entries.set_own_name(directory, log.remote_name(*entry), tree.find(*entry) or 0)
             if log.remote_name(*entry) != entry[1]:
-                tree.set_own_name(*entry, 0)
+                self._entries.set_own_name(*entry, 0)
                 log.renamed(*entry, entry[1])
         self._servers.mount_session.corrected([directory])
         return {} if directory in settled or log.touches(directory) else {directory: before}
@@ -207,7 +211,7 @@ class Ledger:
             attributes = replace(base.attributes, inode=inode)
             if attributes.links and not known.links:  # a lookup finds it again if it was kept
                 attributes = replace(attributes, links=0, change=attributes.change - 1)
-            self._tree.adopt(attributes)
+            self._merger.adopt(attributes)
             self._local.conflicts.sent(replace(attributes, inode=remote))
             container = self._containers.newest(inode)
             if container is not None and container.changed:
@@ -229,7 +233,7 @@ class Ledger:
         """Record a batch without effects of its own: one of the write-back log, or of an earlier
         release. Its refused changes stay in the log."""
         if reply is None or (sending.group is not None and reply.refused):
-            self._log.sent()
+            self._send_progress.sent()
             return
         refused = {refusal.at for refusal in reply.refused}
         done = {
@@ -254,8 +258,8 @@ class Ledger:
                 for inode in inodes_of(*pair)
             }
         ):
-            known = self._tree.tables.inodes.require(inode).attributes()
-            base = self._log.base(inode) or Base(
+            known = self._tree.require(inode).attributes()
+            base = self._bases.of(inode) or Base(
                 replace(known, size=0), *self._tree.entry(inode) or ()
             )
             before = replace(base.attributes, links=max(1, known.links))
@@ -298,6 +302,7 @@ class Channel:
 
     def __init__(self, queries: Queries, local: Local, ledger: Ledger, listing: trio.Lock) -> None:
         """``listing``: see ``Revalidation.listing``."""
+        self._send_progress = local.parts.send_progress
         self._listing = listing
         self._queries = queries
         self._log, self._journal = local.log, local.journal
@@ -308,17 +313,17 @@ class Channel:
         """The first of enough unused inode numbers for one plan. No batch may be in doubt."""
         if self._batches.inodes_left <= REINTEGRATED_AT_ONCE_MAX:
             await self._journal.sync()  # the servers forget the last reply
-            self._batches.log = self._log.channel.log
+            self._batches.log = self._send_progress.channel.log
             await self._batches.begin(is_durable=True)
-            self._log.note_channel(log=self._batches.log)
+            self._send_progress.note_channel(log=self._batches.log)
         return self._batches.next_inode
 
     async def recover(self) -> None:
         """Determine and record the outcome of a batch in doubt, if there is one."""
-        if (sending := self._log.sending) is not None:
+        if (sending := self._send_progress.sending) is not None:
             reply = await self._probe(sending.log, sending.batch, sending.changes)
             await self._ledger.record_batch(sending, reply)
-        record = self._log.channel
+        record = self._send_progress.channel
         # Release 0.3, which ignores the record, may have sent the changes meanwhile.
         if record.effects and all(map(self._log.has, record.changes)):
             reply = await self._probe(record.log, record.batch, record.changes)
@@ -326,7 +331,7 @@ class Channel:
                 await self._ledger.record(
                     msgspec.convert(unpack(record.effects), list[Effects]), reply
                 )
-        self._log.sent()
+        self._send_progress.sent()
 
     async def _probe(self, log: int, batch: int, changes: Sequence[int]) -> Reintegrated | None:
         try:
@@ -367,12 +372,12 @@ class Channel:
             self._batches.request(changes), guards=plan.guards, needs_leases=bool(plan.watched)
         )
         done = [number for effect in effects for number in effect.changes]
-        self._log.note_channel(batch=request.batch, changes=done, effects=pack(effects))
+        self._send_progress.note_channel(batch=request.batch, changes=done, effects=pack(effects))
         await self._journal.sync()
         reply = await self._queries.meta.call(request, [data for _, data in complete if data])
         self._batches.answered(request.log, request.batch)
         if reply.refused:
-            self._log.sent()
+            self._send_progress.sent()
             at, code, detail = msgspec.structs.astuple(reply.refused[0])
             raise RefusedError(steps[at] if at < len(steps) else None, Code(code), detail)
         return reply

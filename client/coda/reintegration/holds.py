@@ -81,10 +81,7 @@ class Holds:
         if not all(self._must_wait(state, state.item(number)) for number in others):
             return False
         stores = (
-            number
-            for inode in log.stored()
-            for number in log.trails.of(inode).stores
-            if number < end
+            number for inode in log.stored() for number in log.trail(inode).stores if number < end
         )
         return uploads is None or not any(uploads.delays(state.item(number)) for number in stores)
 

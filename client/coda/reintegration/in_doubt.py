@@ -33,6 +33,7 @@ from ....metaserver.state import keys
 from ...servers.interface import MetaServers
 from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.local import Local
+from ..disconnected.log_bases import LogBases
 from ..disconnected.offline_log import OfflineLog
 from ..disconnected.records import (
     DOUBT,
@@ -53,7 +54,7 @@ Applied = list[tuple[Attempt, Any]]
 async def settle(meta: MetaServers, local: Local, numbers: InodeNumbers) -> dict[int, Base | None]:
     """Leave no change in doubt. Return the merged results of ``OfflineLog.done``; the caller adopts
     them and commits. An error leaves the log unchanged."""
-    log = local.log
+    log, bases = local.log, local.parts.bases
     doubts: dict[int, Doubt] = {}
     linked = set()
     while unasked := log.in_doubt - doubts.keys():
@@ -67,16 +68,16 @@ async def settle(meta: MetaServers, local: Local, numbers: InodeNumbers) -> dict
         request = request_of(change)
         if number in linked and change.sent_as is not None:
             numbers.add(change.made, change.sent_as.attributes.inode)
-            log.rebase(replace(change.sent_as.attributes, inode=change.made))
+            bases.rebase(replace(change.sent_as.attributes, inode=change.made))
             is_done = True
         elif isinstance(request, Publish):
             applied = [(attempt, numbers.from_servers(reply)) for attempt, reply in applied]
             was_rewritten = doubt.append_at is not None and not change.is_append
-            is_done = _was_removed(log, request, applied) or (
-                _was_sent(log, request, doubt, applied) and not was_rewritten
+            is_done = _was_removed(log, bases, request, applied) or (
+                _was_sent(bases, request, doubt, applied) and not was_rewritten
             )
         else:
-            is_done = any(_was_made(log, numbers, change, reply) for _, reply in applied)
+            is_done = any(_was_made(bases, numbers, change, reply) for _, reply in applied)
         local.journal.delete(keys.numbered(DOUBT, number))
         if is_done:
             settled |= log.done(number, change)
@@ -120,33 +121,33 @@ def _applied(doubt: Doubt) -> Applied:
     ]
 
 
-def _was_removed(log: OfflineLog, request: Publish, applied: Applied) -> bool:
+def _was_removed(log: OfflineLog, bases: LogBases, request: Publish, applied: Applied) -> bool:
     """Whether the mount has itself removed the file whose container it left behind."""
     for _, reply in applied:
         gone = reply.displaced if isinstance(reply, RenameDone) else reply.attributes
         is_own = not isinstance(reply, Node) and gone is not None and gone.inode == request.inode
-        if is_own and gone and not gone.links and log.trails.of(gone.inode).count == 1:
-            log.rebase(replace(gone, data_version=0))  # the container has no remote version
+        if is_own and gone and not gone.links and log.trail(gone.inode).count == 1:
+            bases.rebase(replace(gone, data_version=0))  # the container has no remote version
             return True
     return False
 
 
-def _was_sent(log: OfflineLog, request: Publish, doubt: Doubt, applied: Applied) -> bool:
+def _was_sent(bases: LogBases, request: Publish, doubt: Doubt, applied: Applied) -> bool:
     """Rebase a file on the data that has arrived. Return whether that is all of the change."""
     writes = [
         (attempt.end, reply.attributes) for attempt, reply in applied if isinstance(reply, Node)
     ]
-    base, origin, at = log.base(request.inode), doubt.origin, doubt.append_at
+    base, origin, at = bases.of(request.inode), doubt.origin, doubt.append_at
     if not writes or base is None or origin is None:
         return False
     now: Attributes = writes[-1][1]
     size = doubt.size if at is None else origin.size + max(0, *(end - at for end, _ in writes))
     is_alone = at == origin.size and now.data_version == origin.data_version + len(writes)
-    log.rebase(now if at is None or is_alone else replace(base.attributes, size=size))
+    bases.rebase(now if at is None or is_alone else replace(base.attributes, size=size))
     return size == request.size
 
 
-def _was_made(log: OfflineLog, numbers: InodeNumbers, change: LoggedChange, reply: Any) -> bool:
+def _was_made(bases: LogBases, numbers: InodeNumbers, change: LoggedChange, reply: Any) -> bool:
     """Rebase the inodes of a change of names or attributes on its reply. Return False if a
     ``Create`` has only opened a file that another client has written."""
     request = request_of(change)
@@ -166,16 +167,16 @@ def _was_made(log: OfflineLog, numbers: InodeNumbers, change: LoggedChange, repl
         attributes.inode: attributes for attributes in found if isinstance(attributes, Attributes)
     }
     for inode in sorted(after.keys() & inodes_of(change, request)):
-        base = log.base(inode)
+        base = bases.of(inode)
         if base is None:
-            log.rebase(after[inode], moved.get(inode))
+            bases.rebase(after[inode], moved.get(inode))
             continue
         xattrs = dict(base.xattrs)
         if isinstance(request, SetXattr):
             xattrs[request.name] = request.value
         elif isinstance(request, RemoveXattr):
             xattrs.pop(request.name, None)
-        log.rebase(_advanced(base.attributes, after[inode], own[inode]), moved.get(inode), xattrs)
+        bases.rebase(_advanced(base.attributes, after[inode], own[inode]), moved.get(inode), xattrs)
     return True
 
 

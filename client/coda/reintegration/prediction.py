@@ -80,7 +80,7 @@ class ConflictForecast:
 
     def _path_then(self, change: LoggedChange) -> str:
         """The path of an inode at the time of a change, if a later rename moves the inode."""
-        own = self._log.trails.of(subject_of(change, request_of(change))).own
+        own = self._log.trail(subject_of(change, request_of(change))).own
         path = ""
         for later in map(self._log.change, sorted(own, reverse=True)[:LATER_MAX]):
             if later == change:

@@ -77,6 +77,7 @@ class Reintegration:
         open_session: OpenReintegrationSession,
     ) -> None:
         """``mount``: the mount's own client, whose cache is invalidated when versions change."""
+        self._send_progress = local.parts.send_progress
         self._local = local
         self._servers = servers
         self._containers = containers
@@ -148,7 +149,7 @@ class Reintegration:
                 async with self._open_session() as core:
                     await self._run_session(core)
                 # Only after a clean end: after a failure, the next session must close this one.
-                self._local.log.set_sender(0)
+                self._send_progress.set_sender(0)
             except Exception as error:  # even a bug must not end the mount
                 self._report_failure(first_error(error))
                 await trio.sleep(WRITE_BACK_MS / 1000)
@@ -165,7 +166,7 @@ class Reintegration:
         uploads = Uploads(core, self._uploader)
         sender = Sender(core, local, setting, uploads, channel, repositories, self.pauses, withdraw)
         # The servers could still apply the last request of a process that died while sending.
-        if (earlier := local.log.sender) not in (
+        if (earlier := self._send_progress.sender) not in (
             0,
             core.meta.session,
             self._servers.remote_session,
@@ -235,8 +236,8 @@ class Reintegration:
     async def _record_sender(self, session: int) -> None:
         """Durably record the session before anything is sent in it. After a crash, the next mount
         closes that session, so that none of its requests is applied late."""
-        if session != self._local.log.sender:
-            self._local.log.set_sender(session)
+        if session != self._send_progress.sender:
+            self._send_progress.set_sender(session)
             await self._local.journal.sync()
 
     def _report_failure(self, error: BaseException) -> None:

@@ -49,6 +49,7 @@ class Repositories:
         ledger: Ledger,
         setting: Setting,
     ) -> None:
+        self._bases = local.parts.bases
         self._queries = queries
         self._local, self._log, self._tree = local, local.log, local.tree
         self._servers, self._numbers = servers, servers.numbers
@@ -162,7 +163,7 @@ class Repositories:
     async def _find(self, top: int) -> tuple[RemoteEntry, Attributes | None]:
         """The remote entry of a control directory, and the directory that has it. A directory that
         the log removes from there does not count."""
-        base = self._log.base(top)
+        base = self._bases.of(top)
         entry = (base.parent, base.name) if base and base.parent else self._tree.entry(top)
         directory, name = entry = entry or (top, b"")
         names = [name]

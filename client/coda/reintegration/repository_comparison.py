@@ -37,7 +37,7 @@ class LocalRepository:
                 if place is not None and place.top == top.top:
                     self.directories[inode] = place
                     todo.append(inode)
-        numbers = {number for inode in self.inodes for number in state.log.trails.of(inode).own}
+        numbers = {number for inode in self.inodes for number in state.log.trail(inode).own}
         self.items = [state.item(number) for number in sorted(numbers)]
         """The changes of these inodes, some of which can have names elsewhere too."""
         self.made = {item.change.made for item in self.items} - {0}
@@ -47,7 +47,7 @@ class LocalRepository:
 
     def _children(self, directory: int) -> Iterator[int]:
         yield from (inode for _, inode in self.state.tree.names(directory))
-        for item in map(self.state.item, self.state.log.trails.of(directory).entries):
+        for item in map(self.state.item, self.state.log.trail(directory).entries):
             if item.change.target:
                 yield item.change.target
             if item.change.displaced and entries_of(item.request)[-1][0] == directory:

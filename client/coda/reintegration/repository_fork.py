@@ -67,6 +67,10 @@ class Separation:
         time_ns: int,
     ) -> None:
         """``time_ns``: when the repository was changed locally."""
+        self._bases = local.parts.bases
+        self._entries = local.parts.entries
+        self._merger = local.parts.merger
+        self._refreshes = local.parts.refreshes
         self._log, self._tree, self._conflicts = local.log, local.tree, local.conflicts
         self._servers, self._numbers = servers, servers.numbers
         self._containers = containers
@@ -177,9 +181,9 @@ class Separation:
         # The links come early, before another client removes their files.
         for inode, at in links:
             self._log_link(inode, at)
-            known = self._tree.tables.inodes.require(inode)
+            known = self._tree.require(inode)
             known.links += 1  # the remote version has it too, and Mercurial must see that
-            self._tree.tables.inodes.put(known)
+            self._tree.put(known)
         self._log_files({*copies, *self._repository.made})
         self._servers.mount_session.corrected([*copies, *(inode for inode, _ in links)])
 
@@ -199,7 +203,7 @@ class Separation:
                 self._log.renamed(directory, name, name)
                 is_foreign_lock = place.role is Role.LOCK and not self._is_own(inode)
                 if place.role is Role.WRAPPER or is_foreign_lock:
-                    self._tree.set_own_name(directory, name, 0)
+                    self._entries.set_own_name(directory, name, 0)
                 elif self._is_directory(inode):
                     copies[inode] = None
                     todo.append((inode, place))
@@ -209,7 +213,7 @@ class Separation:
                     copies[inode] = None
                 else:
                     self._is_incomplete = True
-                    self._tree.set_own_name(directory, name, 0)
+                    self._entries.set_own_name(directory, name, 0)
         return copies, links
 
     def _is_own(self, inode: int) -> bool:
@@ -224,13 +228,13 @@ class Separation:
         theirs = remote.get(number)
         self._is_incomplete |= not (theirs and is_unchanged(self._state, None, directory, theirs))
         for name, now in listings.get(number, {}).items():
-            if not self._log.trails.at((directory, name)):
+            if not self._log.changes_at((directory, name)):
                 with self._tree.undo.own():
-                    self._tree.add_remote_entry(directory, name, self._numbers.from_servers(now))
-        known = self._tree.tables.inodes.require(directory)
+                    self._merger.add_remote_entry(directory, name, self._numbers.from_servers(now))
+        known = self._tree.require(directory)
         known.size = len(self._tree.names(directory))
-        self._tree.tables.inodes.put(known)
-        self._tree.begin_names(directory)
+        self._tree.put(known)
+        self._entries.mark_complete(directory)
 
     def _may_share(self, inode: int, now: Attributes | None, *, is_linkable: bool) -> bool:
         """Whether the copy gets a hard link to the remote file. A file with names elsewhere must
@@ -299,15 +303,15 @@ class Separation:
             if not self._numbers.existing(inode):
                 continue
             if base is not None:
-                self._log.rebase(base.attributes, (base.parent, base.name), base.xattrs)
-            self._log.record_bases([inode])
+                self._bases.rebase(base.attributes, (base.parent, base.name), base.xattrs)
+            self._bases.record([inode])
 
     def _make_wrapper(self, entry: EntryKey, host: Attributes, name: bytes) -> int:
         """Log the creation of a wrapper, and return its local number."""
         tree, host = self._tree, self._numbers.from_servers(host)
-        ours = tree.tables.inodes.require(self._top).attributes()
-        tree.node(host)
-        tree.set_former_entry(host.inode, *entry)
+        ours = tree.require(self._top).attributes()
+        self._merger.update_inode(host)
+        self._entries.set_former_entry(host.inode, *entry)
         self._record_bases([host.inode])
         wrapper = replace(
             ours,
@@ -320,7 +324,7 @@ class Separation:
             has_xattrs=False,
             caching="",
         )
-        tree.add_remote_entry(host.inode, name, wrapper)
+        self._merger.add_remote_entry(host.inode, name, wrapper)
         request = MakeDirectory(host.inode, name, wrapper.mode, wrapper.uid, wrapper.gid)
         self._log.add(request, self._time_ns, made=wrapper.inode)
         return wrapper.inode
@@ -340,12 +344,12 @@ class Separation:
 
     def _log_creation(self, inode: int, entry: EntryKey) -> None:
         self._record_bases([inode, entry[0]])
-        held, known = self._containers.newest(inode), self._tree.tables.inodes.require(inode)
+        held, known = self._containers.newest(inode), self._tree.require(inode)
         if not self._tree.has_xattrs(known):  # an uncached ACL may deny what the mode grants
             known.mode, known.xattrs = known.mode & OWNER_ONLY, 0
         if held is not None and not held.changed and held.version:
             known.data_version, known.size = held.version, held.size
-        self._tree.tables.inodes.put(known)
+        self._tree.put(known)
         request = creation_of(self._tree, known.attributes(), entry)
         self._log.add(request, self._time_ns, made=inode, is_copy=True)
         if held is not None and known.kind is Kind.FILE and known.size:
@@ -356,9 +360,9 @@ class Separation:
         """``directories``: their cached entries differ from the remote ones."""
         for directory in directories:
             if self._tree.is_complete(directory):
-                self._tree.begin_names(directory)
-            self._tree.want(directory, names=True)
-            self._tree.guessed.add(directory)
+                self._entries.mark_complete(directory)
+            self._refreshes.want(directory, names=True)
+            self._tree.guess(directory)
             self._servers.revalidation.diverged(directory)
         log = self._log
         self._ledger.settle({at: base for at, base in self._settled.items() if not log.touches(at)})

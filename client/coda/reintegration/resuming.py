@@ -256,6 +256,7 @@ class LoggedBases:
     """
 
     def __init__(self, local: Local, numbers: InodeNumbers, containers: Containers) -> None:
+        self._bases = local.parts.bases
         self._log = local.log
         self._tree = local.tree
         self._numbers = numbers
@@ -289,7 +290,7 @@ class LoggedBases:
             self._read = changes[-1][0]
             for _, change in changes:
                 for inode in filter(None, (change.target, change.displaced)):
-                    base = self._log.base(inode)
+                    base = self._bases.of(inode)
                     if base is not None and is_large(base.attributes.stored_bytes):
                         self._replaced[inode] = base
             await trio.lowlevel.checkpoint()
@@ -319,18 +320,19 @@ class ResumingUploader:
         self.containers = containers
         self.local = local
         self.tree = local.tree
+        self._bases = local.parts.bases
         self._spoiled: set[int] = set()
         """Inodes whose last frozen view was spoiled."""
 
     def is_append(self, container: Container) -> bool:
         """Whether all unsent writes to a file are appends."""
-        logged = map(self.local.log.change, self.local.log.trails.of(container.inode).stores)
+        logged = map(self.local.log.change, self.local.log.trail(container.inode).stores)
         is_open_append = container.is_append or not container.changed
         return is_open_append and all(change.is_append for change in logged)
 
     def prefix_bytes(self, container: Container) -> int:
         """The size of the base, if the unsent writes have only extended it; otherwise 0."""
-        base = self.local.log.base(container.inode)
+        base = self._bases.of(container.inode)
         if base is None or base.attributes.size > container.size or not self.is_append(container):
             return 0
         return base.attributes.size

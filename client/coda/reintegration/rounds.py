@@ -83,6 +83,6 @@ class Rounds:
             return self._log.touches(upload_round.inode)
         files = self._log.sets.of(upload_round.entry)
         return any(
-            self._log.trails.at(entry) or self._log.stores(self._tree.find(*entry) or 0)
+            self._log.changes_at(entry) or self._log.stores(self._tree.find(*entry) or 0)
             for entry in (files.entries if files else [upload_round.entry])
         )

@@ -110,6 +110,7 @@ class Sender:
         withdraw: Callable[[int, TideError], None],
     ) -> None:
         """``withdraw``: called with ``Plan.failed``."""
+        self._send_progress = local.parts.send_progress
         self._core = core
         self._local, self._containers = local, uploads.containers
         self._channel = channel
@@ -272,7 +273,7 @@ class Sender:
                 async with held.write_lock:
                     return False
         # A later change that was merged into one of these would leave the log with it, unsent.
-        self._local.log.freeze(
+        self._send_progress.freeze(
             number for outcome in plan.outcomes for number in outcome.effects.changes
         )
         seen = {
@@ -295,8 +296,8 @@ class Sender:
         finally:
             # With stored effects the transaction is in doubt: its changes stay frozen until
             # ``Channel.recover`` has its outcome.
-            if not self._local.log.channel.effects:
-                self._local.log.sent()
+            if not self._send_progress.channel.effects:
+                self._send_progress.sent()
         self._survey.applied(plan)
         planned = plan.outcomes[-1].unit + 1 if plan.outcomes else UNITS_MAX
         # A unit can need several steps. Growing beyond what fits at this plan's ratio would make

@@ -141,7 +141,7 @@ class Survey:
 
         async def read(directory: int) -> None:
             size = self.facts.answers[Ask.ATTRIBUTES, directory].size
-            logged = self._log.trails.of(self._numbers.to_local(directory)).count
+            logged = self._log.trail(self._numbers.to_local(directory)).count
             expected = max(asked[directory], 0 if directory in self._ever_listed else logged)
             if (
                 size <= LISTED_PER_QUESTION * expected

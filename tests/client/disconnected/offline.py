@@ -1,7 +1,7 @@
 """An offline client for tests: the real emulator on a fully cached tree."""
 
 from tidefs.client.coda.disconnected.emulator import Emulator
-from tidefs.client.coda.disconnected.offline_log import OfflineLog
+from tidefs.client.coda.disconnected.local_parts import LocalParts
 from tidefs.client.coda.disconnected.records import request_of
 from tidefs.client.coda.disconnected.replies import TreeUpdater
 from tidefs.fs.attributes import Kind
@@ -46,17 +46,22 @@ class Offline:
 
     def __init__(self, state, *, optimises=True):
         self.kv = Storage()
-        self.log = OfflineLog(self.kv, optimises=optimises)
-        self.tree = self.log.tree
-        self.emulator = Emulator(self.kv, self.log, Clock(), None, lambda _: None, lambda _: None)
+        self.clock = Clock()
+        self.start(optimises=optimises)
         self.bytes = {}  # contents of the files written locally
-        self.tree.node(state.attributes(ROOT))
+        self.parts.merger.update_inode(state.attributes(ROOT))
         self.learn(state, ROOT)
+
+    def start(self, *, optimises=True):
+        """Read the tree and the log from the storage, as after a restart."""
+        self.parts = parts = LocalParts(self.kv, optimises=optimises)
+        self.log, self.tree = parts.log, parts.tree
+        self.emulator = Emulator(self.kv, parts, self.clock, None, lambda _: None, lambda _: None)
 
     def learn(self, state, directory):
         request = meta.ReadDirectory(directory, 0, 1_000)
         listing = state.listing(directory, 0, 1_000)
-        TreeUpdater(self.tree).learn(request, listing)
+        TreeUpdater(self.parts).learn(request, listing)
         for entry in listing.entries:
             if entry.attributes.kind is Kind.DIRECTORY:
                 self.learn(state, entry.attributes.inode)

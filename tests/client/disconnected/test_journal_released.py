@@ -38,12 +38,12 @@ async def write(directory):
     """Create a journal with records of each kind."""
     local = await opened(directory)
     names = {b"old": Dentry(2, attributes.Kind.FILE, 3)}
-    local.tree.node(known(ROOT, attributes.Kind.DIRECTORY))
-    local.tree.all_names(known(ROOT, attributes.Kind.DIRECTORY), names)
-    local.tree.node(known(2, attributes.Kind.FILE))
+    local.parts.merger.update_inode(known(ROOT, attributes.Kind.DIRECTORY))
+    local.parts.merger.update_listing(known(ROOT, attributes.Kind.DIRECTORY), names)
+    local.parts.merger.update_inode(known(2, attributes.Kind.FILE))
     emulator = Emulator(
         local.journal,
-        local.log,
+        local.parts,
         TrioClock(),
         RealDisk(str(directory)),
         lambda _: None,
@@ -65,7 +65,7 @@ async def check(directory):
     assert {change.made for _, change in changes} == {0, NEW}
     assert {getattr(request, "size", 5) for request, _ in changes} == {5}
     assert local.log.stored() == [NEW]
-    assert local.log.base(2).attributes == known(2, attributes.Kind.FILE)
+    assert local.parts.bases.of(2).attributes == known(2, attributes.Kind.FILE)
     assert local.tree.find(ROOT, b"new") == NEW
     assert local.tree.find(ROOT, b"old") == 0
     assert local.tree.find(ROOT, b"none") == 0

@@ -72,7 +72,7 @@ async def test_a_name_removed_from_a_partly_cached_directory_stays_absent(autoju
         await mount.lookup(directory, b"moved")
         await mount.unlink(directory, b"removed")
         await mount.rename(directory, b"moved", ROOT, b"moved", 0)
-        mount.local.tree.mark_incomplete(directory)
+        mount.local.parts.entries.mark_incomplete(directory)
         for name in (b"removed", b"moved"):
             with pytest.raises(TideError) as caught:  # as after a restart, when nothing is cached
                 await mount.servers.call(Lookup(directory, name))
@@ -93,6 +93,6 @@ async def test_a_name_that_was_exchanged_and_removed_stays_absent(autojump_clock
         with pytest.raises(TideError) as caught:
             await mount.servers.call(Lookup(ROOT, removed))
         assert caught.value.code is Code.NO_ENTRY
-        mount.local.tree.mark_incomplete(ROOT)
+        mount.local.parts.entries.mark_incomplete(ROOT)
         listing = await mount.servers.call(ReadDirectory(ROOT, 0, 9))
         assert {one.name for one in listing.entries} == {b"a", b"b"} - {removed}

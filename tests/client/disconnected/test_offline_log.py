@@ -2,7 +2,7 @@
 
 import pytest
 from tidefs.client.coda.disconnected import offline_log
-from tidefs.client.coda.disconnected.offline_log import Fill, OfflineLog
+from tidefs.client.coda.disconnected.offline_log import Fill
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code
 from tidefs.fs.ids import ROOT
@@ -52,12 +52,13 @@ def test_a_log_is_the_same_after_a_restart(machine):
     machine.write(inode, b"1")
     old = machine.tree.find(ROOT, b"old")
     machine.do(meta.SetAttributes(old, mode=0o600))
-    again = OfflineLog(machine.kv)
-    assert list(again.all()) == list(machine.log.all())
-    assert (again.fill, again.end) == (machine.log.fill, machine.log.end)
+    before = machine.log
+    machine.start()
+    again = machine.log
+    assert list(again.all()) == list(before.all())
+    assert (again.fill, again.end) == (before.fill, before.end)
     assert again.stores(inode)
     assert again.touches(old)
-    machine.emulator.log = again
     machine.write(inode, b"2")
     machine.do(meta.Unlink(ROOT, b"new"))
     assert not again.touches(inode)
@@ -68,8 +69,8 @@ def test_the_base_is_retained_until_the_change_is_reintegrated(machine):
     before = machine.tree.inode(old).attributes()
     machine.do(meta.SetAttributes(old, mode=0o600))
     machine.do(meta.SetAttributes(old, mode=0o400))
-    assert machine.log.base(old).attributes == before
+    assert machine.parts.bases.of(old).attributes == before
     ((number, change),) = machine.log.all()
     assert machine.log.done(number, change)[old].attributes == before
-    assert machine.log.base(old) is None
+    assert machine.parts.bases.of(old) is None
     assert len(machine.log) == machine.log.fill.bytes == 0

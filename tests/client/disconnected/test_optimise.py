@@ -229,7 +229,7 @@ def test_permissions_are_never_granted_earlier(machine):
 def test_changes_in_flight_are_not_optimised_away(machine):
     inode = create(machine, b"new")
     machine.write(inode, b"1")
-    machine.log.freeze([1, 2])
+    machine.parts.send_progress.freeze([1, 2])
     machine.write(inode, b"2")
     machine.do(meta.Unlink(ROOT, b"new"))
     assert machine.changes() == ["Create", "Publish", "Unlink"]

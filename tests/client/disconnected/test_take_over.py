@@ -68,7 +68,7 @@ def test_a_batch_that_was_sent_is_not_modified(cluster):
     assert offline.emulator.take_over(changes, SentBatch(7, 3, 2)) == []
     assert offline.changes()[:2] == ["Create", "SetAttributes"]
     assert offline.changes()[-1] == "Unlink"
-    sending = offline.log.sending
+    sending = offline.parts.send_progress.sending
     assert (sending.log, sending.batch, sending.changes) == (7, 3, [1, 2])
     assert sending.made == [(inode, inode)]
     with pytest.raises(TideError):

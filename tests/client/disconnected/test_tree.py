@@ -1,10 +1,11 @@
 """The cached tree is built from replies and compared with the servers' state."""
 
 import random
+from unittest.mock import patch
 
 import pytest
+from tidefs.client.coda.disconnected import local_parts
 from tidefs.client.coda.disconnected.replies import TreeUpdater
-from tidefs.client.coda.disconnected.tree import Tree
 from tidefs.fs.attributes import Kind
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import TideError
@@ -55,8 +56,10 @@ class Client:
 
     def __init__(self, servers, late=0, seed=0, changed=()):
         self.servers = servers
-        self.tree = Tree(MemoryKeyValue(), changed)
-        self.replies = TreeUpdater(self.tree)
+        with patch.object(local_parts, "Trails", lambda: changed):  # in place of a log
+            self.parts = local_parts.LocalParts(MemoryKeyValue())
+        self.tree = self.parts.tree
+        self.replies = TreeUpdater(self.parts)
         self.random = random.Random(seed)
         self.late = late
         self.queue = []
@@ -88,13 +91,13 @@ class Client:
         """Fetch everything that the tree wants refreshed, until nothing remains."""
         self.catch_up()
         for _ in range(100):
-            wanted = self.tree.wanted(1000)
+            wanted = self.parts.refreshes.wanted(1000)
             if not wanted:
                 return
             for one in wanted:
                 number = one.inode.number
                 if self.ask(meta.GetAttributes(number)) is None:
-                    self.tree.cancel_refresh(number)
+                    self.parts.refreshes.cancel(number)
                     continue
                 if one.names:
                     self.list(number)
@@ -104,7 +107,7 @@ class Client:
                 if one.inode.xattrs:
                     state = self.servers.state
                     values = {name: state.xattr(number, name) for name in state.xattr_names(number)}
-                    self.tree.all_xattrs(number, state.attributes(number).change, values)
+                    self.parts.xattrs.update_all(number, state.attributes(number).change, values)
         raise AssertionError(f"still wanted: {wanted}")
 
 
@@ -189,10 +192,10 @@ def test_entries_considered_current_match_the_servers(seed, late):
             client.get_wanted()
             assert differences(client.tree, servers.state) == [], (step, request)
         if chance.random() < 0.05:
-            client.tree.drop_nameless(100)
+            client.parts.eviction.drop_nameless(100)
             servers.change(Reap(servers.state.orphans()))
     client.get_wanted()
-    while client.tree.drop_nameless(100):
+    while client.parts.eviction.drop_nameless(100):
         pass
     check_reachable(client.tree)
 
@@ -214,12 +217,12 @@ def test_an_unsent_change_retains_the_path_that_another_client_removes(news):
     else:
         client.list(ROOT)
     if news.endswith("sent"):
-        tree.adopt(tree.inode(outer).attributes())
-    while tree.drop_nameless(1):
+        client.parts.merger.adopt(tree.inode(outer).attributes())
+    while client.parts.eviction.drop_nameless(1):
         pass
     assert (tree.names(ROOT), tree.path(file)) == ([], "/a/b/c")
     changed.clear()
-    while tree.drop_nameless(1):
+    while client.parts.eviction.drop_nameless(1):
         pass
     assert [tree.inode(one) for one in (outer, inner, file)] == [None] * 3
 
@@ -270,7 +273,7 @@ def test_an_outdated_reply_removes_no_name():
     client = Client(servers)
     before = client.ask(meta.GetAttributes(ROOT)).attributes
     client.ask(meta.Create(ROOT, b"a", Kind.FILE, 0o644, 0, 0, 0, True, False))
-    client.tree.adopt(before)
+    client.parts.merger.adopt(before)
     assert client.tree.find(ROOT, b"a")
     assert client.tree.inode(ROOT).size == 1
     assert client.tree.find(ROOT, b"b") == 0

@@ -68,7 +68,7 @@ async def test_the_mount_restarts_and_sees_the_new_mode_before_it_sends(autojump
         await anna.leave()
         await anna.remove(FILE)
         await bert.chmod("/top/private", 0o755)
-        anna.local.tree.node(await bert.look("/top/private"))
+        anna.local.parts.merger.update_inode(await bert.look("/top/private"))
         await anna.local.journal.sync()
         anna.kill()
         await anna.start()

@@ -97,8 +97,8 @@ async def test_offline_writes_retain_their_path_in_a_removed_directory(
         for inode in directories.values():
             with suppress(TideError):
                 await anna.vfs.core.pages.fetch_names(inode)
-        refresher = Refresher(anna.servers, anna.local.tree, anna.vfs)
-        await UsedInodes(anna.servers, anna.local.tree, refresher, lambda _: False).drop()
+        refresher = Refresher(anna.servers, anna.local.parts, anna.vfs)
+        await UsedInodes(anna.servers, anna.local.parts, refresher, lambda _: False).drop()
         anna.servers.connectivity.order = Order.DISCONNECT
         anna.servers.connection.decide()
         await file.write(0, b"anna")
@@ -122,8 +122,8 @@ async def test_the_path_of_an_open_file_is_not_evicted(autojump_clock, two, monk
         await bert.put("/a/f", b"base")
         await anna.tree()
         file = await anna.user.open((b"a", b"f"))
-        refresher = Refresher(anna.servers, anna.local.tree, anna.vfs)
-        await UsedInodes(anna.servers, anna.local.tree, refresher, lambda _: False).drop()
+        refresher = Refresher(anna.servers, anna.local.parts, anna.vfs)
+        await UsedInodes(anna.servers, anna.local.parts, refresher, lambda _: False).drop()
         assert anna.local.tree.path(file.inode) == "/a/f"
         await file.close()
 

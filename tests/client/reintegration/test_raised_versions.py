@@ -81,9 +81,9 @@ async def test_a_raised_version_changes_no_time_offline(autojump_clock, two):
         await anna.come_back()
         before = await anna.look("/file")
         raise_version(anna.cluster, before.inode)
-        anna.local.tree.node(anna.cluster.state.attributes(before.inode))
-        assert anna.local.tree.take_replaced()[before.inode]
-        assert anna.local.tree.show_version(
+        anna.local.parts.merger.update_inode(anna.cluster.state.attributes(before.inode))
+        assert anna.local.parts.merger.take_replaced()[before.inode]
+        assert anna.local.parts.merger.show_version(
             before.inode, before.data_version, before.size, None, is_stated=True
         )
         assert anna.local.tree.inode(before.inode).ctime_ns == before.ctime_ns

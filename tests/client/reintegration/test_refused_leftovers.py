@@ -199,7 +199,7 @@ async def test_refused_data_keeps_its_path_if_sending_is_interrupted_after_the_c
         monkeypatch.setattr(Sender, "send", hang)
         anna.servers.connectivity.order = Order.NONE
         await interrupted.wait()
-        anna.local.tree.forget_names(ROOT)
+        anna.local.parts.entries.forget_names(ROOT)
         anna.local.journal.commit()
         anna.kill()
         monkeypatch.setattr(Sender, "send", send)

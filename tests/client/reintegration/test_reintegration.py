@@ -64,10 +64,10 @@ async def test_a_file_rewritten_during_a_failed_send(autojump_clock, two, caplog
         await anna.leave()
         await anna.put("/f", b"12")
         log = anna.local.log
-        log.freeze([number for number, _ in log.all()])
+        anna.local.parts.send_progress.freeze([number for number, _ in log.all()])
         await anna.put("/f", b"123")
         await anna.chmod("/f", 0o600)
-        log.sent()
+        anna.local.parts.send_progress.sent()
         assert [type(request_of(change)) for _, change in log.all()] == [
             meta.Publish,
             meta.Publish,
@@ -287,12 +287,12 @@ async def test_a_batch_whose_sender_was_killed(autojump_clock, is_done, forgotte
         await until_sending(anna)
         await (cluster.is_done if is_done else cluster.arrives).wait()
         assert cluster.is_done.is_set() is is_done
-        assert anna.local.log.channel.effects
+        assert anna.local.parts.send_progress.channel.effects
         anna.kill()
         for session in list(cluster.metas) if forgotten else ():
             cluster.apply(EndSession(session, expired=False))
         await anna.start()
-        assert anna.local.log.channel.effects, "it is in the journal"
+        assert anna.local.parts.send_progress.channel.effects, "it is in the journal"
 
     await sent_in_spite_of(kill, cluster)
     batches = [one for one in cluster.calls if isinstance(one, Reintegrate) and one.changes]
@@ -317,9 +317,9 @@ async def test_the_last_request_of_a_killed_sender_has_no_effect(autojump_clock,
 
     async def kill(anna):
         await until_sending(anna)
-        while not anna.local.log.sender:  # noqa: ASYNC110
+        while not anna.local.parts.send_progress.sender:  # noqa: ASYNC110
             await trio.sleep(0.001)
-        sender = anna.local.log.sender
+        sender = anna.local.parts.send_progress.sender
         anna.kill()
         cluster.calls.clear()
         await anna.start()

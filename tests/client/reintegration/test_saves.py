@@ -38,9 +38,9 @@ async def test_a_chain_of_saves_is_refused_as_one(autojump_clock, two, is_refuse
         await anna.put(F, b"old")
         await anna.leave()
         await play(anna, replace(b"first"))
-        anna.local.log.freeze([number for number, _ in anna.local.log.all()])
+        anna.local.parts.send_progress.freeze([number for number, _ in anna.local.log.all()])
         await play(anna, back_up(b"second"))
-        anna.local.log.sent()
+        anna.local.parts.send_progress.sent()
         if await is_refused(anna, bert, {F: b"old"}, inodes_max=1):
             (conflict,) = anna.conflicts()
             assert (conflict.kind, conflict.path, kept(anna, conflict)) == ("refused", F, b"second")

@@ -102,7 +102,7 @@ async def test_all_kinds_of_changes_are_taken_over(autojump_clock, cluster, how,
         with trio.fail_after(PROMPT_S):
             await mount.reaches(State.DISCONNECTED)
         assert not mount.vfs.core.write_back.is_any
-        assert (mount.local.log.sending is None) == (large is LARGE)
+        assert (mount.local.parts.send_progress.sending is None) == (large is LARGE)
         assert (b"folder" in contents(cluster)) == ("deaf" in how and large is not LARGE)
         await check_here(mount, *made, large)
         await mount.write_file(made[0], b"later", b"later")
