@@ -17,7 +17,7 @@ class Interruption:
 
     def __init__(self) -> None:
         self._noted = False
-        self._held = False
+        self._is_deferred = False
 
     def check(self) -> None:
         """Raise KeyboardInterrupt if there was an interruption."""
@@ -30,7 +30,7 @@ class Interruption:
 
         def interrupt(number: int, frame: FrameType | None) -> None:
             self._noted = True
-            if not self._held:
+            if not self._is_deferred:
                 raise KeyboardInterrupt
 
         before = [signal.signal(number, interrupt) for number in SIGNALS]
@@ -43,13 +43,13 @@ class Interruption:
             self._noted = False
 
     @contextmanager
-    def held(self) -> Iterator[None]:
+    def deferred(self) -> Iterator[None]:
         """Defer interruptions during the block; ``check`` raises them afterwards."""
-        self._held = True
+        self._is_deferred = True
         try:
             yield
         finally:
-            self._held = False
+            self._is_deferred = False
 
 
 interruption = Interruption()

@@ -6,14 +6,14 @@ from contextlib import contextmanager
 
 _lock = threading.Lock()
 _is_quiet = threading.Event()
-_held: list[tuple[Callable[[str], None], str]] = []
+_postponed: list[tuple[Callable[[str], None], str]] = []
 
 
 def report_wait(echo: Callable[[str], None], text: str) -> None:
     """Pass the description of a wait to ``echo``."""
     with _lock:
         if _is_quiet.is_set():
-            _held[:] = [(echo, text)]
+            _postponed[:] = [(echo, text)]
         else:
             echo(text)
 
@@ -29,12 +29,12 @@ def quiet_for(duration_ms: int) -> Iterator[None]:
     finally:
         timer.cancel()
         timer.join()
-        _held.clear()
+        _postponed.clear()
         _is_quiet.clear()
 
 
 def _end_quiet() -> None:
     with _lock:
         _is_quiet.clear()
-        for echo, text in _held:
+        for echo, text in _postponed:
             echo(text)

@@ -1,4 +1,4 @@
-"""Decides when the tails of open files are published."""
+"""Decides when the data that was appended to open files is published."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from .publish import Publisher
 
 
 class Appends:
-    """Publishes tails before their files are closed."""
+    """Publishes appended data before its file is closed."""
 
     def __init__(self, core: Core, copies: Copies, publisher: Publisher) -> None:
         self.appended = trio.Event()
-        """Set when there may be a new tail."""
+        """Set when there may be newly appended data."""
         self._containers = copies.containers
-        self._tails = copies.containers.tails
+        self._unsent_appends = copies.containers.unsent_appends
         self._fetcher = copies.fetcher
         self._publisher = publisher
         self._files = core.files
@@ -34,7 +34,7 @@ class Appends:
     async def send(self, file: File) -> None:
         """Send the unsent appends to a file. The appender's close reports any error."""
         for container in self._containers.changed(file.inode):
-            if self._tails.of(container) is not None:
+            if self._unsent_appends.of(container) is not None:
                 with suppress(TideError):
                     await self._publisher.publish(file, container, is_paced=False)
 
@@ -51,16 +51,16 @@ class Appends:
         while True:
             await self.appended.wait()
             with trio.move_on_after(WRITE_BACK_MS / 1000):  # the offline log is in no hurry
-                while not self._publisher.sends_tails:
+                while not self._publisher.sends_appends:
                     self.appended = trio.Event()
                     await self.appended.wait()
             self.appended = trio.Event()
             await trio.sleep(APPEND_LOCK_HOLD_MS / 1000)
-            for container in self._tails.all():
+            for container in self._unsent_appends.all():
                 file = self._files.peek(container.inode)
-                if self._tails.of(container) is None or file is None:
-                    self._tails.forget(container)
-                elif not self._publisher.is_tail_due(container):
+                if self._unsent_appends.of(container) is None or file is None:
+                    self._unsent_appends.forget(container)
+                elif not self._publisher.is_append_due(container):
                     self.appended.set()
                 elif not self._metadata.is_unlinked(file.inode):
                     await self.send(file)

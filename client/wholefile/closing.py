@@ -12,16 +12,16 @@ from ..servers.future import settled
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..vfs.core import Core
 from .container import Container
+from .open_container import OpenContainer
 from .publish import FULL, Publisher, reporting
 from .recovery import Recovery
-from .session import OpenContainer
 from .store import Containers
 
 log = logging.getLogger(__name__)
 
 
 class Closing:
-    """Ends the sessions of a mount."""
+    """Closes the open containers of a mount."""
 
     def __init__(
         self, core: Core, containers: Containers, publisher: Publisher, recovery: Recovery
@@ -71,8 +71,8 @@ class Closing:
         return None
 
     async def _release_when_free(self, opened: OpenContainer) -> None:
-        """Release a file after its tail has been sent. Until then the tail counts as paged
-        writes. The lock is fair, so it may belong to the next waiter at once."""
+        """Release a file after its appended data has been sent. Until then that data counts as
+        paged writes. The lock is fair, so it may belong to the next waiter at once."""
         async with opened.container.write_lock:
             pass
         await settled(self._release(opened))

@@ -25,8 +25,8 @@ from ..vfs.paged_files import PagedFiles
 from . import durability
 from .container import Container, checksum_of_all
 from .delta.bases import MountBases
+from .open_container import OpenContainer, has_copy
 from .publish import Publisher, reporting
-from .session import OpenContainer, has_copy
 from .store import Containers
 from .upload import Uploader
 
@@ -34,14 +34,14 @@ from .upload import Uploader
 async def run_locked(
     container: Container,
     publish: Callable[[], Awaitable[None]],
-    sends_tail: Callable[[Container], bool],
+    sends_as_append: Callable[[Container], bool],
     nursery: trio.Nursery,
 ) -> None:
-    """Run a publication under the container's lock. Only the reply tells whether a tail must be
+    """Run a publication under the container's lock. Only the reply tells whether appends must be
     sent again, so its task and the lock outlive a cancelled caller."""
     async with AsyncExitStack() as locked:
         await locked.enter_async_context(container.write_lock)
-        if not sends_tail(container):
+        if not sends_as_append(container):
             return await publish()
         done: Future[None] = Future()
         nursery.start_soon(_complete, publish, locked.pop_all(), done)
@@ -66,14 +66,14 @@ class ConnectedPublisher:
     """Implements ``Publisher`` for a mount that waits for its servers."""
 
     needs_copies = False
-    sends_tails = True
+    sends_appends = True
 
     def __init__(
         self, core: Core, pages: PagedFiles, containers: Containers, uploader: Uploader
     ) -> None:
         self._pages = pages
         self._containers = containers
-        self._tails = containers.tails
+        self._unsent_appends = containers.unsent_appends
         self._uploader = uploader
         self._delta_bases = MountBases(core.metadata, containers)
         self._metadata = core.metadata
@@ -96,7 +96,7 @@ class ConnectedPublisher:
         is_paced: bool = True,
     ) -> None:
         publish = partial(self._publish, file, container, base=base, sync=sync)
-        await run_locked(container, publish, self.has_tail, self._nursery)
+        await run_locked(container, publish, self.is_only_appended, self._nursery)
 
     async def _publish(self, file: File, container: Container, *, base: int, sync: bool) -> None:
         if not container.changed or self.defer(file, container, base=base, sync=sync):
@@ -109,9 +109,9 @@ class ConnectedPublisher:
             raise
         await self._uploader.finish(upload, replaced)
 
-    def has_tail(self, container: Container) -> bool:
+    def is_only_appended(self, container: Container) -> bool:
         """Whether a container would be published as an append."""
-        return self._tails.of(container) is not None
+        return self._unsent_appends.of(container) is not None
 
     async def retain(self, file: File, container: Container) -> None:
         async with container.write_lock:
@@ -125,8 +125,8 @@ class ConnectedPublisher:
 
     def defer(self, file: File, container: Container, *, base: int, sync: bool) -> bool:
         """Publish a locked container through the write-back log. Return whether that was possible.
-        A tail must reach current readers on other clients."""
-        is_free = not (base or sync or self.has_tail(container))
+        Appended data must reach current readers on other clients."""
+        is_free = not (base or sync or self.is_only_appended(container))
         return is_free and self._replace_locally(file, container)
 
     def _replace_locally(self, file: File, container: Container) -> bool:
@@ -166,12 +166,12 @@ class ConnectedPublisher:
 
     def _has_all(self, file: File, container: Container) -> bool:
         """Whether an appended container includes all appends of other clients."""
-        tail = self._tails.of(container)
+        appended = self._unsent_appends.of(container)
         known = self._attributes.peek(file.inode)
-        if tail is None or known is None:
-            return tail is None
+        if appended is None or known is None:
+            return appended is None
         now = known.attributes
-        return (now.data_version, now.size) == (container.version, tail.start)
+        return (now.data_version, now.size) == (container.version, appended.start)
 
     def _is_at_rest(self, file: File) -> bool:
         """Whether no other change of the file's data is in progress."""
@@ -198,7 +198,7 @@ class ConnectedPublisher:
         if (
             self._fsync_publishes
             or self.awaits_name(opened.file)
-            or self.has_tail(opened.container)
+            or self.is_only_appended(opened.container)
         ):
             with reporting(opened, sync=True):
                 await publisher.publish(opened.file, opened.container, sync=True, is_paced=False)
@@ -230,7 +230,7 @@ class ConnectedPublisher:
 
     # --- The servers know every open file and lock, and the last close wins.
 
-    def is_tail_due(self, container: Container) -> bool:
+    def is_append_due(self, container: Container) -> bool:
         return True
 
     def truncates_copy(self, inode: int, size: int) -> bool:

@@ -265,7 +265,7 @@ class Container:
         if not self.changed:
             return attributes
         has_write = attributes.data_version > self.version or attributes.ctime_ns == self.written_ns
-        has_arrived = self.write_lock.locked() and has_write  # a tail is first buffered in its file
+        has_arrived = self.write_lock.locked() and has_write  # appends are buffered in the file
         ctime_ns = attributes.ctime_ns if has_arrived else attributes.ctime_ns + 1
         mtime_ns = attributes.mtime_ns if self.mtime_ns is None else self.mtime_ns
         return msgspec.structs.replace(

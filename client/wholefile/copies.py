@@ -18,7 +18,7 @@ from ..vfs.open_files import InProgress, OpenFile
 from .container import Container
 from .delta.bases import MountBases
 from .fetch import Fetcher
-from .session import OpenContainer, has_copy
+from .open_container import OpenContainer, has_copy
 from .store import Containers
 from .transfer import Transfers
 
@@ -90,17 +90,15 @@ class Copies:
 
     def movable(self, container: Container) -> list[OpenContainer]:
         """The handles of a container that the kernel does not read directly."""
-        sessions = filter(has_copy, self._open_files.handles.all())
+        handles = filter(has_copy, self._open_files.handles.all())
         return [
-            session
-            for session in sessions
-            if session.copy is container and not session.is_passthrough
+            opened for opened in handles if opened.copy is container and not opened.is_passthrough
         ]
 
     async def switch_to_newest(self, file: File, old: Container) -> None:
         """Move appending handles to the newest version, after other clients have changed the file
         too. Nothing writes to the old version meanwhile."""
-        if not any(session.is_appender and session.needs_copy for session in self.movable(old)):
+        if not any(opened.is_appender and opened.needs_copy for opened in self.movable(old)):
             return
         newest = await self.container_for(file)
         for opened in self.movable(old):

@@ -1,9 +1,9 @@
 """Finds the container for an open(2), or fetches the file.
 
 A fetch runs in *rounds*, and ends with the first round during which the file did not change. Each
-later round transfers only what differs (`catch_up.py`), so rounds get shorter. A short round is
-*held*: the mount delays recalls, so that writers wait. A hold only helps a round to succeed; the
-data version decides whether it has.
+later round transfers only what differs (`catch_up.py`), so rounds get shorter. During a short
+round the mount delays recalls, so that writers wait. Such a *hold* only helps a round to succeed;
+the data version decides whether it has.
 
 The data of an interrupted fetch stays in the cache until its space is needed, and the next fetch
 continues with it.
@@ -34,7 +34,7 @@ from .transfer import Transfers
 
 log = logging.getLogger(__name__)
 
-HELD_ROUNDS_MAX = 3
+HOLDS_MAX = 3
 HOLD_UP_MS = 4_000
 HOLD_ROUND_TRIPS = 6
 """A hold lasts for at most HOLD_UP_MS plus this many round trips."""
@@ -46,14 +46,14 @@ _Transfer = Callable[[File, Container], Awaitable[int]]
 
 
 def holds_ended(files: FileTable, inodes: Iterable[int]) -> Awaitable[None] | None:
-    """What a recall must wait for if it does not reach the vfs; None: no file is held."""
-    held = [file for file in map(files.peek, inodes) if file is not None and file.data.reading]
+    """What a recall must wait for if it does not reach the vfs; None: no file has a hold."""
+    busy = [file for file in map(files.peek, inodes) if file is not None and file.data.reading]
 
     async def wait() -> None:
-        for file in held:
+        for file in busy:
             await file.data.wait_reads()
 
-    return wait() if held else None
+    return wait() if busy else None
 
 
 class _Download:
@@ -69,10 +69,10 @@ class _Download:
 
 
 class _Rounds:
-    """Decides which rounds of one fetch are held."""
+    """Decides which rounds of one fetch have a hold."""
 
     def __init__(self) -> None:
-        self.held = 0
+        self.holds = 0
         self._lacking_bytes = math.inf
 
     def holds_next(self, lacking_bytes: int) -> bool:
@@ -81,7 +81,7 @@ class _Rounds:
         gains = SHORT_ROUND_BYTES < lacking_bytes <= self._lacking_bytes / 2
         self._lacking_bytes = lacking_bytes
         if not gains:
-            self.held += 1
+            self.holds += 1
         return not gains
 
 
@@ -201,21 +201,21 @@ class Fetcher:
         # From here on the container may mix versions, so a later fetch must not resume it.
         download.identity = None
         while await self._is_needed(file):
-            if rounds.held == HELD_ROUNDS_MAX:
+            if rounds.holds == HOLDS_MAX:
                 detail = f"another client keeps changing inode {file.inode}"
                 log.warning("a file cannot be fetched: %s", detail)
                 raise TideError(Code.BUSY, detail)
-            is_held = rounds.holds_next(file.server_size - container.size)
-            with self._held(file) if is_held else nullcontext():
+            has_hold = rounds.holds_next(file.server_size - container.size)
+            with self._delaying_recalls(file) if has_hold else nullcontext():
                 # A hold delays only recalls, and the servers do not recall the emulator's leases.
-                if is_held and self._emulation.is_active:
+                if has_hold and self._emulation.is_active:
                     await self._lease_remotely(file)
                 if await self._round(file, container, self._catch_up.run):
                     return True
         return False
 
     @contextmanager
-    def _held(self, file: File) -> Iterator[None]:
+    def _delaying_recalls(self, file: File) -> Iterator[None]:
         """Delay the recalls of a file for a limited time. The body continues after that time."""
         hold_s = self._backend.meta.round_trip().timeout_s(HOLD_UP_MS, HOLD_ROUND_TRIPS)
         hold = trio.move_on_after(hold_s)

@@ -18,7 +18,7 @@ from ..file_io.file import File
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..vfs.open_files import OpenFile
 from .container import Container
-from .session import OpenContainer
+from .open_container import OpenContainer
 
 FULL = frozenset({Code.NO_SPACE, Code.OVER_QUOTA})
 NO_SERVERS = frozenset({Code.NOT_CACHED, Code.TIMED_OUT, Code.UNAVAILABLE})
@@ -60,11 +60,11 @@ class Publisher(Protocol):
     """Whether an open file must stay usable without the servers, or after they have deleted it."""
 
     @property
-    def sends_tails(self) -> bool:
-        """Whether a tail that is published now joins the appends of other clients."""
+    def sends_appends(self) -> bool:
+        """Whether appends that are published now join those of other clients."""
 
-    def is_tail_due(self, container: Container) -> bool:
-        """Whether a tail should be published although its file stays open."""
+    def is_append_due(self, container: Container) -> bool:
+        """Whether appended data should be published although its file stays open."""
 
     def truncates_copy(self, inode: int, size: int) -> bool:
         """Whether truncating a closed file changes its container instead of the remote file."""

@@ -30,7 +30,7 @@ from .index import ContainerIndex
 from .offline_work import OfflineWork
 from .quarantine import Quarantine
 from .space import CacheSpace
-from .tails import UnsentAppends
+from .unsent_appends import UnsentAppends
 
 log = logging.getLogger(__name__)
 
@@ -61,7 +61,7 @@ class Containers:
         self.quarantine = quarantine
         self.offline = offline
         self.ancestors = None if offline is None else offline.ancestors
-        self.tails = UnsentAppends()
+        self.unsent_appends = UnsentAppends()
         self.read_watchers: list[Callable[[int], None]] = []
         """Each gets the inode whenever a program is given the newest container of a file."""
 
@@ -371,7 +371,7 @@ class Containers:
             container.kept = False
             # Its name contains the version.
             self.files.protect(container, synced=was_synced(container))
-        self.tails.rebased(container, size)
+        self.unsent_appends.rebased(container, size)
 
     def resume(self, container: Container) -> None:
         """Make a container that is ``left`` the newest one of its file, with its changes."""

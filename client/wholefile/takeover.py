@@ -11,7 +11,7 @@ from ..vfs.core import Core
 from ..vfs.open_files import OpenFile
 from ..vfs.takeover import Reopen
 from . import adoption
-from .session import OpenContainer, has_copy
+from .open_container import OpenContainer, has_copy
 from .whole_files import WholeFiles
 
 
@@ -19,9 +19,9 @@ def sessions_of(core: Core) -> dict[int, OpenContainer]:
     """The handles that cannot do without their containers."""
     handles = core.open_files.handles.by_handle()
     return {
-        handle: session
-        for handle, session in handles.items()
-        if has_copy(session) and (session.needs_copy or session.container.changed)
+        handle: opened
+        for handle, opened in handles.items()
+        if has_copy(opened) and (opened.needs_copy or opened.container.changed)
     }
 
 
@@ -30,7 +30,7 @@ def obstacle(core: Core, contents: WholeFiles) -> str:
     if contents.recovery.is_busy:
         return "closed files wait to be published, for space or for the servers"
     used = [
-        session.container for session in sessions_of(core).values()
+        opened.container for opened in sessions_of(core).values()
     ] + contents.containers.index.all_changed()
     return (
         "a file is being published"
@@ -41,20 +41,20 @@ def obstacle(core: Core, contents: WholeFiles) -> str:
 
 def export(core: Core, contents: WholeFiles) -> tuple[StoreRecord, WholeFilesRecord]:
     """The containers, and how they are used."""
-    sessions, publisher = sessions_of(core), contents.publisher
+    handles, publisher = sessions_of(core), contents.publisher
     uses = {
         handle: ContainerUseRecord(
-            session.container.path,
-            session.emptied,
-            list(session.writers),
-            session.is_passthrough,
-            session.attributes,
+            opened.container.path,
+            opened.emptied,
+            list(opened.writers),
+            opened.is_passthrough,
+            opened.attributes,
         )
-        for handle, session in sessions.items()
+        for handle, opened in handles.items()
     }
     return (
-        adoption.export(contents.containers, (session.container for session in sessions.values())),
-        WholeFilesRecord(uses, contents.containers.tails.export(), publisher.export()),
+        adoption.export(contents.containers, (opened.container for opened in handles.values())),
+        WholeFilesRecord(uses, contents.containers.unsent_appends.export(), publisher.export()),
     )
 
 
@@ -63,14 +63,14 @@ def inherit(contents: WholeFiles, record: WholeFilesRecord) -> Reopen:
     restores one handle."""
     containers = contents.containers.index.by_path()
     for path in record.tails.keys() & containers.keys():
-        contents.containers.tails.inherit(containers[path], *record.tails[path])
+        contents.containers.unsent_appends.inherit(containers[path], *record.tails[path])
         contents.appends.appended.set()
     for path in record.bases.keys() & containers.keys():
         contents.publisher.inherit(containers[path], record.bases[path])
 
     def reopen(file: File, opened: OpenFileRecord) -> OpenFile:
         use = record.uses.get(opened.handle)
-        session = OpenContainer(
+        reopened = OpenContainer(
             file,
             None if use is None else containers[use.path],
             emptied=use is not None and use.emptied,
@@ -78,13 +78,13 @@ def inherit(contents: WholeFiles, record: WholeFilesRecord) -> Reopen:
             append=opened.append,
             writable=opened.writable,
         )
-        session.is_appender = opened.append and contents.appender_flag != 0
+        reopened.is_appender = opened.append and contents.appender_flag != 0
         if use is None:
-            return session
-        session.writers, session.is_passthrough = set(use.writers), use.is_passthrough
-        session.attributes = use.attributes
-        contents.containers.enter(session.container)
+            return reopened
+        reopened.writers, reopened.is_passthrough = set(use.writers), use.is_passthrough
+        reopened.attributes = use.attributes
+        contents.containers.enter(reopened.container)
         file.is_cached_whole = True
-        return session
+        return reopened
 
     return reopen

@@ -1,4 +1,4 @@
-"""Sends a container to the servers: all of it, or only its tail (`tails.py`)."""
+"""Sends a container to the servers: all of it, or only its appended data (`unsent_appends.py`)."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from ..vfs.core import Core
 from .container import Container, exactly
 from .copies import Copies
 from .publish import FULL
-from .tails import AppendedData
 from .transfer import InDoubtError
+from .unsent_appends import AppendedData
 
 
 class Attempts(Protocol):
@@ -31,13 +31,13 @@ class Attempts(Protocol):
         """Called when the outcome of a failed upload is known."""
 
     def append_lock(self, file: File) -> AbstractAsyncContextManager[None]:
-        """Exclude other appenders while a tail is sent."""
+        """Exclude other appenders while appended data is sent."""
 
     def append(self, upload: Upload, offset: int, piece: Buffer, mtime_ns: int) -> int:
-        """Buffer a piece of a tail that is expected at ``offset``. Return its actual offset."""
+        """Buffer appended data that is expected at ``offset``. Return its actual offset."""
 
     def append_failed(self, file: File, error: TideError) -> None:
-        """Called when a tail is in doubt. Raises InDoubtError if it will remain so."""
+        """Called when an append is in doubt. Raises InDoubtError if it will remain so."""
 
 
 class UnrecordedAttempts:
@@ -67,11 +67,11 @@ class UnrecordedAttempts:
 
 
 class Upload(NamedTuple):
-    """What is to be sent. ``tail``: None if the contents are replaced."""
+    """What is to be sent. ``appended``: None if the contents are replaced."""
 
     file: File
     container: Container
-    tail: AppendedData | None
+    appended: AppendedData | None
     sync: bool
 
 
@@ -86,7 +86,7 @@ class Uploader:
     def __init__(self, core: Core, copies: Copies, attempts: Attempts) -> None:
         self._copies = copies
         self._containers = copies.containers
-        self._tails = copies.containers.tails
+        self._unsent_appends = copies.containers.unsent_appends
         self._transfers = copies.transfers
         self._attempts = attempts
         self._metadata = core.metadata
@@ -99,17 +99,17 @@ class Uploader:
 
     async def prepare(self, file: File, container: Container, *, sync: bool) -> Upload:
         """Send the earlier contents that are still in the write-back log."""
-        tail = self._tails.of(container)
+        appended = self._unsent_appends.of(container)
         # New contents are on stable storage before they replace the old ones, or their size.
-        sync = sync or container.kept or tail is None
+        sync = sync or container.kept or appended is None
         await self._writer.store_deferred(file, None if container.size else 0)
-        return Upload(file, container, tail, sync)
+        return Upload(file, container, appended, sync)
 
     async def send(self, upload: Upload, base: int) -> Replaced | None:
-        """Change the remote file. None: a tail was appended."""
-        if upload.tail is None:
+        """Change the remote file. None: data was appended."""
+        if upload.appended is None:
             return await self._replace(upload.file, upload.container, base=base, sync=upload.sync)
-        await self._send_tail(upload, upload.tail)
+        await self._send_appended(upload, upload.appended)
         return None
 
     async def finish(self, upload: Upload, replaced: Replaced | None) -> None:
@@ -117,7 +117,7 @@ class Uploader:
         container = upload.container
         if replaced is not None:
             reply, checksum = replaced
-            self._tails.forget(container)
+            self._unsent_appends.forget(container)
             self._metadata.absorb(reply.attributes, own=True)
             self._containers.settle(container, reply.attributes.data_version, checksum)
             self._containers.prefer(container)
@@ -131,21 +131,21 @@ class Uploader:
             self._containers.abandon(container, str(error))
         self._metadata.failed(container.inode, error)
 
-    async def _send_tail(self, upload: Upload, tail: AppendedData) -> None:
-        """Append the tail of a container to the remote file. If other clients have changed the file
+    async def _send_appended(self, upload: Upload, appended: AppendedData) -> None:
+        """Add the appended data to the remote file. If other clients have changed the file
         too, the container then has no version; otherwise it has the new one."""
         file, container = upload.file, upload.container
-        checksum = await self._tails.checksum(container)
+        checksum = await self._unsent_appends.checksum(container)
         if file.lost is not None:
             await file.lost.over.wait()
         async with self._attempts.append_lock(file):
             session = self._meta.session
             await self._leases.acquire_write_lease(file)
-            is_exclusive = (file.version, file.size) == (container.version, tail.start)
+            is_exclusive = (file.version, file.size) == (container.version, appended.start)
             at, base = file.size, file.version
-            self._attempts.begin(container, tail.start, at)
+            self._attempts.begin(container, appended.start, at)
             try:
-                await self._write_tail(upload, tail.start, at)
+                await self._write_appended(upload, appended.start, at)
                 await self._writer.flush(file, sync=upload.sync)
             except BaseException as error:
                 with trio.CancelScope(shield=True):
@@ -154,7 +154,7 @@ class Uploader:
                     # Only what was not committed remains to be appended.
                     version = file.version if is_exclusive else container.version
                     sent_bytes = max(0, file.server_size - at)
-                    self._containers.rebase(container, version, tail.start + sent_bytes)
+                    self._containers.rebase(container, version, appended.start + sent_bytes)
                     self._attempts.end(container)
                 elif isinstance(error, TideError):
                     self._attempts.append_failed(file, error)
@@ -164,12 +164,12 @@ class Uploader:
             is_exclusive &= session == self._meta.session
             version = file.version if is_exclusive else 0
             self._containers.settle(container, version, checksum if is_exclusive else None)
-            self._tails.forget(container)
+            self._unsent_appends.forget(container)
 
-    async def _write_tail(self, upload: Upload, begin: int, at: int) -> None:
+    async def _write_appended(self, upload: Upload, begin: int, at: int) -> None:
         """Buffer the container's data after offset ``begin`` as writes to the file at ``at``.
 
-        A commit between two writes leaves a partial tail on the servers. So a tail of up to
+        A commit between two writes leaves a partial append on the servers. So data of up to
         MERGED_MAX_BYTES takes one write.
         """
         container = upload.container

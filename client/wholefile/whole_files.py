@@ -8,8 +8,8 @@ file under its readers.
 The lease (`client/vfs/leases.py`) is AFS's callback: while it lasts, a container of the leased
 version is opened without a request.
 
-A container that was only appended to is published soon, as an append (`tails.py`). With
-``-o append=close``, O_APPEND only chooses the offset: no handle is an appender, and no tail arises.
+A container that was only appended to is published soon, as an append (`unsent_appends.py`). With
+``-o append=close``, O_APPEND only chooses the offset: no handle is an appender.
 
 Locks are consistency points, as in every mode. Earlier writes are published, and the next holder of
 the lock sees the newest version through the handle with which it locked.
@@ -43,9 +43,9 @@ from .closing import Closing
 from .container import Container, copy_into
 from .copies import Copies
 from .named_copies import is_at_risk, preserve
+from .open_container import OpenContainer, has_copy
 from .publish import Publisher
 from .recovery import Recovery
-from .session import OpenContainer, has_copy
 
 T = TypeVar("T")
 
@@ -66,7 +66,7 @@ class WholeFiles:
         self._pages = pages
         self._copies = copies
         self._fetcher = copies.fetcher
-        self._tails = containers.tails
+        self._unsent_appends = containers.unsent_appends
         self._meta = core.meta
         self._clock = core.clock
         self._kernel = core.kernel
@@ -79,7 +79,7 @@ class WholeFiles:
         self._prefetch = core.content_prefetch
         self._write_back = core.write_back
         self.appender_flag = os.O_APPEND if core.merges_appends else 0
-        """The flag that makes a handle an *appender*, and its writes a tail; 0: none does."""
+        """The flag that makes a handle an *appender*, and its writes appends; 0: none does."""
 
     # --- attributes
 
@@ -111,7 +111,7 @@ class WholeFiles:
         before = self._attributes.peek(inode)
 
         def instead(error: TideError) -> Known | None:
-            opened = self._session_of(inode) if error.is_deleted else None
+            opened = self._any_open_container(inode) if error.is_deleted else None
             if opened is None:
                 return None
             last = opened.attributes if before is None else before.attributes
@@ -123,7 +123,7 @@ class WholeFiles:
 
         return then(known, lambda known: known, instead)
 
-    def _session_of(self, inode: int) -> OpenContainer | None:
+    def _any_open_container(self, inode: int) -> OpenContainer | None:
         for opened in self._open_files.handles.all():
             if has_copy(opened) and opened.file.inode == inode:
                 return opened
@@ -178,7 +178,7 @@ class WholeFiles:
             # The kernel does not wait for a release, whose publication must come first.
             await self._open_files.closing.wait_none(inode)
             # A published copy replaces the whole file, so it needs other machines' appends.
-            if size and self.publisher.sends_tails:
+            if size and self.publisher.sends_appends:
                 await self.appends.collect(file)
             # An open in progress may start to use the container, which rules out a bypass.
             await self._copies.opening.wait_none(inode)
@@ -267,7 +267,7 @@ class WholeFiles:
         have appended too."""
         if found is None:
             return bool(file.size or file.modified)
-        return self._tails.of(found) is not None and self.publisher.sends_tails
+        return self._unsent_appends.of(found) is not None and self.publisher.sends_appends
 
     async def _open_later(self, file: File, flags: int, *, kills: bool = False) -> OpenedFile:
         container, empties = None, bool(flags & os.O_TRUNC)
@@ -278,7 +278,7 @@ class WholeFiles:
             if empties and flags & self.appender_flag:  # see ``_truncate_log``
                 await self._truncate_by_name(file.inode, NewAttributes(size=0), 0)
                 flags, empties = flags & ~os.O_TRUNC, False
-            if self._tails and not empties:
+            if self._unsent_appends and not empties:
                 await self.appends.send(file)
             # The hoard wants only the files on its list.
             if not flags & (os.O_ACCMODE | os.O_TRUNC | FOR_HOARD):
@@ -312,19 +312,19 @@ class WholeFiles:
             if known is not None and is_known and not container.changed:
                 container.mtime_ns = known.attributes.mtime_ns
         append, writable = bool(flags & os.O_APPEND), bool(flags & os.O_ACCMODE)
-        session = OpenContainer(
+        opened = OpenContainer(
             file, container, emptied=emptied, no_atime=no_atime, append=append, writable=writable
         )
-        session.is_appender = bool(flags & self.appender_flag)
-        session.needs_copy = self._needs_copy(flags)
-        session.attributes = None if known is None else known.attributes
-        handle = self._open_files.handles.add(session)
+        opened.is_appender = bool(flags & self.appender_flag)
+        opened.needs_copy = self._needs_copy(flags)
+        opened.attributes = None if known is None else known.attributes
+        handle = self._open_files.handles.add(opened)
         file.is_cached_whole = True
         if flags & (os.O_ACCMODE | os.O_DIRECT | os.O_TRUNC):
             return OpenedFile(handle, keep_cache=False, direct_io=True)
         if not no_atime and self._kernel.reads_files:
-            self._will_be_read(file, session.container)
-        return OpenedFile(handle, keep_cache=False, direct_io=True, local=session)
+            self._will_be_read(file, opened.container)
+        return OpenedFile(handle, keep_cache=False, direct_io=True, local=opened)
 
     def _empty(self, file: File, container: Container) -> None:
         container.is_rewrite = bool(container.size or file.size)
@@ -454,12 +454,12 @@ class WholeFiles:
         container = opened.container
         if append:
             offset = container.size
-        extends_tail = append and self.appender_flag != 0
-        if extends_tail:
-            # Before the write, because a tail can start only in an unchanged container.
-            self._tails.before_append(container)
+        is_append = append and self.appender_flag != 0
+        if is_append:
+            # Before the write, because appended data can start only in an unchanged container.
+            self._unsent_appends.before_append(container)
             self.appends.appended.set()
-        container.write(offset, data, self._clock.wall_ns(), append=extends_tail)
+        container.write(offset, data, self._clock.wall_ns(), append=is_append)
         return offset
 
     # --- flush, fsync, release

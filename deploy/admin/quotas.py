@@ -31,16 +31,16 @@ def id_of(kind: OwnerKind, text: str) -> int:
 
 
 async def change(
-    session: RequestSender,
+    leader: RequestSender,
     volume: str,
     owner: tuple[OwnerKind, int],
     bytes_max: int | None,
     inodes_max: int | None,
 ) -> results.Quota:
     """Set the limits of a user or a group. None keeps a limit, 0 removes it."""
-    root = await _root_of(session, volume)
+    root = await _root_of(leader, volume)
     try:
-        return _report(await session.call(SetQuota(root, *owner, bytes_max, inodes_max)))
+        return _report(await leader.call(SetQuota(root, *owner, bytes_max, inodes_max)))
     except TideError as error:
         if error.code is not Code.TIMED_OUT:
             raise
@@ -52,23 +52,23 @@ async def change(
         ) from None
 
 
-async def reports(session: RequestSender, volume: str) -> list[results.Quota]:
+async def reports(leader: RequestSender, volume: str) -> list[results.Quota]:
     """The users, then the groups, that have files or a quota in a volume."""
-    root = await _root_of(session, volume)
-    page = await session.call(ListQuotas(root))
+    root = await _root_of(leader, volume)
+    page = await leader.call(ListQuotas(root))
     found = list(page.quotas)
     while page.more:
-        page = await session.call(ListQuotas(root, (found[-1].kind, found[-1].id)))
+        page = await leader.call(ListQuotas(root, (found[-1].kind, found[-1].id)))
         found += page.quotas
     return [_report(quota) for quota in found]
 
 
-async def _root_of(session: RequestSender, name: str) -> int:
+async def _root_of(leader: RequestSender, name: str) -> int:
     """Failure for a volume whose quotas apply in another cluster."""
-    volume = await named(session, name)
+    volume = await named(leader, name)
     if volume.state is VolumeState.MOVED:
         what = "the retained copy of a moved volume: name the cluster that has the volume now"
-    elif volume.state is VolumeState.REFERRAL and (to := await location_of(session, volume.root)):
+    elif volume.state is VolumeState.REFERRAL and (to := await location_of(leader, volume.root)):
         what = f"a referral: name the member cluster {to.contact.name} and its volume {to.volume}"
     else:
         return volume.root

@@ -39,20 +39,20 @@ _STATES = {
 }
 
 
-async def reports(session: RequestSender) -> list[results.Volume]:
+async def reports(leader: RequestSender) -> list[results.Volume]:
     """Report all volumes. The first one contains the root of the file system."""
-    found = (await session.call(ListVolumes())).volumes
-    directories, sees_root = Directories(session, ROOT), _sees_root(found)
+    found = (await leader.call(ListVolumes())).volumes
+    directories, sees_root = Directories(leader, ROOT), _sees_root(found)
     return [
-        await _described(session, volume, await _path(directories, volume, sees_root=sees_root))
+        await _described(leader, volume, await _path(directories, volume, sees_root=sees_root))
         for volume in found
     ]
 
 
-async def report(session: RequestSender, name: str) -> results.Volume:
+async def report(leader: RequestSender, name: str) -> results.Volume:
     """Report one volume."""
-    found = (await session.call(ListVolumes())).volumes
-    return await _report(session, _find(found, name), sees_root=_sees_root(found))
+    found = (await leader.call(ListVolumes())).volumes
+    return await _report(leader, _find(found, name), sees_root=_sees_root(found))
 
 
 def _sees_root(volumes: list[Volume]) -> bool:
@@ -60,17 +60,17 @@ def _sees_root(volumes: list[Volume]) -> bool:
 
 
 async def create(
-    session: RequestSender,
+    leader: RequestSender,
     name: str,
     path: str | None,
     settings: Settings,
     permissions: int = ROOT_MODE,
 ) -> results.Volume:
     """Create a volume at ``path``, or a detached volume if ``path`` is None."""
-    parent, entry = await free_entry(session, path)
+    parent, entry = await free_entry(leader, path)
     request = CreateVolume(name, parent, entry, permissions, os.getuid(), os.getgid(), settings)
     try:
-        return await _report(session, await session.call(request))
+        return await _report(leader, await leader.call(request))
     except TideError as error:
         if error.code is not Code.EXISTS:
             raise
@@ -82,28 +82,28 @@ async def create(
         ) from None
 
 
-async def change(session: RequestSender, name: str, settings: Settings) -> results.Volume:
+async def change(leader: RequestSender, name: str, settings: Settings) -> results.Volume:
     """Change the settings of a volume."""
-    volume = await named(session, name)
-    return await _report(session, await session.call(SetVolume(volume.root, settings)))
+    volume = await named(leader, name)
+    return await _report(leader, await leader.call(SetVolume(volume.root, settings)))
 
 
-async def set_trash(session: RequestSender, name: str, seconds: int) -> None:
+async def set_trash(leader: RequestSender, name: str, seconds: int) -> None:
     """Set how long the trash of a volume retains deleted files."""
-    await session.call(SetTrash((await named(session, name)).root, seconds))
+    await leader.call(SetTrash((await named(leader, name)).root, seconds))
 
 
-async def mount(session: RequestSender, name: str, path: str | None) -> results.Volume:
+async def mount(leader: RequestSender, name: str, path: str | None) -> results.Volume:
     """Move a volume to another path, or detach it if ``path`` is None."""
-    volume = await named(session, name)
-    parent, entry = await free_entry(session, path)
-    mounted = await session.call(MountVolume(volume.root, parent, entry))
-    return await _report(session, replace(mounted, state=volume.state, role=volume.role))
+    volume = await named(leader, name)
+    parent, entry = await free_entry(leader, path)
+    mounted = await leader.call(MountVolume(volume.root, parent, entry))
+    return await _report(leader, replace(mounted, state=volume.state, role=volume.role))
 
 
-async def remove(session: RequestSender, name: str, *, force: bool) -> None:
+async def remove(leader: RequestSender, name: str, *, force: bool) -> None:
     """Delete a volume."""
-    volume = await named(session, name)
+    volume = await named(leader, name)
     if volume.state is VolumeState.REFERRAL:
         raise Failure(
             Exit.FAILURE,
@@ -112,7 +112,7 @@ async def remove(session: RequestSender, name: str, *, force: bool) -> None:
             code=Code.NOT_SUPPORTED,
         )
     try:
-        await session.call(RemoveVolume(volume.root, force))
+        await leader.call(RemoveVolume(volume.root, force))
     except TideError as error:
         if error.code is not Code.NOT_EMPTY:
             raise
@@ -125,17 +125,17 @@ async def remove(session: RequestSender, name: str, *, force: bool) -> None:
         ) from None
 
 
-async def unlink(session: RequestSender, name: str) -> results.Volume:
+async def unlink(leader: RequestSender, name: str) -> results.Volume:
     """Remove a referral, and return what it was."""
-    volume = await named(session, name)
+    volume = await named(leader, name)
     if volume.state is not VolumeState.REFERRAL:
         raise Failure(
             Exit.FAILURE,
             f"volume {name} is not a referral: `tidefs volume mount --detached` removes its path,"
             " and `tidefs volume remove` deletes it",
         )
-    found = await _report(session, volume)
-    await session.call(RemoveVolume(volume.root))
+    found = await _report(leader, volume)
+    await leader.call(RemoveVolume(volume.root))
     return found
 
 
@@ -166,9 +166,9 @@ async def reopen(
     )
 
 
-async def _end_move(session: RequestSender, volume: Volume, *, force: bool) -> None:
+async def _end_move(leader: RequestSender, volume: Volume, *, force: bool) -> None:
     try:
-        await session.call(ReopenVolume(volume.root, force))
+        await leader.call(ReopenVolume(volume.root, force))
     except TideError as error:
         if error.code is Code.INVALID:
             raise Failure(Exit.FAILURE, f"{error.detail}: see `tidefs volume list`") from None
@@ -192,9 +192,9 @@ def _why_retained(source: str, name: str) -> str:
     )
 
 
-async def named(session: RequestSender, name: str) -> Volume:
+async def named(leader: RequestSender, name: str) -> Volume:
     """The volume with this name; Failure when there is none."""
-    return _find((await session.call(ListVolumes())).volumes, name)
+    return _find((await leader.call(ListVolumes())).volumes, name)
 
 
 def _find(volumes: list[Volume], name: str) -> Volume:
@@ -208,7 +208,7 @@ def _find(volumes: list[Volume], name: str) -> Volume:
     return living[name]
 
 
-async def free_entry(session: RequestSender, path: str | None) -> tuple[int, bytes]:
+async def free_entry(leader: RequestSender, path: str | None) -> tuple[int, bytes]:
     """Return the parent inode and the entry name for a path, which must not exist yet."""
     if path is None:
         return 0, b""
@@ -217,14 +217,14 @@ async def free_entry(session: RequestSender, path: str | None) -> tuple[int, byt
         raise Failure(
             Exit.USAGE, f"{path!r} cannot be the path of a volume: use one such as /projects"
         )
-    parent = await _inode(session, above)
+    parent = await _inode(leader, above)
     if not parent:
         raise Failure(
             Exit.FAILURE,
             f"there is no directory {above} in the file system: create it first",
             code=Code.NO_ENTRY,
         )
-    if await _inode(session, path):
+    if await _inode(leader, path):
         raise Failure(
             Exit.FAILURE,
             f"{path} already exists: choose another path, or move it away",
@@ -233,10 +233,10 @@ async def free_entry(session: RequestSender, path: str | None) -> tuple[int, byt
     return parent, os.fsencode(name)
 
 
-async def _inode(session: RequestSender, path: str) -> int:
+async def _inode(leader: RequestSender, path: str) -> int:
     """The inode at a path; 0: there is none."""
     try:
-        return await inode_at(session, path)
+        return await inode_at(leader, path)
     except TideError as error:
         if error.code not in NO_SUCH_PATH:
             raise
@@ -244,17 +244,17 @@ async def _inode(session: RequestSender, path: str) -> int:
 
 
 async def _report(
-    session: RequestSender, volume: Volume, *, sees_root: bool = True
+    leader: RequestSender, volume: Volume, *, sees_root: bool = True
 ) -> results.Volume:
-    path = await _path(Directories(session, ROOT), volume, sees_root=sees_root)
-    return await _described(session, volume, path)
+    path = await _path(Directories(leader, ROOT), volume, sees_root=sees_root)
+    return await _described(leader, volume, path)
 
 
-async def _described(session: RequestSender, volume: Volume, path: str | None) -> results.Volume:
+async def _described(leader: RequestSender, volume: Volume, path: str | None) -> results.Volume:
     referral = None
     if volume.state is VolumeState.REFERRAL:
         try:
-            referral = await session.call(GetReferral(volume.root))
+            referral = await leader.call(GetReferral(volume.root))
         except TideError as error:
             if error.code is not Code.STALE_HANDLE:  # it was removed meanwhile
                 raise

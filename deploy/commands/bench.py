@@ -118,7 +118,7 @@ def bench(
         if places[0].device == places[1].device:
             echo(f"{places[0].name} and {places[1].name} are on the same file system")
     # Every loop polls for an interruption, so that none can strike during a removal or a remount.
-    with interruption.caught(), interruption.held():
+    with interruption.caught(), interruption.deferred():
         try:
             completed = run_rounds(places, _fitted(plan, places), RealClock())
         except Failure:

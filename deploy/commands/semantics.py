@@ -187,7 +187,10 @@ def semantics(
         )
     is_temporary = source is None and not paths
     named = _named_tests(only, files, permute)
-    with interruption.caught(), interruption.held():  # a signal would leave the trial mount behind
+    with (
+        interruption.caught(),
+        interruption.deferred(),
+    ):  # a signal would leave the trial mount behind
         no_fuse = None if paths else probes.fuse()
     tests = named or _default_tests(source, paths)
     options = () if paths else _options(tests, is_temporary)

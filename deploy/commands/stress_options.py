@@ -95,7 +95,7 @@ def seed_or_random(seed: int | None) -> int:
 
 def check_fuse() -> None:
     """Failure if this user cannot mount."""
-    with interruption.caught(), interruption.held():  # a signal would leave the trial mount
+    with interruption.caught(), interruption.deferred():  # a signal would leave the trial mount
         probes.refuse_mounts(probes.fuse())
 
 

@@ -34,7 +34,7 @@ STOP_TIMEOUT_MS = 60_000
 PROGRESS_AFTER_MS = 2_000
 POLL_MS = 20
 EXEC_TIMEOUT_MS = 1_000
-LOG_TAIL_BYTES = 64 << 10
+LOG_END_BYTES = 64 << 10
 
 _clock = RealClock()
 _spawned: list[subprocess.Popen[bytes]] = []
@@ -263,7 +263,7 @@ def last_log_line(log: Path, start_bytes: int) -> str:
         with log.open("rb") as file:
             size = file.seek(0, os.SEEK_END)
             is_rotated = size < start_bytes
-            file.seek(max(0 if is_rotated else start_bytes, size - LOG_TAIL_BYTES))
+            file.seek(max(0 if is_rotated else start_bytes, size - LOG_END_BYTES))
             lines = file.read().decode(errors="replace").splitlines()
     except OSError as error:
         return f"its log cannot be read ({error.strerror})"
@@ -299,7 +299,7 @@ def stop_processes(
     guards against a reused process id.
     """
     with ExitStack() as stack:
-        held: dict[str, int] = {}
+        descriptors: dict[str, int] = {}
         for name, pid in running.items():
             try:
                 descriptor = linux.pidfd_open(pid)
@@ -308,13 +308,13 @@ def stop_processes(
             stack.callback(os.close, descriptor)
             if still_running(name, pid):
                 _send(name, pid, descriptor, signal.SIGTERM)
-                held[name] = descriptor
-        alive = _wait_all(held, echo)
+                descriptors[name] = descriptor
+        alive = _wait_all(descriptors, echo)
         if alive and kill:
             for name in alive:
                 echo(f"killing {name} (pid {running[name]}): it did not stop")
-                _send(name, running[name], held[name], signal.SIGKILL)
-            alive = _wait_all({name: held[name] for name in alive}, echo)
+                _send(name, running[name], descriptors[name], signal.SIGKILL)
+            alive = _wait_all({name: descriptors[name] for name in alive}, echo)
         if alive:
             names = ", ".join(f"{name} (pid {running[name]})" for name in alive)
             raise Failure(
@@ -336,11 +336,11 @@ def _send(name: str, pid: int, descriptor: int, number: signal.Signals) -> None:
         ) from None
 
 
-def _wait_all(held: dict[str, int], echo: Echo) -> list[str]:
+def _wait_all(descriptors: dict[str, int], echo: Echo) -> list[str]:
     """Wait for processes to exit, and return the names of those still running at the timeout."""
     began = now_ns()
     has_reported = False
-    alive = dict(held)
+    alive = dict(descriptors)
     while alive and elapsed_ms(began) < STOP_TIMEOUT_MS:
         poll = select.poll()
         for descriptor in alive.values():

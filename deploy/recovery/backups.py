@@ -140,17 +140,17 @@ def create(target: Target, path: Path) -> Backup:
 
 
 def release(target: Target) -> str:
-    """End all pins, and return the size of the data that they held."""
+    """End all pins, and return the size of the data that they retained."""
 
     async def work(client: RpcClient) -> str:
         leader = LeaderClient(target.observer(client))
-        held_bytes = (await leader.call(GetStatus())).backup_bytes
+        pinned_bytes = (await leader.call(GetStatus())).backup_bytes
         try:
             await leader.call(ReleaseBackup())
         except TideError as error:
             if error.code is not Code.NOT_SUPPORTED:  # the cluster version has no pins
                 raise
-        return format_size(held_bytes)
+        return format_size(pinned_bytes)
 
     return run_with_client(target.connection_settings, work)
 

@@ -83,7 +83,7 @@ def running(command, **options):
     try:
         yield process
     finally:
-        with interruption.held():
+        with interruption.deferred():
             for number in signal.SIGTERM, signal.SIGKILL:
                 with suppress(ProcessLookupError, subprocess.TimeoutExpired):
                     os.killpg(process.pid, number)

@@ -33,7 +33,7 @@ def test_an_interrupt_is_deferred_while_held():
     interruption, done = Interruption(), []
 
     def start_something():
-        with interruption.held():
+        with interruption.deferred():
             os.kill(os.getpid(), signal.SIGHUP)
             done.append("held")
         done.append("after")

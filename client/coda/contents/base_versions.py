@@ -13,7 +13,7 @@ from ....fs.errors import Code, TideError
 from ...cache_format import LOCAL_VERSIONS
 from ...vfs.core import Core
 from ...wholefile.container import Container
-from ...wholefile.session import has_copy
+from ...wholefile.open_container import has_copy
 
 
 class BaseVersions:

@@ -33,13 +33,13 @@ class OfflinePublisher:
     ) -> None:
         self._servers = servers
         self._containers = containers
-        self._tails = containers.tails
+        self._unsent_appends = containers.unsent_appends
         self._attempts = attempts
         self._metadata = core.metadata
 
     def publish_at_once(self, file: File, container: Container) -> bool:
         """Log a small container synchronously: a task would cost more than the operation."""
-        is_small = container.size <= SMALL_BYTES and self._tails.of(container) is None
+        is_small = container.size <= SMALL_BYTES and self._unsent_appends.of(container) is None
         content = container.content() if is_small else None
         if content is None:
             return False
@@ -52,7 +52,7 @@ class OfflinePublisher:
         """Return whether the container was logged. ``always``: see
         ``LogWriter.store``."""
         container.fill()
-        checksum = await self._tails.checksum(container)
+        checksum = await self._unsent_appends.checksum(container)
         return self._store(file, container, checksum, always=always)
 
     def _store(
@@ -76,7 +76,7 @@ class OfflinePublisher:
         self._metadata.absorb(reply.attributes, own=True, leased=True)
         self._containers.settle(container, reply.attributes.data_version, checksum)
         self._attempts.end(container)
-        self._tails.forget(container)
+        self._unsent_appends.forget(container)
         self._containers.prefer(container)
         return True
 

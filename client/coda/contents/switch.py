@@ -28,8 +28,8 @@ from ...vfs.paged_files import PagedFiles
 from ...wholefile.connected import ConnectedPublisher, run_locked
 from ...wholefile.container import Container, checksum_read, copy_into
 from ...wholefile.copies import Copies
+from ...wholefile.open_container import OpenContainer, has_copy
 from ...wholefile.publish import NO_SERVERS, reporting
-from ...wholefile.session import OpenContainer, has_copy
 from ...wholefile.upload import Replaced, Upload, Uploader
 from ...wholefile.whole_files import FOR_HOARD
 from ..disconnected.phases import ConnectionPhase
@@ -38,7 +38,7 @@ from .attempts import RecordedAttempts
 from .base_versions import BaseVersions
 from .offline import OfflinePublisher
 
-LOGGED_TAIL_MAX_BYTES = MERGED_MAX_BYTES // 4
+LOGGED_APPEND_MAX_BYTES = MERGED_MAX_BYTES // 4
 """The limit of a merge counts both versions, and the remote one may be longer."""
 
 
@@ -86,12 +86,12 @@ class SwitchingPublisher:
         if is_paced:
             await self._servers.connection.admit()  # without the lock, which the sender may need
         publish = partial(self._publish, file, container, base=base, sync=sync)
-        await run_locked(container, publish, self._sends_tail, self._core.nursery)
+        await run_locked(container, publish, self._sends_as_append, self._core.nursery)
         if is_paced:  # even if another task has logged the container
             await self._servers.log_writer.delivered(file.inode, sync=sync)
 
-    def _sends_tail(self, container: Container) -> bool:
-        return self.sends_tails and self._connected.has_tail(container)
+    def _sends_as_append(self, container: Container) -> bool:
+        return self.sends_appends and self._connected.is_only_appended(container)
 
     async def _publish(self, file: File, container: Container, *, base: int, sync: bool) -> None:
         with self._attempts.publishing(container):
@@ -110,8 +110,8 @@ class SwitchingPublisher:
 
     async def _upload(self, file: File, container: Container, *, base: int, sync: bool) -> None:
         """Upload a container, or log it if the servers cannot take it."""
-        has_tail = self._connected.has_tail(container)
-        is_checked = not base and not has_tail and self.bases.is_checked(container)
+        is_only_appended = self._connected.is_only_appended(container)
+        is_checked = not base and not is_only_appended and self.bases.is_checked(container)
         try:
             with self._servers.work.needs_servers(f"inode {file.inode}", publishes=True):
                 upload = await self._uploader.prepare(file, container, sync=sync)
@@ -171,9 +171,9 @@ class SwitchingPublisher:
         """Implements ``LogWrites``."""
         file = self._core.files.peek(inode)
         for container in self._containers.changed(inode):
-            is_small = container.size <= LOGGED_TAIL_MAX_BYTES  # so the planner judges its tail
+            is_small = container.size <= LOGGED_APPEND_MAX_BYTES  # the planner judges its appends
             if file is not None and (
-                appends or is_small or not self._connected.has_tail(container)
+                appends or is_small or not self._connected.is_only_appended(container)
             ):
                 await self.publish(file, container, is_paced=False)
 
@@ -244,15 +244,15 @@ class SwitchingPublisher:
     # --- facts
 
     @property
-    def sends_tails(self) -> bool:
+    def sends_appends(self) -> bool:
         return not self._servers.emulates
 
-    def is_tail_due(self, container: Container) -> bool:
-        """A tail is logged in the phases that last although the servers answer, if reintegration
+    def is_append_due(self, container: Container) -> bool:
+        """Appends are logged in the phases that last although the servers answer, if reintegration
         can merge it with the appends of other clients."""
         if self._servers.connectivity.phase in (ConnectionPhase.WEAK, ConnectionPhase.BACKGROUND):
-            return container.size <= LOGGED_TAIL_MAX_BYTES
-        return self.sends_tails
+            return container.size <= LOGGED_APPEND_MAX_BYTES
+        return self.sends_appends
 
     def truncates_copy(self, inode: int, size: int) -> bool:
         """A connected mount keeps a small or hoarded copy current, because it may go offline before

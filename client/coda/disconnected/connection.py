@@ -32,7 +32,8 @@ class ConnectionOwner(Protocol):
     """The mount whose connection this is."""
 
     def held_changes(self) -> Collection[int]:
-        """The logged changes that wait for space, or for a large upload."""
+        """The *held* changes: they stay in the log while the others are sent, because they wait
+        for space, a large upload or a move of a volume (`reintegration/holds.py`)."""
         ...
 
     def is_ready(self) -> bool:

@@ -344,7 +344,7 @@ class Journal:
         del frames
         self._pairs = MemoryKeyValue(pairs)
         self._live_bytes = sum(map(len, pairs)) + sum(map(len, pairs.values()))
-        await self._inspect_tail(content, end)
+        await self._inspect_rest(content, end)
         if content.startswith(FIRST_LINE) and not (self.damage and self.damage.kept):
             self._found = end, last  # otherwise it is rewritten
 
@@ -358,7 +358,7 @@ class Journal:
                 " release, or use another cache directory",
             )
 
-    async def _inspect_tail(self, content: bytes, end: int) -> None:
+    async def _inspect_rest(self, content: bytes, end: int) -> None:
         """Examine the file after its valid ``end``. Quarantine it if changes or conflicts
         follow."""
         lost_bytes = len(content[end:].rstrip(b"\0"))

@@ -47,7 +47,7 @@ class MountParts(NamedTuple):
     must_stay_offline: Callable[[], bool]
     """Whether the cache may have files that the servers have lost (`lost_history.py`)."""
     held_changes: Callable[[], Collection[int]]
-    """The logged changes that wait for space, or for a large upload."""
+    """See ``ConnectionOwner.held_changes``."""
     lack_of_space: Callable[[int], TideError | None]
     """See ``Causes.lack_of_space``."""
     written: Callable[[], Collection[int]]

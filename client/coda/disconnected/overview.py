@@ -74,16 +74,16 @@ class Overview:
         known = self._tree.inode(inode)
         return 0 if known is None else known.stored_bytes
 
-    def missing(self, inode: int, version_held: int) -> str:
-        """Describe what the cache lacks to use an inode offline; empty: nothing. ``version_held``:
-        the cached data version; 0: none."""
+    def missing(self, inode: int, cached_version: int) -> str:
+        """Describe what the cache lacks to use an inode offline; empty: nothing.
+        ``cached_version``: the cached data version; 0: none."""
         known = self._tree.inode(inode)
         if known is None:
             return "its attributes"
         if known.kind is Kind.DIRECTORY and not self._tree.is_complete(inode):
             return "some of its entries"
-        if known.kind is Kind.FILE and known.size and not version_held:
+        if known.kind is Kind.FILE and known.size and not cached_version:
             return "its data"
-        if known.kind is Kind.FILE and known.size and version_held != known.data_version:
+        if known.kind is Kind.FILE and known.size and cached_version != known.data_version:
             return "its newest data"
         return ""

@@ -88,7 +88,7 @@ class Left(Enum):
     OLD = auto()
     """Changes that need not wait have accumulated, or their sender makes no progress."""
     HELD = auto()
-    """Changes wait for space, or for a large upload."""
+    """Changes are held: they wait for space, or for a large upload (`reintegration/holds.py`)."""
     RECENT = auto()
     """What programs have changed, locked or opened while the old changes were sent."""
 

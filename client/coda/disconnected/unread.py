@@ -41,7 +41,7 @@ class UnreadVersions:
     # --- what programs do
 
     def opened(self, inode: int, version: int, *, truncates: bool) -> None:
-        """Record an open(2). One with O_TRUNC reads nothing, and one that overtakes the
+        """Record an open(2). One with O_TRUNC reads nothing, and one that precedes the
         invalidation of the vfs's cache reads the earlier version again."""
         origin = self.origin(inode)
         if origin is not None and (truncates or version <= origin.data_version):

@@ -73,11 +73,11 @@ class ContentRules:
         return None
 
     def _is_append(self, inode: int) -> bool:
-        draft, held = self._draft, self._draft.contents(inode)
+        draft, cached = self._draft, self._draft.contents(inode)
         writes = map(draft.local.item, draft.log.trail(inode).stores)
         return (
-            held is not None
-            and (held.is_append or not held.changed)
+            cached is not None
+            and (cached.is_append or not cached.changed)
             and all(write.change.is_append for write in writes)
         )
 
@@ -85,18 +85,18 @@ class ContentRules:
         """Whether the local calls were appends, the remote file still has what they follow, and
         they commute with its additions."""
         draft = self._draft
-        held, base = draft.contents(inode), draft.base(inode).attributes
-        if held is None or not self._is_append(inode) or draft.change in self._contended:
+        cached, base = draft.contents(inode), draft.base(inode).attributes
+        if cached is None or not self._is_append(inode) or draft.change in self._contended:
             return False
-        if base.size > min(held.size, now.size) or held.size + now.size > MERGED_MAX_BYTES:
+        if base.size > min(cached.size, now.size) or cached.size + now.size > MERGED_MAX_BYTES:
             return False
         common_size, ask = draft.local.common_size(base), draft.facts.ask
         # The local data between the two sizes has arrived already. While it ends the remote file,
         # the rest only continues it.
         theirs = ask((Ask.THEIR_ADDITION, now.inode, inode, common_size, base.size), Shape.OTHER)
         base_end, ours = (
-            ask((Ask.LOCAL_SHAPE, inode, held.version, start, end), Shape.OTHER)
-            for start, end in ((max(0, base.size - 1), base.size), (base.size, held.size))
+            ask((Ask.LOCAL_SHAPE, inode, cached.version, start, end), Shape.OTHER)
+            for start, end in ((max(0, base.size - 1), base.size), (base.size, cached.size))
         )
         starts_alike = ask((Ask.STARTS_ALIKE, now.inode, inode, 0, common_size), False)
         return starts_alike and appends_commute(base_end, ours, theirs)
@@ -204,13 +204,13 @@ class ContentRules:
         whether the last unit had a set."""
         draft, sets, self._sets = self._draft, self._sets, []
         for inode in (draft.occupant(entry) for files in sets for entry in files.entries):
-            held = draft.contents(inode)
+            cached = draft.contents(inode)
             is_sent = any(
                 step.source == inode for outcome in draft.outcomes for step in outcome.steps
             )
             if (
-                held
-                and held.changed
+                cached
+                and cached.changed
                 and not is_sent
                 and draft.remote(inode)
                 and not draft.is_changed(inode)

@@ -556,23 +556,23 @@ class Draft:
     def publish(self, inode: int, *, appends: bool = False) -> None:
         """Send the newest data of a file, which completes all its logged writes. ``appends``: add
         the unsent data to another client's version, which the base then still lacks."""
-        now, held, mtime_ns = (
+        now, cached, mtime_ns = (
             self.existing(inode),
             self.contents(inode),
             self.last(inode)[0].mtime_ns,
         )
-        assert held is not None, f"inode {inode} is cached"
-        if held.changed and held.mtime_ns is not None:
-            mtime_ns = held.mtime_ns
+        assert cached is not None, f"inode {inode} is cached"
+        if cached.changed and cached.mtime_ns is not None:
+            mtime_ns = cached.mtime_ns
         start = self.base(inode).attributes.size if appends else None
-        size = held.size if start is None else now.size + held.size - start
-        unlogged_ns = (held.written_ns or 0) if held.changed else 0
+        size = cached.size if start is None else now.size + cached.size - start
+        unlogged_ns = (cached.written_ns or 0) if cached.changed else 0
         written_ns = max(self.last(inode)[0].ctime_ns, unlogged_ns)
         time_ns = max(self.time_ns, unlogged_ns)
         request = Publish(now.inode, 0, size, mtime_ns, now.data_version, written_ns)
         self._steps.append(Step(self.change, time_ns, request, 0, inode, start))
         values = {"size": size, "mtime_ns": mtime_ns, "data_version": now.data_version + 1}
-        self.rebase(inode, **({"size": held.size} if appends else values))
+        self.rebase(inode, **({"size": cached.size} if appends else values))
         self._update_remote(now, **values)
         self.consume_writes(inode)
 
@@ -585,16 +585,16 @@ def _guard_of(seen: Attributes, data_version: int) -> Guard:
     return Guard(seen.inode, seen.change - seen.data_version, data_version, [])
 
 
-def is_unchanged(local: LocalState, held: Contents | None, inode: int, now: Attributes) -> bool:
+def is_unchanged(local: LocalState, cached: Contents | None, inode: int, now: Attributes) -> bool:
     """Whether a remote file has the contents on which the local file is based."""
-    base = _stored_base(local, held, inode).attributes
+    base = _stored_base(local, cached, inode).attributes
     return now.data_version == base.data_version or was_only_invalidated(base, now)
 
 
-def _stored_base(local: LocalState, held: Contents | None, inode: int) -> Base:
+def _stored_base(local: LocalState, cached: Contents | None, inode: int) -> Base:
     if (base := local.base(inode)) is not None:
         return base
     known = local.tree.require(inode).attributes()
-    if held is not None and 0 < held.version < known.data_version:
-        known = replace(known, data_version=held.version)
+    if cached is not None and 0 < cached.version < known.data_version:
+        known = replace(known, data_version=cached.version)
     return Base(known, xattrs=local.tree.xattrs(inode))

@@ -1,5 +1,5 @@
-"""The rule for *stranded* changes, whose volume has moved to another cluster, or has become a copy
-that is closed to this machine.
+"""The rule for changes whose volume has moved to another cluster, or has become a copy that is
+closed to this machine.
 
 Their bases mean nothing there, so none is applied. Each is listed as refused, under a path that
 outlasts the cached directories, and written data is retained.
@@ -23,7 +23,7 @@ from .placement import entry_of
 from .units import Item
 
 
-def is_stranded(draft: Draft, item: Item) -> bool:
+def is_in_moved_volume(draft: Draft, item: Item) -> bool:
     """Whether a change is in a volume that has moved."""
     return any(
         _has_moved(draft, directory) for directory in directories_of(item.request) or [item.subject]
@@ -45,7 +45,7 @@ def _has_moved(draft: Draft, inode: int) -> bool:
     return False
 
 
-def strand(draft: Draft, item: Item, redo: Callable[[Item, EntryKey], Redo | None]) -> bool:
+def report_moved(draft: Draft, item: Item, redo: Callable[[Item, EntryKey], Redo | None]) -> bool:
     """List a change. A new or written inode is listed once, under its last name, with ``redo``.
     Return whether data is retained."""
     inode, entries = item.subject, entries_of(item.request)

@@ -162,13 +162,13 @@ class Placement:
             return not (remote.exceeds(other) or other.exceeds(remote))
         if ours.kind is Kind.SYMLINK:
             return draft.facts.ask((Ask.TARGET, theirs.inode), b"") == self._target(inode)
-        held = draft.contents(inode)
-        if held is None:
+        cached = draft.contents(inode)
+        if cached is None:
             return not (ours.size or theirs.size)
-        if held.changed or held.size != theirs.size or theirs.inode in draft.progress.inodes:
+        if cached.changed or cached.size != theirs.size or theirs.inode in draft.progress.inodes:
             return False
         return draft.facts.ask(
-            (Ask.STARTS_ALIKE, theirs.inode, inode, held.version, held.size), False
+            (Ask.STARTS_ALIKE, theirs.inode, inode, cached.version, cached.size), False
         )
 
     def adopt(self, inode: int, theirs: Attributes) -> None:

@@ -19,7 +19,7 @@ from .attribute_rules import change_attributes
 from .cache_rules import RewrittenCache, give_way
 from .content_rules import ContentRules
 from .draft import Contents, Draft, Facts, PlannedEffects, PlannedOutcome, Step
-from .moved_volumes import is_stranded
+from .moved_volumes import is_in_moved_volume
 from .name_rules import NameRules
 from .placement import Placement
 from .refusals import Refusals
@@ -134,8 +134,8 @@ class _Planner:
             draft.may_watch = setting.has_watches and item.number not in setting.contended
             if item.number in setting.exclusive and (error := self._error_of(item, refused)):
                 self._failed = self._failed or (item.number, error)
-            if is_stranded(draft, item):
-                self._refusals.strand(item)
+            if is_in_moved_volume(draft, item):
+                self._refusals.refuse_moved(item)
             elif item.number in refused:
                 self._refusals.refuse(item, refused[item.number], refused)
             else:
@@ -149,7 +149,7 @@ class _Planner:
 
     def _error_of(self, item: Item, refused: dict[int, TideError]) -> TideError | None:
         """Why an exclusive change cannot have its name."""
-        if is_stranded(self.draft, item):
+        if is_in_moved_volume(self.draft, item):
             detail = "the volume has moved to another cluster"
             return TideError(Code.STALE_HANDLE, detail, data=ErrorData(is_moved=True))
         if item.number in refused:

@@ -31,7 +31,7 @@ from ..disconnected.records import EntryKey, entries_of, entry_freed_by
 from ..disconnected.tree import path_of
 from .attribute_rules import is_directory_time
 from .draft import Draft
-from .moved_volumes import strand
+from .moved_volumes import report_moved
 from .placement import entry_of, remote_entry, report
 from .units import Item, Unit
 
@@ -107,9 +107,9 @@ class Refusals:
         )
         return True
 
-    def strand(self, item: Item) -> None:
+    def refuse_moved(self, item: Item) -> None:
         """List a change whose volume has moved."""
-        if strand(self._draft, item, self._creation):
+        if report_moved(self._draft, item, self._creation):
             self._refused_until = self._draft.log.end
 
     def refuse(self, item: Item, error: TideError, refused: Mapping[int, TideError]) -> None:

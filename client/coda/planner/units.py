@@ -3,7 +3,7 @@
 A change *needs* later changes if the servers would otherwise show a state that never existed
 locally, or that existed only within a save. A unit is the shortest run of the log that has all the
 needs of its changes. If that run is too long, the unit has only the needed changes and their
-prerequisites, which then overtake unrelated changes.
+prerequisites, which are then sent before earlier, unrelated changes.
 """
 
 from bisect import bisect_left, bisect_right
@@ -241,7 +241,7 @@ class LocalState:
         return item.change.until - 1 if overwrites else 0
 
     def prerequisites(self, item: Item) -> Iterator[int]:
-        """The earlier changes that a change cannot overtake."""
+        """The earlier changes that must be sent before a change."""
         inodes = {item.subject, item.change.displaced}
         inodes.update(*map(self.upwards, directories_of(item.request)))
         related = [
@@ -282,7 +282,7 @@ def units_of(
         unit = unit or _closure(state, left[0], limit, is_left) or [state.item(left[0])]
         taken.update(item.number for item in unit)
         left = left[len(run) :] if run else [number for number in left if number not in taken]
-        if unit[-1].number > min(left[:1], default=0):  # it has overtaken changes that may need it
+        if unit[-1].number > min(left[:1], default=0):  # it passes changes that may need it
             reach.cache_clear()
         yield unit
 

@@ -115,8 +115,11 @@ class Background:
         uploader, inode = self._uploader, item.subject
         if inode in uploader.rounds.running:
             return True
-        held, entry = uploader.containers.newest(inode), uploader.tree.entry(inode)
-        if held is None or uploader.unsent_bytes(held, uploader.prefix_bytes(held)) <= LARGE_BYTES:
+        container, entry = uploader.containers.newest(inode), uploader.tree.entry(inode)
+        if (
+            container is None
+            or uploader.unsent_bytes(container, uploader.prefix_bytes(container)) <= LARGE_BYTES
+        ):
             return False
         return self.is_full or any(
             upload_round.entry == entry for job in self._jobs for upload_round in job.rounds

@@ -1,6 +1,7 @@
 """Decides which logged changes are *held*, while the others are sent. Pure.
 
-A change is held if it has an obstacle of its own (`causes.py`). These changes are held too:
+A held change stays in the log until its obstacle ends (`docs/spec/offline.md`). No lock is
+involved. A change is held if it has an obstacle of its own (`causes.py`). These are held too:
 
 - those that need a held change, or have one as a prerequisite (`planner/units.py`);
 - later removals: mv(1) between volumes and gzip(1) remove a file whose copy may be waiting
@@ -123,7 +124,7 @@ class Holds:
     def _hold(self, state: LocalState, item: Item) -> None:
         number = item.number
         self.held.add(number)
-        self._transients.held(item)
+        self._transients.note_held(item)
         if isinstance(item.request, Publish) and _may_end_a_move(state, item):
             self._emptied.append(number)
         self._first = min(self._first or number, number)
@@ -156,7 +157,7 @@ class Holds:
         return False
 
     def _follows(self, state: LocalState, item: Item) -> bool:
-        """Whether a change must not overtake the held ones."""
+        """Whether a change must not be sent before the held ones."""
         number = item.number
         if _may_end_a_move(state, item) and not self._is_spare(state, item):
             return True

@@ -262,8 +262,8 @@ class Separation:
         known = self._tree.inode(inode)
         if known is None or known.kind is Kind.SYMLINK:
             return self._tree.has_target(inode)
-        held = self._containers.newest(inode)
-        has_data = held is not None and (held.changed or held.version > 0)
+        container = self._containers.newest(inode)
+        has_data = container is not None and (container.changed or container.version > 0)
         return known.kind is not Kind.FILE or not known.size or has_data
 
     # --- the log
@@ -344,17 +344,17 @@ class Separation:
 
     def _log_creation(self, inode: int, entry: EntryKey) -> None:
         self._record_bases([inode, entry[0]])
-        held, known = self._containers.newest(inode), self._tree.require(inode)
+        container, known = self._containers.newest(inode), self._tree.require(inode)
         if not self._tree.has_xattrs(known):  # an uncached ACL may deny what the mode grants
             known.mode, known.xattrs = known.mode & OWNER_ONLY, 0
-        if held is not None and not held.changed and held.version:
-            known.data_version, known.size = held.version, held.size
+        if container is not None and not container.changed and container.version:
+            known.data_version, known.size = container.version, container.size
         self._tree.put(known)
         request = creation_of(self._tree, known.attributes(), entry)
         self._log.add(request, self._time_ns, made=inode, is_copy=True)
-        if held is not None and known.kind is Kind.FILE and known.size:
+        if container is not None and known.kind is Kind.FILE and known.size:
             self._log.add(Publish(inode, 0, known.size, known.mtime_ns, 0), self._time_ns)
-            self._containers.index.idle.discard(held)  # it must not be evicted
+            self._containers.index.idle.discard(container)  # it must not be evicted
 
     def _commit(self, directories: Iterable[int]) -> None:
         """``directories``: their cached entries differ from the remote ones."""

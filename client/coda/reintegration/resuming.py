@@ -30,7 +30,7 @@ from ...vfs.core import Core
 from ...wholefile.container import CHECKSUM_END, Container, exactly
 from ...wholefile.delta.bases import lookalike
 from ...wholefile.delta.by_size import is_large, is_similar
-from ...wholefile.delta.send import SHORT_TAIL_BYTES
+from ...wholefile.delta.send import SHORT_GROWTH_BYTES
 from ...wholefile.frozen import Frozen, frozen
 from ...wholefile.store import Containers
 from ...wholefile.transfer import Transfers
@@ -380,10 +380,10 @@ class ResumingUploader:
 async def _save_all(views: list[Frozen]) -> None:
     """Copy the views in full, blocking writes meanwhile. Without disk space, fall back to
     copy-on-write."""
-    with ExitStack() as held, suppress(TideError):
+    with ExitStack() as locks, suppress(TideError):
         for view in views:
             view.original.write_lock.acquire_nowait()
-            held.callback(view.original.write_lock.release)
+            locks.callback(view.original.write_lock.release)
         for view in views:
             await view.save_all()
 
@@ -531,7 +531,7 @@ class ResumingTransfers(Transfers):
         self, view: Frozen, source: File, progress: StagingState, remaining: list[Range]
     ) -> None:
         began_ns, dentry = self._clock.monotonic_ns(), self._uploader.tree.entry(view.inode)
-        is_short = sum(end - start for start, end in remaining) <= SHORT_TAIL_BYTES
+        is_short = sum(end - start for start, end in remaining) <= SHORT_GROWTH_BYTES
         renewal_ns = began_ns
         remaining.reverse()
         while True:
@@ -573,10 +573,12 @@ class ResumingTransfers(Transfers):
         continues only while the newest version is large too."""
         newest = self._uploader.containers.newest
         successor = (dentry and self._uploader.tree.find(*dentry)) or 0
-        held = newest(inode) or newest(successor)
-        if held is None and not successor:
+        container = newest(inode) or newest(successor)
+        if container is None and not successor:
             raise TideError(Code.STALE_HANDLE, f"inode {inode} was just removed locally")
-        is_small = held is None or (not held.openings and held.data.bytes <= LARGE_BYTES)
+        is_small = container is None or (
+            not container.openings and container.data.bytes <= LARGE_BYTES
+        )
         if is_small and inode in self._uploader.rounds.running:
             raise TideError(Code.STALE_HANDLE, f"inode {inode} was just replaced locally")
 

@@ -168,10 +168,10 @@ class Sender:
         # The planner compares the directory of a written file, and would ask for it separately.
         inodes.update(entry[0] for item in items for entry in state.entries_affected(item))
         before = PlannedEffects(await self._channel.first_inode())
-        async with AsyncExitStack() as held:
+        async with AsyncExitStack() as locks:
             # Locked before the survey, so that no append falls between the plan and its sending.
             if items[0].change.is_append and self._attempts[items[0].number]:
-                await self._stop_appends(items[0].subject, held)
+                await self._stop_appends(items[0].subject, locks)
             made, lost_race = await self._survey.plan(inodes, planner), self._survey.lost_race
             if self._repositories.rejects(made):
                 return True
@@ -198,14 +198,14 @@ class Sender:
     def _update_holds(self) -> None:
         self._pauses.causes.set_uploads(self._background or None)
 
-    async def _stop_appends(self, inode: int, held: AsyncExitStack) -> None:
+    async def _stop_appends(self, inode: int, locks: AsyncExitStack) -> None:
         """Try to take the append lock for a merge, which would lose every race with a busy
         appender. The guards make the transaction safe without the lock too."""
         core, remote = self._core, self._setting.numbers.to_remote(inode)
         wait_ms = core.meta.round_trip().timeout_ms(APPEND_LOCK_TIMEOUT_MS, APPEND_LOCK_ROUND_TRIPS)
         with trio.move_on_after(wait_ms / 1000), suppress(TideError):
             file = core.files.get((await core.metadata.fetch(remote)).attributes)
-            await held.enter_async_context(core.locks.appender.stopped(file))
+            await locks.enter_async_context(core.locks.appender.stopped(file))
 
     async def compare_open(self, files: FileSet) -> None:
         """Fork an open set at once if it has changed remotely, because the program's next write
@@ -234,12 +234,12 @@ class Sender:
         ):
             count += len(unit)
             written = (item.subject for item in unit if isinstance(item.request, Publish))
-            for held in filter(None, map(self._containers.newest, written)):
-                if held.data.end <= INLINE_MAX_BYTES:
-                    inline_bytes += held.data.end
+            for container in filter(None, map(self._containers.newest, written)):
+                if container.data.end <= INLINE_MAX_BYTES:
+                    inline_bytes += container.data.end
                 else:
-                    uploaded_bytes += held.data.bytes
-                awaited_bytes += _awaited_bytes(held)
+                    uploaded_bytes += container.data.bytes
+                awaited_bytes += _awaited_bytes(container)
             is_full = (
                 count > self._changes_max
                 or inline_bytes > self._inline.bytes
@@ -268,9 +268,9 @@ class Sender:
         sources = [data for step in plan.steps if (data := self._containers.newest(step.source))]
         # ``prepared`` must capture the data without yielding. Any wait may outdate the plan, so the
         # caller makes a new one.
-        for held in sources:
-            if held.write_lock.locked():
-                async with held.write_lock:
+        for container in sources:
+            if container.write_lock.locked():
+                async with container.write_lock:
                     return False
         # A later change that was merged into one of these would leave the log with it, unsent.
         self._send_progress.freeze(
@@ -370,8 +370,8 @@ class Sender:
             setting.refusals[change] = error
 
 
-def _awaited_bytes(held: Container) -> int:
-    return held.data.bytes if INLINE_MAX_BYTES < held.data.bytes <= LARGE_BYTES else 0
+def _awaited_bytes(container: Container) -> int:
+    return container.data.bytes if INLINE_MAX_BYTES < container.data.bytes <= LARGE_BYTES else 0
 
 
 def _near(plan: Plan, change: int) -> int:

@@ -1,4 +1,4 @@
-"""Finds the removals that may overtake held changes (`holds.py`). Pure.
+"""Finds the removals that may be sent before held changes (`holds.py`). Pure.
 
 A file or directory that was created after the last held change is *transient*: it is neither the
 source of the held data, nor the lock under which that was written. Lock files and swap files
@@ -31,7 +31,7 @@ class Transients:
             if len(self._created) > REMEMBERED_MAX:
                 self._created.popitem(last=False)
 
-    def held(self, item: Item) -> None:
+    def note_held(self, item: Item) -> None:
         """Record a held change."""
         self._held_until = max(self._held_until, item.number + 1, item.change.until)
 
@@ -44,5 +44,5 @@ class Transients:
         if place is not None and place.role is Role.LOCK:
             return True
         for number in state.log.take_rewritten() & held:
-            self.held(state.item(number))
+            self.note_held(state.item(number))
         return self._created.get(item.subject, 0) >= self._held_until

@@ -170,9 +170,9 @@ class Uploads:
         background.join(plan)
         found = {}
         for step in () if background.is_full else steps:
-            if step.appended_from is None and (held := self.containers.newest(step.source)):
+            if step.appended_from is None and (container := self.containers.newest(step.source)):
                 prefix = prefixes[step.source]
-                size_bytes = uploader.unsent_bytes(held, prefix.size if prefix else 0)
+                size_bytes = uploader.unsent_bytes(container, prefix.size if prefix else 0)
                 if next_round := uploader.rounds.next(step.source, size_bytes):
                     found[step.source] = next_round
         return found
@@ -180,8 +180,12 @@ class Uploads:
     def _prefix(self, step: Step, remote: dict[int, Attributes]) -> Attributes | None:
         """The remote version that a Publish replaces, if the local writes have only extended it."""
         assert isinstance(step.request, Publish)
-        now, held = remote.get(step.request.inode), self.containers.newest(step.source)
-        return now if now and held and now.size == self._uploader.prefix_bytes(held) else None
+        now, container = remote.get(step.request.inode), self.containers.newest(step.source)
+        return (
+            now
+            if now and container and now.size == self._uploader.prefix_bytes(container)
+            else None
+        )
 
     async def read_remote(self, remote: Attributes, start: int) -> bytes:
         """A remote file from an offset on; LAYOUT_CHANGED if it has another version."""

@@ -35,7 +35,7 @@ from .matching import ContainerFile, RemoteFile, compare, find_remote
 
 log = logging.getLogger(__name__)
 
-SHORT_TAIL_BYTES = 64 * KIB
+SHORT_GROWTH_BYTES = 64 * KIB
 """An append of up to this size shares one Commit with the copied data."""
 
 
@@ -106,10 +106,10 @@ class DeltaSender:
             else:
                 source = basis.chunks[location.index]
                 await chunks.clone(location, source, min(length, basis.size - first))
-            if 0 < first + length - basis.size <= SHORT_TAIL_BYTES:
-                tail = await exactly(container, basis.size, first + length)
+            if 0 < first + length - basis.size <= SHORT_GROWTH_BYTES:
+                growth = await exactly(container, basis.size, first + length)
                 created = replace(location, fresh=False)
-                await chunks.write(created, basis.size - first, [tail], sync=True)
+                await chunks.write(created, basis.size - first, [growth], sync=True)
                 remaining.remove(basis.size, first + length)
 
         await self._apply(plan, container, staging, remaining, fill)

@@ -136,7 +136,7 @@ class Cloning:
         name = self._staging.snapshot
         creation = requests.creation(self._source, name.decode())
         request = replace(creation, uid=self._user.uid, is_temporary=True)
-        with trio.CancelScope(shield=True):  # a removal could overtake a cancelled creation
+        with trio.CancelScope(shield=True):  # a removal could precede a cancelled creation
             await requests.create(self._meta, self._order.source, request)
         return await self._snapshot(name)
 

@@ -22,7 +22,8 @@ T = TypeVar("T")
 
 
 class Session:
-    """Sends requests, including mutations, to the current leader."""
+    """A session with the metaservers, as a mount has one. Unlike the bare connection of
+    ``LeaderClient``, it can send mutations and hold locks."""
 
     def __init__(self, meta: MetaClient, network: ClientNetwork) -> None:
         self.network = network

@@ -145,7 +145,7 @@ class Export:
         ]
         self._make_directories()
         self._copy_all()
-        self._make_stranded()
+        self._make_in_moved_volumes()
         for lost_file in lost_files(self._contents.batches):
             self._assemble(lost_file)
         sections = {
@@ -171,12 +171,12 @@ class Export:
                 except OSError as error:
                     self.problems.append(f"{_shown(names)} cannot be created: {error.strerror}")
 
-    def _make_stranded(self) -> None:
+    def _make_in_moved_volumes(self) -> None:
         """Create the new directories and empty files of moved volumes."""
         for conflict in self._contents.journal.conflicts:
             if not conflict.stranded or conflict.redo is None or conflict.ours:
                 continue
-            names = self._stranded_names(conflict)
+            names = self._names_in_moved_volume(conflict)
             try:
                 if conflict.redo.action == Action.MKDIR:
                     self._directory.make_directory(names)
@@ -185,7 +185,7 @@ class Export:
             except OSError as error:
                 self.problems.append(f"{_shown(names)} cannot be created: {error.strerror}")
 
-    def _stranded_names(self, conflict: Conflict) -> list[bytes]:
+    def _names_in_moved_volume(self, conflict: Conflict) -> list[bytes]:
         assert conflict.entry is not None
         top = self._names(conflict.entry.directory)
         if top[0] == UNNAMED and conflict.path.startswith("/"):
@@ -299,7 +299,7 @@ class Export:
         if not file.inode or conflict is None or conflict.path == "/":
             return own_name  # the inode number may belong to another cluster
         if conflict.stranded:
-            return self._stranded_names(conflict)
+            return self._names_in_moved_volume(conflict)
         names = self._names(file.inode)
         if conflict.entry is not None and not tree.names_of(file.inode):
             directory = self._numbers.to_local(conflict.entry.directory)

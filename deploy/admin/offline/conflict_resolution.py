@@ -174,7 +174,7 @@ class Resolution:
         return f"{self._name} keeps the remote version"
 
     def _remove_wrapper(self, wrapper: Located) -> None:
-        """Remove the directory that held the copy of a repository, unless a user has filled it."""
+        """Remove the directory that had the copy of a repository, unless a user has filled it."""
         if not self._files.children(wrapper):
             self._files.change_names([NameChange(wrapper)])
 

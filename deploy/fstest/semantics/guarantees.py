@@ -24,7 +24,9 @@ _EVERY_MODE = {
 }
 
 _RECALL = "the leader recalls a lease before any mount changes the inode"
-_SESSION = "an open file shows its contents at the open, plus later writes on the same mount"
+_SESSION_SEMANTICS = (
+    "an open file shows its contents at the open, plus later writes on the same mount"
+)
 _PUBLISH = "close(2) publishes the whole file atomically, and the last close wins"
 
 SENTENCES: dict[str, dict[str, str]] = {
@@ -57,9 +59,9 @@ SENTENCES: dict[str, dict[str, str]] = {
     AFS: {
         **_EVERY_MODE,
         "names": _RECALL,
-        "own": _SESSION,
-        "read": _SESSION,
-        "write": _SESSION,
+        "own": _SESSION_SEMANTICS,
+        "read": _SESSION_SEMANTICS,
+        "write": _SESSION_SEMANTICS,
         "writers": _PUBLISH,
         "prompt append": "If a copy was only appended to, the new data is published after 50 ms",
         "close": _PUBLISH,

@@ -53,7 +53,7 @@ _SEQUENTIAL = _EVERY_MODE | dict.fromkeys(
     (*DATA, Topic.SIZE),
     "Every call sees the latest write of any machine, whether or not the file was closed.",
 )
-_SESSION = _EVERY_MODE | {
+_SESSION_SEMANTICS = _EVERY_MODE | {
     Topic.OPEN_FILE: "An open file shows the version at its open, plus the writes of its own"
     " machine.",
     Topic.CONTENTS: "An open gets the whole file of the last writer that has closed it, unless its"
@@ -73,8 +73,8 @@ RULES = {
     STRICT: _SEQUENTIAL,
     UNCACHED: _SEQUENTIAL,
     NFS: _CLOSE_TO_OPEN,
-    AFS: _SESSION,
-    CODA: _SESSION,
+    AFS: _SESSION_SEMANTICS,
+    CODA: _SESSION_SEMANTICS,
 }
 
 APPEND_AT_CLOSE = "An append is an ordinary write to the machine's copy, which the close publishes."
@@ -82,10 +82,10 @@ PROMPT_APPEND = (
     f"{_DIFFERS} an append reaches the servers before the close, and goes to the end of their file,"
     " so the appends of all machines survive."
 )
-LOCK_IN_SESSION = f"{_DIFFERS} a lock fetches the latest version, and an unlock publishes the file."
+LOCK_IN_COPY = f"{_DIFFERS} a lock fetches the latest version, and an unlock publishes the file."
 LOCK_IN_CACHE = "A lock refreshes the cache, and an unlock sends the writes."
 MAPPING = "A store to a mapping can stay in the kernel until an msync, an munmap or the close."
-SYNC_IN_SESSION = "An fsync only saves the copy locally; a restart after a crash publishes it."
+SYNC_IN_COPY = "An fsync only saves the copy locally; a restart after a crash publishes it."
 OFFLINE = (
     "An offline machine uses only its cache and its own locks, and sends its changes when it"
     " reconnects. If both sides have written a file, the offline version becomes a conflict copy,"
@@ -133,19 +133,19 @@ def rules_of(result: LitmusResult, topic: Topic) -> Iterator[str]:
 
 def _rules_of_data(test: Litmus, mode: str, topic: Topic) -> Iterator[str]:
     """The general rule, and its exceptions for the steps of the test."""
-    has_sessions = mode in (AFS, CODA)
+    has_whole_files = mode in (AFS, CODA)
     is_prompt = mode in (NFS, CODA) or (mode == AFS and test.has_prompt_appends)
     appends = test.uses(*APPENDING)
     if not (appends and is_prompt and topic is not Topic.OPEN_FILE) or test.uses("write", "make"):
         yield RULES[mode][topic]
-    if appends and (is_prompt or has_sessions):
+    if appends and (is_prompt or has_whole_files):
         yield PROMPT_APPEND if is_prompt else APPEND_AT_CLOSE
-    if test.uses("lock", "try_lock") and (has_sessions or mode == NFS):
-        yield LOCK_IN_SESSION if has_sessions else LOCK_IN_CACHE
+    if test.uses("lock", "try_lock") and (has_whole_files or mode == NFS):
+        yield LOCK_IN_COPY if has_whole_files else LOCK_IN_CACHE
     if test.uses("store"):
         yield MAPPING
-    if test.uses("sync") and has_sessions:
-        yield SYNC_IN_SESSION
+    if test.uses("sync") and has_whole_files:
+        yield SYNC_IN_COPY
 
 
 def _removal_conflicts(test: Litmus) -> Iterator[str]:

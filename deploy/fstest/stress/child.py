@@ -14,7 +14,7 @@ from .checkers.excuses import ExcuseUsage
 from .model import Check, Setting, Verdict, WorkloadStep
 from .workload_process import COMPLETES
 
-STDERR_TAIL_BYTES = 2_000
+STDERR_END_BYTES = 2_000
 EXIT_MAX_S = 5
 
 
@@ -79,7 +79,7 @@ class Child:
     async def _collect_stderr(self) -> None:
         assert self._process.stderr is not None
         async for data in self._process.stderr:
-            self._stderr = (self._stderr + data)[-STDERR_TAIL_BYTES:]
+            self._stderr = (self._stderr + data)[-STDERR_END_BYTES:]
 
     def _handle(self, message: Message) -> None:
         match message:

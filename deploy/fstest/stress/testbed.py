@@ -490,8 +490,10 @@ def _settled_conflicts(client: Client) -> list[ConflictEntry]:
         conflicts = control.conflicts_of(mount)
     except OSError:  # the test reports a client that has crashed
         raise NotReturnedError from None
-    is_held = bool(status.paused) or status.order == Order.DISCONNECT.value
-    if not is_held and (status.state == State.DISCONNECTED.value or _has_earlier_changes(status)):
+    is_waiting = bool(status.paused) or status.order == Order.DISCONNECT.value
+    if not is_waiting and (
+        status.state == State.DISCONNECTED.value or _has_earlier_changes(status)
+    ):
         raise NotReturnedError
     return conflicts
 

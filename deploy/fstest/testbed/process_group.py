@@ -19,7 +19,7 @@ from . import reaper_process
 from .janitor import MARKER_PREFIX
 from .reaper_process import KILL, START, TERMINATE
 
-TAIL_BYTES = 8_192
+OUTPUT_END_BYTES = 8_192
 TERMINATE_S = 5
 DRAIN_S = 1
 LINES_SHOWN = 12
@@ -69,9 +69,11 @@ class Program:
             while data := stream.read(1 << 16):
                 output = self.output + data
                 if self._decisive and (found := re.search(self._decisive, output)):
-                    self.output = output[: found.end()][-TAIL_BYTES:] + b"[the rest is omitted]"
+                    self.output = (
+                        output[: found.end()][-OUTPUT_END_BYTES:] + b"[the rest is omitted]"
+                    )
                     break
-                self.output = output[-TAIL_BYTES:]
+                self.output = output[-OUTPUT_END_BYTES:]
             while stream.read(1 << 16):
                 pass
 

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from ...exits import Exit, Failure
-from .process_group import TAIL_BYTES, ending, with_output
+from .process_group import OUTPUT_END_BYTES, ending, with_output
 
 COMMAND_MAX_S = 40
 """Both commands and the fault between them must fit into ``fault_schedule.REPAIR_MAX_S``."""
@@ -39,6 +39,6 @@ def run_user_command(command: str, environment: Mapping[str, str]) -> None:
                 os.killpg(process.pid, signal.SIGKILL)
                 process.wait(1)
             sentence = f"`{command}` did not finish in {COMMAND_MAX_S} s."
-        offset = max(0, os.fstat(file.fileno()).st_size - TAIL_BYTES)
-        output = os.pread(file.fileno(), TAIL_BYTES, offset).decode(errors="replace")
+        offset = max(0, os.fstat(file.fileno()).st_size - OUTPUT_END_BYTES)
+        output = os.pread(file.fileno(), OUTPUT_END_BYTES, offset).decode(errors="replace")
     raise Failure(Exit.FAILURE, with_output(sentence, output))

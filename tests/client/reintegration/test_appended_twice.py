@@ -101,8 +101,8 @@ LARGE_TAIL = pytest.mark.xfail(strict=True, reason="the tail of a large file byp
     [
         (4, b"1\n", True),
         (4, b"\0", False),
-        (switch.LOGGED_TAIL_MAX_BYTES, b"1\n", True),
-        pytest.param(switch.LOGGED_TAIL_MAX_BYTES, b"\0", False, marks=LARGE_TAIL),
+        (switch.LOGGED_APPEND_MAX_BYTES, b"1\n", True),
+        pytest.param(switch.LOGGED_APPEND_MAX_BYTES, b"\0", False, marks=LARGE_TAIL),
     ],
 )
 def test_offline_appends_to_a_file_that_stays_open(size, ours, merges):
@@ -167,7 +167,7 @@ def test_the_rest_of_a_partly_committed_append_follows(monkeypatch, theirs):
 
 @pytest.mark.parametrize("arrives", [True, False])
 def test_the_mount_is_killed_while_it_sends_what_was_appended_offline(monkeypatch, arrives):
-    monkeypatch.setattr(switch, "LOGGED_TAIL_MAX_BYTES", 0)
+    monkeypatch.setattr(switch, "LOGGED_APPEND_MAX_BYTES", 0)
 
     async def scene(stage):
         laptop, office = await laptop_and_office(stage, b"old\n")

@@ -6,7 +6,7 @@ from tidefs.client.cache_format import LOCAL_VERSIONS
 from tidefs.client.wholefile import durability
 from tidefs.client.wholefile.container import checksum_read
 from tidefs.client.wholefile.opening import open_containers, versions_in
-from tidefs.client.wholefile.tails import UnsentAppends
+from tidefs.client.wholefile.unsent_appends import UnsentAppends
 from tidefs.fs.limits import MIB
 from tidefs.fs.ports.disk_real import RealDisk
 
@@ -54,10 +54,10 @@ async def test_damage_is_found(disk, offset):
 
 
 async def test_an_append_continues_the_checksum(disk):
-    container, tails = await stored(await opened(disk)), UnsentAppends()
-    tails.before_append(container)
+    container, appends = await stored(await opened(disk)), UnsentAppends()
+    appends.before_append(container)
     container.write(container.size, b"more" * MIB, 0)
-    assert await tails.checksum(container) == await checksum_read(container)
+    assert await appends.checksum(container) == await checksum_read(container)
 
 
 async def test_a_container_that_was_being_written_keeps_its_holes(disk):

@@ -41,7 +41,7 @@ def test_a_local_disk_passes(tmp_path, name, guarantees, mounts):
 def test_a_local_disk_has_no_session_semantics(tmp_path):
     with local_round("registers", tmp_path, "afs") as round_:
         guarantee = violated(lambda: (round_.run(100), round_.check()))
-    assert guarantee in (shared_register.UNCHANGING, shared_register.SESSIONS)
+    assert guarantee in (shared_register.UNCHANGING, shared_register.SESSION_SEMANTICS)
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ from tidefs.client.vfs.open_files import OpenFile
 from tidefs.client.wholefile.connected import ConnectedPublisher
 from tidefs.client.wholefile.container import Container
 from tidefs.client.wholefile.fetch import Fetcher
-from tidefs.client.wholefile.session import OpenContainer
+from tidefs.client.wholefile.open_container import OpenContainer
 from tidefs.client.wholefile.transfer import Transfers
 from tidefs.client.wholefile.whole_files import WholeFiles
 from tidefs.fs.messages.meta import SetAttributes

@@ -10,8 +10,8 @@ function encode(value) {
 }
 
 function decode(text) {
-  const tail = "%[89ab][0-9a-f]";
-  const character = `%[cd][0-9a-f]${tail}|%e[0-9a-f](?:${tail}){2}|%f[0-7](?:${tail}){3}|%[0-9a-f]{2}`;
+  const next = "%[89ab][0-9a-f]";
+  const character = `%[cd][0-9a-f]${next}|%e[0-9a-f](?:${next}){2}|%f[0-7](?:${next}){3}|%[0-9a-f]{2}`;
   return text.replace(new RegExp(character, "gi"), (bytes) => {
     try {
       return decodeURIComponent(bytes);

@@ -69,7 +69,7 @@ OLD_SIZE = Excuse(
     "a mapping of an open file lacks a part that another mount added, until stat(2)",
     "spec/posix.md#limits-of-linux",
 )
-HELD_QUOTA = Excuse(
+OCCUPIED_QUOTA = Excuse(
     "held-quota",
     "a removed file or an interrupted upload counts against a quota during a fault",
     "spec/volumes.md#quotas",

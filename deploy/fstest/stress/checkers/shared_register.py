@@ -34,7 +34,7 @@ from .register import UNIQUE_VALUES
 
 LATEST = "a read returns the latest write"
 CLOSE_TO_OPEN = "an open sees every write that was closed before it"
-SESSIONS = "an open sees the version of the latest close"
+SESSION_SEMANTICS = "an open sees the version of the latest close"
 UNCHANGING = "an open file shows no writes of other mounts"
 UNTORN = "a read returns no mixture of two writes"
 LATEST_NAME = "names and attributes are up to date"
@@ -93,7 +93,7 @@ def guarantee_of(register: Register, mode: str) -> str:
     if not register.is_data:
         return RECENT_NAME if mode == "nfs" else LATEST_NAME
     if mode in WHOLE_FILE_MODES:
-        return SESSIONS
+        return SESSION_SEMANTICS
     return CLOSE_TO_OPEN if mode == "nfs" else LATEST
 
 
@@ -123,7 +123,7 @@ class RegisterChecker:
         self._register = register
         self._mode = mode
         self._exposure = exposure
-        self._in_sessions = register.is_data and mode in WHOLE_FILE_MODES
+        self._has_whole_files = register.is_data and mode in WHOLE_FILE_MODES
         self._writes = {write.value: write for write in register.writes}
         self._certain = {
             write.value
@@ -241,7 +241,8 @@ class RegisterChecker:
         reads = [
             read
             for read in self._reads
-            if read.file and (self._in_sessions or read.file.writable or self._mode == "uncached")
+            if read.file
+            and (self._has_whole_files or read.file.writable or self._mode == "uncached")
         ]
         for read in reads:
             if len(read.values) != 1:
@@ -294,7 +295,7 @@ class RegisterChecker:
             evidence.append([write.step, *([closed] if closed else [])])
             if write.value in self._certain:
                 recorded.published = published
-                recorded.returned = published if self._in_sessions else _end(write.step)
+                recorded.returned = published if self._has_whole_files else _end(write.step)
             else:
                 recorded.mount = 0
         count, last_s = 0, max((_end(read.step) for read in self._reads), default=0)
@@ -303,7 +304,7 @@ class RegisterChecker:
             self._check_source(read, value)
             since, called, returned = self._read_period(read, history)
             is_connected = self._exposure.was_connected(read.mount.name, since, returned)
-            if (self._in_sessions and read.previous) or (
+            if (self._has_whole_files and read.previous) or (
                 not is_connected and self._grants(excused.OFFLINE, read.step)
             ):
                 continue
@@ -332,7 +333,7 @@ class RegisterChecker:
         if self._is_unpublished(write) and write.file is not read.file:
             detail = f"{read.mount.name} read {value} from {name}, which no close has published"
             raise ViolationError(
-                SESSIONS, detail, _shown([write.step, read.step]), [self._register.name]
+                SESSION_SEMANTICS, detail, _shown([write.step, read.step]), [self._register.name]
             )
 
     def _stale(self, evidence: list[list[WorkloadStep]]) -> ViolationError:
@@ -351,7 +352,7 @@ class RegisterChecker:
 
     def _is_unpublished(self, write: WriteCall) -> bool:
         """Whether the value was overwritten in a local copy, so that no other mount can see it."""
-        if not (self._in_sessions and write.file and write.value in self._certain):
+        if not (self._has_whole_files and write.file and write.value in self._certain):
             return False
         last = write.file.latest
         return last is not None and write.value not in (
@@ -360,9 +361,9 @@ class RegisterChecker:
 
     def _period(self, write: WriteCall) -> tuple[float, float]:
         began_s, file = write.step.began_s, write.file
-        if file is None or not (self._in_sessions or self._mode == "nfs"):
+        if file is None or not (self._has_whole_files or self._mode == "nfs"):
             return began_s, _end(write.step)
-        if self._in_sessions and file.closed and write.value in self._certain:
+        if self._has_whole_files and file.closed and write.value in self._certain:
             began_s = file.closed.began_s
         return began_s, _end(file.closed)
 
@@ -379,7 +380,7 @@ class RegisterChecker:
     ) -> tuple[float, float, float]:
         """The earliest time that the result may reflect, the call, and the return."""
         step, file = read.step, read.file
-        if file and self._in_sessions:
+        if file and self._has_whole_files:
             return file.opened.began_s, file.opened.began_s, _end(file.opened)
         since_s = step.began_s
         if self._mode == "nfs":

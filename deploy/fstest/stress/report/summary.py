@@ -85,7 +85,7 @@ def _escaped(character: str) -> str:
 
 AROUND_S = 5.0
 """A fault that ended at most this long before a step is shown with the step."""
-MEDIAN, TAIL = 0.5, 0.99
+MEDIAN, PERCENTILE_99 = 0.5, 0.99
 NO_VALUE = "-"
 
 
@@ -230,7 +230,7 @@ def events_heading(check: Check) -> str:
 
 def latencies_s(histogram: Histogram) -> tuple[float, float, float]:
     """The median, the 99th percentile and the longest latency."""
-    return histogram.quantile_s(MEDIAN), histogram.quantile_s(TAIL), histogram.longest_s
+    return histogram.quantile_s(MEDIAN), histogram.quantile_s(PERCENTILE_99), histogram.longest_s
 
 
 def workload_table(outcome: StressOutcome) -> Table:

@@ -78,7 +78,7 @@ WITHHELD = "a fault can take a coda mount offline, where it withholds its change
 """Why a workload omits a part if ``may_go_offline``."""
 
 
-def has_sessions(plan: StressPlan) -> bool:
+def has_whole_files(plan: StressPlan) -> bool:
     """Whether an open file is a local copy, which close(2) publishes."""
     return plan.guarantees in WHOLE_FILE_MODES
 

@@ -12,7 +12,7 @@ from contextlib import suppress
 from .....fs.limits import CHECKSUM_BLOCK_BYTES, CHUNK_BYTES
 from ..model import Check, Setting, Verdict
 from ..worker import InterruptedByFaultError, Worker
-from .base import WITHHELD, Workload, has_sessions, may_go_offline, shows_writes_at_once
+from .base import WITHHELD, Workload, has_whole_files, may_go_offline, shows_writes_at_once
 from .data_access import OPERATIONS, READS, SIZE_MAX_BYTES, FileAccess, FileModel
 from .file_calls import opened
 
@@ -35,9 +35,9 @@ class Data(Workload):
             self.omitted["shared files of data"] = WITHHELD
         homes = [worker.mount.name for worker in workers] * FILES_PER_MOUNT
         self._files = [FileModel(f"file-{at}", home) for at, home in enumerate(homes, 1)]
-        if not has_sessions(plan):  # each open on another mount would fetch the whole file
+        if not has_whole_files(plan):  # each open on another mount would fetch the whole file
             self._files.append(FileModel("sparse", homes[0], CHUNK_BYTES - CHECKSUM_BLOCK_BYTES))
-        syncs_locally = has_sessions(plan) and self._shares
+        syncs_locally = has_whole_files(plan) and self._shares
         self._accesses = {
             worker: [
                 FileAccess(worker, file, setting, syncs_locally=syncs_locally)

@@ -20,7 +20,7 @@ from ..fault_log import FaultLog
 from ..model import Fault, Setting, StressMount, ViolationError, WorkloadStep
 from ..worker import Worker
 from . import file_calls
-from .base import has_sessions, may_lose, shows_writes_at_once
+from .base import has_whole_files, may_lose, shows_writes_at_once
 from .versions import contradiction, overwritten, resized
 
 STEPS_SHOWN = 12
@@ -157,7 +157,7 @@ class FileAccess:
         self._mounts = setting.mounts
         self._scratch = setting.scratch
         self._is_coherent = shows_writes_at_once(setting.plan)
-        self._has_current_paths = self._is_coherent or has_sessions(setting.plan)
+        self._has_current_paths = self._is_coherent or has_whole_files(setting.plan)
         self._syncs_locally = syncs_locally
         self._descriptors: dict[str, int] = {}
 

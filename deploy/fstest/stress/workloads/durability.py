@@ -19,7 +19,7 @@ from ...testbed.time_source import now_s
 from ..checkers import excused
 from ..model import Check, Setting, Verdict, ViolationError, WorkloadStep
 from ..worker import ConnectedPeriods, InterruptedByFaultError, Worker
-from .base import Workload, has_sessions, may_go_offline, may_withhold, once_caches_expire
+from .base import Workload, has_whole_files, may_go_offline, may_withhold, once_caches_expire
 from .file_calls import opened, read_all, sync_directory, write_all
 from .versions import contradiction, first_foreign_byte, overwritten
 
@@ -242,7 +242,7 @@ class Durability(Workload):
             record.judge(found, record.synced)
         except ViolationError as error:
             step = record.steps[-1]
-            if has_sessions(plan) and may_withhold(
+            if has_whole_files(plan) and may_withhold(
                 worker.log, record.name, record.writer, record.began_s
             ):
                 worker.ledger.use(excused.LOST_CHANGE, step.scope(record.name))

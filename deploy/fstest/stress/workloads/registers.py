@@ -244,11 +244,11 @@ class Registers(Workload):
     def _apply(self, register: Register, checker: RegisterChecker) -> dict[str, int | None]:
         """The number of checked reads for each guarantee; None if the search has given up."""
         plan, counts = self.setting.plan, dict[str, int | None]()
-        in_sessions = plan.guarantees in WHOLE_FILE_MODES
-        if register.is_data and in_sessions:
+        has_whole_files = plan.guarantees in WHOLE_FILE_MODES
+        if register.is_data and has_whole_files:
             counts[UNCHANGING] = checker.check_open_files()
         # ext4 and tmpfs do not lock a file for a read, so a read can overlap a write.
-        if register.is_data and (in_sessions or not (plan.paths or plan.guarantees == "nfs")):
+        if register.is_data and (has_whole_files or not (plan.paths or plan.guarantees == "nfs")):
             counts[UNTORN] = checker.check_atomicity()
         return counts | {guarantee_of(register, plan.guarantees): checker.check_order()}
 

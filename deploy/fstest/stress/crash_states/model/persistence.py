@@ -28,7 +28,7 @@ class _Rules(Protocol):
 def changes_in_mode(run: TracedRun, mode: Mode) -> list[AtomicChange]:
     """The changes of a run on a TideFS mount."""
     if mode.sessions:
-        return _changes(run, _Sessions)
+        return _changes(run, _WholeFiles)
     if mode.write_back:
         return _changes(run, _WriteBack)
     return _changes(run, lambda ledger: _Unbuffered(ledger, writes_through=mode.write_through))
@@ -305,7 +305,7 @@ class _WriteBack:
         """Each call has added its edits."""
 
 
-class _Sessions:
+class _WholeFiles:
     """``afs`` and ``coda``: names, attributes and publications are in the log. The conditions of a
     publication are those of `client/wholefile/closing.py` and `whole_files.py`."""
 
@@ -417,7 +417,7 @@ class _Sessions:
             self._publish(at, record.inode, in_background=True)
 
     def _publish(self, at: int, inode: int, *, in_background: bool = False) -> None:
-        """Later changes can overtake a publication in the background."""
+        """Later changes can be stored before a publication in the background."""
         if inode not in self._changed:
             return
         edits, needs = self._unpublished.pop(inode, []), self._earlier[inode]

@@ -113,7 +113,7 @@ class LimitedFiles:
         for charge in self.charges:
             if charge.refused and needs_excuse(limits, self.charges, charge):
                 scope = charge.write.step.scope(LIMITED / charge.name)
-                reader.worker.ledger.use(excused.HELD_QUOTA, scope)
+                reader.worker.ledger.use(excused.OCCUPIED_QUOTA, scope)
         return [
             Check(MIXED, WITHIN, Verdict.PASSED, check_limits(limits, self.charges)),
             Check(MIXED, JUSTIFIED, Verdict.PASSED, refusals),

@@ -1,4 +1,4 @@
-"""Sessions (Howard et al. 1988): open files that are backed by a container."""
+"""An open file that is backed by a container, from its open(2) to its release."""
 
 from typing import TypeGuard
 

@@ -1,7 +1,7 @@
 """Tracks the data appended to containers.
 
-Several clients may append to one file. So if a container was only appended to, only its *tail*, the
-locally appended data, is sent, and it is written at the end of the remote file.
+Several clients may append to one file. So if a container was only appended to, only the locally
+appended data is sent, and it is written at the end of the remote file.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ class AppendedData(NamedTuple):
 
 
 class UnsentAppends:
-    """The tails that were not sent yet."""
+    """The appended data that was not sent yet, by container."""
 
     def __init__(self) -> None:
         self._of: dict[Container, AppendedData] = {}
@@ -31,15 +31,15 @@ class UnsentAppends:
         return bool(self._of)
 
     def all(self) -> list[Container]:
-        """The containers with tails."""
+        """The containers with appended data."""
         return list(self._of)
 
     def of(self, container: Container) -> AppendedData | None:
-        """The tail, if nothing else was changed."""
+        """The appended data, if nothing else was changed."""
         return self._of.get(container) if container.changed and container.is_append else None
 
     def before_append(self, container: Container) -> None:
-        """Record the start of the tail before an append."""
+        """Record where the appended data starts, before an append."""
         if not container.changed:
             is_known = not container.size or is_named_whole(container)
             checksum = container.checksum if container.size else 0
@@ -51,11 +51,11 @@ class UnsentAppends:
             self._of[container] = AppendedData(min(size, container.size), None)
 
     def forget(self, container: Container) -> None:
-        """Drop a tail that was sent, or is no longer the only change."""
+        """Drop appended data that was sent, or is no longer the only change."""
         self._of.pop(container, None)
 
     def export(self) -> dict[str, tuple[int, str]]:
-        """The tails by path, for a successor."""
+        """The appended data by path, for a successor."""
         return {
             container.path: (start, "" if checksum is None else f"{checksum:x}")
             for container, (start, checksum) in self._of.items()
@@ -63,17 +63,17 @@ class UnsentAppends:
         }
 
     def inherit(self, container: Container, start: int, checksum: str) -> None:
-        """Adopt one tail of a predecessor."""
+        """Adopt the appended data of one container of a predecessor."""
         container.is_append = True
         self._of[container] = AppendedData(start, int(checksum, 16) if checksum else None)
 
     async def checksum(self, container: Container) -> int:
         """Compute the checksum of a container, reading as little as possible."""
-        tail = self.of(container)
-        if tail is None or tail.checksum is None:
+        appended = self.of(container)
+        if appended is None or appended.checksum is None:
             return await checksum_read(container)
-        kind = tail.checksum & SPARSE
-        begin = tail.start - tail.start % CONTAINER_PIECE_BYTES
-        before = await sum_of(container, [(begin, tail.start)], sparse=bool(kind))
+        kind = appended.checksum & SPARSE
+        begin = appended.start - appended.start % CONTAINER_PIECE_BYTES
+        before = await sum_of(container, [(begin, appended.start)], sparse=bool(kind))
         after = await sum_of(container, [(begin, container.size)], sparse=bool(kind))
-        return (tail.checksum - before + after) % CHECKSUM_END | kind
+        return (appended.checksum - before + after) % CHECKSUM_END | kind
