@@ -13,7 +13,24 @@ from .idle import Hoarded, Idle
 
 
 class ContainerIndex:
-    """The sets that are dictionaries retain their order, which a takeover and a seed rely on."""
+    """Which containers can be opened, and what each one waits for.
+
+    ``by_inode`` decides what an open(2) can find. The other sets, which `store.py` maintains, mark
+    states:
+
+    - A clean container that is closed goes to ``idle`` if it is the newest of a file that is not
+      pinned, and to ``earlier`` if it is superseded but needed. An open takes it out of both.
+      Eviction takes only from ``idle``, which also has interrupted downloads that are in no list of
+      ``by_inode``.
+    - ``Containers.settle`` makes a container clean: it leaves ``dirty``, ``unsent`` and
+      ``invalidated``, and enters ``by_size`` if it is large. It then enters ``unsent`` if only the
+      write-back log has its version, and ``unsynced`` if the journal relies on its data.
+    - ``broken``, ``abandoned`` and ``invalidated`` say what the last close of a clean container
+      must do: quarantine it, or restore its version.
+    - A container in ``left`` is not in ``by_inode`` or ``dirty`` until ``Containers.resume``.
+
+    The sets that are dictionaries retain their order, which a takeover and a seed rely on.
+    """
 
     def __init__(self, hoard: Hoarded) -> None:
         self.by_inode: dict[int, list[Container]] = {}
@@ -25,7 +42,7 @@ class ContainerIndex:
         self.unsent: dict[Container, None] = {}
         """The containers that wait for the write-back log."""
         self.unsynced: dict[Container, None] = {}
-        """The containers with local-only data that may not be on stable storage."""
+        """The local-only or hoarded containers that may not be on stable storage."""
         self.abandoned: dict[Container, str] = {}
         """The open containers whose writes cannot be published, with the reason."""
         self.invalidated: dict[Container, int] = {}
@@ -82,7 +99,7 @@ class ContainerIndex:
         }
 
     def remove(self, container: Container) -> None:
-        """Remove a container from every set, so that it cannot be opened."""
+        """Remove a container from every set but ``left``, so that it cannot be opened."""
         self.unsynced.pop(container, None)
         self.broken.discard(container)
         self.earlier.pop(container, None)

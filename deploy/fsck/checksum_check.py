@@ -25,7 +25,16 @@ class CheckedReplica(NamedTuple):
 
 
 class ChecksumCheck:
-    """The state of the checksum verification."""
+    """The state of the checksum verification.
+
+    ``begin`` fills ``earlier`` from the leader's list. ``read`` fills ``damaged``, from the
+    servers' replies and from what the leader lists meanwhile, and finally removes those blocks from
+    ``earlier``: no block is in both, and a set in ``earlier`` can be empty. ``inodes`` comes only
+    from the leader, so it lacks a damaged chunk whose report has not arrived there.
+
+    After ``read``, each of its servers is either in ``complete`` or in ``failed``. A failed server
+    can still have replicas in ``damaged`` and ``unread``, from the part that it has read.
+    """
 
     def __init__(self, leader: LeaderClient) -> None:
         self._leader = leader

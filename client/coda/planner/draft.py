@@ -115,7 +115,17 @@ Question = tuple[Any, ...]
 
 
 class Facts:
-    """The answers so far, and the ``open`` questions. All inode numbers are remote."""
+    """The answers so far, and the ``open`` questions. All inode numbers are remote.
+
+    The planner adds to ``open`` what it does not find, and `reintegration/survey.py` fills the
+    other tables. The survey empties ``open`` before each run of the planner, and ``answers`` and
+    ``moved`` before each plan.
+
+    Names are not in ``answers``, because they outlast a plan. A name is looked up in ``entries``.
+    If it is not there, it does not exist (``listed``), or is as in the base (``as_cached``), or is
+    an open question, in that order. A directory is reset in all three tables when the survey sees
+    a data version that no plan of its own has caused.
+    """
 
     def __init__(self) -> None:
         self.answers: dict[Question, Any] = {}
@@ -184,7 +194,21 @@ class PlannedEffects:
 
 
 class Draft:
-    """One plan under construction."""
+    """One plan under construction.
+
+    Its state has three lifetimes:
+
+    - ``progress`` overlays the stored state with the results of all steps so far, and can outlast
+      the plan. A query reads ``progress`` first, and then the log (local numbers) or ``facts``
+      (remote numbers). ``progress.bases`` and ``progress.entries`` also cache what was read.
+    - ``_guards``, ``watched``, ``_stated`` and ``_renamed`` belong to the plan. Guards describe the
+      servers before its first step. So they are made from ``facts`` and never from ``progress``,
+      and no entry in ``_renamed`` gets one. ``_stated`` has the ancestors that earlier steps have
+      described, so that later steps omit them.
+    - ``_steps``, ``effects`` and ``_rebased`` belong to one outcome; ``finish`` moves them to
+      ``outcomes``. ``effects`` repeats, for the journal, the outcome's changes of ``done``,
+      ``numbers`` and ``names`` in ``progress``, and the bases of the inodes in ``_rebased``.
+    """
 
     def __init__(
         self,

@@ -182,6 +182,15 @@ class TreeRestore:
     whose items stay in the trash. ``refused``: paths for which the user lacks permission.
     ``copies``: the files that had to be copied, by their inode in the trash. ``earlier``: the
     number of deletions that were not selected.
+
+    ``_pending``, ``_entries`` and ``_sources`` have paths in the trash. ``_pending`` begins with
+    the selected items, and loses those that move with the rename of a whole directory;
+    ``_entries``, the listings of the trash, tells which those are. ``_sources``: the directories
+    that are selected or above a selected item. They provide the times, and are removed if empty.
+
+    ``_created`` and ``_moved`` have target paths. ``_created`` has each directory that this restore
+    has made or renamed. ``_moved`` is the subset whose times are still correct: a directory enters
+    it by a rename, and leaves it when it gets another entry. ``run`` sets the times of the others.
     """
 
     def __init__(
@@ -209,7 +218,6 @@ class TreeRestore:
         self._sources = sorted(used.values(), key=lambda item: order.get(item.path, -1))
         self._created: set[Path] = set()
         self._moved: set[Path] = set()
-        """Directories that were restored by a rename, and whose times are therefore correct."""
 
     def run(self, progress: Callable[[int], None]) -> None:
         """Restore the selected items. After an OSError, the remaining items stay in the trash."""

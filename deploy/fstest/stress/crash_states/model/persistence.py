@@ -307,7 +307,19 @@ class _WriteBack:
 
 class _WholeFiles:
     """``afs`` and ``coda``: names, attributes and publications are in the log. The conditions of a
-    publication are those of `client/wholefile/closing.py` and `whole_files.py`."""
+    publication are those of `client/wholefile/closing.py` and `whole_files.py`.
+
+    A file is in ``_changed`` from a change of its copy until its publication. Meanwhile an edit is
+    in one of two places. Usually it waits in ``_unpublished``, and the publication makes one atomic
+    change of all those edits. It becomes a change of its own at once, listed in ``_earlier``, if it
+    appends to a copy that is not rewritten, or if the file is in ``_synced_copies``. An fsync(2)
+    puts the file there, and turns the waiting edits that the kernel has sent into one such change.
+    A publication needs the changes in ``_earlier`` and takes their place; it removes the file from
+    the other three tables.
+
+    ``_opened``, ``_writers``, ``_emptied`` and ``_lockers`` only decide which call publishes. A
+    release removes its handle from the first three, and a close(2) its process from the last.
+    """
 
     def __init__(self, ledger: Ledger) -> None:
         self._ledger = ledger
