@@ -35,6 +35,7 @@ log = logging.getLogger(__name__)
 def protect_uploads(disk: Disk, local: Local) -> None:
     """Name the containers that were being uploaded like those with offline writes, which the file
     cache retains when it is opened."""
+    _merger, _undo = local.parts.merger, local.tree.undo
     for inode, upload in left_uploads(local.journal):
         path = upload.path
         if upload.origin and path and not path.startswith((KEPT, OPEN)) and disk.exists(path):
@@ -59,23 +60,21 @@ async def log_changes_in_flight(
             log.info("a change that was in flight is not repeated: %s", error)
     sessions = [sent.attempt.mutation.session for sent in requests]
     sessions += [] if batch is None else [batch.session]
-    if sessions and local.log and not local.parts.send_progress.sender:
-        local.parts.send_progress.set_sender(
-            max(sessions)
-        )  # it is closed first, so that nothing arrives late
+    progress = local.parts.send_progress
+    if sessions and local.log and not progress.sender:
+        progress.set_sender(max(sessions))  # it is closed first, so that nothing arrives late
     in_flight.forget()
     in_flight.commit()
 
 
 def _show_finished_uploads(local: Local, containers: Containers) -> None:
     """A container gets the name of its new version just before the journal does."""
+    merger, undo = local.parts.merger, local.tree.undo
     for inode, upload in left_uploads(local.journal):
         newest, known = containers.newest(inode), local.tree.inode(inode)
         if newest and known and known.data_version < newest.version and newest.size == upload.size:
-            local.parts.merger.show_version(
-                inode, newest.version, newest.size, None, is_stated=False
-            )
-            local.tree.undo.rewritten(inode)
+            merger.show_version(inode, newest.version, newest.size, None, is_stated=False)
+            undo.rewritten(inode)
 
 
 def _log_batch(batch: LeftBatch, local: Local, emulator: Emulator, containers: Containers) -> None:
@@ -167,7 +166,7 @@ async def drop_torn_copies(local: Local, containers: Containers) -> None:
     a damaged one would hide the version that the tree has."""
     for inode in containers.inodes():
         known = local.tree.inode(inode)
-        for container in reversed(containers.index.by_inode.get(inode, [])[:]):
+        for container in reversed(containers.of(inode)):
             if known and known.data_version < container.version and not is_local_only(container):
                 containers.enter(container)
                 await containers.verify(container)

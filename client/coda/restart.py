@@ -104,14 +104,18 @@ class LoggedWork:
         self.possibly_lost: list[str] = []
         """The quarantined files that were reported before a machine crash."""
         self._ports = ports
-        self._local = local
+        self._journal = local.journal
+        self._tree = local.tree
+        self._log = local.log
+        self._conflicts = local.conflicts
+        self._connectivity = local.connectivity
 
     def is_offline(self) -> bool:
-        return self._local.connectivity.state.emulates
+        return self._connectivity.state.emulates
 
     def reserve(self) -> None:
-        self._local.log.check_space(WRITTEN)
-        self._local.journal.reserve()
+        self._log.check_space(WRITTEN)
+        self._journal.reserve()
 
     def report(
         self,
@@ -123,17 +127,17 @@ class LoggedWork:
         also: Iterable[str] = (),
     ) -> None:
         """``also``: see ``Conflicts.add``."""
-        local, kind = self._local, Kind.REFUSED if is_refused else Kind.DAMAGED
-        conflict = Conflict(kind, local.tree.path(inode), path, detail, self._ports.clock.wall_ns())
+        kind = Kind.REFUSED if is_refused else Kind.DAMAGED
+        conflict = Conflict(kind, self._tree.path(inode), path, detail, self._ports.clock.wall_ns())
         log.warning("%s: %s", conflict.path, detail)
-        local.conflicts.add(conflict, also)
+        self._conflicts.add(conflict, also)
         try:
-            local.journal.commit()
+            self._journal.commit()
         except TideError as error:  # the next commit includes it
             log.warning("the list of conflicts is not stored yet: %s", error)
 
     def verified(self) -> None:
-        self._local.conflicts.correct(self.possibly_lost, self._ports.disk.exists)
+        self._conflicts.correct(self.possibly_lost, self._ports.disk.exists)
 
 
 async def open_cache(ports: Ports, cluster: str, capacity_bytes: int) -> tuple[Local, Containers]:
@@ -246,13 +250,18 @@ class Leftovers:
         the cause."""
         self._is_same_boot = is_same_boot
         self._emulator = emulator
+        self._tree = emulator.tree
+        self._log = emulator.log
         self._containers = containers
+        self._index = containers.index
+        self._space = containers.space
+        self._quarantine = containers.quarantine
         self._keeps = keeps
 
     async def settle(self) -> list[str]:
         """Adopt, drop or quarantine each container, newest first. Return the quarantine paths."""
         kept = []
-        found = [*self._containers.index.local_only(), *self._containers.index.left]
+        found = [*self._index.local_only(), *self._index.left]
         for container in sorted(found, key=lambda container: container.version, reverse=True):
             try:
                 sent_as = self._sent_as(container)
@@ -263,21 +272,20 @@ class Leftovers:
             except TideError as error:
                 log.warning("inode %d cannot be logged yet: %s", container.inode, error)
                 continue
-            if container in self._containers.index.left:
-                self._containers.index.left.remove(container)
+            self._index.discard_left(container)
             if sent_as:
-                self._containers.space.drop(container)
+                self._space.drop(container)
             elif cause := self._cause_of_rollback(container):
-                ours = self._containers.quarantine.add(container)
+                ours = self._quarantine.add(container)
                 self.rolled_back.append((container.inode, ours, cause))
             elif self._keeps and (container.changed or await self._containers.verify(container)):
-                kept.append(self._containers.quarantine.add(container))
+                kept.append(self._quarantine.add(container))
             else:
-                self._containers.space.drop(container)
+                self._space.drop(container)
         return kept
 
     async def _is_usable(self, container: Container) -> bool:
-        inode = self._emulator.tree.inode(container.inode)
+        inode = self._tree.inode(container.inode)
         is_local = is_local_only(container) or container.inode >= FIRST_LOCAL_INODE
         if inode is None:
             return not is_local  # see `recovery.py`
@@ -288,7 +296,7 @@ class Leftovers:
             if container.changed:
                 await self._take_over(container)
             return True
-        if self._containers.index.has(container.inode, inode.data_version):
+        if self._index.has(container.inode, inode.data_version):
             return not is_local
         if not is_local and inode.data_version <= LOCAL_VERSIONS:
             return True
@@ -299,21 +307,21 @@ class Leftovers:
         """The requests in flight for a container."""
         if not container.changed:
             return None
-        kv = self._emulator.tree.kv
+        kv = self._tree.kv
         return left_in_flight(
             kv, container.inode, container.version, container.size, is_same_boot=self._is_same_boot
         )
 
     def _sent_as(self, container: Container) -> int:
         """The remote data version of a container's data; 0: it was not sent."""
-        if container.changed or self._emulator.log.stores(container.inode):
+        if container.changed or self._log.stores(container.inode):
             return 0
-        return self._emulator.tree.sent_as(container.inode, container.version)
+        return self._tree.sent_as(container.inode, container.version)
 
     def _is_current(self, container: Container, sent_as: int) -> bool:
         """Whether a sent container is still current, and only its name is stale; if so, rename
         it."""
-        inode = self._emulator.tree.inode(container.inode)
+        inode = self._tree.inode(container.inode)
         if inode is None or inode.data_version != sent_as:
             return False
         self._containers.settle(container, sent_as, container.checksum)
@@ -322,11 +330,11 @@ class Leftovers:
     def _cause_of_rollback(self, container: Container) -> str:
         """Why the writes in a container must not replace the version in the log; empty: they may.
         They always do if that version exists nowhere else."""
-        tree, inode = self._emulator.tree, self._emulator.tree.inode(container.inode)
+        tree, inode = self._tree, self._tree.inode(container.inode)
         if inode is None or not inode.links:
             return ""
         version = inode.data_version
-        is_cached = self._containers.index.has(container.inode, version)
+        is_cached = self._index.has(container.inode, version)
         if version > LOCAL_VERSIONS and not is_cached:
             return ""
         if not container.changed:  # the log has lost its close
@@ -357,15 +365,14 @@ class Leftovers:
                 is_append=doubt is not None and doubt.append_at is not None,
             )
             version = reply.attributes.data_version
-        if container in self._containers.index.left:
-            self._containers.index.left.remove(container)
+        self._index.discard_left(container)
         self._containers.settle(container, version, checksum)
         self._containers.prefer(container)
         container.close()
 
     def _is_as_before(self, found: Ancestor) -> bool:
         """Whether the crash came before any byte changed, so that no conflict is possible."""
-        ancestors, inode = self._containers.ancestors, self._emulator.tree.inode(found.inode)
+        ancestors, inode = self._containers.ancestors, self._tree.inode(found.inode)
         is_current = inode is not None and inode.data_version == found.version
         return is_current and ancestors is not None and ancestors.has(found)
 

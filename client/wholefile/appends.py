@@ -13,6 +13,7 @@ from ...fs.limits import (
 )
 from ..file_io.file import File
 from ..vfs.core import Core
+from .container import Container
 from .copies import Copies
 from .publish import Publisher
 
@@ -21,7 +22,7 @@ class Appends:
     """Publishes appended data before its file is closed."""
 
     def __init__(self, core: Core, copies: Copies, publisher: Publisher) -> None:
-        self.appended = trio.Event()
+        self._appended = trio.Event()
         """Set when there may be newly appended data."""
         self._containers = copies.containers
         self._unsent_appends = copies.containers.unsent_appends
@@ -30,6 +31,19 @@ class Appends:
         self._files = core.files
         self._metadata = core.metadata
         self._appender = core.locks.appender
+
+    def wake(self) -> None:
+        """Note that there may be newly appended data."""
+        self._appended.set()
+
+    def export(self) -> dict[str, tuple[int, str]]:
+        """The unsent appends by path, for a successor."""
+        return self._unsent_appends.export()
+
+    def inherit(self, container: Container, start: int, checksum: str) -> None:
+        """Adopt the unsent appends of one container of a predecessor, and send them soon."""
+        self._unsent_appends.inherit(container, start, checksum)
+        self.wake()
 
     async def send(self, file: File) -> None:
         """Send the unsent appends to a file. The appender's close reports any error."""
@@ -49,18 +63,18 @@ class Appends:
     async def send_forever(self) -> None:
         """Send appended data promptly, as in other modes, even if the file stays open."""
         while True:
-            await self.appended.wait()
+            await self._appended.wait()
             with trio.move_on_after(WRITE_BACK_MS / 1000):  # the offline log is in no hurry
                 while not self._publisher.sends_appends:
-                    self.appended = trio.Event()
-                    await self.appended.wait()
-            self.appended = trio.Event()
+                    self._appended = trio.Event()
+                    await self._appended.wait()
+            self._appended = trio.Event()
             await trio.sleep(APPEND_LOCK_HOLD_MS / 1000)
             for container in self._unsent_appends.all():
                 file = self._files.peek(container.inode)
                 if self._unsent_appends.of(container) is None or file is None:
                     self._unsent_appends.forget(container)
                 elif not self._publisher.is_append_due(container):
-                    self.appended.set()
+                    self.wake()
                 elif not self._metadata.is_unlinked(file.inode):
                     await self.send(file)

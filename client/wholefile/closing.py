@@ -27,6 +27,8 @@ class Closing:
         self, core: Core, containers: Containers, publisher: Publisher, recovery: Recovery
     ) -> None:
         self._containers = containers
+        self._index = containers.index
+        self._space = containers.space
         self._publisher = publisher
         self._recovery = recovery
         self._files = core.files
@@ -96,7 +98,7 @@ class Closing:
             self._open_files.closing.ends(file.inode)
             self._containers.leave(opened.container)
             if container.changed and not container.openings:
-                self._containers.space.drop(container)
+                self._space.drop(container)
 
     async def _publish_or_retain(self, file: File, container: Container, *, is_paced: bool) -> None:
         """Publish without a caller that could receive an error. If the servers lack space, data
@@ -113,7 +115,7 @@ class Closing:
 
     async def publish_all(self) -> None:
         """Publish or retain the files that are still open at an unmount."""
-        for container in self._containers.index.all_changed():
+        for container in self._index.all_changed():
             file = self._files.peek(container.inode)
             if file is not None:
                 try:

@@ -73,6 +73,7 @@ class ConnectedPublisher:
     ) -> None:
         self._pages = pages
         self._containers = containers
+        self._container_files = containers.files
         self._unsent_appends = containers.unsent_appends
         self._uploader = uploader
         self._delta_bases = MountBases(core.metadata, containers)
@@ -220,7 +221,7 @@ class ConnectedPublisher:
             if container.inode != inode:
                 await durability.sync_renumbered(self._containers)
         if is_unlinked:
-            self._containers.files.unprotect(container)
+            self._container_files.unprotect(container)
 
     async def sync_published(self, opened: OpenFile, *, data_only: bool) -> None:
         """Sync what the servers have. That may send data again. The lock excludes publications,

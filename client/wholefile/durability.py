@@ -161,7 +161,7 @@ def _still_named(cache: Containers) -> dict[str, None]:
 
 
 def _has_whole(cache: Containers, copy: CopyId) -> bool:
-    containers = cache.index.by_inode.get(copy.inode, ())
+    containers = cache.of(copy.inode)
     return any(
         container.version == copy.version and container.verified and is_named_whole(container)
         for container in containers
@@ -194,9 +194,7 @@ async def ancestor(cache: Containers, inode: int, before: Attributes) -> str:
     if not before.size:
         cache.ancestors.copy(inode, version, b"")
     # It stays a container until this mount has synced the log that replaced it.
-    live = [
-        container.path for container in cache.index.by_inode.get(inode, ()) if not container.changed
-    ]
+    live = [container.path for container in cache.of(inode) if not container.changed]
     for path in live + cache.files.replaced:
         parts = parts_of(path)
         if len(parts) == len(Whole._fields) and parts[:2] == [inode, version]:

@@ -90,6 +90,7 @@ class Fetcher:
 
     def __init__(self, core: Core, containers: Containers, transfers: Transfers) -> None:
         self._containers = containers
+        self._space = containers.space
         self._transfers = transfers
         self._catch_up = CatchUp(core, containers, transfers)
         self._backend = core.backend
@@ -175,7 +176,7 @@ class Fetcher:
         except BaseException:
             self._suspend(download)
             raise
-        self._containers.space.drop(download.container)
+        self._space.drop(download.container)
         return None
 
     async def _is_needed(self, file: File) -> bool:
@@ -295,7 +296,7 @@ class Fetcher:
     def _suspend(self, download: _Download) -> None:
         container = download.container
         if not container.data:
-            self._containers.space.drop(container)
+            self._space.drop(container)
             return
 
         def evicted(_: object) -> None:

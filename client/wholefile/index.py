@@ -98,6 +98,23 @@ class ContainerIndex:
             for container in containers
         }
 
+    def similar_in_size(self, size: int) -> list[Container]:
+        """See ``BySize.near``."""
+        return self.by_size.near(size)
+
+    def hoard_changed(self, hoard: Hoarded) -> None:
+        """See ``Idle.hoard_changed``."""
+        self.idle.hoard_changed(hoard)
+
+    def pin(self, container: Container) -> None:
+        """Keep a closed container from being evicted."""
+        self.idle.discard(container)
+
+    def discard_left(self, container: Container) -> None:
+        """Take a container out of ``left``, if it is there."""
+        if container in self.left:
+            self.left.remove(container)
+
     def remove(self, container: Container) -> None:
         """Remove a container from every set but ``left``, so that it cannot be opened."""
         self.unsynced.pop(container, None)

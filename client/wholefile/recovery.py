@@ -27,6 +27,9 @@ class Recovery:
         self, core: Core, containers: Containers, fetcher: Fetcher, publisher: Publisher
     ) -> None:
         self._containers = containers
+        self._index = containers.index
+        self._space = containers.space
+        self._quarantine = containers.quarantine
         self._fetcher = fetcher
         self._publisher = publisher
         self._meta = core.meta
@@ -74,7 +77,7 @@ class Recovery:
                 return
         self._containers.leave(container)
         if container.changed and not container.openings:
-            self._containers.space.drop(container)
+            self._space.drop(container)
 
     def _is_wanted(self, container: Container) -> bool:
         return container.changed and not self._metadata.is_unlinked(container.inode)
@@ -89,14 +92,14 @@ class Recovery:
         offline; TIMED_OUT as for any call on a soft mount."""
         while inode in self._in_progress:
             error = self._failures.get(inode)
-            if error and (error.code is not Code.NOT_CACHED or self._containers.space.is_offline()):
+            if error and (error.code is not Code.NOT_CACHED or self._space.is_offline()):
                 raise TideError(error.code, f"inode {inode} is not recovered yet: {error.detail}")
             with trio.move_on_after(RETRY_MS / 1000):
                 await self._in_progress[inode].wait()
 
     async def _publish_all(self, inode: int) -> None:
         try:
-            for container in [left for left in self._containers.index.left if left.inode == inode]:
+            for container in [left for left in self._index.left if left.inode == inode]:
                 if not await self._publish(container):
                     log.warning("inode %d will be published when there is space", inode)
                     self._containers.resume(container)
@@ -121,11 +124,11 @@ class Recovery:
 
     async def _give_up_outdated(self, container: Container, error: TideError) -> None:
         # Only a container of an earlier mount cannot be opened during the comparison.
-        may_be_sent = error.code is Code.LAYOUT_CHANGED and container in self._containers.index.left
+        may_be_sent = error.code is Code.LAYOUT_CHANGED and container in self._index.left
         if may_be_sent and await self._is_on_servers(container):
-            self._containers.space.drop(container)
+            self._space.drop(container)
             return
-        path = self._containers.quarantine.add_outdated(container)
+        path = self._quarantine.add_outdated(container)
         log.warning(
             "inode %d was changed elsewhere before synced local writes were published (%s):"
             " they are kept in the cache directory, as %s",

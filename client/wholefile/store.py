@@ -96,6 +96,10 @@ class Containers:
     def changed(self, inode: int) -> list[Container]:
         return self.index.changed(inode)
 
+    def of(self, inode: int) -> list[Container]:
+        """The containers of a file that can be opened, the newest last, in a list of their own."""
+        return list(self.index.by_inode.get(inode, ()))
+
     def inodes(self) -> list[int]:
         """All files that have a container."""
         return list(self.index.by_inode)
@@ -248,7 +252,7 @@ class Containers:
 
     def revert(self, inode: int, version: int) -> None:
         """Discard the remote versions of a file that follow this one. Handles keep theirs."""
-        for container in list(self.index.by_inode.get(inode, ())):
+        for container in self.of(inode):
             if container.changed or is_local_only(container):
                 continue
             if container.version == version:
@@ -259,7 +263,7 @@ class Containers:
     def forget(self, inode: int, *, keeps_basis: bool = False) -> None:
         """Delete the closed containers of a removed file. ``keeps_basis``: another client may have
         replaced the file, so a large container is retained as the delta basis for its successor."""
-        for container in list(self.index.by_inode.get(inode, ())):
+        for container in self.of(inode):
             if keeps_basis and self._is_needed(container):
                 continue
             if keeps_basis and container in self.index.idle and not is_local_only(container):

@@ -41,7 +41,7 @@ def obstacle(core: Core, contents: WholeFiles) -> str:
 
 def export(core: Core, contents: WholeFiles) -> tuple[StoreRecord, WholeFilesRecord]:
     """The containers, and how they are used."""
-    handles, publisher = sessions_of(core), contents.publisher
+    handles, appends, publisher = sessions_of(core), contents.appends, contents.publisher
     uses = {
         handle: ContainerUseRecord(
             opened.container.path,
@@ -54,19 +54,19 @@ def export(core: Core, contents: WholeFiles) -> tuple[StoreRecord, WholeFilesRec
     }
     return (
         adoption.export(contents.containers, (opened.container for opened in handles.values())),
-        WholeFilesRecord(uses, contents.containers.unsent_appends.export(), publisher.export()),
+        WholeFilesRecord(uses, appends.export(), publisher.export()),
     )
 
 
 def inherit(contents: WholeFiles, record: WholeFilesRecord) -> Reopen:
     """Restore the state of a predecessor, whose containers are inherited already. The result
     restores one handle."""
-    containers = contents.containers.index.by_path()
+    cache, appends, publisher = contents.containers, contents.appends, contents.publisher
+    containers = cache.index.by_path()
     for path in record.tails.keys() & containers.keys():
-        contents.containers.unsent_appends.inherit(containers[path], *record.tails[path])
-        contents.appends.appended.set()
+        appends.inherit(containers[path], *record.tails[path])
     for path in record.bases.keys() & containers.keys():
-        contents.publisher.inherit(containers[path], record.bases[path])
+        publisher.inherit(containers[path], record.bases[path])
 
     def reopen(file: File, opened: OpenFileRecord) -> OpenFile:
         use = record.uses.get(opened.handle)
@@ -83,7 +83,7 @@ def inherit(contents: WholeFiles, record: WholeFilesRecord) -> Reopen:
             return reopened
         reopened.writers, reopened.is_passthrough = set(use.writers), use.is_passthrough
         reopened.attributes = use.attributes
-        contents.containers.enter(reopened.container)
+        cache.enter(reopened.container)
         file.is_cached_whole = True
         return reopened
 

@@ -63,8 +63,11 @@ class WholeFiles:
         self.appends = Appends(core, copies, publisher)
         self.recovery = self._recovery = Recovery(core, containers, copies.fetcher, publisher)
         self._closing = Closing(core, containers, publisher, self.recovery)
+        self._index, self._space = containers.index, containers.space
         self._pages = pages
         self._copies = copies
+        self._opening = copies.opening
+        self._bypassing = copies.bypassing
         self._fetcher = copies.fetcher
         self._unsent_appends = containers.unsent_appends
         self._meta = core.meta
@@ -181,7 +184,7 @@ class WholeFiles:
             if size and self.publisher.sends_appends:
                 await self.appends.collect(file)
             # An open in progress may start to use the container, which rules out a bypass.
-            await self._copies.opening.wait_none(inode)
+            await self._opening.wait_none(inode)
             if self._fetcher.shared(file) is None and not self.publisher.truncates_copy(
                 inode, size
             ):
@@ -236,7 +239,7 @@ class WholeFiles:
         if (
             kills
             or self._recovery.is_pending(file.inode)
-            or not self._copies.bypassing.is_none(file.inode)
+            or not self._bypassing.is_none(file.inode)
         ):
             return self._open_later(file, flags, kills=kills)
         if empties:
@@ -352,12 +355,12 @@ class WholeFiles:
             return False
         cache = self._containers
         return cache.offline is None or (
-            cache.space.keeps_ancestor(container) and not is_at_risk(cache, container, start)
+            self._space.keeps_ancestor(container) and not is_at_risk(cache, container, start)
         )
 
     async def _store_copies(self, container: Container, start: int, *, empties: bool) -> None:
         cache = self._containers
-        await cache.space.read_ancestor(container)
+        await self._space.read_ancestor(container)
         if cache.offline is not None and is_at_risk(cache, container, start):
             await preserve(cache, container, empties=empties)
 
@@ -378,10 +381,7 @@ class WholeFiles:
             try:
                 return self._changed(opened, change())
             except TideError as error:
-                if (
-                    error.code is not Code.NO_SPACE
-                    or not self._containers.space.may_make_space_later
-                ):
+                if error.code is not Code.NO_SPACE or not self._space.may_make_space_later:
                     raise
         return self._change_later(opened, start, change)
 
@@ -398,7 +398,7 @@ class WholeFiles:
                     return self._changed(opened, change())
                 except TideError as error:
                     is_full = error.code is Code.NO_SPACE
-                    if not is_full or not await self._containers.space.make_space_later():
+                    if not is_full or not await self._space.make_space_later():
                         raise
                 return self._changed(opened, change())
 
@@ -440,13 +440,11 @@ class WholeFiles:
             written = self._change(opened, FILE_MAX_BYTES if append else offset, write)
             return then(written, lambda at: self._kernel.appended(file, offset, at, len(data)))
         # An append needs no copy, but a container that is being opened would miss its data.
-        if append and self._copies.opening.is_none(file.inode):
+        if append and self._opening.is_none(file.inode):
             return self._copies.bypass(
                 file.inode, self._pages.write(opened, offset, data, append=True)
             )
-        ready = (
-            self._copies.opening.wait_none(file.inode) if append else self._copies.fetch_for(opened)
-        )
+        ready = self._opening.wait_none(file.inode) if append else self._copies.fetch_for(opened)
         return then(ready, lambda _: self.write(opened, offset, data, append=append))
 
     def _write(self, opened: OpenContainer, offset: int, data: Buffer, append: bool) -> int:
@@ -458,7 +456,7 @@ class WholeFiles:
         if is_append:
             # Before the write, because appended data can start only in an unchanged container.
             self._unsent_appends.before_append(container)
-            self.appends.appended.set()
+            self.appends.wake()
         container.write(offset, data, self._clock.wall_ns(), append=is_append)
         return offset
 
@@ -621,7 +619,7 @@ class WholeFiles:
     async def name_containers(self) -> None:
         """Give locally published containers their final names once the servers have them, so that
         they are found after a restart."""
-        for container in list(self._containers.index.unsent):
+        for container in list(self._index.unsent):
             if not self._write_back.log.touches(container.inode):
                 self._containers.sent(container)
                 await trio.lowlevel.checkpoint()  # let other tasks run

@@ -20,6 +20,7 @@ class SentBatches:
 
     def __init__(self, servers: DisconnectableServers, containers: Containers) -> None:
         self._servers = servers
+        self._updates = servers.updates
         self._in_flight = servers.doubts.in_flight
         self._containers = containers
         self._contents: dict[int, bytes] = {}
@@ -53,7 +54,7 @@ class SentBatches:
         records, contents, self._contents = list(accepted), self._contents, {}
         self._in_flight.end_batch()
         for record in records:
-            self._servers.updates.learn(record.whole_file_request, record.reply)
+            self._updates.learn(record.whole_file_request, record.reply)
         for inode, record in last_writes(records).items():
             try:
                 if inode in contents:

@@ -18,6 +18,10 @@ class OfflineEmulation:
 
     def __init__(self, servers: DisconnectableServers, containers: Containers) -> None:
         self._servers = servers
+        self._numbers = servers.numbers
+        self._work = servers.work
+        self._log_writer = servers.log_writer
+        self._doubts = servers.doubts
         self._batches = SentBatches(servers, containers)
         assert containers.offline is not None
         self._copies = containers.offline.copies
@@ -34,7 +38,7 @@ class OfflineEmulation:
         self._batches.answered(records)
 
     def keeps_writes(self, inode: int) -> bool:
-        return self._servers.doubts.is_kept(inode)
+        return self._doubts.is_kept(inode)
 
     def sync_directory(self, inode: int, write_back: WriteBack) -> MaybeAwaitable[None]:
         if self._servers.emulates:
@@ -50,16 +54,16 @@ class OfflineEmulation:
         if self._servers.emulates:
             await self._sync_log(inode)
         elif self._copies.exist:
-            await self._servers.log_writer.sync_hoard()
+            await self._log_writer.sync_hoard()
 
     async def _sync_log(self, inode: int) -> None:
-        await self._servers.log_writer.sync()
-        await self._servers.log_writer.delivered(inode, sync=True)
+        await self._log_writer.sync()
+        await self._log_writer.delivered(inode, sync=True)
 
     @contextmanager
     def fetching(self, inode: int) -> Iterator[None]:
         try:
-            with self._servers.work.needs_servers(f"inode {inode}"):
+            with self._work.needs_servers(f"inode {inode}"):
                 yield
         except TideError as error:
             if error.code not in (Code.TIMED_OUT, Code.UNAVAILABLE):
@@ -67,7 +71,7 @@ class OfflineEmulation:
             raise TideError(Code.NOT_CACHED, str(error)) from error
 
     def check_reachable(self, inode: int) -> None:
-        self._servers.work.check_reachable(f"inode {inode}")
+        self._work.check_reachable(f"inode {inode}")
 
     def to_remote(self, inode: int) -> int:
-        return self._servers.numbers.to_remote(inode)
+        return self._numbers.to_remote(inode)

@@ -26,8 +26,10 @@ class HandOver:
     """Suspends and resumes the write-back of one mount."""
 
     def __init__(self, core: Core, local: DisconnectableServers, containers: Containers) -> None:
-        self._local = local
+        self._log_writer = local.log_writer
         self._containers = containers
+        self._index = containers.index
+        self._container_files = containers.files
         self._write_back = core.write_back
         self._deferred_writes = core.deferred_writes
         self._metadata = core.metadata
@@ -44,7 +46,7 @@ class HandOver:
         records, sent, stopped = self._write_back.hand_over()
         if records:
             kept = self._protect(records)
-            known = self._local.log_writer.take_over(records, sent)
+            known = self._log_writer.take_over(records, sent)
             self._metadata.forget(list(known))
             for container in kept:
                 self._keep(container, known.get(container.inode))
@@ -52,7 +54,7 @@ class HandOver:
                 if record.file is not None:
                     self._deferred_writes.hand_over(record.file, stopped)
         written = last_writes(records)
-        for container in list(self._containers.index.unsent):
+        for container in list(self._index.unsent):
             if container.inode not in written:
                 self._containers.sent(container)
             elif not container.changed:  # an older version that is still open
@@ -69,7 +71,7 @@ class HandOver:
             try:
                 container = self._newest(record, is_wanted=links[inode] > 0)
                 if container is not None:
-                    self._containers.files.protect(container)
+                    self._container_files.protect(container)
                     kept.append(container)
             except TideError as error:  # a local disk error
                 log.error("the writes to inode %d are lost: %s", inode, error)

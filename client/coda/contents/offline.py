@@ -31,8 +31,9 @@ class OfflinePublisher:
         containers: Containers,
         attempts: RecordedAttempts,
     ) -> None:
-        self._servers = servers
+        self._log_writer = servers.log_writer
         self._containers = containers
+        self._container_files = containers.files
         self._unsent_appends = containers.unsent_appends
         self._attempts = attempts
         self._metadata = core.metadata
@@ -58,9 +59,9 @@ class OfflinePublisher:
     def _store(
         self, file: File, container: Container, checksum: int, *, always: bool = False
     ) -> bool:
-        self._containers.files.protect(container)
+        self._container_files.protect(container)
         self._containers.end_rewrite(container)
-        reply = self._servers.log_writer.store(
+        reply = self._log_writer.store(
             file.inode,
             container.size,
             container.data.bytes,

@@ -52,6 +52,11 @@ class SwitchingPublisher:
     ) -> None:
         self._core = core
         self._servers = servers
+        self._connection = servers.connection
+        self._connectivity = servers.connectivity
+        self._work = servers.work
+        self._log_writer = servers.log_writer
+        self._unread = servers.unread
         self._containers = containers = copies.containers
         assert containers.offline is not None
         self._copies = containers.offline.copies
@@ -65,7 +70,7 @@ class SwitchingPublisher:
         if (
             container.write_lock.locked()
             or container in self._attempts
-            or self._servers.log_writer.delays_writers
+            or self._log_writer.delays_writers
         ):
             return False
         if self._servers.emulates:
@@ -84,11 +89,11 @@ class SwitchingPublisher:
         is_paced: bool = True,
     ) -> None:
         if is_paced:
-            await self._servers.connection.admit()  # without the lock, which the sender may need
+            await self._connection.admit()  # without the lock, which the sender may need
         publish = partial(self._publish, file, container, base=base, sync=sync)
         await run_locked(container, publish, self._sends_as_append, self._core.nursery)
         if is_paced:  # even if another task has logged the container
-            await self._servers.log_writer.delivered(file.inode, sync=sync)
+            await self._log_writer.delivered(file.inode, sync=sync)
 
     def _sends_as_append(self, container: Container) -> bool:
         return self.sends_appends and self._connected.is_only_appended(container)
@@ -113,7 +118,7 @@ class SwitchingPublisher:
         is_only_appended = self._connected.is_only_appended(container)
         is_checked = not base and not is_only_appended and self.bases.is_checked(container)
         try:
-            with self._servers.work.needs_servers(f"inode {file.inode}", publishes=True):
+            with self._work.needs_servers(f"inode {file.inode}", publishes=True):
                 upload = await self._uploader.prepare(file, container, sync=sync)
                 if is_checked:
                     base = await self.bases.current(container)
@@ -125,7 +130,7 @@ class SwitchingPublisher:
             must_log = is_conflict or is_orphan or error.code in NO_SERVERS
             if await self._log(file, container, always=must_log):
                 if error.code in (Code.TIMED_OUT, Code.UNAVAILABLE):
-                    self._servers.connection.expect_no_progress()
+                    self._connection.expect_no_progress()
                 return
             if not error.is_deleted:
                 self._uploader.failed(container, error)
@@ -147,7 +152,7 @@ class SwitchingPublisher:
                 self._containers.settle(container, container.version, checksum)
         if was_kept:  # or the writes count as unsent after a power loss
             with suppress(TideError):  # they are published
-                await self._servers.log_writer.sync()
+                await self._log_writer.sync()
 
     async def _give_up_removed(self, container: Container, *, keeps_copy: bool) -> None:
         """Abandon a file that cannot be opened again: it was removed while the servers did not know
@@ -223,21 +228,21 @@ class SwitchingPublisher:
         if self._servers.emulates:
             await self._sync_offline(opened)
         elif self._copies.end_rewrite(opened.file.inode):  # or a restart would set the data aside
-            await self._servers.log_writer.sync()
+            await self._log_writer.sync()
         elif self._copies.is_hoarded(opened.file.inode):
-            await self._servers.log_writer.sync_hoard()
+            await self._log_writer.sync_hoard()
 
     async def _sync_offline(self, opened: OpenFile) -> None:
         """Sync a file to the local disk and the offline log. If the mount connects meanwhile, the
         log may lack the data, so the call starts again."""
         if has_copy(opened) and opened.container.changed:
-            await self._servers.connection.admit()
+            await self._connection.admit()
             if self._servers.emulates:
                 with reporting(opened):
                     await self.publish(opened.file, opened.container, is_paced=False)
         if self._servers.emulates:
-            await self._servers.log_writer.sync()
-            await self._servers.log_writer.delivered(opened.file.inode, sync=True)
+            await self._log_writer.sync()
+            await self._log_writer.delivered(opened.file.inode, sync=True)
         else:
             await settled(self.sync(opened, data_only=False))
 
@@ -250,7 +255,7 @@ class SwitchingPublisher:
     def is_append_due(self, container: Container) -> bool:
         """Appends are logged in the phases that last although the servers answer, if reintegration
         can merge it with the appends of other clients."""
-        if self._servers.connectivity.phase in (ConnectionPhase.WEAK, ConnectionPhase.BACKGROUND):
+        if self._connectivity.phase in (ConnectionPhase.WEAK, ConnectionPhase.BACKGROUND):
             return container.size <= LOGGED_APPEND_MAX_BYTES
         return self.sends_appends
 
@@ -270,7 +275,7 @@ class SwitchingPublisher:
         return self._core.metadata.is_unlinked(file.inode)
 
     def may_have_diverged(self, container: Container) -> bool:
-        return self._servers.connectivity.phase.locks_are_local or self.bases.is_checked(container)
+        return self._connectivity.phase.locks_are_local or self.bases.is_checked(container)
 
     # --- life cycle
 
@@ -281,7 +286,7 @@ class SwitchingPublisher:
         self.bases.opened(container)
         if not flags & FOR_HOARD:
             truncates = bool(flags & os.O_TRUNC)
-            self._servers.unread.opened(container.inode, container.version, truncates=truncates)
+            self._unread.opened(container.inode, container.version, truncates=truncates)
 
     def export(self) -> dict[str, Attributes | None]:
         return self.bases.export()

@@ -6,6 +6,7 @@ offline log and its journal before its call returns. An uncached name is never r
 nonexistent: the request fails with NOT_CACHED. No request sees a mount that is half connected, and
 an inode that was created offline retains its local number on this mount.
 
-Begin with `assembly.py`, which lists the parts. `phases.py` has the connection states and their
-transitions, and `emulator.py` serves the requests.
+Begin with `assembly.py`, which lists the parts. `local_parts.py` lists those of the tree and the
+log. `phases.py` has the connection states and their transitions, and `emulator.py` serves the
+requests.
 """

@@ -49,6 +49,7 @@ class Doubts:
         self.in_flight = in_flight
         self._storage = storage
         self._log = changes
+        self._tree = changes.tree
         self._numbers = numbers
         self._learn = learn
         self._requests: dict[Mutation, Change[Any] | None] = {}
@@ -80,7 +81,7 @@ class Doubts:
                 self._logged[attempt.mutation] = keys.numbered(DOUBT, number), doubt
 
     def sending(self, mutation: Mutation, request: Request[Any]) -> None:
-        if isinstance(request, Unlink | Rename) and self._log.tree.opened:
+        if isinstance(request, Unlink | Rename) and self._tree.opened:
             self._storage.put(_removal_key(mutation), pack(Attempt(mutation, request.METHOD)))
         if isinstance(request, Change) and is_metadata_change(request):
             if mutation not in self._requests:  # otherwise this is a repetition

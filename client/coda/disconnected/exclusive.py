@@ -84,6 +84,7 @@ class ExclusiveCreations:
         self._clock = clock
         self._call = call
         self._emulator, self._log = emulator, emulator.log
+        self._tree = emulator.tree
         self._orphans = orphans
         self._mount = mount
         self._made_ns: OrderedDict[int, int] = OrderedDict()
@@ -130,7 +131,7 @@ class ExclusiveCreations:
             await self._wait(numbers[-1], creation)
             if creation.error is not None:
                 if is_orphan and isinstance(request, Link):
-                    self._orphans.inodes.add(request.inode)
+                    self._orphans.add(request.inode)
                 raise creation.error
             reply = await self._updated(request, reply)
         if isinstance(request, MakeDirectory):
@@ -166,7 +167,7 @@ class ExclusiveCreations:
             self.awaited.pop(number, None)
         if connection.is_unsent(number) and creation.error is None:
             self._overdue = number
-            path = self._log.tree.path(directory)
+            path = self._tree.path(directory)
             log.warning("new names in %s exclude no other machine until the log is sent", path)
 
     async def _outlast_hold(self, number: int) -> None:
@@ -191,7 +192,7 @@ class ExclusiveCreations:
         current = {
             field: known.attributes()
             for field, value in asdict(reply).items()
-            if isinstance(value, Attributes) and (known := self._log.tree.inode(value.inode))
+            if isinstance(value, Attributes) and (known := self._tree.inode(value.inode))
         }
         if hasattr(reply, "leased"):
             reply = replace(reply, leased=False)

@@ -37,7 +37,7 @@ class HoardedCopies:
     def names(self, inode: int, version: int) -> bool:
         if not self.is_hoarded(inode):
             return False
-        earlier = self._undo.inodes.get(inode)
+        earlier = self._undo.earlier(inode)
         named = [self._tree.inode(inode), earlier.inode if earlier else None]
         version = self._tree.sent_as(inode, version) or version
         return any(known and known.links and known.data_version == version for known in named)

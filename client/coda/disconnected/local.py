@@ -132,7 +132,7 @@ class Local(NamedTuple):
         given = entry_given_by(request)
         written = self.tree.names_of(request.inode) if isinstance(request, Publish) else []
         for entry in [given] if given else written:
-            files = self.log.sets.of(entry)
+            files = self.log.file_set(entry)
             above = map(self.tree.entry, self.tree.upwards(entry[0]))
             for directory, name in filter(None, (entry, files and files.main, *above)):
                 remote_name = self.log.remote_name(directory, name)

@@ -94,6 +94,7 @@ class LockTransfer:
         self._locks = locks
         self._remote = remote
         self._emulator, self._local, self._log = emulator, emulator.locks, emulator.log
+        self._tree = emulator.tree
         self._connection = connection
         self._revalidation = revalidation
         self._numbers = numbers
@@ -277,7 +278,7 @@ class LockTransfer:
             return False
         if not self._connection.has_sent(lock.released):
             return True
-        changes, tree = self._log, self._log.tree
+        changes, tree = self._log, self._tree
         volume = volume_root(tree, self._numbers.to_local(lock.request.inode))
         under = (
             number for number in changes.written_since(lock.since) if number < lock.released.end

@@ -49,7 +49,10 @@ class LogWriter:
         storage: Storage,
         mount: Callable[[], MountParts],
     ) -> None:
+        self._in_flight = doubts.in_flight
         self._emulator = emulator
+        self._tree = emulator.tree
+        self._log = emulator.log
         self._connectivity = connectivity
         self._connection = connection
         self._numbers = numbers
@@ -62,14 +65,14 @@ class LogWriter:
     def take_over(self, changes: Sequence[Record], sent: SentBatch) -> dict[int, Attributes]:
         """Move changes from the write-back log to the offline log, in one commit. Return the
         resulting attributes of the inodes."""
-        self._doubts.in_flight.end_batch()
+        self._in_flight.end_batch()
         take_over(self._emulator, self._numbers, changes, sent)
         try:
             self._storage.commit()
         except TideError as error:  # the next commit includes them
             log.warning("%d changes are not stored yet: %s", len(changes), error)
         inodes = {after.inode for change in changes for after in change.after}
-        entries = ((inode, self._emulator.tree.inode(inode)) for inode in inodes)
+        entries = ((inode, self._tree.inode(inode)) for inode in inodes)
         return {inode: known.attributes() for inode, known in entries if known is not None}
 
     def send_in_background(self) -> None:
@@ -96,9 +99,9 @@ class LogWriter:
         if not (always or self._connectivity.emulates):
             return None
         self._connection.detour(Detour.FILE)
-        if dentry := self._emulator.tree.entry(inode):
+        if dentry := self._tree.entry(inode):
             self.sync_set_with_log(dentry)
-        number = self._emulator.log.end
+        number = self._log.end
         reply = self._emulator.store(
             inode,
             size,
@@ -127,7 +130,7 @@ class LogWriter:
     async def delivered(self, inode: int, *, sync: bool) -> None:
         """Wait for the logged data of a file, if other clients expect it at its close or fsync.
         Nobody expects a file whose name has not arrived."""
-        changes = self._emulator.log
+        changes = self._log
         if changes.has(self._long_uploads.get(inode, 0)):
             return
         self._long_uploads.pop(inode, None)
@@ -136,9 +139,9 @@ class LogWriter:
 
     def sync_set_with_log(self, dentry: tuple[int, bytes]) -> None:
         """A logged change of one file of a set is useless without the other files."""
-        files = self._emulator.log.sets.of(dentry)
+        files = self._log.file_set(dentry)
         for other in files.entries if files else ():
-            if other != dentry and (member := self._emulator.tree.find(*other)):
+            if other != dentry and (member := self._tree.find(*other)):
                 self._mount().sync_with_log(member)
 
     async def sync(self) -> None:

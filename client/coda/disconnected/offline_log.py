@@ -31,7 +31,7 @@ from ....fs.messages.modlog import Ancestor
 from ....metaserver.state import keys
 from ....metaserver.state.tables.inode import Inode
 from . import optimise, records
-from .file_sets import FileSets
+from .file_sets import FileSet, FileSets
 from .log_bases import LogBases
 from .optimise import Trail, Trails
 from .records import (
@@ -214,6 +214,10 @@ class OfflineLog:
     def changes_at(self, dentry: EntryKey) -> Sequence[int]:
         """The numbers of the changes that use a name, in order."""
         return self._trails.at(dentry)
+
+    def file_set(self, dentry: EntryKey) -> FileSet | None:
+        """See ``FileSets.of``."""
+        return self.sets.of(dentry)
 
     def touched(self) -> Iterator[int]:
         """The inodes that have changes."""

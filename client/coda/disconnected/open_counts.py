@@ -54,7 +54,7 @@ class OpenCounts:
         self._counts[inode] -= 1
         if not self._counts[inode]:
             del self._counts[inode]
-            self._orphans.inodes.discard(inode)
+            self._orphans.discard(inode)
             self._emulator.closed(inode)
         if not self._connectivity.emulates:
             self._remote.released(self._numbers.to_remote(inode), known=known)

@@ -4,7 +4,7 @@ Such a file was created or removed offline, or the servers have deleted it at th
 No other machine can reach it, so the emulator serves it even while the mount is connected.
 """
 
-from collections.abc import Container
+from collections.abc import Container, Iterator
 from typing import Any
 
 from ....fs.errors import Code, TideError
@@ -29,14 +29,25 @@ class Orphans:
     """``opened``: the open files of the mount."""
 
     def __init__(self, tree: Tree, opened: Container[int]) -> None:
-        self.inodes: set[int] = set()
+        self._inodes: set[int] = set()
         self._tree = tree
         self._opened = opened
+
+    def __iter__(self) -> Iterator[int]:
+        return iter(self._inodes)
+
+    def add(self, *inodes: int) -> None:
+        """Let the emulator serve inodes."""
+        self._inodes.update(inodes)
+
+    def discard(self, inode: int) -> None:
+        """Leave an inode to the servers again."""
+        self._inodes.discard(inode)
 
     def concern(self, request: Request[Any]) -> bool:
         """Whether the emulator must serve a request."""
         inode = getattr(request, "inode", 0)
-        return inode in self.inodes and isinstance(request, _SERVED)
+        return inode in self._inodes and isinstance(request, _SERVED)
 
     def adopt(self, request: Request[Any], error: TideError) -> bool:
         """Record the error of the servers for a request. Return whether the emulator serves it."""
@@ -44,5 +55,5 @@ class Orphans:
         if error.code is Code.STALE_HANDLE and inode in self._opened:
             known = self._tree.inode(inode)
             if known is not None and not known.links:
-                self.inodes.add(inode)
+                self._inodes.add(inode)
         return self.concern(request)

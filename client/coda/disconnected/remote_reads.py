@@ -183,7 +183,7 @@ class RemoteReads:
         sets = (
             files
             for entry in entries
-            if (files := self._log.sets.of(entry)) and files.main != entry
+            if (files := self._log.file_set(entry)) and files.main != entry
         )
         return [inode for files in sets if (inode := self._tree.find(*files.main))]
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Iterable, Iterator
 from functools import cached_property, partial
-from itertools import islice
 from typing import Any, NamedTuple
 
 import trio
@@ -23,7 +22,6 @@ from ....fs.messages.base import Request
 from ....fs.messages.leases import Confirm
 from ....fs.messages.meta import GetAttributes, GetXattr, ListXattrs, Lookup, ReadDirectory
 from ....fs.snapshot_inodes import is_in_snapshot
-from ....metaserver.state import keys
 from ....metaserver.state.tables.dentries import Dentry
 from ...servers.interface import MetaServers
 from .connectivity import Connectivity
@@ -114,7 +112,7 @@ class _Pins:
         place = self._controls.of_entry(entry) if self.has_directory(entry[0]) else None
         if place is not None and place.role in (Role.DATA, Role.CACHE):
             return True
-        changes, files = self._log, self._log.sets.of(entry)
+        changes, files = self._log, self._log.file_set(entry)
         if changes.changes_at(entry) or (changes and changes.remote_name(*entry) != entry[1]):
             return True
         members = (
@@ -222,8 +220,7 @@ class Revalidation:
     async def _pass(self) -> None:
         self.unpin()
         while self._is_active:
-            records = self._tree.kv.scan(keys.INODE, keys.numbered(keys.INODE, self._after))
-            inodes = [keys.last_number(key) for key, _ in islice(records, BATCH)]
+            inodes = self._tree.numbers(self._after, BATCH)
             self._after = inodes[-1] if inodes else 0
             if not inodes:
                 return

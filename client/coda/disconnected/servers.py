@@ -65,14 +65,15 @@ class _Unsent:
     def __init__(self, unsent: UnsentChanges, servers: DisconnectableServers) -> None:
         self._unsent = unsent
         self._servers = servers
+        self._numbers = servers.numbers
 
     def precedes(self, request: Request[Any]) -> bool:
-        return self._unsent.precedes(self._servers.numbers.from_servers(request))
+        return self._unsent.precedes(self._numbers.from_servers(request))
 
     async def flush_before(self, request: Request[Any]) -> None:
         """Flush the changes. NOT_CACHED if the emulator has taken them over meanwhile: it must then
         also serve the requests that wait for them."""
-        await self._unsent.flush_before(self._servers.numbers.from_servers(request))
+        await self._unsent.flush_before(self._numbers.from_servers(request))
         if self._servers.emulates:
             raise TideError(Code.NOT_CACHED, "the servers do not have the latest changes")
 
@@ -264,7 +265,7 @@ class DisconnectableServers:
         if isinstance(request, Create):
             self.log_writer.sync_set_with_log((request.parent, request.name))
         elif isinstance(request, Link):
-            self._orphans.inodes.discard(request.inode)
+            self._orphans.discard(request.inode)
         if isinstance(request, DELAYED):
             self.connection.wake_sender()
         # Where remote changes must be visible, a reply that no remote lease covers is not cached.

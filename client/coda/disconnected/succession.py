@@ -48,7 +48,7 @@ class Succession:
             self._locks.export(),
             list(self._tree.guessed),
             emulator.unnamed,
-            list(self._orphans.inodes),
+            list(self._orphans),
         )
 
     def inherit(self, record: OfflineRecord) -> None:
@@ -61,7 +61,7 @@ class Succession:
         self._session.emulated_id = record.session
         self._tree.guess(*record.guessed)
         self._emulator.unnamed.update(record.unnamed)
-        self._orphans.inodes.update(record.orphans)
+        self._orphans.add(*record.orphans)
         self._remote.set_offline(self._connectivity.state is State.DISCONNECTED)
 
     def inherit_locks(self, record: OfflineRecord) -> None:

@@ -14,6 +14,7 @@ handled in the same way.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from itertools import islice
 from typing import Any
 
 from ....fs.attributes import Kind, referral_epoch
@@ -94,6 +95,11 @@ class Tree:
     def put(self, inode: Inode) -> None:
         """Store an inode record as it is, without an undo record."""
         self.tables.inodes.put(inode)
+
+    def numbers(self, after: int, count: int) -> list[int]:
+        """At most ``count`` cached inodes after a number, in order."""
+        found = self.kv.scan(keys.INODE, keys.numbered(keys.INODE, after))
+        return [keys.last_number(key) for key, _ in islice(found, count)]
 
     def has_any_changes(self) -> bool:
         """Whether any inode has unsent changes."""

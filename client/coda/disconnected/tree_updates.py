@@ -45,6 +45,8 @@ class TreeUpdates:
         """``named``: called with an inode to which this mount has given another name."""
         self._remote = remote
         self._emulator = emulator
+        self._tree = emulator.tree
+        self._log = emulator.log
         self._connectivity = connectivity
         self._numbers = numbers
         self._storage = storage
@@ -96,7 +98,7 @@ class TreeUpdates:
     def _with_fetched_version(self, layout: Layout) -> Layout:
         """A layout may be the first reply with a newer version. Offline versions must follow it."""
         inode = layout.attributes.inode
-        if self._emulator.tree.inode(inode) is None or self._emulator.log.stores(inode):
+        if self._tree.inode(inode) is None or self._log.stores(inode):
             return layout
         return replace(layout, attributes=self._emulator.fetched(layout.attributes))
 

@@ -66,7 +66,11 @@ class Hoard:
         self._journal = local.journal
         self._parts, self._tree, self._undo = local.parts, local.tree, local.tree.undo
         self._servers = servers
+        self._connectivity = servers.connectivity
+        self._clock = servers.clock
         self._containers = containers
+        self._index = containers.index
+        self._space = containers.space
         self.refresher = Refresher(servers, local.parts, vfs)
         self._core = vfs.core
         self._states = CompleteStates(local.tree, containers, self.refresher)
@@ -153,7 +157,7 @@ class Hoard:
         self._members, self._unfinished = walk.members, None
         self._earlier = self._states.earlier_inodes()
         self._containers.release_earlier_versions()
-        self._containers.index.idle.hoard_changed(self)
+        self._index.hoard_changed(self)
 
     async def _find_members(self) -> None:
         """Apply the list to the local tree, without contacting the servers."""
@@ -231,7 +235,7 @@ class Hoard:
 
     async def _compare(self, walk: Walk, *, hurries: bool) -> tuple[Walked, list[Group]]:
         """Run a walk that queries the servers, and record its time if all queries succeeded."""
-        began_ns, state_changed = self._servers.clock.wall_ns(), self._servers.changed
+        began_ns, state_changed = self._clock.wall_ns(), self._servers.changed
         await self.refresher.send_own_changes()
         entries = self.all()
         behind = await self._advance(walk, entries, hurries=hurries)
@@ -281,12 +285,12 @@ class Hoard:
 
     def age_ms(self, check: HoardCheck) -> int | None:
         """The age of a comparison; None if there was none, or the clock has been set back."""
-        age_ns = self._servers.clock.wall_ns() - check.time_ns
+        age_ns = self._clock.wall_ns() - check.time_ns
         return age_ns // 1_000_000 if check.time_ns and age_ns >= 0 else None
 
     @property
     def _is_current(self) -> bool:
-        return not self._servers.connectivity.phase.may_be_stale
+        return not self._connectivity.phase.may_be_stale
 
     def _check_connected(self) -> None:
         state = self._servers.state
@@ -304,7 +308,7 @@ class Hoard:
         fetches: bool = False,
     ) -> Walk:
         part, parts = HOARDED_PARTS
-        share_bytes = self._containers.space.capacity_bytes * part // parts
+        share_bytes = self._space.capacity_bytes * part // parts
         return Walk(
             self._tree, self._containers, refresher, share_bytes, on_progress, fetches=fetches
         )
@@ -350,10 +354,7 @@ class Hoard:
         opened = core.files.all_open()
         in_use = [file.inode for file in opened if file.writers]
         in_use += [lock.inode for lock in core.locks.held()]
-        in_use += [
-            container.inode
-            for container in (*containers.index.all_changed(), *containers.index.left)
-        ]
+        in_use += [container.inode for container in (*self._index.all_changed(), *self._index.left)]
         rollback = Rollback(self._parts, containers)
         changed = rollback.run(in_use)
         self._hidden |= rollback.hidden

@@ -51,15 +51,17 @@ class Refresher:
         self._merger = parts.merger
         self._xattrs = parts.xattrs
         self._servers = servers
+        self._revalidation = servers.revalidation
         self._tree = parts.tree
         self._vfs = vfs
+        self._write_back, self._pages = vfs.core.write_back, vfs.core.pages
         self._metadata = vfs.core.metadata
         self._attributes = vfs.core.metadata.attributes
         self._listing_volumes = trio.Lock()
 
     async def send_own_changes(self) -> None:
         """Send the write-back log, whose changes the tree lacks."""
-        await self._vfs.core.write_back.flusher.flush()
+        await self._write_back.flusher.flush()
 
     def is_leased(self, directory: KnownInode, inodes: Sequence[int]) -> bool:
         """Whether leases guarantee that a directory's entries and the inodes' attributes are
@@ -67,7 +69,7 @@ class Refresher:
         if not self.has_names(directory):
             return False
         if self._servers.emulates:
-            return all(map(self._servers.revalidation.is_current, [directory.number, *inodes]))
+            return all(map(self._revalidation.is_current, [directory.number, *inodes]))
         return self._attributes.all_valid([directory.number, *inodes])
 
     def has_names(self, directory: KnownInode) -> bool:
@@ -79,7 +81,7 @@ class Refresher:
 
     def is_changed_here(self, inode: int) -> bool:
         """Whether the tree lacks a change of an inode because it is in the write-back log."""
-        return self._vfs.core.write_back.log.touches(inode)
+        return self._write_back.log.touches(inode)
 
     @contextmanager
     def uninterrupted(self) -> Iterator[None]:
@@ -105,7 +107,7 @@ class Refresher:
 
     async def _compare(self, inodes: Sequence[int], *, even_if_leased: bool = False) -> set[int]:
         if self._servers.emulates:
-            revalidation = self._servers.revalidation
+            revalidation = self._revalidation
             if even_if_leased:
                 revalidation.recalled(inodes)
             for start in range(0, len(inodes), BATCH):
@@ -136,7 +138,7 @@ class Refresher:
         if self._servers.emulates and self._tree.is_complete(directory):
             await self._compare([directory, *inodes])
         else:
-            await self._vfs.core.pages.fetch_names(directory)
+            await self._pages.fetch_names(directory)
 
     async def volumes(self) -> None:
         """Fetch the volume roots if a directory may be a new one. After a failure the next call
@@ -220,6 +222,7 @@ class UsedInodes:
         self._eviction = parts.eviction
         self._refreshes = parts.refreshes
         self._servers = servers
+        self._opens = servers.opens
         self._tree = parts.tree
         self._refresher = refresher
         self._is_hoarded = is_hoarded
@@ -304,7 +307,7 @@ class UsedInodes:
             if self._tree.count <= OFFLINE_INODES_MAX * 9 // 10:
                 return
             inodes = {directory, *(inode for _, inode in self._tree.names(directory))}
-            needs = self._is_hoarded, self._tree.has_local_changes, self._servers.opens.is_open
+            needs = self._is_hoarded, self._tree.has_local_changes, self._opens.is_open
             stays = any(is_needed(inode) for is_needed in needs for inode in inodes)
             if stays or not recent.isdisjoint(inodes) or self._has_names(inodes - {directory}):
                 continue

@@ -23,6 +23,7 @@ class Rollback:
         self._merger = parts.merger
         self._tree, self._undo = parts.tree, parts.tree.undo
         self._containers = containers
+        self._index = containers.index
         self._changed: set[int] = set()
         self.hidden: set[bytes] = set()
         """The paths that directories have lost, relative to the mount point."""
@@ -38,13 +39,9 @@ class Rollback:
             self._restore_entries()
         for number in sorted(self._changed | undo.inodes.keys()):
             self._restore_inode(number)
-        for number in self._containers.index.with_earlier_versions():
+        for number in self._index.with_earlier_versions():
             inode = None if number in in_use else self._tree.inode(number)
-            if (
-                inode
-                and undo.group_of(number)
-                and self._containers.index.has(number, inode.data_version)
-            ):
+            if inode and undo.group_of(number) and self._index.has(number, inode.data_version):
                 self._containers.revert(number, inode.data_version)
         changed = sorted(self._changed | undo.inodes.keys())
         undo.drop(undo.groups())
@@ -88,7 +85,7 @@ class Rollback:
         return b"/".join(reversed([name for _, name in filter(None, map(tree.entry, below))]))
 
     def _may_restore(self, entry: EntryKey, number: int) -> bool:
-        directory, earlier = self._tree.inode(entry[0]), self._undo.inodes.get(number)
+        directory, earlier = self._tree.inode(entry[0]), self._undo.earlier(number)
         if directory is None or not (directory.links or entry[0] in self._undo.inodes):
             return False
         return earlier is not None and entry in earlier.names
@@ -120,7 +117,7 @@ class Rollback:
     # --- inodes
 
     def _restore_inode(self, number: int) -> None:
-        inode, record = self._tree.inode(number), self._undo.inodes.get(number)
+        inode, record = self._tree.inode(number), self._undo.earlier(number)
         if inode is None:
             return
         earlier = inode if record is None else record.inode
@@ -135,7 +132,7 @@ class Rollback:
 
     def _restore_contents(self, inode: KnownInode, earlier: KnownInode) -> None:
         if inode.data_version != earlier.data_version:
-            if earlier.size and not self._containers.index.has(inode.number, earlier.data_version):
+            if earlier.size and not self._index.has(inode.number, earlier.data_version):
                 return
             self._containers.revert(inode.number, earlier.data_version)
             inode.data_version, inode.mtime_ns = earlier.data_version, earlier.mtime_ns

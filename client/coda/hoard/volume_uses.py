@@ -11,6 +11,7 @@ class VolumeUses:
 
     def __init__(self, local: Local) -> None:
         self._local = local
+        self._log = local.log
 
     def hoarded_in(self, volume: int) -> int:
         """The last cached inode on a hoarded path in the volume, or its root if a recursive entry
@@ -33,7 +34,7 @@ class VolumeUses:
         if tree.inode(volume) is None:
             return 0
         outside: set[int] = set()
-        for inode in self._local.log.touched():
+        for inode in self._log.touched():
             entry = tree.entry(inode)
             if inode == volume or entry is None or entry[0] not in outside:
                 path = tree.upwards(inode)

@@ -21,6 +21,10 @@ class ContentRules:
 
     def __init__(self, draft: Draft, placement: Placement, contended: Container[int]) -> None:
         self._draft = draft
+        self._local = draft.local
+        self._log = draft.log
+        self._tree = draft.tree
+        self._facts = draft.facts
         self._placement = placement
         self._contended = contended
         self._compared: set[EntryKey] = set()
@@ -30,10 +34,10 @@ class ContentRules:
         """Publish."""
         draft, inode = self._draft, item.subject
         entry, now = entry_of(draft, inode), draft.remote(inode)
-        if not draft.local.is_linked(inode):
+        if not self._local.is_linked(inode):
             return
         if draft.contents(inode) is None:
-            if not draft.local.has_listed_version(inode):
+            if not self._local.has_listed_version(inode):
                 report(
                     draft,
                     ConflictKind.REFUSED,
@@ -73,8 +77,8 @@ class ContentRules:
         return None
 
     def _is_append(self, inode: int) -> bool:
-        draft, cached = self._draft, self._draft.contents(inode)
-        writes = map(draft.local.item, draft.log.trail(inode).stores)
+        cached = self._draft.contents(inode)
+        writes = map(self._local.item, self._log.trail(inode).stores)
         return (
             cached is not None
             and (cached.is_append or not cached.changed)
@@ -90,7 +94,7 @@ class ContentRules:
             return False
         if base.size > min(cached.size, now.size) or cached.size + now.size > MERGED_MAX_BYTES:
             return False
-        common_size, ask = draft.local.common_size(base), draft.facts.ask
+        common_size, ask = self._local.common_size(base), self._facts.ask
         # The local data between the two sizes has arrived already. While it ends the remote file,
         # the rest only continues it.
         theirs = ask((Ask.THEIR_ADDITION, now.inode, inode, common_size, base.size), Shape.OTHER)
@@ -115,12 +119,12 @@ class ContentRules:
     def compare_sets(self, item: Item) -> None:
         """Compare the sets that a change affects. A journal may exist only on the servers."""
         draft = self._draft
-        is_file = draft.local.is_kind(item.subject, Kind.FILE)
-        for entry in draft.local.entries_affected(item) if is_file else ():
+        is_file = self._local.is_kind(item.subject, Kind.FILE)
+        for entry in self._local.entries_affected(item) if is_file else ():
             directory = draft.number(entry[0])
-            if (files := draft.local.set_of(entry)) is not None:
+            if (files := self._local.set_of(entry)) is not None:
                 self.compare_set(files)
-            elif directory not in draft.facts.as_cached:
+            elif directory not in self._facts.as_cached:
                 files = FileSet(*entry, SUFFIXES)
                 if draft.remote_name(entry) == entry[1] and any(
                     map(draft.lookup, files.companions)
@@ -136,13 +140,13 @@ class ContentRules:
         self._sets.append(files)
         exists = self._placement.find_directory(files.directory)
         ours = {entry: inode for entry in files.entries if (inode := draft.occupant(entry))}
-        if not all(draft.local.is_kind(inode, Kind.FILE) for inode in ours.values()):
+        if not all(self._local.is_kind(inode, Kind.FILE) for inode in ours.values()):
             return
         if all(self._is_unchanged(ours.get(entry, 0), entry, files) for entry in files.entries):
             for entry in files.entries if exists else ():
                 draft.guard_entry(entry)
         elif any(
-            companion in ours or draft.tree.find(*companion) or draft.lookup(companion)
+            companion in ours or self._tree.find(*companion) or draft.lookup(companion)
             for companion in files.companions
         ):
             self._fork(files, ours)
@@ -152,11 +156,11 @@ class ContentRules:
         draft, theirs = self._draft, self._draft.lookup(entry)
         if theirs is None:
             return not draft.number(inode) or (
-                entry != files.main and not draft.local.is_linked(inode)
+                entry != files.main and not self._local.is_linked(inode)
             )
         if not draft.is_at(inode, entry):
             return False
-        is_written = draft.log.stores(inode) and not self._is_append(inode)
+        is_written = self._log.stores(inode) and not self._is_append(inode)
         return not draft.is_changed(inode) or (
             is_written and self._placement.is_equal(inode, theirs)
         )
@@ -165,14 +169,14 @@ class ContentRules:
         """Copy the local set to free names. Its logged changes then apply to the copy."""
         draft, placement = self._draft, self._placement
         theirs, is_taken = draft.lookup(files.main), any(map(draft.lookup, files.entries))
-        remains = any(draft.tree.find(*entry) for entry in files.entries)
+        remains = any(self._tree.find(*entry) for entry in files.entries)
         if is_taken:
             name = placement.conflict_name(files.main, files.suffixes)
             for entry in files.entries:
                 draft.set_remote_name(entry, name + entry[1].removeprefix(files.name))
             draft.effects.forked += files.entries
         for entry, inode in ours.items():
-            if draft.local.is_linked(inode) and placement.can_copy(inode):
+            if self._local.is_linked(inode) and placement.can_copy(inode):
                 placement.make_writable(files.directory)
                 placement.copy(inode, entry)
             else:

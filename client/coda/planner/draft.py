@@ -145,6 +145,11 @@ class Facts:
         answer: T = self.answers.get(question, assumed)
         return answer
 
+    def attributes(self, number: int) -> Attributes | None:
+        """The attributes that the servers have stated for an inode, without asking."""
+        seen: Attributes | None = self.answers.get((Ask.ATTRIBUTES, number))
+        return seen
+
     def entry(self, entry: EntryKey, in_base: int) -> int:
         """The inode of a name, or 0."""
         directory, name = entry
@@ -419,7 +424,7 @@ class Draft:
 
     def guard(self, now: Attributes, *, contents: bool = False) -> None:
         """Rely on the permissions and names of a remote inode, and perhaps on its contents."""
-        seen: Attributes | None = self.facts.answers.get((Ask.ATTRIBUTES, now.inode))
+        seen = self.facts.attributes(now.inode)
         if seen is not None:
             guard = self._guards.get(now.inode) or _guard_of(seen, 0)
             self._guards[now.inode] = (
@@ -428,7 +433,7 @@ class Draft:
 
     def watch(self, now: Attributes) -> None:
         """Like ``guard`` with ``contents``, without taking space in the transaction."""
-        seen: Attributes | None = self.facts.answers.get((Ask.ATTRIBUTES, now.inode))
+        seen = self.facts.attributes(now.inode)
         if seen is not None:
             self.watched.setdefault(self.change, []).append(_guard_of(seen, seen.data_version))
 

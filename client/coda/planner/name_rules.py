@@ -72,6 +72,8 @@ class NameRules:
 
     def __init__(self, draft: Draft, placement: Placement) -> None:
         self._draft, self._local = draft, draft.local
+        self._log = draft.log
+        self._tree = draft.tree
         self._placement = placement
         self._former: dict[EntryKey, Former] = {}
         self._backups: set[int] = set()
@@ -134,8 +136,8 @@ class NameRules:
         ):
             self._backups.add(inode)
             return
-        if draft.remote(inode) is None and draft.log.stores(inode):
-            last = draft.tree.names_of(inode)
+        if draft.remote(inode) is None and self._log.stores(inode):
+            last = self._tree.names_of(inode)
             lasting = [own_entry for own_entry in draft.entries(inode) if own_entry in last]
             if lasting and entry not in last:  # the data must not stay under this name
                 self._placement.revive(inode, lasting[0])
@@ -205,8 +207,8 @@ class NameRules:
             return False
         return (
             (now.kind, now.links) == (Kind.FILE, 1)
-            and not (former.was_deleted or draft.log.stores(former.inode))
-            and draft.log.stores(inode)
+            and not (former.was_deleted or self._log.stores(former.inode))
+            and self._log.stores(inode)
             and draft.contents(inode) is not None
             and not draft.is_changed(former.inode)
             and may_still_write(former.base, now)
@@ -236,13 +238,13 @@ class NameRules:
         later, now = self._local.next_at(entry, draft.change), draft.existing(inode)
         is_shared = isinstance(self._local.item(draft.change).request, Rename) and not (
             now.inode in draft.progress.created
-            or draft.tree.was_written_locally(inode, now.data_version)
+            or self._tree.was_written_locally(inode, now.data_version)
         )
         if former is None or former.fate is Fate.ABSENT:
             is_temporary = later is not None and (
                 later.change.displaced or not self._local.is_linked(inode)
             )
-            if is_taken and (draft.tree.find(*entry) or not is_temporary):
+            if is_taken and (self._tree.find(*entry) or not is_temporary):
                 report(
                     draft,
                     ConflictKind.NAME_NAME,
@@ -280,7 +282,7 @@ class NameRules:
             for field in Permissions._fields
             if getattr(now, field) != getattr(before, field)
         }
-        if not theirs or not draft.log.stores(inode):
+        if not theirs or not self._log.stores(inode):
             return
         ours, last = draft.last_permissions(inode), draft.last(inode)[0]
         merged = ours._replace(**theirs)
@@ -389,9 +391,7 @@ class NameRules:
         return True
 
     def _is_reused(self, entry: EntryKey) -> bool:
-        return bool(
-            self._local.next_at(entry, self._draft.change) and self._draft.tree.find(*entry)
-        )
+        return bool(self._local.next_at(entry, self._draft.change) and self._tree.find(*entry))
 
     def _is_rescued(self, directory: int) -> bool:
         """Whether another client has moved a directory of a tree that was removed locally."""
@@ -421,7 +421,7 @@ class NameRules:
         else:
             cause = "removed its other names: it is kept"
         detail = f"it was removed locally, and another client {cause}"
-        follows_refusal = self._draft.change < self._draft.local.refused_until
+        follows_refusal = self._draft.change < self._local.refused_until
         if follows_refusal and former.fate is Fate.CHANGED and former.base.kind is Kind.DIRECTORY:
             detail = "it was removed locally, but the servers still have entries in it: it is kept"
         report(self._draft, ConflictKind.REMOVE_UPDATE, entry, detail, their_version=theirs)
@@ -468,14 +468,13 @@ class NameRules:
     def _begins_save(self, source: Former, old: EntryKey, new: EntryKey) -> bool:
         """Whether a file makes way for a newly written one, and is removed or becomes a backup. The
         rotation of a log is no save."""
-        draft = self._draft
         if (
             source.base.kind is not Kind.FILE
             or source.fate is Fate.ABSENT
             or not self._is_reused(old)
         ):
             return False
-        changes = self._local.own(draft.tree.find(*old) or 0)
+        changes = self._local.own(self._tree.find(*old) or 0)
         is_log = all(
             logged.change.is_append for logged in changes if isinstance(logged.request, Publish)
         )
@@ -542,7 +541,7 @@ class NameRules:
             return
         # Moves into private directories.
         for moved, source, target in (inode, old, new), (other, new, old):
-            later = target, draft.tree.entry(moved) or target
+            later = target, self._tree.entry(moved) or target
             if draft.is_at(moved, source) and any(
                 leaves_private(draft, moved, parent, source[0]) for parent, _ in later
             ):
@@ -553,6 +552,6 @@ class NameRules:
         verb = (
             "linked as" if isinstance(self._local.item(draft.change).request, Link) else "moved to"
         )
-        detail = f"it was {verb} {path_of(draft.tree, new)} locally, and {cause}"
+        detail = f"it was {verb} {path_of(self._tree, new)} locally, and {cause}"
         report(draft, ConflictKind.MOVED, old, detail, their_version=draft.remote(inode))
         draft.effects.diverged.append(new[0])

@@ -117,6 +117,10 @@ class Placement:
 
     def __init__(self, draft: Draft, host: str, owners: Mapping[int, tuple[int, int]]) -> None:
         self._draft = draft
+        self._local = draft.local
+        self._log = draft.log
+        self._tree = draft.tree
+        self._facts = draft.facts
         self._host = host
         self._owners = owners
 
@@ -128,7 +132,7 @@ class Placement:
         draft, missing = self._draft, list[tuple[int, EntryKey]]()
         while draft.remote(directory) is None:
             entry = draft.entry(directory)
-            if entry is None or len(missing) == DEPTH_MAX or draft.tree.inode(directory) is None:
+            if entry is None or len(missing) == DEPTH_MAX or self._tree.inode(directory) is None:
                 return False
             missing.append((directory, entry))
             directory = entry[0]
@@ -145,7 +149,7 @@ class Placement:
         if not self.find_directory(directory, creates=True):
             raise TideError(Code.ACCESS_DENIED, "its directory is unknown, or outside this mount")
         if not may_still_write(draft.base(directory).attributes, draft.existing(directory)):
-            path = draft.tree.path(directory)
+            path = self._tree.path(directory)
             raise TideError(
                 Code.ACCESS_DENIED, f"another client revoked the permission to change {path}"
             )
@@ -161,13 +165,13 @@ class Placement:
             remote, other = draft.permissions(theirs), draft.last_permissions(inode)
             return not (remote.exceeds(other) or other.exceeds(remote))
         if ours.kind is Kind.SYMLINK:
-            return draft.facts.ask((Ask.TARGET, theirs.inode), b"") == self._target(inode)
+            return self._facts.ask((Ask.TARGET, theirs.inode), b"") == self._target(inode)
         cached = draft.contents(inode)
         if cached is None:
             return not (ours.size or theirs.size)
         if cached.changed or cached.size != theirs.size or theirs.inode in draft.progress.inodes:
             return False
-        return draft.facts.ask(
+        return self._facts.ask(
             (Ask.STARTS_ALIKE, theirs.inode, inode, cached.version, cached.size), False
         )
 
@@ -193,10 +197,10 @@ class Placement:
         draft, reserved = self._draft, max(map(len, suffixes), default=0)
 
         def is_used(name: bytes) -> bool:
-            is_local = draft.tree.find(entry[0], name) or draft.log.changes_at((entry[0], name))
+            is_local = self._tree.find(entry[0], name) or self._log.changes_at((entry[0], name))
             return bool(is_local or draft.lookup(entry, name))
 
-        is_ref = draft.local.controls.of_entry(entry) is not None
+        is_ref = self._local.controls.of_entry(entry) is not None
         date = conflict_date(draft.time_ns, is_ref=is_ref)
         names = (
             conflict_name(entry[1], self._host, date, attempt, reserved=reserved, is_ref=is_ref)
@@ -216,13 +220,13 @@ class Placement:
     def vacated(self, entry: EntryKey, to: EntryKey | None = None) -> None:
         """End the use of a conflict name whose inode was removed, or moved ``to`` another entry."""
         draft, name = self._draft, self._draft.remote_name(entry)
-        if name == entry[1] or draft.local.next_at(entry, draft.change):
+        if name == entry[1] or self._local.next_at(entry, draft.change):
             return
-        if (files := draft.local.set_of(entry)) is not None and entry != files.main:
+        if (files := self._local.set_of(entry)) is not None and entry != files.main:
             return
         draft.set_remote_name(entry, entry[1])
         to = to and (to[0], draft.remote_name(to))
-        new, path = (remote_entry(draft, to), path_of(draft.tree, to)) if to else (None, "")
+        new, path = (remote_entry(draft, to), path_of(self._tree, to)) if to else (None, "")
         draft.effects.moved_copies.append((remote_entry(draft, (entry[0], name)), new, path))
 
     # --- copies
@@ -231,11 +235,11 @@ class Placement:
         """Whether an inode is completely cached."""
         draft, ours = self._draft, self._draft.last(inode)[0]
         if ours.kind is Kind.SYMLINK:
-            return draft.tree.has_target(inode)
+            return self._tree.has_target(inode)
         return ours.kind is not Kind.FILE or not ours.size or draft.contents(inode) is not None
 
     def _target(self, link: int) -> bytes:
-        return self._draft.tree.target(link)
+        return self._tree.target(link)
 
     def needs_copy(self, inode: int, parent: int) -> bool:
         """Whether the logged creation of an inode would give it other readers than it has."""
@@ -254,7 +258,7 @@ class Placement:
     def _opened(self, inode: int) -> int:
         draft = self._draft
         is_readable = (
-            draft.local.is_kind(inode, Kind.FILE) and draft.last_permissions(inode).readers
+            self._local.is_kind(inode, Kind.FILE) and draft.last_permissions(inode).readers
         )
         return opened_ancestor(draft, inode) if is_readable else 0
 
@@ -276,7 +280,7 @@ class Placement:
         if opened := self._opened(inode):
             ours = replace(ours, mode=ours.mode & OWNER_ONLY)
             report(draft, ConflictKind.UPDATE_UPDATE, entry_of(draft, opened), OPENED)
-        draft.create(inode, entry, creation_of(draft.tree, ours))
+        draft.create(inode, entry, creation_of(self._tree, ours))
         draft.consume(pending for pending in draft.pending(inode) if pending.sets_attributes)
         if ours.kind is not Kind.DIRECTORY:
             draft.rebase(inode, links=max(1, len(names)))

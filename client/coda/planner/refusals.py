@@ -56,6 +56,8 @@ class Refusals:
 
     def __init__(self, draft: Draft, errors: Mapping[int, TideError]) -> None:
         self._draft, self._local = draft, draft.local
+        self._log = draft.log
+        self._tree = draft.tree
         self._errors = errors
         self._refused_until = draft.local.refused_until
 
@@ -92,7 +94,7 @@ class Refusals:
         draft, entry = self._draft, entry_freed_by(item.request)
         if item.number >= self._refused_until or not isinstance(item.request, Unlink):
             return False
-        if entry is None or draft.tree.find(*entry) or not draft.is_at(item.subject, entry):
+        if entry is None or self._tree.find(*entry) or not draft.is_at(item.subject, entry):
             return False
         if self._local.is_linked(item.subject) or not draft.existing(item.subject).size:
             return False
@@ -110,7 +112,7 @@ class Refusals:
     def refuse_moved(self, item: Item) -> None:
         """List a change whose volume has moved."""
         if report_moved(self._draft, item, self._creation):
-            self._refused_until = self._draft.log.end
+            self._refused_until = self._log.end
 
     def refuse(self, item: Item, error: TideError, refused: Mapping[int, TideError]) -> None:
         """List a refused change."""
@@ -124,7 +126,7 @@ class Refusals:
                 report(draft, ConflictKind.REFUSED, entry_of(draft, inode), detail)
         elif isinstance(request, Rename) and error.code is Code.INVALID:
             detail = (
-                f"it was moved to {path_of(draft.tree, entries[1])} locally, but another client"
+                f"it was moved to {path_of(self._tree, entries[1])} locally, but another client"
                 " moved that directory into it: it is not moved"
             )
             report(draft, ConflictKind.MOVED, entries[0], detail)
@@ -182,21 +184,21 @@ class Refusals:
         entry = entry_of(draft, inode)
         pending = [other for other in draft.pending(inode) if not other.is_exchange]
         if item.change.made or any(other.change.displaced for other in pending):
-            entry, *others = draft.tree.names_of(inode) or [entry]
+            entry, *others = self._tree.names_of(inode) or [entry]
             draft.consume(pending)
             draft.effects.refused_entries.append((inode, *entry))
             for other in others:
-                cause = f"it could not be created as another name of {path_of(draft.tree, entry)}"
+                cause = f"it could not be created as another name of {path_of(self._tree, entry)}"
                 report(draft, ConflictKind.REFUSED, other, cause)
         draft.consume_writes(inode)
         if not self._local.is_linked(inode):
             return
         self._list_removed_above(entry[0])
-        retained = inode if draft.log.stores(inode) else 0
+        retained = inode if self._log.stores(inode) else 0
         if retained:
             detail += f" (the file has {format_size(draft.last(inode)[0].size)})"
-            self._refused_until = draft.log.end
-        replaced = self._version(draft.log.inode_before(entry) or inode)
+            self._refused_until = self._log.end
+        replaced = self._version(self._log.inode_before(entry) or inode)
         report(
             draft,
             ConflictKind.REFUSED,
@@ -212,7 +214,7 @@ class Refusals:
         ours, files = self._draft.last(item.subject)[0], self._local.set_of(entry)
         companions = files.companions if files else ()
         if ours.kind not in _ACTIONS or any(
-            self._draft.tree.find(*companion) for companion in companions
+            self._tree.find(*companion) for companion in companions
         ):
             return None
         target = getattr(item.request, "target", b"")

@@ -168,7 +168,7 @@ class LocalState:
     def set_of(self, entry: EntryKey) -> FileSet | None:
         """The file set to which a name belongs."""
         if entry not in self._sets:
-            self._sets[entry] = self.log.sets.of(entry)
+            self._sets[entry] = self.log.file_set(entry)
         return self._sets[entry]
 
     def saved_entry(self, item: Item) -> EntryKey | None:

@@ -44,6 +44,10 @@ class Background:
 
     def __init__(self, uploader: ResumingUploader, nursery: trio.Nursery) -> None:
         self._uploader = uploader
+        self._rounds = uploader.rounds
+        self._tree = uploader.tree
+        self._connection = uploader.connection
+        self._containers = uploader.containers
         self._nursery = nursery
         self._jobs: list[Job] = []
 
@@ -71,9 +75,7 @@ class Background:
             if not job.ended.is_set():
                 job.resources.push_async_exit(resources.pop_all())
                 self._jobs.append(job)
-                self._uploader.rounds.running.update(
-                    upload_round.inode for upload_round in job.rounds
-                )
+                self._rounds.begin(job.rounds)
         if not job.ended.is_set():
             raise DeferredError
         if job.error is not None:
@@ -86,7 +88,7 @@ class Background:
         except TideError as error:
             job.error = error
         job.ended.set()
-        self._uploader.servers.connection.wake_sender()
+        self._connection.wake_sender()
 
     def join(self, plan: Plan) -> None:
         """Raise DeferredError if a plan needs a file of a job, as a copy of that file does."""
@@ -102,7 +104,7 @@ class Background:
         if job is not None:
             self._jobs.remove(job)
             for upload_round in job.rounds:
-                self._uploader.rounds.end(upload_round, is_complete=job.error is None)
+                self._rounds.end(upload_round, is_complete=job.error is None)
         return job
 
     def delays(self, item: Item) -> bool:
@@ -113,9 +115,9 @@ class Background:
         if not isinstance(item.request, Publish):
             return False
         uploader, inode = self._uploader, item.subject
-        if inode in uploader.rounds.running:
+        if self._rounds.is_running(inode):
             return True
-        container, entry = uploader.containers.newest(inode), uploader.tree.entry(inode)
+        container, entry = self._containers.newest(inode), self._tree.entry(inode)
         if (
             container is None
             or uploader.unsent_bytes(container, uploader.prefix_bytes(container)) <= LARGE_BYTES

@@ -47,6 +47,8 @@ class Causes:
         self.watchers: list[Callable[[str, TideError], None]] = []
         """Each is called when a volume is paused, but not when a further attempt fails."""
         self._local = local
+        self._tree = local.tree
+        self._log = local.log
         self._paused: dict[int, Pause] = {}
         self._retried: set[int] = set()
         self._frozen: set[int] = set()
@@ -65,7 +67,7 @@ class Causes:
         the file would cause one attempt after the other, and nobody would see the pause."""
         pause = self._paused[volume]
         is_new = volume not in self._retried and trio.current_time() < pause.tried_s + RETRY_MIN_S
-        return is_new or self._local.log.has(pause.change)
+        return is_new or self._log.has(pause.change)
 
     @property
     def is_at_rest(self) -> bool:
@@ -86,12 +88,12 @@ class Causes:
     @property
     def moving(self) -> str:
         """Which volumes are frozen; empty if none is."""
-        paths = map(self._local.tree.path, sorted(self._frozen))
+        paths = map(self._tree.path, sorted(self._frozen))
         return "; ".join(f"the volume at {path} is moving to another cluster" for path in paths)
 
     async def follow_moves(self, gate: OpenGate) -> None:
         """Hold the changes in frozen volumes, behind which the others would wait."""
-        tree, frozen = self._local.tree, set[int]()
+        tree, frozen = self._tree, set[int]()
 
         async def ask(root: int) -> None:
             with suppress(TideError):  # the sender handles it
@@ -154,7 +156,7 @@ class Causes:
                 self._changed()
 
     async def _is_due(self, queries: Queries, pause: Pause) -> bool:
-        if not self._local.log.has(pause.change):
+        if not self._log.has(pause.change):
             return False
         waited_s = trio.current_time() - pause.tried_s
         interval_s = min((pause.tried_s - pause.since_s) / 10, RETRY_MAX_S)
@@ -169,7 +171,7 @@ class Causes:
 
     def _size(self, change: int) -> int:
         """The space that the staging file of a change needs."""
-        known = self._local.tree.inode(LocalState(self._local).item(change).subject)
+        known = self._tree.inode(LocalState(self._local).item(change).subject)
         size_bytes = known.stored_bytes if known and known.links else 0
         return size_bytes if size_bytes > INLINE_MAX_BYTES else 0
 

@@ -76,8 +76,11 @@ class Ledger:
         self._merger = local.parts.merger
         self._send_progress = local.parts.send_progress
         self._queries = queries
-        self._local, self._log, self._tree = local, local.log, local.tree
-        self._servers, self._numbers = servers, servers.numbers
+        self._log, self._tree = local.log, local.tree
+        self._journal = local.journal
+        self._conflicts = local.conflicts
+        self._numbers = servers.numbers
+        self._mount_session = servers.mount_session
         self._containers = containers
         self._forget = forget
 
@@ -161,9 +164,9 @@ class Ledger:
         for name in effects.names:
             self._log.renamed(*name)
         for moved in effects.moved_copies:
-            self._local.conflicts.moved(*moved)
+            self._conflicts.moved(*moved)
         for conflict in conflicts:  # the log can have grown since the plan
-            self._local.conflicts.add(replace(conflict, until=self._log.end))
+            self._conflicts.add(replace(conflict, until=self._log.end))
         for directory in effects.diverged:
             self._entries.mark_incomplete(directory)
         for refused in effects.refused_entries:
@@ -175,7 +178,7 @@ class Ledger:
         if now is not None:
             at = RemoteEntry(self._numbers.to_remote(base.parent), self._log.remote_name(*entry))
             if at.name != base.name:
-                self._local.conflicts.replaced(at, replace(attributes, inode=now.inode))
+                self._conflicts.replaced(at, replace(attributes, inode=now.inode))
             if now.kind is Kind.DIRECTORY and now.data_version != attributes.data_version:
                 self._entries.mark_incomplete(attributes.inode)
         if not self._log.touches(attributes.inode):
@@ -198,7 +201,7 @@ class Ledger:
             if log.remote_name(*entry) != entry[1]:
                 self._entries.set_own_name(*entry, 0)
                 log.renamed(*entry, entry[1])
-        self._servers.mount_session.corrected([directory])
+        self._mount_session.corrected([directory])
         return {} if directory in settled or log.touches(directory) else {directory: before}
 
     def settle(self, inodes: Mapping[int, Base | None], copied: Container[int] = ()) -> None:
@@ -212,7 +215,7 @@ class Ledger:
             if attributes.links and not known.links:  # a lookup finds it again if it was kept
                 attributes = replace(attributes, links=0, change=attributes.change - 1)
             self._merger.adopt(attributes)
-            self._local.conflicts.sent(replace(attributes, inode=remote))
+            self._conflicts.sent(replace(attributes, inode=remote))
             container = self._containers.newest(inode)
             if container is not None and container.changed:
                 self._containers.rebase(container, attributes.data_version, attributes.size)
@@ -227,7 +230,7 @@ class Ledger:
                     self._containers.settle(container, 0, None)
                 self._containers.review(container)
         self._forget(list(inodes))
-        self._local.journal.commit()
+        self._journal.commit()
 
     async def record_batch(self, sending: Sending, reply: Reintegrated | None) -> None:
         """Record a batch without effects of its own: one of the write-back log, or of an earlier
@@ -304,7 +307,7 @@ class Channel:
         """``listing``: see ``Revalidation.listing``."""
         self._send_progress = local.parts.send_progress
         self._listing = listing
-        self._queries = queries
+        self._meta = queries.meta
         self._log, self._journal = local.log, local.journal
         self._ledger = ledger
         self._batches = BatchSender(queries.meta)
@@ -374,7 +377,7 @@ class Channel:
         done = [number for effect in effects for number in effect.changes]
         self._send_progress.note_channel(batch=request.batch, changes=done, effects=pack(effects))
         await self._journal.sync()
-        reply = await self._queries.meta.call(request, [data for _, data in complete if data])
+        reply = await self._meta.call(request, [data for _, data in complete if data])
         self._batches.answered(request.log, request.batch)
         if reply.refused:
             self._send_progress.sent()

@@ -51,6 +51,7 @@ class Holds:
         self.held: set[int] = set()
         """The changes that must wait."""
         self._local = local
+        self._log = local.log
         self._transients = transients
         self._examined = self._skipped = 0
         """All changes up to these numbers are classified, and are held or sent."""
@@ -65,7 +66,7 @@ class Holds:
     @property
     def holds_all(self) -> bool:
         """Whether the log has changes, and all are classified as held."""
-        log = self._local.log
+        log = self._log
         return bool(log) and all(number in self.held for number, _ in log.all(self._skipped))
 
     def holds_before(self, end: int) -> bool:
@@ -108,7 +109,7 @@ class Holds:
 
     def sendable(self, count: int) -> list[int]:
         """The first ``count`` changes that are not held."""
-        numbers = (number for number, _ in self._local.log.all(self._skipped))
+        numbers = (number for number, _ in self._log.all(self._skipped))
         found = list(islice((number for number in numbers if number not in self.held), count))
         self._skipped = min([self._examined, *(number - 1 for number in found[:1])])
         return found

@@ -69,8 +69,19 @@ class LostHistory:
     ) -> None:
         """``history``: that of the mount's latest session; None before the first session."""
         self._local = local
+        self._journal = local.journal
+        self._tree = local.tree
+        self._log = local.log
+        self._conflicts = local.conflicts
         self._servers = servers
+        self._connection = servers.connection
+        self._connectivity = servers.connectivity
+        self._numbers = servers.numbers
+        self._mount_session = servers.mount_session
+        self._clock = servers.clock
         self._containers = containers
+        self._container_files = containers.files
+        self._quarantine = containers.quarantine
         self._open_session = open_session
         self._history = history
         self._disk = disk
@@ -107,10 +118,10 @@ class LostHistory:
                     await trio.sleep(RETRY_S)
 
     def _may_compare(self) -> bool:
-        return self._servers.connectivity.order is not Order.DISCONNECT
+        return self._connectivity.order is not Order.DISCONNECT
 
     async def _compare(self, history: int) -> None:
-        local, numbers = self._local, self._servers.numbers
+        local, numbers = self._local, self._numbers
         async with self._open_session() as core:
             for inode in self._containers.inodes():
                 if (container := self._cached(inode)) is None:
@@ -121,17 +132,16 @@ class LostHistory:
                     return
                 if not is_same and self._cached(inode) is container:
                     self._preserve(container, now)
-                    self._servers.mount_session.corrected([inode])
-                    local.journal.commit()
-        await local.journal.sync()
+                    self._mount_session.corrected([inode])
+                    self._journal.commit()
+        await self._journal.sync()
         local.store_history(history)
-        local.journal.commit()
-        self._servers.connection.decide()
+        self._journal.commit()
+        self._connection.decide()
 
     async def _compare_listed(self) -> None:
         """Resolve the conflicts of quarantined files that the servers have under the same path."""
-        local = self._local
-        listed = list(local.journal.scan(UNCOMPARED))
+        listed = list(self._journal.scan(UNCOMPARED))
         if not listed:
             return
         async with self._open_session() as core:
@@ -139,19 +149,19 @@ class LostHistory:
                 if self._servers.emulates:
                     return
                 entry: RemoteEntry = decoded(RemoteEntry, packed)
-                if entry.directory in (ROOT, local.tree.mounted):
+                if entry.directory in (ROOT, self._tree.mounted):
                     await self._compare_one(core, keys.last_number(key), entry)
-                local.journal.delete(key)
-                local.journal.commit()
+                self._journal.delete(key)
+                self._journal.commit()
 
     async def _compare_one(self, core: Core, number: int, entry: RemoteEntry) -> None:
-        conflicts = self._local.conflicts
+        conflicts = self._conflicts
         now, conflict = await _find(core, entry), conflicts.get(number)
         if conflict is None:
             return
         if await self._is_same(core, conflict.kept, now):
             if conflicts.resolved(number):
-                self._local.journal.commit()
+                self._journal.commit()
                 self._disk.remove(conflict.kept)
         elif conflicts.get(number) is not None:
             conflicts.put(number, replace(conflict, entry=entry, their_version=now))
@@ -176,28 +186,28 @@ class LostHistory:
 
     def _cached(self, inode: int) -> Container | None:
         """The container of a file, unless its data is unsent, and so left to reintegration."""
-        container, known = self._containers.newest(inode), self._local.tree.inode(inode)
+        container, known = self._containers.newest(inode), self._tree.inode(inode)
         if container is None or known is None or known.kind is not Kind.FILE or not known.links:
             return None
         if container.changed or not container.version or is_local_only(container):
             return None
-        is_unsent = self._local.log.stores(inode) or self._servers.numbers.is_local_only(inode)
+        is_unsent = self._log.stores(inode) or self._numbers.is_local_only(inode)
         return None if is_unsent else container
 
     def _preserve(self, container: Container, now: Attributes | None) -> None:
         """Quarantine and report a file."""
         cause = f"{CAUSE}, and {'lacks' if now is None else 'has another version of'} this file"
         if container.openings:  # it is reported at its last close, or at the next mount
-            self._containers.files.protect(container, synced=True)
+            self._container_files.protect(container, synced=True)
             self._containers.abandon(container, cause)
             return
-        tree, kept = self._local.tree, self._containers.quarantine.add(container)
-        conflict = preserved(tree, container.inode, kept, cause, self._servers.clock.wall_ns())
+        tree, kept = self._tree, self._quarantine.add(container)
+        conflict = preserved(tree, container.inode, kept, cause, self._clock.wall_ns())
         entry = entry_by_path(tree, container.inode)
         if entry.directory == tree.mounted:
-            top = self._servers.numbers.to_remote(tree.mounted)
+            top = self._numbers.to_remote(tree.mounted)
             conflict = replace(conflict, entry=replace(entry, directory=top))
-        self._local.conflicts.add(replace(conflict, their_version=now))
+        self._conflicts.add(replace(conflict, their_version=now))
 
 
 def preserved(tree: Tree, inode: int, kept: str, cause: str, now_ns: int) -> Conflict:

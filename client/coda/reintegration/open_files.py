@@ -26,6 +26,8 @@ class OpenFileReview:
         self._log, self._tree = local.log, local.tree
         self._local = local
         self._servers = servers
+        self._opens = servers.opens
+        self._locks = servers.locks
         self._containers = containers
         self._reviewed: set[int] = set()
         self._state = servers.changed
@@ -42,11 +44,11 @@ class OpenFileReview:
         self._reviewed -= {
             inode for inode in self._refused_locks() if self._containers.changed(inode)
         }
-        for inode in set(self._servers.opens.inodes()) - self._reviewed:
+        for inode in set(self._opens.inodes()) - self._reviewed:
             known, dentry = self._tree.inode(inode), self._tree.entry(inode)
             if known is None or not known.links or dentry is None:
                 continue
-            files = self._log.sets.of(dentry)
+            files = self._log.file_set(dentry)
             if files is not None and dentry != files.main:
                 pending[inode] = files
             elif self._containers.changed(inode):
@@ -54,7 +56,7 @@ class OpenFileReview:
         return pending
 
     def _refused_locks(self) -> set[int]:
-        return set(filter(self._servers.locks.is_held_locally, self._servers.locks.refused))
+        return set(filter(self._locks.is_held_locally, self._locks.refused))
 
     async def run(self, queries: Queries, sender: Sender) -> None:
         """Review the pending files. This may add changes to the log."""
@@ -73,7 +75,7 @@ class OpenFileReview:
                 and is_unchanged(
                     LocalState(self._local), self._containers.newest(inode), inode, remote
                 )
-                and not self._servers.locks.is_held_locally(inode)
+                and not self._locks.is_held_locally(inode)
             )
             if is_gone or not is_safe:
                 await log_writes(inode, appends=is_gone or inode in self._refused_locks())

@@ -1,5 +1,7 @@
 """Keeps the held changes (`holds.py`) in step with their causes (`causes.py`)."""
 
+from collections.abc import Set
+
 import trio
 
 from ..disconnected.local import Local
@@ -23,6 +25,11 @@ class Pauses:
         if self._holds.obstacles is not self.causes.obstacles:
             self._holds = self._new_holds()
         return self._holds
+
+    @property
+    def held(self) -> Set[int]:
+        """The changes that are classified as held, under the same condition as ``holds``."""
+        return self.holds.held
 
     def _new_holds(self) -> Holds:
         return Holds(self._local, self.causes.obstacles, self._transients)

@@ -79,7 +79,16 @@ class Reintegration:
         """``mount``: the mount's own client, whose cache is invalidated when versions change."""
         self._send_progress = local.parts.send_progress
         self._local = local
+        self._journal = local.journal
+        self._log = local.log
+        self._conflicts = local.conflicts
         self._servers = servers
+        self._connection = servers.connection
+        self._connectivity = servers.connectivity
+        self._exclusive = servers.exclusive
+        self._revalidation = servers.revalidation
+        self._locks = servers.locks
+        self._clock = servers.clock
         self._containers = containers
         self._metadata = mount.metadata
         self._host = host
@@ -87,6 +96,7 @@ class Reintegration:
         self._uploader = ResumingUploader(local, servers, containers)
         self._sent = 0
         self.pauses = Pauses(local)
+        self._causes = self.pauses.causes
         self._prediction: ConflictForecast | None = None
         self._has_warned = False
         self._ageing: tuple[Barrier, float] | None = None
@@ -101,7 +111,7 @@ class Reintegration:
     @property
     def progress(self) -> tuple[int, int]:
         """The numbers of changes that were sent in this pass, and that remain."""
-        return self._sent, len(self._local.log)
+        return self._sent, len(self._log)
 
     async def plan(self, after: int, count: int) -> list[Planned]:
         """Predict the outcome of ``count`` changes, skipping the first ``after``. DISCONNECTED if
@@ -112,7 +122,7 @@ class Reintegration:
                 local, numbers, prediction = self._local, self._servers.numbers, self._prediction
                 if prediction is None or not after:
                     prediction = ConflictForecast(local, self._setting(core))
-                self._prediction = prediction if after + count < len(local.log) else None
+                self._prediction = prediction if after + count < len(self._log) else None
                 survey = Survey(Queries(core.meta), Uploads(core, self._uploader), local, numbers)
                 return await prediction.describe(survey, after, count)
         raise TideError(Code.DISCONNECTED, "a plan needs the servers, to check for conflicts")
@@ -123,7 +133,7 @@ class Reintegration:
             self._servers.numbers,
             self._containers.newest,
             has_watches=core.meta.cluster_version >= WATCHES_VERSION,
-            exclusive=self._servers.exclusive.awaited,
+            exclusive=self._exclusive.awaited,
         )
 
     async def run(self) -> None:
@@ -131,9 +141,9 @@ class Reintegration:
         while True:
             self._warn()
             if not self.is_suspended:
-                await self._servers.locks.update(self._servers.connectivity)
-            if not self._local.log:
-                self._servers.connectivity.is_flushing, self.failure = False, ""
+                await self._locks.update(self._connectivity)
+            if not self._log:
+                self._connectivity.is_flushing, self.failure = False, ""
             if not self._may_send():
                 if self._servers.state is State.CONNECTED:
                     with suppress(TideError):  # it is retried
@@ -153,13 +163,13 @@ class Reintegration:
             except Exception as error:  # even a bug must not end the mount
                 self._report_failure(first_error(error))
                 await trio.sleep(WRITE_BACK_MS / 1000)
-                self._servers.connection.decide()
+                self._connection.decide()
 
     async def _run_session(self, core: Core) -> None:
         local, queries = self._local, Queries(core.meta)
         ledger = Ledger(queries, local, self._servers, self._containers, self._metadata.forget)
-        channel = Channel(queries, local, ledger, self._servers.revalidation.listing)
-        setting, withdraw = self._setting(core), self._servers.exclusive.withdraw
+        channel = Channel(queries, local, ledger, self._revalidation.listing)
+        setting, withdraw = self._setting(core), self._exclusive.withdraw
         repositories = Repositories(
             queries, local, self._servers, self._containers, ledger, setting
         )
@@ -174,7 +184,7 @@ class Reintegration:
             await channel.recover()
             await core.meta.call(CloseSession(earlier))
         self._sent = 0
-        log.info("%d changes are sent", len(local.log))
+        log.info("%d changes are sent", len(self._log))
         async with sender.running():
             while self._may_send():
                 self._report_closes()
@@ -183,49 +193,49 @@ class Reintegration:
                 await channel.recover()
                 ledger.settle(await in_doubt.settle(core.meta, local, self._servers.numbers))
                 # In each pass: other clients wait for locks, and a busy log may never be empty.
-                await self._servers.locks.update(self._servers.connectivity)
-                await self.pauses.causes.retry_due(queries)
-                await self.pauses.causes.follow_moves(self._servers.gate)
+                await self._locks.update(self._connectivity)
+                await self._causes.retry_due(queries)
+                await self._causes.follow_moves(self._servers.gate)
                 is_busy = False
-                if core.meta.cluster_version >= TRANSACTIONS_VERSION or not local.log:
+                if core.meta.cluster_version >= TRANSACTIONS_VERSION or not self._log:
                     is_busy = await sender.send(self._is_due)
                     self._sent = ledger.done
-                    self.failure = self.pauses.causes.moving if self.pauses.holds.held else ""
+                    self.failure = self._causes.moving if self.pauses.held else ""
                 elif self.failure != NO_TRANSACTIONS:
                     self.failure = NO_TRANSACTIONS
                     log.warning("%s", NO_TRANSACTIONS)
                 await self._uploader.partial.discard_obsolete(core.meta)
-                if not local.log:
+                if not self._log:
                     # Open files can have unlogged writes, whose conflicts must be known before the
                     # mount connects.
                     await self.review.run(queries, sender)
                 if is_busy:
                     # Remote changes that were hidden for the sake of sent changes can be shown now.
-                    self._servers.revalidation.unpin()
-                if not (is_busy and local.log and self._may_send()):
+                    self._revalidation.unpin()
+                if not (is_busy and self._log and self._may_send()):
                     await self._finish(core)
                 # No await after ``_finish``: its agreement is void once a program changes a lock.
-                self._servers.connection.decide()
-                if local.log and not is_busy:
-                    await self._servers.connection.wait_for_work(RETRY_MIN_S)
+                self._connection.decide()
+                if self._log and not is_busy:
+                    await self._connection.wait_for_work(RETRY_MIN_S)
 
     async def _finish(self, core: Core) -> None:
         """Complete a run of transactions, and prepare to connect if nothing is left."""
         local = self._local
         await complete_records(core.meta, local, self._servers.numbers)
-        await local.journal.tidy()
+        await self._journal.tidy()
         if self._containers.ancestors is not None:
-            self._containers.ancestors.tidy(local.conflicts.bases())
-        if self._servers.state is State.REINTEGRATING and not local.log:
-            await self._servers.locks.agree()
+            self._containers.ancestors.tidy(self._conflicts.bases())
+        if self._servers.state is State.REINTEGRATING and not self._log:
+            await self._locks.agree()
 
     async def _complete_copies(self) -> None:
         """Complete the conflicts of repositories whose last transaction was followed by an
         interruption. They cannot be resolved until then."""
         local = self._local
-        if local.log or self.is_suspended or self._servers.state is State.DISCONNECTED:
+        if self._log or self.is_suspended or self._servers.state is State.DISCONNECTED:
             return
-        pending = map(local.conflicts.get, local.conflicts.pending())
+        pending = map(self._conflicts.get, self._conflicts.pending())
         if any(conflict and conflict.is_repository for conflict in pending):
             try:
                 async with self._open_session() as core:
@@ -238,11 +248,11 @@ class Reintegration:
         closes that session, so that none of its requests is applied late."""
         if session != self._send_progress.sender:
             self._send_progress.set_sender(session)
-            await self._local.journal.sync()
+            await self._journal.sync()
 
     def _report_failure(self, error: BaseException) -> None:
         """Report why changes could not be sent. They stay in the log."""
-        text, count = "%d changes cannot be sent yet: %s", len(self._local.log)
+        text, count = "%d changes cannot be sent yet: %s", len(self._log)
         self.failure = str(error) if isinstance(error, TideError) else f"internal error: {error!r}"
         if isinstance(error, TideError):
             log.warning(text, count, error)
@@ -251,7 +261,7 @@ class Reintegration:
 
     def _warn(self) -> None:
         """Warn once when the log is nearly full."""
-        warning = self._local.log.fill.warning
+        warning = self._log.fill.warning
         if warning and not self._has_warned:
             log.warning("%s", warning)
         self._has_warned = bool(warning)
@@ -261,26 +271,26 @@ class Reintegration:
         state = self._servers.state
         if self.is_suspended or state not in (State.REINTEGRATING, State.WEAK):
             return False
-        first = next(self._local.log.all(), None)
+        first = next(self._log.all(), None)
         return state is State.REINTEGRATING if first is None else self._is_due(*first)
 
     def _is_due(self, number: int, change: LoggedChange) -> bool:
         """Whether a change is old enough to send. It also is if the clock was set back."""
-        if self._servers.state is not State.WEAK or self._servers.connectivity.is_flushing:
+        if self._servers.state is not State.WEAK or self._connectivity.is_flushing:
             return True
         if number < max(self._servers.awaited_until, self._overdue_until()):
             return True
-        age_ns = self._servers.clock.wall_ns() - (change.since_ns or change.time_ns)
+        age_ns = self._clock.wall_ns() - (change.since_ns or change.time_ns)
         return not 0 <= age_ns < AGEING_MS * NS_PER_MS
 
     def _first_sendable(self) -> int:
-        return self._local.log.first(skipping=self.pauses.holds.held)
+        return self._log.first(skipping=self.pauses.held)
 
     def _overdue_until(self) -> int:
         """The changes below this number stand for a state that has aged. A file that is replaced
         again and again has only young changes."""
         if self._ageing is None or self._first_sendable() >= self._ageing[0].end:
-            self._ageing = self._local.log.barrier(), trio.current_time() + AGEING_MS / 1000
+            self._ageing = self._log.barrier(), trio.current_time() + AGEING_MS / 1000
         barrier, due_s = self._ageing
         return barrier.end if trio.current_time() >= due_s else 0
 
@@ -290,10 +300,10 @@ class Reintegration:
         if self._closes is None or self._closes.volumes == self._reported_for:
             return
         self._reported_for = set(self._closes.volumes)
-        logged = ((change, request_of(change)) for _, change in self._local.log.all())
+        logged = ((change, request_of(change)) for _, change in self._log.all())
         created = [
             change.made
             for change, request in logged
             if isinstance(request, Create) and request.kind is Kind.FILE
         ]
-        self._closes.all_closed([*created, *self._local.log.stored()])
+        self._closes.all_closed([*created, *self._log.stored()])

@@ -51,8 +51,11 @@ class Repositories:
     ) -> None:
         self._bases = local.parts.bases
         self._queries = queries
+        self._meta = queries.meta
         self._local, self._log, self._tree = local, local.log, local.tree
+        self._connectivity = local.connectivity
         self._servers, self._numbers = servers, servers.numbers
+        self._revalidation = servers.revalidation
         self._containers = containers
         self._ledger = ledger
         self._setting = setting
@@ -88,7 +91,7 @@ class Repositories:
 
     def _affected(self, state: LocalState, item: Item) -> Iterator[Place]:
         """The control directories in which an offline change affects data or caches."""
-        is_offline = self._local.connectivity.phase.locks_are_local
+        is_offline = self._connectivity.phase.locks_are_local
         if item.change.is_copy or not (is_offline or item.number < self._log.offline_until):
             return
         for place in map(state.controls.of_entry, state.entries_affected(item)):
@@ -152,7 +155,7 @@ class Repositories:
             return
 
     def _remote_changes(self, ours: LocalRepository, listings: Listings) -> RemoteChanges:
-        is_current = self._servers.revalidation.has_remote_data
+        is_current = self._revalidation.has_remote_data
         return RemoteChanges(ours, self._numbers, self._containers.newest, is_current, listings)
 
     def _can_move(self, directory: int) -> bool:
@@ -213,7 +216,7 @@ class Repositories:
                 found.append(Unlink(directory, entry[1]))
         for request in found:
             with ignoring_refusal():
-                await self._queries.meta.call(request)
+                await self._meta.call(request)
             del listings[request.parent][request.name]
         return bool(found)
 

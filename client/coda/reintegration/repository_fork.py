@@ -67,13 +67,17 @@ class Separation:
         time_ns: int,
     ) -> None:
         """``time_ns``: when the repository was changed locally."""
+        self._undo = local.tree.undo
         self._bases = local.parts.bases
         self._entries = local.parts.entries
         self._merger = local.parts.merger
         self._refreshes = local.parts.refreshes
         self._log, self._tree, self._conflicts = local.log, local.tree, local.conflicts
-        self._servers, self._numbers = servers, servers.numbers
+        self._numbers = servers.numbers
+        self._mount_session = servers.mount_session
+        self._revalidation = servers.revalidation
         self._containers = containers
+        self._index = containers.index
         self._ledger = ledger
         self._repository, self._state = repository, repository.state
         self._top = repository.top.top
@@ -185,7 +189,7 @@ class Separation:
             known.links += 1  # the remote version has it too, and Mercurial must see that
             self._tree.put(known)
         self._log_files({*copies, *self._repository.made})
-        self._servers.mount_session.corrected([*copies, *(inode for inode, _ in links)])
+        self._mount_session.corrected([*copies, *(inode for inode, _ in links)])
 
     def _is_directory(self, inode: int) -> bool:
         return self._state.is_kind(inode, Kind.DIRECTORY)
@@ -229,7 +233,7 @@ class Separation:
         self._is_incomplete |= not (theirs and is_unchanged(self._state, None, directory, theirs))
         for name, now in listings.get(number, {}).items():
             if not self._log.changes_at((directory, name)):
-                with self._tree.undo.own():
+                with self._undo.own():
                     self._merger.add_remote_entry(directory, name, self._numbers.from_servers(now))
         known = self._tree.require(directory)
         known.size = len(self._tree.names(directory))
@@ -354,7 +358,7 @@ class Separation:
         self._log.add(request, self._time_ns, made=inode, is_copy=True)
         if container is not None and known.kind is Kind.FILE and known.size:
             self._log.add(Publish(inode, 0, known.size, known.mtime_ns, 0), self._time_ns)
-            self._containers.index.idle.discard(container)  # it must not be evicted
+            self._index.pin(container)  # it must not be evicted
 
     def _commit(self, directories: Iterable[int]) -> None:
         """``directories``: their cached entries differ from the remote ones."""
@@ -363,6 +367,6 @@ class Separation:
                 self._entries.mark_complete(directory)
             self._refreshes.want(directory, names=True)
             self._tree.guess(directory)
-            self._servers.revalidation.diverged(directory)
+            self._revalidation.diverged(directory)
         log = self._log
         self._ledger.settle({at: base for at, base in self._settled.items() if not log.touches(at)})

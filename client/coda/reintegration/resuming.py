@@ -260,7 +260,7 @@ class LoggedBases:
         self._log = local.log
         self._tree = local.tree
         self._numbers = numbers
-        self._containers = containers
+        self._index = containers.index
         self._replaced: dict[int, Base] = {}
         """Large files that lose a name in the changes up to ``_read``."""
         self._read = 0
@@ -279,7 +279,7 @@ class LoggedBases:
             or is_similar(container.size, base.attributes.size)
         )
         found = [container.inode, *(inode for *_, inode in ranked[:REPLACED_MAX])]
-        similar = lookalike(container, self._containers.index.by_size.near(container.size))
+        similar = lookalike(container, self._index.similar_in_size(container.size))
         if similar is not None:
             found.append(similar.inode)
         known = (inode for inode in dict.fromkeys(found) if not self._numbers.is_local_only(inode))
@@ -316,17 +316,18 @@ class ResumingUploader:
     ) -> None:
         self.rounds = Rounds(local.log)
         self.partial = PartialUploads(local, self.rounds)
-        self.servers = servers
         self.containers = containers
         self.local = local
-        self.tree = local.tree
+        self._log = local.log
+        self.tree, self.log = local.tree, local.log
+        self.numbers, self.work, self.connection = servers.numbers, servers.work, servers.connection
         self._bases = local.parts.bases
         self._spoiled: set[int] = set()
         """Inodes whose last frozen view was spoiled."""
 
     def is_append(self, container: Container) -> bool:
         """Whether all unsent writes to a file are appends."""
-        logged = map(self.local.log.change, self.local.log.trail(container.inode).stores)
+        logged = map(self._log.change, self._log.trail(container.inode).stores)
         is_open_append = container.is_append or not container.changed
         return is_open_append and all(change.is_append for change in logged)
 
@@ -392,10 +393,11 @@ class ResumingTransfers(Transfers):
     """The transfers of one session of a ``ResumingUploader``. ``core``: its client."""
 
     def __init__(self, core: Core, uploader: ResumingUploader) -> None:
-        super().__init__(
-            core, LoggedBases(uploader.local, uploader.servers.numbers, uploader.containers)
-        )
-        self._uploader = uploader
+        super().__init__(core, LoggedBases(uploader.local, uploader.numbers, uploader.containers))
+        self._rounds = uploader.rounds
+        self._tree = uploader.tree
+        self._work = uploader.work
+        self._containers = uploader.containers
         self._partial = uploader.partial
         self._meta = core.meta
         self._clock = core.clock
@@ -408,14 +410,14 @@ class ResumingTransfers(Transfers):
 
     @contextmanager
     def _while_reachable(self, what: str) -> Iterator[None]:
-        self._uploader.servers.work.check_reachable(what)
-        with self._uploader.servers.work.needs_servers(what):
+        self._work.check_reachable(what)
+        with self._work.needs_servers(what):
             yield
 
     async def merge(self, view: Frozen, start: int, remote: Attributes) -> File:
         """Write a synced staging file with a remote version, followed by the local data from
         ``start`` on. The data is limited by MERGED_MAX_BYTES, and the upload is not resumable."""
-        containers = self._uploader.containers
+        containers = self._containers
         with self._while_reachable(f"the merge of inode {view.inode}"), ExitStack() as stack:
             data = containers.make(view.inode, 0)
             stack.callback(containers.leave, data)
@@ -497,9 +499,9 @@ class ResumingTransfers(Transfers):
         self, view: Frozen, beside: int, prefix: Attributes | None
     ) -> tuple[File, list[Range]]:
         """Replace the staging file. That of the previous round is the basis of the new one."""
-        previous = self._uploader.rounds.previous(view.inode)
+        previous = self._rounds.previous(view.inode)
         old = previous.inode if previous else 0
-        is_replaced = old not in self._staging and not self._uploader.tree.names_of(old)
+        is_replaced = old not in self._staging and not self._tree.names_of(old)
         progress = self._partial.of(old) if old == view.inode or is_replaced else None
         basis = None if progress is None else await self._adopt(progress)
         try:  # the servers retain the basis while it is open
@@ -530,7 +532,7 @@ class ResumingTransfers(Transfers):
     async def _write_in_steps(
         self, view: Frozen, source: File, progress: StagingState, remaining: list[Range]
     ) -> None:
-        began_ns, dentry = self._clock.monotonic_ns(), self._uploader.tree.entry(view.inode)
+        began_ns, dentry = self._clock.monotonic_ns(), self._tree.entry(view.inode)
         is_short = sum(end - start for start, end in remaining) <= SHORT_GROWTH_BYTES
         renewal_ns = began_ns
         remaining.reverse()
@@ -542,7 +544,7 @@ class ResumingTransfers(Transfers):
                     await self._write_step(view, source, progress, step)
             now_ns, is_kept = self._clock.monotonic_ns(), self._partial.has(view.inode)
             is_long = not is_short and now_ns - began_ns >= RESUMABLE_AFTER_MS * NS_PER_MS
-            if is_kept or is_long or view.inode in self._uploader.rounds.running:
+            if is_kept or is_long or self._rounds.is_running(view.inode):
                 self._partial.note(view, progress)
                 if not is_kept or now_ns - renewal_ns >= RENEWAL_MS * NS_PER_MS:
                     renewal_ns = now_ns
@@ -571,15 +573,15 @@ class ResumingTransfers(Transfers):
         """STALE_HANDLE if the file was removed. If another file has taken its name, the upload
         continues: otherwise a file that is saved often would never arrive. In the background, it
         continues only while the newest version is large too."""
-        newest = self._uploader.containers.newest
-        successor = (dentry and self._uploader.tree.find(*dentry)) or 0
+        newest = self._containers.newest
+        successor = (dentry and self._tree.find(*dentry)) or 0
         container = newest(inode) or newest(successor)
         if container is None and not successor:
             raise TideError(Code.STALE_HANDLE, f"inode {inode} was just removed locally")
         is_small = container is None or (
             not container.openings and container.data.bytes <= LARGE_BYTES
         )
-        if is_small and inode in self._uploader.rounds.running:
+        if is_small and self._rounds.is_running(inode):
             raise TideError(Code.STALE_HANDLE, f"inode {inode} was just replaced locally")
 
 

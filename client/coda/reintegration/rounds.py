@@ -5,6 +5,7 @@ rounds do not shrink, the sender waits for the next upload instead, and publishe
 which that began. A file is followed by its inode and by its name, because a save may replace it.
 """
 
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from ..disconnected.connection import LARGE_BYTES
@@ -27,7 +28,7 @@ class Rounds:
     """The rounds of one mount, by local inode number."""
 
     def __init__(self, log: OfflineLog) -> None:
-        self.running: set[int] = set()
+        self._running: set[int] = set()
         self._log, self._tree = log, log.tree
         self._complete: dict[int, Round] = {}
 
@@ -53,9 +54,21 @@ class Rounds:
         is_last = before is not None and size_bytes > SHRINKS_TO * before.size_bytes
         return Round(inode, self._tree.entry(inode), size_bytes, is_last)
 
+    def begin(self, rounds: Iterable[Round]) -> None:
+        """Record that rounds run."""
+        self._running.update(upload_round.inode for upload_round in rounds)
+
+    def is_running(self, inode: int) -> bool:
+        """Whether a round of a file runs."""
+        return inode in self._running
+
+    def end_all(self) -> None:
+        """Record that no round runs."""
+        self._running.clear()
+
     def end(self, ended: Round, *, is_complete: bool) -> None:
         """Record that a round no longer runs."""
-        self.running.discard(ended.inode)
+        self._running.discard(ended.inode)
         if is_complete:
             self.forget(ended.inode, ended.entry)
             self._complete[ended.inode] = ended
@@ -75,13 +88,13 @@ class Rounds:
             for key, upload_round in self._complete.items()
             if self._is_awaited(upload_round)
         }
-        return {*self.running, *self._complete}
+        return {*self._running, *self._complete}
 
     def _is_awaited(self, upload_round: Round) -> bool:
         """Whether the file or its name has logged changes, or a companion of it has."""
         if self._log.touches(upload_round.inode) or upload_round.entry is None:
             return self._log.touches(upload_round.inode)
-        files = self._log.sets.of(upload_round.entry)
+        files = self._log.file_set(upload_round.entry)
         return any(
             self._log.changes_at(entry) or self._log.stores(self._tree.find(*entry) or 0)
             for entry in (files.entries if files else [upload_round.entry])

@@ -38,7 +38,7 @@ from ..disconnected.file_sets import FileSet
 from ..disconnected.local import Local
 from ..disconnected.records import LoggedChange, inodes_of
 from ..disconnected.tree import DEPTH_MAX
-from ..planner.draft import Ask, Facts, PlannedEffects, Step
+from ..planner.draft import Facts, PlannedEffects, Step
 from ..planner.plan import Plan, Setting, plan, plan_open_set
 from ..planner.units import LocalState, Unit, units_of
 from .background import Background, DeferredError
@@ -113,9 +113,11 @@ class Sender:
         self._send_progress = local.parts.send_progress
         self._core = core
         self._local, self._containers = local, uploads.containers
+        self._log = local.log
         self._channel = channel
         self._repositories = repositories
         self._pauses = pauses
+        self._causes = pauses.causes
         self._withdraw = withdraw
         self._setting = setting
         self._uploads = uploads
@@ -143,13 +145,13 @@ class Sender:
                 yield
         finally:
             if self._background:
-                self._pauses.causes.set_uploads(None)
+                self._causes.set_uploads(None)
             self._background = None
 
     async def send(self, is_due: Callable[[int, LoggedChange], bool]) -> bool:
         """Attempt one transaction. Return False if no change can be sent now."""
         await self._end_jobs()
-        self._local.log.skip_superseded()
+        self._log.skip_superseded()
         window = await self._pauses.sendable(2 * CHANGES_MAX)
         state = LocalState(self._local)
         items = [item for unit in self._units(state, window, is_due) for item in unit]
@@ -188,7 +190,7 @@ class Sender:
         while self._background and (job := self._background.take_ended()):
             self._update_holds()
             if job.error is None:
-                self._pauses.causes.resume()  # the changes that were held may free space
+                self._causes.resume()  # the changes that were held may free space
             elif isinstance(job.error, RefusedError):
                 log.info("an upload has failed: %s", job.error)
                 await self._blame(job.plan, job.error.step, job.error, job.began_s)
@@ -196,7 +198,7 @@ class Sender:
                 raise job.error
 
     def _update_holds(self) -> None:
-        self._pauses.causes.set_uploads(self._background or None)
+        self._causes.set_uploads(self._background or None)
 
     async def _stop_appends(self, inode: int, locks: AsyncExitStack) -> None:
         """Try to take the append lock for a merge, which would lose every race with a busy
@@ -230,7 +232,7 @@ class Sender:
         units: list[Unit] = []
         count = inline_bytes = uploaded_bytes = awaited_bytes = 0
         for unit in units_of(
-            state, list(filter(state.log.has, window)), self._changes_max, self._pauses.holds.held
+            state, list(filter(state.log.has, window)), self._changes_max, self._pauses.held
         ):
             count += len(unit)
             written = (item.subject for item in unit if isinstance(item.request, Publish))
@@ -276,10 +278,7 @@ class Sender:
         self._send_progress.freeze(
             number for outcome in plan.outcomes for number in outcome.effects.changes
         )
-        seen = {
-            guard.inode: self._survey.facts.answers[Ask.ATTRIBUTES, guard.inode]
-            for guard in plan.guards
-        }
+        seen = {guard.inode: self._survey.attributes(guard.inode) for guard in plan.guards}
         try:
             with self._awaited.step(sum(map(_awaited_bytes, sources))):
                 async with self._uploads.prepared(plan, seen) as prepared:
@@ -355,8 +354,8 @@ class Sender:
         ]
         if error.code in NO_SPACE:
             self._postponed = 0
-            if self._local.log.has(change):
-                self._pauses.causes.pause(change, _near(plan, change), error, began_s)
+            if self._log.has(change):
+                self._causes.pause(change, _near(plan, change), error, began_s)
         elif error.code is Code.NOT_PERMITTED and made and change not in setting.owners:
             try:
                 setting.owners[change] = await limited_owner(

@@ -40,6 +40,7 @@ class Survey:
         self.lost_race: TideError | None = None
         """Set if a remote file changed while it was compared for the last plan."""
         self._queries = queries
+        self._meta = queries.meta
         self._uploads = uploads
         self._log, self._tree = local.log, local.tree
         self._numbers = numbers
@@ -93,6 +94,11 @@ class Survey:
             return
         for question in self.facts.open:
             await self._answer(question)
+
+    def attributes(self, number: int) -> Attributes:
+        """The attributes of a remote inode that the last plan guards."""
+        seen: Attributes = self.facts.answers[Ask.ATTRIBUTES, number]
+        return seen
 
     def applied(self, plan: Plan) -> None:
         """Record the entries that a plan has changed."""
@@ -185,7 +191,7 @@ class Survey:
         if kind is Ask.XATTRS:
             return await self._queries.xattrs(inode)
         if kind is Ask.TARGET:
-            return (await self._queries.meta.call(ReadLink(inode))).target
+            return (await self._meta.call(ReadLink(inode))).target
         if kind is Ask.LOCAL_SHAPE:
             return Shape.of(await self._uploads.read_local(inode, *more[1:]))
         now = self.facts.answers[Ask.ATTRIBUTES, inode]

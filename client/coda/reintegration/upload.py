@@ -106,6 +106,10 @@ class Uploads:
     def __init__(self, core: Core, uploader: ResumingUploader) -> None:
         self._core = core
         self._uploader = uploader
+        self._partial = uploader.partial
+        self._tree = uploader.tree
+        self._upload_rounds = uploader.rounds
+        self._numbers, self._log = uploader.numbers, uploader.log
         self.containers = uploader.containers
         self._transfers = ResumingTransfers(core, uploader)
         self._background: Background | None = None
@@ -120,7 +124,7 @@ class Uploads:
                 nursery.cancel_scope.cancel()
         finally:
             self._background = None
-            self._uploader.rounds.running.clear()
+            self._upload_rounds.end_all()
 
     @asynccontextmanager
     async def prepared(self, plan: Plan, remote: dict[int, Attributes]) -> AsyncIterator[Prepared]:
@@ -132,7 +136,7 @@ class Uploads:
             container for step in steps if (container := self.containers.newest(step.source))
         ]
         prefixes = {step.source: self._prefix(step, remote) for step in steps}
-        entries = {step.source: self._uploader.tree.entry(step.source) for step in steps}
+        entries = {step.source: self._tree.entry(step.source) for step in steps}
         rounds = self._rounds(plan, prefixes)
         async with AsyncExitStack() as resources:
             views = await resources.enter_async_context(self._uploader.frozen_together(originals))
@@ -157,9 +161,9 @@ class Uploads:
             await each(data.add, others, UPLOADS_AT_ONCE)
             yield data.prepared
             for inode in data.uploaded:
-                self._uploader.partial.forget(inode)
+                self._partial.forget(inode)
             for inode, entry in entries.items():
-                self._uploader.rounds.forget(inode, entry)
+                self._upload_rounds.forget(inode, entry)
 
     def _rounds(self, plan: Plan, prefixes: dict[int, Attributes | None]) -> dict[int, Round]:
         """The uploads that may continue in the background. They must be resumable, and belong to
@@ -173,7 +177,7 @@ class Uploads:
             if step.appended_from is None and (container := self.containers.newest(step.source)):
                 prefix = prefixes[step.source]
                 size_bytes = uploader.unsent_bytes(container, prefix.size if prefix else 0)
-                if next_round := uploader.rounds.next(step.source, size_bytes):
+                if next_round := self._upload_rounds.next(step.source, size_bytes):
                     found[step.source] = next_round
         return found
 
@@ -228,5 +232,5 @@ class Uploads:
         """Whether a comparison is about logged appends to a remote file. Any other can make the
         planner drop local data, so it must not rely on fingerprints."""
         uploader, inode = self._uploader, container.inode
-        is_own = uploader.servers.numbers.to_remote(inode) == remote.inode
-        return is_own and uploader.local.log.stores(inode) and uploader.is_append(container)
+        is_own = self._numbers.to_remote(inode) == remote.inode
+        return is_own and self._log.stores(inode) and uploader.is_append(container)

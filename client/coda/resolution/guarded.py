@@ -55,8 +55,11 @@ class Guarded:
         self._core = vfs.core
         self._publisher = vfs.contents.publisher
         self._servers = servers
+        self._numbers = servers.numbers
+        self._work = servers.work
+        self._log_writer = servers.log_writer
         self._containers = containers
-        self._tree = tree
+        self._tree, self._undo = tree, tree.undo
         self._recall = vfs.recalled
         self._disk = disk
         self._open_session = open_session
@@ -76,11 +79,11 @@ class Guarded:
     async def _change_remotely(self, changes: Sequence[NameChange], names: list[Located]) -> None:
         """A second session acquires write leases on all inodes, checks them, and sends the changes.
         The mount's leases are thus recalled as for a change by any other client."""
-        to_remote = self._servers.numbers.to_remote
+        to_remote = self._numbers.to_remote
         inodes = {
             to_remote(inode) for name in names for inode in (name.directory, name.inode) if inode
         }
-        with self._servers.work.needs_servers("the rest of the changes"):
+        with self._work.needs_servers("the rest of the changes"):
             async with self._open_session() as core:
 
                 async def check(name: Located) -> None:
@@ -93,7 +96,7 @@ class Guarded:
                     for change in changes:
                         self._check_not_written(change.target or change.source)
                         await write_leases.send(_request(change, to_remote))
-                        self._tree.undo.release(_request(change, int))
+                        self._undo.release(_request(change, int))
 
     async def _change_locally(self, changes: Sequence[NameChange], names: list[Located]) -> None:
         """Nothing waits between the checks and the changes. Reintegration finds remote edits."""
@@ -108,7 +111,7 @@ class Guarded:
         finally:
             inodes = {inode for name in names for inode in (name.directory, name.inode) if inode}
             await settled(self._recall(sorted(inodes)))
-        await self._servers.log_writer.sync()
+        await self._log_writer.sync()
 
     def _check(self, expected: Located, inode: int, now: Attributes | None) -> None:
         if (0 if now is None else now.inode) != inode:
@@ -128,7 +131,7 @@ class Guarded:
         if self._servers.emulates:
             return False
         dentry, owner = (
-            (self._servers.numbers.to_remote(name.directory), name.name),
+            (self._numbers.to_remote(name.directory), name.name),
             (redo.uid, redo.gid),
         )
         request: Change[Any]
@@ -138,7 +141,7 @@ class Guarded:
             request = MakeSymlink(*dentry, redo.link, *owner)
         else:
             request = Create(*dentry, Kind.FILE, redo.mode, *owner, 0, True, False)
-        with self._servers.work.needs_servers(shown(name.path)):
+        with self._work.needs_servers(shown(name.path)):
             async with self._open_session() as core:
                 made = (await create_inode(core.meta, request)).attributes
                 if redo.mtime_ns is not None:
@@ -183,7 +186,7 @@ class Guarded:
         finally:
             self._core.files.released(file)
         if self._servers.emulates:
-            await self._servers.log_writer.sync()
+            await self._log_writer.sync()
 
 
 def _request(change: NameChange, number: Callable[[int], int]) -> Change[Any]:

@@ -67,6 +67,7 @@ class MountBases:
         self._attributes = metadata.attributes
         self._names = metadata.names
         self._containers = containers
+        self._index = containers.index
 
     def cached(self, inode: int, size: int) -> list[Container]:
         previous = self._containers.newest(inode)
@@ -100,7 +101,7 @@ class MountBases:
     def _near(self, inode: int, size: int) -> list[Container]:
         """Containers of similar size, with those known to be in another directory last."""
         likely = (0, self._parent(inode))
-        near = self._containers.index.by_size.near(size)
+        near = self._index.similar_in_size(size)
         return sorted(near, key=lambda candidate: self._parent(candidate.inode) not in likely)
 
     def _siblings(self, container: Container) -> list[int]:
