@@ -71,7 +71,7 @@ async def check(directory):
     assert local.tree.find(ROOT, b"none") == 0
     assert local.tree.inode(NEW).size == 5
     assert [one for _, one in local.conflicts.all()] == [CONFLICT]
-    hoard = Hoard(local, None, Mock(inodes=list), Mock())
+    hoard = Hoard(local, Mock(), Mock(inodes=list), Mock())
     assert hoard.all() == [HoardEntry("/project", 10, recursive=True)]
     await local.journal.close()
 
