@@ -25,7 +25,8 @@ class LogBases:
 
     The emulator records a base before it changes an inode that exists on the servers.
     Reintegration advances the base as it sends changes, and gives a locally created inode its first
-    base. ``OfflineLog`` drops a base with the last change of its inode.
+    base. ``OfflineLog.add`` and ``OfflineLog.done`` drop the bases of the inodes that they leave
+    without a change.
     """
 
     def __init__(self, tree: Tree, unread: UnreadVersions) -> None:
