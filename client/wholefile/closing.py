@@ -12,21 +12,23 @@ from ..servers.future import settled
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..vfs.core import Core
 from .container import Container
+from .open_container import OpenContainer
 from .publish import FULL, Publisher, reporting
 from .recovery import Recovery
-from .session import OpenContainer
 from .store import Containers
 
 log = logging.getLogger(__name__)
 
 
 class Closing:
-    """Ends the sessions of a mount."""
+    """Closes the open containers of a mount."""
 
     def __init__(
         self, core: Core, containers: Containers, publisher: Publisher, recovery: Recovery
     ) -> None:
         self._containers = containers
+        self._index = containers.index
+        self._space = containers.space
         self._publisher = publisher
         self._recovery = recovery
         self._files = core.files
@@ -71,8 +73,8 @@ class Closing:
         return None
 
     async def _release_when_free(self, opened: OpenContainer) -> None:
-        """Release a file after its tail has been sent. Until then the tail counts as paged
-        writes. The lock is fair, so it may belong to the next waiter at once."""
+        """Release a file after its appended data has been sent. Until then that data counts as
+        paged writes. The lock is fair, so it may belong to the next waiter at once."""
         async with opened.container.write_lock:
             pass
         await settled(self._release(opened))
@@ -96,7 +98,7 @@ class Closing:
             self._open_files.closing.ends(file.inode)
             self._containers.leave(opened.container)
             if container.changed and not container.openings:
-                self._containers.space.drop(container)
+                self._space.drop(container)
 
     async def _publish_or_retain(self, file: File, container: Container, *, is_paced: bool) -> None:
         """Publish without a caller that could receive an error. If the servers lack space, data
@@ -113,7 +115,7 @@ class Closing:
 
     async def publish_all(self) -> None:
         """Publish or retain the files that are still open at an unmount."""
-        for container in self._containers.index.all_changed():
+        for container in self._index.all_changed():
             file = self._files.peek(container.inode)
             if file is not None:
                 try:

@@ -31,15 +31,16 @@ class OfflinePublisher:
         containers: Containers,
         attempts: RecordedAttempts,
     ) -> None:
-        self._servers = servers
+        self._log_writer = servers.log_writer
         self._containers = containers
-        self._tails = containers.tails
+        self._container_files = containers.files
+        self._unsent_appends = containers.unsent_appends
         self._attempts = attempts
         self._metadata = core.metadata
 
     def publish_at_once(self, file: File, container: Container) -> bool:
         """Log a small container synchronously: a task would cost more than the operation."""
-        is_small = container.size <= SMALL_BYTES and self._tails.of(container) is None
+        is_small = container.size <= SMALL_BYTES and self._unsent_appends.of(container) is None
         content = container.content() if is_small else None
         if content is None:
             return False
@@ -52,15 +53,15 @@ class OfflinePublisher:
         """Return whether the container was logged. ``always``: see
         ``LogWriter.store``."""
         container.fill()
-        checksum = await self._tails.checksum(container)
+        checksum = await self._unsent_appends.checksum(container)
         return self._store(file, container, checksum, always=always)
 
     def _store(
         self, file: File, container: Container, checksum: int, *, always: bool = False
     ) -> bool:
-        self._containers.files.protect(container)
+        self._container_files.protect(container)
         self._containers.end_rewrite(container)
-        reply = self._servers.log_writer.store(
+        reply = self._log_writer.store(
             file.inode,
             container.size,
             container.data.bytes,
@@ -76,7 +77,7 @@ class OfflinePublisher:
         self._metadata.absorb(reply.attributes, own=True, leased=True)
         self._containers.settle(container, reply.attributes.data_version, checksum)
         self._attempts.end(container)
-        self._tails.forget(container)
+        self._unsent_appends.forget(container)
         self._containers.prefer(container)
         return True
 

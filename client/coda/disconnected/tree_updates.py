@@ -17,6 +17,7 @@ from ...servers.session import opened_inode, opens
 from .connectivity import Connectivity
 from .emulator import Emulator, Storage
 from .inode_numbers import InodeNumbers
+from .local_parts import LocalParts
 from .records import is_metadata_change
 from .replies import TreeUpdater
 
@@ -35,6 +36,7 @@ class TreeUpdates:
         self,
         remote: MetaClient,
         emulator: Emulator,
+        parts: LocalParts,
         connectivity: Connectivity,
         numbers: InodeNumbers,
         storage: Storage,
@@ -43,11 +45,13 @@ class TreeUpdates:
         """``named``: called with an inode to which this mount has given another name."""
         self._remote = remote
         self._emulator = emulator
+        self._tree = emulator.tree
+        self._log = emulator.log
         self._connectivity = connectivity
         self._numbers = numbers
         self._storage = storage
         self._named = named
-        self._rules = TreeUpdater(emulator.tree)
+        self._rules = TreeUpdater(parts)
 
     async def run(self) -> None:
         """Commit the tree periodically, forever."""
@@ -94,7 +98,7 @@ class TreeUpdates:
     def _with_fetched_version(self, layout: Layout) -> Layout:
         """A layout may be the first reply with a newer version. Offline versions must follow it."""
         inode = layout.attributes.inode
-        if self._emulator.tree.inode(inode) is None or self._emulator.log.stores(inode):
+        if self._tree.inode(inode) is None or self._log.stores(inode):
             return layout
         return replace(layout, attributes=self._emulator.fetched(layout.attributes))
 

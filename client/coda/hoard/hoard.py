@@ -64,13 +64,17 @@ class Hoard:
         self, local: Local, servers: DisconnectableServers, containers: Containers, vfs: Vfs
     ) -> None:
         self._journal = local.journal
-        self._tree = local.tree
+        self._parts, self._tree, self._undo = local.parts, local.tree, local.tree.undo
         self._servers = servers
+        self._connectivity = servers.connectivity
+        self._clock = servers.clock
         self._containers = containers
-        self.refresher = Refresher(servers, local.tree, vfs)
+        self._index = containers.index
+        self._space = containers.space
+        self.refresher = Refresher(servers, local.parts, vfs)
         self._core = vfs.core
         self._states = CompleteStates(local.tree, containers, self.refresher)
-        self._cached = CachedVersions(local.tree, containers, vfs.core.metadata)
+        self._cached = CachedVersions(local.parts.merger, containers, vfs.core.metadata)
         self._earlier: set[int] = set()
         """The inodes of the complete states that the last walk could not find."""
         self._members: Members | None = None
@@ -139,7 +143,7 @@ class Hoard:
         """Whether a complete state or a walk has an inode, or the first walk may still find it."""
         if self._members is None or inode in self._members.inodes:
             return True
-        if inode in self._earlier or inode in self._tree.undo.inodes:
+        if inode in self._earlier or self._undo.has_record(inode):
             return True
         return self._unfinished is not None and inode in self._unfinished.inodes
 
@@ -153,7 +157,7 @@ class Hoard:
         self._members, self._unfinished = walk.members, None
         self._earlier = self._states.earlier_inodes()
         self._containers.release_earlier_versions()
-        self._containers.index.idle.hoard_changed(self)
+        self._index.hoard_changed(self)
 
     async def _find_members(self) -> None:
         """Apply the list to the local tree, without contacting the servers."""
@@ -231,7 +235,7 @@ class Hoard:
 
     async def _compare(self, walk: Walk, *, hurries: bool) -> tuple[Walked, list[Group]]:
         """Run a walk that queries the servers, and record its time if all queries succeeded."""
-        began_ns, state_changed = self._servers.clock.wall_ns(), self._servers.changed
+        began_ns, state_changed = self._clock.wall_ns(), self._servers.changed
         await self.refresher.send_own_changes()
         entries = self.all()
         behind = await self._advance(walk, entries, hurries=hurries)
@@ -239,7 +243,7 @@ class Hoard:
             await self.refresher.volumes()
         if not walk.has_compared or state_changed.is_set() or entries != self.all():
             return walk.walked._replace(check=self._last_check()), behind
-        earlier = self._tree.undo.inodes
+        earlier = self._undo.inodes
         replaced = {number for number, record in earlier.items() if record.inode.kind is Kind.FILE}
         check = HoardCheck(began_ns, len(walk.outdated | replaced))
         self._journal.put(records.HOARD_CHECK, pack(check))
@@ -251,7 +255,7 @@ class Hoard:
     ) -> list[Group]:
         """Run a walk, adopt the states that it completes, and return the groups that are behind."""
         began_s = trio.current_time()
-        with self._tree.undo.observing() as walked:
+        with self._undo.observing() as walked:
             await walk.run(entries)
             for inode in walk.members.inodes:  # before a complete state relies on the copies
                 self._containers.rely_on(inode, is_hoarded=True)
@@ -281,12 +285,12 @@ class Hoard:
 
     def age_ms(self, check: HoardCheck) -> int | None:
         """The age of a comparison; None if there was none, or the clock has been set back."""
-        age_ns = self._servers.clock.wall_ns() - check.time_ns
+        age_ns = self._clock.wall_ns() - check.time_ns
         return age_ns // 1_000_000 if check.time_ns and age_ns >= 0 else None
 
     @property
     def _is_current(self) -> bool:
-        return not self._servers.connectivity.phase.may_be_stale
+        return not self._connectivity.phase.may_be_stale
 
     def _check_connected(self) -> None:
         state = self._servers.state
@@ -304,7 +308,7 @@ class Hoard:
         fetches: bool = False,
     ) -> Walk:
         part, parts = HOARDED_PARTS
-        share_bytes = self._containers.space.capacity_bytes * part // parts
+        share_bytes = self._space.capacity_bytes * part // parts
         return Walk(
             self._tree, self._containers, refresher, share_bytes, on_progress, fetches=fetches
         )
@@ -312,14 +316,14 @@ class Hoard:
     # --- what programs have read
 
     def _note_read(self, inode: int) -> None:
-        if self._tree.undo.covered:
+        if self._undo.covered:
             self._read.add(inode)
             self._was_read.set()
 
     def _take_reads(self) -> bool:
         """See ``CompleteStates.note_reads``."""
         read, self._read = self._read, set()
-        return bool(self._tree.undo) and self._states.note_reads(read, self.all())
+        return bool(self._undo) and self._states.note_reads(read, self.all())
 
     async def _follow_reads(self) -> None:
         """Add what programs read to the complete states, so that no rollback takes it back."""
@@ -340,7 +344,7 @@ class Hoard:
 
     def cut_off(self, *, is_disconnected: bool) -> None:
         """Show only what is cached, because emulation starts or the servers become unreachable."""
-        if is_disconnected and self._tree.undo.covered:
+        if is_disconnected and self._undo.covered:
             self._roll_back()
         self._cached.show()
 
@@ -350,11 +354,8 @@ class Hoard:
         opened = core.files.all_open()
         in_use = [file.inode for file in opened if file.writers]
         in_use += [lock.inode for lock in core.locks.held()]
-        in_use += [
-            container.inode
-            for container in (*containers.index.all_changed(), *containers.index.left)
-        ]
-        rollback = Rollback(self._tree, containers)
+        in_use += [container.inode for container in (*self._index.all_changed(), *self._index.left)]
+        rollback = Rollback(self._parts, containers)
         changed = rollback.run(in_use)
         self._hidden |= rollback.hidden
         self._states.rolled_back()
@@ -379,8 +380,7 @@ class Hoard:
         """Schedule a walk if other clients are about to change hoarded inodes."""
         awaited = () if self._members is None else self._members.awaited
         if any(
-            self.has(inode) or inode in awaited or self._tree.undo.group_of(inode)
-            for inode in inodes
+            self.has(inode) or inode in awaited or self._undo.group_of(inode) for inode in inodes
         ):
             self._changed.set()
 
@@ -402,7 +402,7 @@ class Hoard:
             while await self._wait_for_changes(state_changed, pause_s, retry_s):
                 self._changed, existing = trio.Event(), self._states.existing()
                 await self._walk_quietly()
-                retry_s = retry_s + HOARD_CHANGED_MS / 1000 if self._tree.undo else 0
+                retry_s = retry_s + HOARD_CHANGED_MS / 1000 if self._undo else 0
                 retry_s = min(retry_s, RETRY_MAX_MS / 1000)
                 is_first = existing != self._states.existing()
                 pause_s = 0 if is_first else min(PAUSES * self._fetching_s, HOARD_WALK_MS / 1000)
@@ -422,11 +422,11 @@ class Hoard:
             waited_s = trio.current_time() - began_s
             is_due = self._is_urgent or (was_due and waited_s >= retry_s)
             if self._servers.state is State.DISCONNECTED:
-                if self._tree.undo:  # from a reply that arrived with the disconnection
+                if self._undo:  # from a reply that arrived with the disconnection
                     self.cut_off(is_disconnected=True)
             elif (is_due and waited_s >= pause_s) or waited_s >= HOARD_WALK_MS / 1000:
                 return True
-            was_due = self._changed.is_set() or bool(self._tree.undo)  # more changes may follow
+            was_due = self._changed.is_set() or bool(self._undo)  # more changes may follow
 
     async def _walk_quietly(self) -> None:
         self._fetching_s, self._is_urgent = 0, False
@@ -470,7 +470,7 @@ def open_hoard(
 ) -> Hoard:
     """Start the hoard of a mount, and the other tasks that prepare it for offline use."""
     hoard = Hoard(local, servers, containers, vfs)
-    used = UsedInodes(servers, local.tree, hoard.refresher, hoard.has)
+    used = UsedInodes(servers, local.parts, hoard.refresher, hoard.has)
     nursery.start_soon(hoard.run)
     nursery.start_soon(used.run)
     return hoard

@@ -33,10 +33,12 @@ from ....fs.messages.volumes import ListVolumes
 from ...servers.future import settled, then
 from ...vfs.vfs import Vfs
 from ...wholefile.whole_files import FOR_HOARD
+from ..disconnected.local_parts import LocalParts
 from ..disconnected.phases import State
 from ..disconnected.revalidation import BATCH
 from ..disconnected.servers import DisconnectableServers
-from ..disconnected.tree import KnownInode, Tree, Wanted
+from ..disconnected.tree import KnownInode
+from ..disconnected.tree_refreshes import Wanted
 
 ATTEMPTS = 3
 RECENT = 65_536
@@ -45,17 +47,21 @@ RECENT = 65_536
 class Refresher:
     """Fetches for one mount. The methods raise TideError when a fetch fails."""
 
-    def __init__(self, servers: DisconnectableServers, tree: Tree, vfs: Vfs) -> None:
+    def __init__(self, servers: DisconnectableServers, parts: LocalParts, vfs: Vfs) -> None:
+        self._merger = parts.merger
+        self._xattrs = parts.xattrs
         self._servers = servers
-        self._tree = tree
+        self._revalidation = servers.revalidation
+        self._tree = parts.tree
         self._vfs = vfs
+        self._write_back, self._pages = vfs.core.write_back, vfs.core.pages
         self._metadata = vfs.core.metadata
         self._attributes = vfs.core.metadata.attributes
         self._listing_volumes = trio.Lock()
 
     async def send_own_changes(self) -> None:
         """Send the write-back log, whose changes the tree lacks."""
-        await self._vfs.core.write_back.flush()
+        await self._write_back.flush()
 
     def is_leased(self, directory: KnownInode, inodes: Sequence[int]) -> bool:
         """Whether leases guarantee that a directory's entries and the inodes' attributes are
@@ -63,7 +69,7 @@ class Refresher:
         if not self.has_names(directory):
             return False
         if self._servers.emulates:
-            return all(map(self._servers.revalidation.is_current, [directory.number, *inodes]))
+            return all(map(self._revalidation.is_current, [directory.number, *inodes]))
         return self._attributes.all_valid([directory.number, *inodes])
 
     def has_names(self, directory: KnownInode) -> bool:
@@ -75,7 +81,7 @@ class Refresher:
 
     def is_changed_here(self, inode: int) -> bool:
         """Whether the tree lacks a change of an inode because it is in the write-back log."""
-        return self._vfs.core.changes.touches(inode)
+        return self._changes.touches(inode)
 
     @contextmanager
     def uninterrupted(self) -> Iterator[None]:
@@ -101,7 +107,7 @@ class Refresher:
 
     async def _compare(self, inodes: Sequence[int], *, even_if_leased: bool = False) -> set[int]:
         if self._servers.emulates:
-            revalidation = self._servers.revalidation
+            revalidation = self._revalidation
             if even_if_leased:
                 revalidation.recalled(inodes)
             for start in range(0, len(inodes), BATCH):
@@ -132,19 +138,19 @@ class Refresher:
         if self._servers.emulates and self._tree.is_complete(directory):
             await self._compare([directory, *inodes])
         else:
-            await self._vfs.core.pages.fetch_names(directory)
+            await self._pages.fetch_names(directory)
 
     async def volumes(self) -> None:
         """Fetch the volume roots if a directory may be a new one. After a failure the next call
         retries."""
         async with self._listing_volumes:
-            if not self._tree.has_new_directories:
+            if not self._merger.has_new_directories:
                 return
-            self._tree.has_new_directories = False
+            self._merger.has_new_directories = False
             try:
                 await self._servers.call(ListVolumes())
             except BaseException:
-                self._tree.has_new_directories = True
+                self._merger.has_new_directories = True
                 raise
 
     async def details(self, inode: KnownInode) -> None:
@@ -152,9 +158,9 @@ class Refresher:
         if inode.kind is Kind.SYMLINK and not self._tree.has_target(inode.number):
             await self._servers.call(ReadLink(inode.number))
         if inode.xattrs:
-            await self._xattrs(inode.number)
+            await self._fetch_xattrs(inode.number)
 
-    async def _xattrs(self, inode: int) -> None:
+    async def _fetch_xattrs(self, inode: int) -> None:
         """Fetch all extended attributes at a single version."""
         for _ in range(ATTEMPTS):
             await self._metadata.fetch(inode)
@@ -176,7 +182,7 @@ class Refresher:
                 known = self._tree.inode(inode)
                 if self._servers.emulates and known is not None and self._tree.has_xattrs(known):
                     return  # the replies were emulated, and may be stale
-                self._tree.all_xattrs(inode, change, values)
+                self._xattrs.update_all(inode, change, values)
                 return
         raise TideError(Code.BUSY, "other clients keep changing it")
 
@@ -208,12 +214,16 @@ class UsedInodes:
     def __init__(
         self,
         servers: DisconnectableServers,
-        tree: Tree,
+        parts: LocalParts,
         refresher: Refresher,
         is_hoarded: Callable[[int], bool],
     ) -> None:
+        self._entries = parts.entries
+        self._eviction = parts.eviction
+        self._refreshes = parts.refreshes
         self._servers = servers
-        self._tree = tree
+        self._opens = servers.opens
+        self._tree = parts.tree
         self._refresher = refresher
         self._is_hoarded = is_hoarded
         self._not_before: dict[int, float] = {}
@@ -242,7 +252,7 @@ class UsedInodes:
         self._not_before = {inode: time for inode, time in self._not_before.items() if time > now}
         todo = [
             wanted
-            for wanted in self._tree.wanted(WANTED_AT_ONCE)
+            for wanted in self._refreshes.wanted(WANTED_AT_ONCE)
             if wanted.inode.number not in self._not_before
         ]
 
@@ -259,7 +269,7 @@ class UsedInodes:
         is_too_long = wanted.names and wanted.inode.size > PREFETCHED_ENTRIES_MAX
         try:
             if is_too_long:
-                self._tree.cancel_refresh(number)
+                self._refreshes.cancel(number)
             elif wanted.names:
                 await self._refresher.names(number)
             if self._tree.lacks(wanted.inode):
@@ -268,11 +278,11 @@ class UsedInodes:
             if error.code is Code.NOT_CACHED:
                 return  # the mount went offline
             log.debug("inode %d stays incomplete: %s", number, error)
-            self._tree.cancel_refresh(number)
+            self._refreshes.cancel(number)
             if error.code is Code.STALE_HANDLE:  # so an entry for it is stale
                 dentry = self._tree.entry(number)
                 if dentry is not None:
-                    self._tree.want(dentry[0], names=True)
+                    self._refreshes.want(dentry[0], names=True)
         ended = trio.current_time()
         self._not_before[number] = ended + PAUSES * (ended - began)
 
@@ -285,7 +295,7 @@ class UsedInodes:
                 self._evict_after = trio.current_time() + HOARD_WALK_MS / 1000
 
     async def _drop_nameless(self) -> None:
-        while self._tree.drop_nameless(DROPPED_AT_ONCE):
+        while self._eviction.drop_nameless(DROPPED_AT_ONCE):
             await trio.lowlevel.checkpoint()
 
     async def _evict(self) -> None:
@@ -297,11 +307,11 @@ class UsedInodes:
             if self._tree.count <= OFFLINE_INODES_MAX * 9 // 10:
                 return
             inodes = {directory, *(inode for _, inode in self._tree.names(directory))}
-            needs = self._is_hoarded, self._tree.has_local_changes, self._servers.opens.is_open
+            needs = self._is_hoarded, self._tree.has_local_changes, self._opens.is_open
             stays = any(is_needed(inode) for is_needed in needs for inode in inodes)
             if stays or not recent.isdisjoint(inodes) or self._has_names(inodes - {directory}):
                 continue
-            self._tree.forget_names(directory)
+            self._entries.forget_names(directory)
             await self._drop_nameless()
 
     def _has_names(self, inodes: set[int]) -> bool:

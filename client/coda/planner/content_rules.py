@@ -21,6 +21,10 @@ class ContentRules:
 
     def __init__(self, draft: Draft, placement: Placement, contended: Container[int]) -> None:
         self._draft = draft
+        self._local = draft.local
+        self._log = draft.log
+        self._tree = draft.tree
+        self._facts = draft.facts
         self._placement = placement
         self._contended = contended
         self._compared: set[EntryKey] = set()
@@ -30,10 +34,10 @@ class ContentRules:
         """Publish."""
         draft, inode = self._draft, item.subject
         entry, now = entry_of(draft, inode), draft.remote(inode)
-        if not draft.local.is_linked(inode):
+        if not self._local.is_linked(inode):
             return
         if draft.contents(inode) is None:
-            if not draft.local.has_listed_version(inode):
+            if not self._local.has_listed_version(inode):
                 report(
                     draft,
                     ConflictKind.REFUSED,
@@ -73,11 +77,11 @@ class ContentRules:
         return None
 
     def _is_append(self, inode: int) -> bool:
-        draft, held = self._draft, self._draft.contents(inode)
-        writes = map(draft.local.item, draft.log.trails.of(inode).stores)
+        cached = self._draft.contents(inode)
+        writes = map(self._local.item, self._log.trail(inode).stores)
         return (
-            held is not None
-            and (held.is_append or not held.changed)
+            cached is not None
+            and (cached.is_append or not cached.changed)
             and all(write.change.is_append for write in writes)
         )
 
@@ -85,18 +89,18 @@ class ContentRules:
         """Whether the local calls were appends, the remote file still has what they follow, and
         they commute with its additions."""
         draft = self._draft
-        held, base = draft.contents(inode), draft.base(inode).attributes
-        if held is None or not self._is_append(inode) or draft.change in self._contended:
+        cached, base = draft.contents(inode), draft.base(inode).attributes
+        if cached is None or not self._is_append(inode) or draft.change in self._contended:
             return False
-        if base.size > min(held.size, now.size) or held.size + now.size > MERGED_MAX_BYTES:
+        if base.size > min(cached.size, now.size) or cached.size + now.size > MERGED_MAX_BYTES:
             return False
-        common_size, ask = draft.log.common_size(base), draft.facts.ask
+        common_size, ask = self._local.common_size(base), self._facts.ask
         # The local data between the two sizes has arrived already. While it ends the remote file,
         # the rest only continues it.
         theirs = ask((Ask.THEIR_ADDITION, now.inode, inode, common_size, base.size), Shape.OTHER)
         base_end, ours = (
-            ask((Ask.LOCAL_SHAPE, inode, held.version, start, end), Shape.OTHER)
-            for start, end in ((max(0, base.size - 1), base.size), (base.size, held.size))
+            ask((Ask.LOCAL_SHAPE, inode, cached.version, start, end), Shape.OTHER)
+            for start, end in ((max(0, base.size - 1), base.size), (base.size, cached.size))
         )
         starts_alike = ask((Ask.STARTS_ALIKE, now.inode, inode, 0, common_size), False)
         return starts_alike and appends_commute(base_end, ours, theirs)
@@ -115,12 +119,12 @@ class ContentRules:
     def compare_sets(self, item: Item) -> None:
         """Compare the sets that a change affects. A journal may exist only on the servers."""
         draft = self._draft
-        is_file = draft.local.is_kind(item.subject, Kind.FILE)
-        for entry in draft.local.entries_affected(item) if is_file else ():
+        is_file = self._local.is_kind(item.subject, Kind.FILE)
+        for entry in self._local.entries_affected(item) if is_file else ():
             directory = draft.number(entry[0])
-            if (files := draft.local.set_of(entry)) is not None:
+            if (files := self._local.set_of(entry)) is not None:
                 self.compare_set(files)
-            elif directory not in draft.facts.as_cached:
+            elif directory not in self._facts.as_cached:
                 files = FileSet(*entry, SUFFIXES)
                 if draft.remote_name(entry) == entry[1] and any(
                     map(draft.lookup, files.companions)
@@ -136,13 +140,13 @@ class ContentRules:
         self._sets.append(files)
         exists = self._placement.find_directory(files.directory)
         ours = {entry: inode for entry in files.entries if (inode := draft.occupant(entry))}
-        if not all(draft.local.is_kind(inode, Kind.FILE) for inode in ours.values()):
+        if not all(self._local.is_kind(inode, Kind.FILE) for inode in ours.values()):
             return
         if all(self._is_unchanged(ours.get(entry, 0), entry, files) for entry in files.entries):
             for entry in files.entries if exists else ():
                 draft.guard_entry(entry)
         elif any(
-            companion in ours or draft.tree.find(*companion) or draft.lookup(companion)
+            companion in ours or self._tree.find(*companion) or draft.lookup(companion)
             for companion in files.companions
         ):
             self._fork(files, ours)
@@ -152,11 +156,11 @@ class ContentRules:
         draft, theirs = self._draft, self._draft.lookup(entry)
         if theirs is None:
             return not draft.number(inode) or (
-                entry != files.main and not draft.local.is_linked(inode)
+                entry != files.main and not self._local.is_linked(inode)
             )
         if not draft.is_at(inode, entry):
             return False
-        is_written = draft.log.stores(inode) and not self._is_append(inode)
+        is_written = self._log.stores(inode) and not self._is_append(inode)
         return not draft.is_changed(inode) or (
             is_written and self._placement.is_equal(inode, theirs)
         )
@@ -165,14 +169,14 @@ class ContentRules:
         """Copy the local set to free names. Its logged changes then apply to the copy."""
         draft, placement = self._draft, self._placement
         theirs, is_taken = draft.lookup(files.main), any(map(draft.lookup, files.entries))
-        remains = any(draft.tree.find(*entry) for entry in files.entries)
+        remains = any(self._tree.find(*entry) for entry in files.entries)
         if is_taken:
             name = placement.conflict_name(files.main, files.suffixes)
             for entry in files.entries:
                 draft.set_remote_name(entry, name + entry[1].removeprefix(files.name))
             draft.effects.forked += files.entries
         for entry, inode in ours.items():
-            if draft.local.is_linked(inode) and placement.can_copy(inode):
+            if self._local.is_linked(inode) and placement.can_copy(inode):
                 placement.make_writable(files.directory)
                 placement.copy(inode, entry)
             else:
@@ -204,13 +208,13 @@ class ContentRules:
         whether the last unit had a set."""
         draft, sets, self._sets = self._draft, self._sets, []
         for inode in (draft.occupant(entry) for files in sets for entry in files.entries):
-            held = draft.contents(inode)
+            cached = draft.contents(inode)
             is_sent = any(
                 step.source == inode for outcome in draft.outcomes for step in outcome.steps
             )
             if (
-                held
-                and held.changed
+                cached
+                and cached.changed
                 and not is_sent
                 and draft.remote(inode)
                 and not draft.is_changed(inode)

@@ -73,7 +73,7 @@ class Effects(msgspec.Struct, array_like=True):
     forked: list[tuple[int, bytes]] = []
     """The entries of a file set that now has a conflict name."""
     refused_entries: list[tuple[int, int, bytes]] = []
-    """See ``Tree.set_former_entry``."""
+    """See ``EntryEditor.set_former_entry``."""
 
 
 class PlannedOutcome(NamedTuple):
@@ -115,7 +115,17 @@ Question = tuple[Any, ...]
 
 
 class Facts:
-    """The answers so far, and the ``open`` questions. All inode numbers are remote."""
+    """The answers so far, and the ``open`` questions. All inode numbers are remote.
+
+    The planner adds to ``open`` what it does not find, and `reintegration/survey.py` fills the
+    other tables. The survey empties ``open`` before each run of the planner, and ``answers`` and
+    ``moved`` before each plan.
+
+    Names are not in ``answers``, because they outlast a plan. A name is looked up in ``entries``.
+    If it is not there, it does not exist (``listed``), or is as in the base (``as_cached``), or is
+    an open question, in that order. A directory is reset in all three tables when the survey sees
+    a data version that no plan of its own has caused.
+    """
 
     def __init__(self) -> None:
         self.answers: dict[Question, Any] = {}
@@ -134,6 +144,11 @@ class Facts:
             self.open[question] = None
         answer: T = self.answers.get(question, assumed)
         return answer
+
+    def attributes(self, number: int) -> Attributes | None:
+        """The attributes that the servers have stated for an inode, without asking."""
+        seen: Attributes | None = self.answers.get((Ask.ATTRIBUTES, number))
+        return seen
 
     def entry(self, entry: EntryKey, in_base: int) -> int:
         """The inode of a name, or 0."""
@@ -184,7 +199,21 @@ class PlannedEffects:
 
 
 class Draft:
-    """One plan under construction."""
+    """One plan under construction.
+
+    Its state has three lifetimes:
+
+    - ``progress`` overlays the stored state with the results of all steps so far, and can outlast
+      the plan. A query reads ``progress`` first, and then the log (local numbers) or ``facts``
+      (remote numbers). ``progress.bases`` and ``progress.entries`` also cache what was read.
+    - ``_guards``, ``watched``, ``_stated`` and ``_renamed`` belong to the plan. Guards describe the
+      servers before its first step. So they are made from ``facts`` and never from ``progress``,
+      and no entry in ``_renamed`` gets one. ``_stated`` has the ancestors that earlier steps have
+      described, so that later steps omit them.
+    - ``_steps``, ``effects`` and ``_rebased`` belong to one outcome; ``finish`` moves them to
+      ``outcomes``. ``effects`` repeats, for the journal, the outcome's changes of ``done``,
+      ``numbers`` and ``names`` in ``progress``, and the bases of the inodes in ``_rebased``.
+    """
 
     def __init__(
         self,
@@ -247,11 +276,11 @@ class Draft:
         return [entry for entry in candidates if self.occupant(entry) == inode]
 
     def _candidates(self, inode: int) -> Iterator[EntryKey]:
-        base = self.progress.bases.get(inode) or self.log.base(inode)
+        base = self.progress.bases.get(inode) or self.local.base(inode)
         if base and base.parent:
             yield base.parent, base.name
         yield from self.tree.names_of(inode)
-        for number in sorted(self.log.trails.of(inode).own):
+        for number in sorted(self.log.trail(inode).own):
             yield from entries_of(self.local.item(number).request)
 
     def entry(self, inode: int) -> EntryKey | None:
@@ -259,7 +288,7 @@ class Draft:
         for entry in self._candidates(inode):
             if self.occupant(entry) == inode:
                 return entry
-        base = self.log.base(inode)
+        base = self.local.base(inode)
         return (base.parent, base.name) if base and base.parent else self.tree.entry(inode)
 
     def upwards(self, directory: int) -> list[int]:
@@ -273,10 +302,10 @@ class Draft:
 
     def last(self, inode: int) -> tuple[Attributes, Xattrs]:
         """The local state of an inode after all changes."""
-        known = self.tree.tables.inodes.require(inode)
+        known = self.tree.require(inode)
         if not self.tree.has_xattrs(known):
             return known.attributes(), self.base(inode).xattrs
-        return known.attributes(), dict(self.tree.tables.xattrs.of(inode)) if known.xattrs else {}
+        return known.attributes(), self.tree.xattrs(inode) if known.xattrs else {}
 
     def last_permissions(self, inode: int) -> Permissions:
         """The local permissions of an inode after all changes."""
@@ -371,7 +400,7 @@ class Draft:
         """The extended attributes of a remote inode."""
         if now.inode in self.progress.xattrs or not now.has_xattrs:
             return self.progress.xattrs.get(now.inode, {})
-        base = self.log.base(self.to_local(now.inode))
+        base = self.local.base(self.to_local(now.inode))
         if base is not None and base.xattrs and base.attributes.change == now.change:
             return base.xattrs
         return self.facts.ask((Ask.XATTRS, now.inode), {})
@@ -395,7 +424,7 @@ class Draft:
 
     def guard(self, now: Attributes, *, contents: bool = False) -> None:
         """Rely on the permissions and names of a remote inode, and perhaps on its contents."""
-        seen: Attributes | None = self.facts.answers.get((Ask.ATTRIBUTES, now.inode))
+        seen = self.facts.attributes(now.inode)
         if seen is not None:
             guard = self._guards.get(now.inode) or _guard_of(seen, 0)
             self._guards[now.inode] = (
@@ -404,7 +433,7 @@ class Draft:
 
     def watch(self, now: Attributes) -> None:
         """Like ``guard`` with ``contents``, without taking space in the transaction."""
-        seen: Attributes | None = self.facts.answers.get((Ask.ATTRIBUTES, now.inode))
+        seen = self.facts.attributes(now.inode)
         if seen is not None:
             self.watched.setdefault(self.change, []).append(_guard_of(seen, seen.data_version))
 
@@ -556,45 +585,45 @@ class Draft:
     def publish(self, inode: int, *, appends: bool = False) -> None:
         """Send the newest data of a file, which completes all its logged writes. ``appends``: add
         the unsent data to another client's version, which the base then still lacks."""
-        now, held, mtime_ns = (
+        now, cached, mtime_ns = (
             self.existing(inode),
             self.contents(inode),
             self.last(inode)[0].mtime_ns,
         )
-        assert held is not None, f"inode {inode} is cached"
-        if held.changed and held.mtime_ns is not None:
-            mtime_ns = held.mtime_ns
+        assert cached is not None, f"inode {inode} is cached"
+        if cached.changed and cached.mtime_ns is not None:
+            mtime_ns = cached.mtime_ns
         start = self.base(inode).attributes.size if appends else None
-        size = held.size if start is None else now.size + held.size - start
-        unlogged_ns = (held.written_ns or 0) if held.changed else 0
+        size = cached.size if start is None else now.size + cached.size - start
+        unlogged_ns = (cached.written_ns or 0) if cached.changed else 0
         written_ns = max(self.last(inode)[0].ctime_ns, unlogged_ns)
         time_ns = max(self.time_ns, unlogged_ns)
         request = Publish(now.inode, 0, size, mtime_ns, now.data_version, written_ns)
         self._steps.append(Step(self.change, time_ns, request, 0, inode, start))
         values = {"size": size, "mtime_ns": mtime_ns, "data_version": now.data_version + 1}
-        self.rebase(inode, **({"size": held.size} if appends else values))
+        self.rebase(inode, **({"size": cached.size} if appends else values))
         self._update_remote(now, **values)
         self.consume_writes(inode)
 
     def consume_writes(self, inode: int) -> None:
         """Let the logged writes of a file leave the log."""
-        self.consume(map(self.local.item, self.log.trails.of(inode).stores))
+        self.consume(map(self.local.item, self.log.trail(inode).stores))
 
 
 def _guard_of(seen: Attributes, data_version: int) -> Guard:
     return Guard(seen.inode, seen.change - seen.data_version, data_version, [])
 
 
-def is_unchanged(local: LocalState, held: Contents | None, inode: int, now: Attributes) -> bool:
+def is_unchanged(local: LocalState, cached: Contents | None, inode: int, now: Attributes) -> bool:
     """Whether a remote file has the contents on which the local file is based."""
-    base = _stored_base(local, held, inode).attributes
+    base = _stored_base(local, cached, inode).attributes
     return now.data_version == base.data_version or was_only_invalidated(base, now)
 
 
-def _stored_base(local: LocalState, held: Contents | None, inode: int) -> Base:
-    if (base := local.log.base(inode)) is not None:
+def _stored_base(local: LocalState, cached: Contents | None, inode: int) -> Base:
+    if (base := local.base(inode)) is not None:
         return base
-    known = local.tree.tables.inodes.require(inode).attributes()
-    if held is not None and 0 < held.version < known.data_version:
-        known = replace(known, data_version=held.version)
-    return Base(known, xattrs=dict(local.tree.tables.xattrs.of(inode)))
+    known = local.tree.require(inode).attributes()
+    if cached is not None and 0 < cached.version < known.data_version:
+        known = replace(known, data_version=cached.version)
+    return Base(known, xattrs=local.tree.xattrs(inode))

@@ -71,9 +71,16 @@ class Ledger:
     ) -> None:
         self.done = 0
         """How many changes have left the log."""
+        self._bases = local.parts.bases
+        self._entries = local.parts.entries
+        self._merger = local.parts.merger
+        self._send_progress = local.parts.send_progress
         self._queries = queries
-        self._local, self._log, self._tree = local, local.log, local.tree
-        self._servers, self._numbers = servers, servers.numbers
+        self._log, self._tree = local.log, local.tree
+        self._journal = local.journal
+        self._conflicts = local.conflicts
+        self._numbers = servers.numbers
+        self._mount_session = servers.mount_session
         self._containers = containers
         self._forget = forget
 
@@ -108,7 +115,7 @@ class Ledger:
         for number in (number for effect in effects for number in effect.changes):
             settled |= self._log.done(number, self._log.change(number))
             self.done += 1
-        self._log.sent()
+        self._send_progress.sent()
         for effect in effects:
             settled |= self._rename_set(effect.forked, settled)
         self.settle(settled, copied=numbers)
@@ -123,7 +130,7 @@ class Ledger:
                 conflict, base=await durability.ancestor(self._containers, ancestor.inode, ancestor)
             )
         if listed.retained:
-            self._log.note_channel(refused_until=self._log.end)
+            self._send_progress.note_channel(refused_until=self._log.end)
             # After a kill, the restart has listed the data. A redo would write an empty file.
             ours = await self._quarantine(listed.retained)
             conflict = replace(conflict, ours=ours, redo=conflict.redo if ours else None)
@@ -157,13 +164,13 @@ class Ledger:
         for name in effects.names:
             self._log.renamed(*name)
         for moved in effects.moved_copies:
-            self._local.conflicts.moved(*moved)
+            self._conflicts.moved(*moved)
         for conflict in conflicts:  # the log can have grown since the plan
-            self._local.conflicts.add(replace(conflict, until=self._log.end))
+            self._conflicts.add(replace(conflict, until=self._log.end))
         for directory in effects.diverged:
-            self._tree.mark_incomplete(directory)
+            self._entries.mark_incomplete(directory)
         for refused in effects.refused_entries:
-            self._tree.set_former_entry(*refused)
+            self._entries.set_former_entry(*refused)
 
     def _rebase(self, base: Base, now: Attributes | None) -> dict[int, Base | None]:
         """Store a base, or return it if the log has no change of its inode."""
@@ -171,12 +178,12 @@ class Ledger:
         if now is not None:
             at = RemoteEntry(self._numbers.to_remote(base.parent), self._log.remote_name(*entry))
             if at.name != base.name:
-                self._local.conflicts.replaced(at, replace(attributes, inode=now.inode))
+                self._conflicts.replaced(at, replace(attributes, inode=now.inode))
             if now.kind is Kind.DIRECTORY and now.data_version != attributes.data_version:
-                self._tree.mark_incomplete(attributes.inode)
+                self._entries.mark_incomplete(attributes.inode)
         if not self._log.touches(attributes.inode):
             return {attributes.inode: base}
-        self._log.rebase(attributes, entry, base.xattrs)
+        self._bases.rebase(attributes, entry, base.xattrs)
         return {}
 
     def _rename_set(
@@ -185,16 +192,16 @@ class Ledger:
         """Give a forked set its conflict name locally too, so that a program which has the set open
         notices that before it creates the next journal."""
         log, tree = self._log, self._tree
-        if not entries or any(map(log.trails.at, entries)):
+        if not entries or any(map(log.changes_at, entries)):
             return {}
         directory = entries[0][0]
-        before = Base(tree.tables.inodes.require(directory).attributes())
+        before = Base(tree.require(directory).attributes())
         for entry in entries:
-            tree.set_own_name(directory, log.remote_name(*entry), tree.find(*entry) or 0)
+            self._entries.set_own_name(directory, log.remote_name(*entry), tree.find(*entry) or 0)
             if log.remote_name(*entry) != entry[1]:
-                tree.set_own_name(*entry, 0)
+                self._entries.set_own_name(*entry, 0)
                 log.renamed(*entry, entry[1])
-        self._servers.mount_session.corrected([directory])
+        self._mount_session.corrected([directory])
         return {} if directory in settled or log.touches(directory) else {directory: before}
 
     def settle(self, inodes: Mapping[int, Base | None], copied: Container[int] = ()) -> None:
@@ -207,8 +214,8 @@ class Ledger:
             attributes = replace(base.attributes, inode=inode)
             if attributes.links and not known.links:  # a lookup finds it again if it was kept
                 attributes = replace(attributes, links=0, change=attributes.change - 1)
-            self._tree.adopt(attributes)
-            self._local.conflicts.sent(replace(attributes, inode=remote))
+            self._merger.adopt(attributes)
+            self._conflicts.sent(replace(attributes, inode=remote))
             container = self._containers.newest(inode)
             if container is not None and container.changed:
                 self._containers.rebase(container, attributes.data_version, attributes.size)
@@ -223,13 +230,13 @@ class Ledger:
                     self._containers.settle(container, 0, None)
                 self._containers.review(container)
         self._forget(list(inodes))
-        self._local.journal.commit()
+        self._journal.commit()
 
     async def record_batch(self, sending: Sending, reply: Reintegrated | None) -> None:
         """Record a batch without effects of its own: one of the write-back log, or of an earlier
         release. Its refused changes stay in the log."""
         if reply is None or (sending.group is not None and reply.refused):
-            self._log.sent()
+            self._send_progress.sent()
             return
         refused = {refusal.at for refusal in reply.refused}
         done = {
@@ -254,8 +261,8 @@ class Ledger:
                 for inode in inodes_of(*pair)
             }
         ):
-            known = self._tree.tables.inodes.require(inode).attributes()
-            base = self._log.base(inode) or Base(
+            known = self._tree.require(inode).attributes()
+            base = self._bases.of(inode) or Base(
                 replace(known, size=0), *self._tree.entry(inode) or ()
             )
             before = replace(base.attributes, links=max(1, known.links))
@@ -298,8 +305,9 @@ class Channel:
 
     def __init__(self, queries: Queries, local: Local, ledger: Ledger, listing: trio.Lock) -> None:
         """``listing``: see ``Revalidation.listing``."""
+        self._send_progress = local.parts.send_progress
         self._listing = listing
-        self._queries = queries
+        self._meta = queries.meta
         self._log, self._journal = local.log, local.journal
         self._ledger = ledger
         self._batches = BatchSender(queries.meta)
@@ -308,17 +316,17 @@ class Channel:
         """The first of enough unused inode numbers for one plan. No batch may be in doubt."""
         if self._batches.inodes_left <= REINTEGRATED_AT_ONCE_MAX:
             await self._journal.sync()  # the servers forget the last reply
-            self._batches.log = self._log.channel.log
+            self._batches.log = self._send_progress.channel.log
             await self._batches.begin(is_durable=True)
-            self._log.note_channel(log=self._batches.log)
+            self._send_progress.note_channel(log=self._batches.log)
         return self._batches.next_inode
 
     async def recover(self) -> None:
         """Determine and record the outcome of a batch in doubt, if there is one."""
-        if (sending := self._log.sending) is not None:
+        if (sending := self._send_progress.sending) is not None:
             reply = await self._probe(sending.log, sending.batch, sending.changes)
             await self._ledger.record_batch(sending, reply)
-        record = self._log.channel
+        record = self._send_progress.channel
         # Release 0.3, which ignores the record, may have sent the changes meanwhile.
         if record.effects and all(map(self._log.has, record.changes)):
             reply = await self._probe(record.log, record.batch, record.changes)
@@ -326,7 +334,7 @@ class Channel:
                 await self._ledger.record(
                     msgspec.convert(unpack(record.effects), list[Effects]), reply
                 )
-        self._log.sent()
+        self._send_progress.sent()
 
     async def _probe(self, log: int, batch: int, changes: Sequence[int]) -> Reintegrated | None:
         try:
@@ -367,12 +375,12 @@ class Channel:
             self._batches.request(changes), guards=plan.guards, needs_leases=bool(plan.watched)
         )
         done = [number for effect in effects for number in effect.changes]
-        self._log.note_channel(batch=request.batch, changes=done, effects=pack(effects))
+        self._send_progress.note_channel(batch=request.batch, changes=done, effects=pack(effects))
         await self._journal.sync()
-        reply = await self._queries.meta.call(request, [data for _, data in complete if data])
+        reply = await self._meta.call(request, [data for _, data in complete if data])
         self._batches.answered(request.log, request.batch)
         if reply.refused:
-            self._log.sent()
+            self._send_progress.sent()
             at, code, detail = msgspec.structs.astuple(reply.refused[0])
             raise RefusedError(steps[at] if at < len(steps) else None, Code(code), detail)
         return reply

@@ -1,6 +1,7 @@
 """Decides which logged changes are *held*, while the others are sent. Pure.
 
-A change is held if it has an obstacle of its own (`causes.py`). These changes are held too:
+A held change stays in the log until its obstacle ends (`docs/spec/offline.md`). No lock is
+involved. A change is held if it has an obstacle of its own (`causes.py`). These are held too:
 
 - those that need a held change, or have one as a prerequisite (`planner/units.py`);
 - later removals: mv(1) between volumes and gzip(1) remove a file whose copy may be waiting
@@ -50,6 +51,7 @@ class Holds:
         self.held: set[int] = set()
         """The changes that must wait."""
         self._local = local
+        self._log = local.log
         self._transients = transients
         self._examined = self._skipped = 0
         """All changes up to these numbers are classified, and are held or sent."""
@@ -64,7 +66,7 @@ class Holds:
     @property
     def holds_all(self) -> bool:
         """Whether the log has changes, and all are classified as held."""
-        log = self._local.log
+        log = self._log
         return bool(log) and all(number in self.held for number, _ in log.all(self._skipped))
 
     def holds_before(self, end: int) -> bool:
@@ -81,10 +83,7 @@ class Holds:
         if not all(self._must_wait(state, state.item(number)) for number in others):
             return False
         stores = (
-            number
-            for inode in log.stored()
-            for number in log.trails.of(inode).stores
-            if number < end
+            number for inode in log.stored() for number in log.trail(inode).stores if number < end
         )
         return uploads is None or not any(uploads.delays(state.item(number)) for number in stores)
 
@@ -110,7 +109,7 @@ class Holds:
 
     def sendable(self, count: int) -> list[int]:
         """The first ``count`` changes that are not held."""
-        numbers = (number for number, _ in self._local.log.all(self._skipped))
+        numbers = (number for number, _ in self._log.all(self._skipped))
         found = list(islice((number for number in numbers if number not in self.held), count))
         self._skipped = min([self._examined, *(number - 1 for number in found[:1])])
         return found
@@ -126,7 +125,7 @@ class Holds:
     def _hold(self, state: LocalState, item: Item) -> None:
         number = item.number
         self.held.add(number)
-        self._transients.held(item)
+        self._transients.note_held(item)
         if isinstance(item.request, Publish) and _may_end_a_move(state, item):
             self._emptied.append(number)
         self._first = min(self._first or number, number)
@@ -159,7 +158,7 @@ class Holds:
         return False
 
     def _follows(self, state: LocalState, item: Item) -> bool:
-        """Whether a change must not overtake the held ones."""
+        """Whether a change must not be sent before the held ones."""
         number = item.number
         if _may_end_a_move(state, item) and not self._is_spare(state, item):
             return True

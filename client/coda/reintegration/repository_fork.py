@@ -67,9 +67,17 @@ class Separation:
         time_ns: int,
     ) -> None:
         """``time_ns``: when the repository was changed locally."""
+        self._undo = local.tree.undo
+        self._bases = local.parts.bases
+        self._entries = local.parts.entries
+        self._merger = local.parts.merger
+        self._refreshes = local.parts.refreshes
         self._log, self._tree, self._conflicts = local.log, local.tree, local.conflicts
-        self._servers, self._numbers = servers, servers.numbers
+        self._numbers = servers.numbers
+        self._mount_session = servers.mount_session
+        self._revalidation = servers.revalidation
         self._containers = containers
+        self._index = containers.index
         self._ledger = ledger
         self._repository, self._state = repository, repository.state
         self._top = repository.top.top
@@ -177,11 +185,11 @@ class Separation:
         # The links come early, before another client removes their files.
         for inode, at in links:
             self._log_link(inode, at)
-            known = self._tree.tables.inodes.require(inode)
+            known = self._tree.require(inode)
             known.links += 1  # the remote version has it too, and Mercurial must see that
-            self._tree.tables.inodes.put(known)
+            self._tree.put(known)
         self._log_files({*copies, *self._repository.made})
-        self._servers.mount_session.corrected([*copies, *(inode for inode, _ in links)])
+        self._mount_session.corrected([*copies, *(inode for inode, _ in links)])
 
     def _is_directory(self, inode: int) -> bool:
         return self._state.is_kind(inode, Kind.DIRECTORY)
@@ -199,7 +207,7 @@ class Separation:
                 self._log.renamed(directory, name, name)
                 is_foreign_lock = place.role is Role.LOCK and not self._is_own(inode)
                 if place.role is Role.WRAPPER or is_foreign_lock:
-                    self._tree.set_own_name(directory, name, 0)
+                    self._entries.set_own_name(directory, name, 0)
                 elif self._is_directory(inode):
                     copies[inode] = None
                     todo.append((inode, place))
@@ -209,7 +217,7 @@ class Separation:
                     copies[inode] = None
                 else:
                     self._is_incomplete = True
-                    self._tree.set_own_name(directory, name, 0)
+                    self._entries.set_own_name(directory, name, 0)
         return copies, links
 
     def _is_own(self, inode: int) -> bool:
@@ -224,13 +232,13 @@ class Separation:
         theirs = remote.get(number)
         self._is_incomplete |= not (theirs and is_unchanged(self._state, None, directory, theirs))
         for name, now in listings.get(number, {}).items():
-            if not self._log.trails.at((directory, name)):
-                with self._tree.undo.own():
-                    self._tree.add_remote_entry(directory, name, self._numbers.from_servers(now))
-        known = self._tree.tables.inodes.require(directory)
+            if not self._log.changes_at((directory, name)):
+                with self._undo.own():
+                    self._merger.add_remote_entry(directory, name, self._numbers.from_servers(now))
+        known = self._tree.require(directory)
         known.size = len(self._tree.names(directory))
-        self._tree.tables.inodes.put(known)
-        self._tree.begin_names(directory)
+        self._tree.put(known)
+        self._entries.mark_complete(directory)
 
     def _may_share(self, inode: int, now: Attributes | None, *, is_linkable: bool) -> bool:
         """Whether the copy gets a hard link to the remote file. A file with names elsewhere must
@@ -258,8 +266,8 @@ class Separation:
         known = self._tree.inode(inode)
         if known is None or known.kind is Kind.SYMLINK:
             return self._tree.has_target(inode)
-        held = self._containers.newest(inode)
-        has_data = held is not None and (held.changed or held.version > 0)
+        container = self._containers.newest(inode)
+        has_data = container is not None and (container.changed or container.version > 0)
         return known.kind is not Kind.FILE or not known.size or has_data
 
     # --- the log
@@ -299,15 +307,15 @@ class Separation:
             if not self._numbers.existing(inode):
                 continue
             if base is not None:
-                self._log.rebase(base.attributes, (base.parent, base.name), base.xattrs)
-            self._log.record_bases([inode])
+                self._bases.rebase(base.attributes, (base.parent, base.name), base.xattrs)
+            self._bases.record([inode])
 
     def _make_wrapper(self, entry: EntryKey, host: Attributes, name: bytes) -> int:
         """Log the creation of a wrapper, and return its local number."""
         tree, host = self._tree, self._numbers.from_servers(host)
-        ours = tree.tables.inodes.require(self._top).attributes()
-        tree.node(host)
-        tree.set_former_entry(host.inode, *entry)
+        ours = tree.require(self._top).attributes()
+        self._merger.update_inode(host)
+        self._entries.set_former_entry(host.inode, *entry)
         self._record_bases([host.inode])
         wrapper = replace(
             ours,
@@ -320,7 +328,7 @@ class Separation:
             has_xattrs=False,
             caching="",
         )
-        tree.add_remote_entry(host.inode, name, wrapper)
+        self._merger.add_remote_entry(host.inode, name, wrapper)
         request = MakeDirectory(host.inode, name, wrapper.mode, wrapper.uid, wrapper.gid)
         self._log.add(request, self._time_ns, made=wrapper.inode)
         return wrapper.inode
@@ -340,25 +348,25 @@ class Separation:
 
     def _log_creation(self, inode: int, entry: EntryKey) -> None:
         self._record_bases([inode, entry[0]])
-        held, known = self._containers.newest(inode), self._tree.tables.inodes.require(inode)
+        container, known = self._containers.newest(inode), self._tree.require(inode)
         if not self._tree.has_xattrs(known):  # an uncached ACL may deny what the mode grants
             known.mode, known.xattrs = known.mode & OWNER_ONLY, 0
-        if held is not None and not held.changed and held.version:
-            known.data_version, known.size = held.version, held.size
-        self._tree.tables.inodes.put(known)
+        if container is not None and not container.changed and container.version:
+            known.data_version, known.size = container.version, container.size
+        self._tree.put(known)
         request = creation_of(self._tree, known.attributes(), entry)
         self._log.add(request, self._time_ns, made=inode, is_copy=True)
-        if held is not None and known.kind is Kind.FILE and known.size:
+        if container is not None and known.kind is Kind.FILE and known.size:
             self._log.add(Publish(inode, 0, known.size, known.mtime_ns, 0), self._time_ns)
-            self._containers.index.idle.discard(held)  # it must not be evicted
+            self._index.pin(container)  # it must not be evicted
 
     def _commit(self, directories: Iterable[int]) -> None:
         """``directories``: their cached entries differ from the remote ones."""
         for directory in directories:
             if self._tree.is_complete(directory):
-                self._tree.begin_names(directory)
-            self._tree.want(directory, names=True)
-            self._tree.guessed.add(directory)
-            self._servers.revalidation.diverged(directory)
+                self._entries.mark_complete(directory)
+            self._refreshes.want(directory, names=True)
+            self._tree.guess(directory)
+            self._revalidation.diverged(directory)
         log = self._log
         self._ledger.settle({at: base for at, base in self._settled.items() if not log.touches(at)})

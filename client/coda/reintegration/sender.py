@@ -38,7 +38,7 @@ from ..disconnected.file_sets import FileSet
 from ..disconnected.local import Local
 from ..disconnected.records import LoggedChange, inodes_of
 from ..disconnected.tree import DEPTH_MAX
-from ..planner.draft import Ask, Facts, PlannedEffects, Step
+from ..planner.draft import Facts, PlannedEffects, Step
 from ..planner.plan import Plan, Setting, plan, plan_open_set
 from ..planner.units import LocalState, Unit, units_of
 from .background import Background, DeferredError
@@ -110,11 +110,14 @@ class Sender:
         withdraw: Callable[[int, TideError], None],
     ) -> None:
         """``withdraw``: called with ``Plan.failed``."""
+        self._send_progress = local.parts.send_progress
         self._core = core
         self._local, self._containers = local, uploads.containers
+        self._log = local.log
         self._channel = channel
         self._repositories = repositories
         self._pauses = pauses
+        self._causes = pauses.causes
         self._withdraw = withdraw
         self._setting = setting
         self._uploads = uploads
@@ -142,13 +145,13 @@ class Sender:
                 yield
         finally:
             if self._background:
-                self._pauses.causes.set_uploads(None)
+                self._causes.set_uploads(None)
             self._background = None
 
     async def send(self, is_due: Callable[[int, LoggedChange], bool]) -> bool:
         """Attempt one transaction. Return False if no change can be sent now."""
         await self._end_jobs()
-        self._local.log.skip_superseded()
+        self._log.skip_superseded()
         window = await self._pauses.sendable(2 * CHANGES_MAX)
         state = LocalState(self._local)
         items = [item for unit in self._units(state, window, is_due) for item in unit]
@@ -167,10 +170,10 @@ class Sender:
         # The planner compares the directory of a written file, and would ask for it separately.
         inodes.update(entry[0] for item in items for entry in state.entries_affected(item))
         before = PlannedEffects(await self._channel.first_inode())
-        async with AsyncExitStack() as held:
+        async with AsyncExitStack() as locks:
             # Locked before the survey, so that no append falls between the plan and its sending.
             if items[0].change.is_append and self._attempts[items[0].number]:
-                await self._stop_appends(items[0].subject, held)
+                await self._stop_appends(items[0].subject, locks)
             made, lost_race = await self._survey.plan(inodes, planner), self._survey.lost_race
             if self._repositories.rejects(made):
                 return True
@@ -187,7 +190,7 @@ class Sender:
         while self._background and (job := self._background.take_ended()):
             self._update_holds()
             if job.error is None:
-                self._pauses.causes.resume()  # the changes that were held may free space
+                self._causes.resume()  # the changes that were held may free space
             elif isinstance(job.error, RefusedError):
                 log.info("an upload has failed: %s", job.error)
                 await self._blame(job.plan, job.error.step, job.error, job.began_s)
@@ -195,16 +198,16 @@ class Sender:
                 raise job.error
 
     def _update_holds(self) -> None:
-        self._pauses.causes.set_uploads(self._background or None)
+        self._causes.set_uploads(self._background or None)
 
-    async def _stop_appends(self, inode: int, held: AsyncExitStack) -> None:
+    async def _stop_appends(self, inode: int, locks: AsyncExitStack) -> None:
         """Try to take the append lock for a merge, which would lose every race with a busy
         appender. The guards make the transaction safe without the lock too."""
         core, remote = self._core, self._setting.numbers.to_remote(inode)
         wait_ms = core.meta.round_trip().timeout_ms(APPEND_LOCK_TIMEOUT_MS, APPEND_LOCK_ROUND_TRIPS)
         with trio.move_on_after(wait_ms / 1000), suppress(TideError):
             file = core.files.get((await core.metadata.fetch(remote)).attributes)
-            await held.enter_async_context(core.locks.appender.stopped(file))
+            await locks.enter_async_context(core.locks.appender.stopped(file))
 
     async def compare_open(self, files: FileSet) -> None:
         """Fork an open set at once if it has changed remotely, because the program's next write
@@ -229,16 +232,16 @@ class Sender:
         units: list[Unit] = []
         count = inline_bytes = uploaded_bytes = awaited_bytes = 0
         for unit in units_of(
-            state, list(filter(state.log.has, window)), self._changes_max, self._pauses.holds.held
+            state, list(filter(state.log.has, window)), self._changes_max, self._pauses.held
         ):
             count += len(unit)
             written = (item.subject for item in unit if isinstance(item.request, Publish))
-            for held in filter(None, map(self._containers.newest, written)):
-                if held.data.end <= INLINE_MAX_BYTES:
-                    inline_bytes += held.data.end
+            for container in filter(None, map(self._containers.newest, written)):
+                if container.data.end <= INLINE_MAX_BYTES:
+                    inline_bytes += container.data.end
                 else:
-                    uploaded_bytes += held.data.bytes
-                awaited_bytes += _awaited_bytes(held)
+                    uploaded_bytes += container.data.bytes
+                awaited_bytes += _awaited_bytes(container)
             is_full = (
                 count > self._changes_max
                 or inline_bytes > self._inline.bytes
@@ -267,18 +270,15 @@ class Sender:
         sources = [data for step in plan.steps if (data := self._containers.newest(step.source))]
         # ``prepared`` must capture the data without yielding. Any wait may outdate the plan, so the
         # caller makes a new one.
-        for held in sources:
-            if held.write_lock.locked():
-                async with held.write_lock:
+        for container in sources:
+            if container.write_lock.locked():
+                async with container.write_lock:
                     return False
         # A later change that was merged into one of these would leave the log with it, unsent.
-        self._local.log.freeze(
+        self._send_progress.freeze(
             number for outcome in plan.outcomes for number in outcome.effects.changes
         )
-        seen = {
-            guard.inode: self._survey.facts.answers[Ask.ATTRIBUTES, guard.inode]
-            for guard in plan.guards
-        }
+        seen = {guard.inode: self._survey.attributes(guard.inode) for guard in plan.guards}
         try:
             with self._awaited.step(sum(map(_awaited_bytes, sources))):
                 async with self._uploads.prepared(plan, seen) as prepared:
@@ -295,8 +295,8 @@ class Sender:
         finally:
             # With stored effects the transaction is in doubt: its changes stay frozen until
             # ``Channel.recover`` has its outcome.
-            if not self._local.log.channel.effects:
-                self._local.log.sent()
+            if not self._send_progress.channel.effects:
+                self._send_progress.sent()
         self._survey.applied(plan)
         planned = plan.outcomes[-1].unit + 1 if plan.outcomes else UNITS_MAX
         # A unit can need several steps. Growing beyond what fits at this plan's ratio would make
@@ -354,8 +354,8 @@ class Sender:
         ]
         if error.code in NO_SPACE:
             self._postponed = 0
-            if self._local.log.has(change):
-                self._pauses.causes.pause(change, _near(plan, change), error, began_s)
+            if self._log.has(change):
+                self._causes.pause(change, _near(plan, change), error, began_s)
         elif error.code is Code.NOT_PERMITTED and made and change not in setting.owners:
             try:
                 setting.owners[change] = await limited_owner(
@@ -369,8 +369,8 @@ class Sender:
             setting.refusals[change] = error
 
 
-def _awaited_bytes(held: Container) -> int:
-    return held.data.bytes if INLINE_MAX_BYTES < held.data.bytes <= LARGE_BYTES else 0
+def _awaited_bytes(container: Container) -> int:
+    return container.data.bytes if INLINE_MAX_BYTES < container.data.bytes <= LARGE_BYTES else 0
 
 
 def _near(plan: Plan, change: int) -> int:

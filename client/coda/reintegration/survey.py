@@ -40,6 +40,7 @@ class Survey:
         self.lost_race: TideError | None = None
         """Set if a remote file changed while it was compared for the last plan."""
         self._queries = queries
+        self._meta = queries.meta
         self._uploads = uploads
         self._log, self._tree = local.log, local.tree
         self._numbers = numbers
@@ -94,6 +95,11 @@ class Survey:
         for question in self.facts.open:
             await self._answer(question)
 
+    def attributes(self, number: int) -> Attributes:
+        """The attributes of a remote inode that the last plan guards."""
+        seen: Attributes = self.facts.answers[Ask.ATTRIBUTES, number]
+        return seen
+
     def applied(self, plan: Plan) -> None:
         """Record the entries that a plan has changed."""
         for number, now in plan.progress.inodes.items():
@@ -141,7 +147,7 @@ class Survey:
 
         async def read(directory: int) -> None:
             size = self.facts.answers[Ask.ATTRIBUTES, directory].size
-            logged = self._log.trails.of(self._numbers.to_local(directory)).count
+            logged = self._log.trail(self._numbers.to_local(directory)).count
             expected = max(asked[directory], 0 if directory in self._ever_listed else logged)
             if (
                 size <= LISTED_PER_QUESTION * expected
@@ -185,7 +191,7 @@ class Survey:
         if kind is Ask.XATTRS:
             return await self._queries.xattrs(inode)
         if kind is Ask.TARGET:
-            return (await self._queries.meta.call(ReadLink(inode))).target
+            return (await self._meta.call(ReadLink(inode))).target
         if kind is Ask.LOCAL_SHAPE:
             return Shape.of(await self._uploads.read_local(inode, *more[1:]))
         now = self.facts.answers[Ask.ATTRIBUTES, inode]

@@ -28,7 +28,7 @@ class _Rules(Protocol):
 def changes_in_mode(run: TracedRun, mode: Mode) -> list[AtomicChange]:
     """The changes of a run on a TideFS mount."""
     if mode.sessions:
-        return _changes(run, _Sessions)
+        return _changes(run, _WholeFiles)
     if mode.write_back:
         return _changes(run, _WriteBack)
     return _changes(run, lambda ledger: _Unbuffered(ledger, writes_through=mode.write_through))
@@ -305,9 +305,21 @@ class _WriteBack:
         """Each call has added its edits."""
 
 
-class _Sessions:
+class _WholeFiles:
     """``afs`` and ``coda``: names, attributes and publications are in the log. The conditions of a
-    publication are those of `client/wholefile/closing.py` and `whole_files.py`."""
+    publication are those of `client/wholefile/closing.py` and `whole_files.py`.
+
+    A file is in ``_changed`` from a change of its copy until its publication. Meanwhile an edit is
+    in one of two places. Usually it waits in ``_unpublished``, and the publication makes one atomic
+    change of all those edits. It becomes a change of its own at once, listed in ``_earlier``, if it
+    appends to a copy that is not rewritten, or if the file is in ``_synced_copies``. An fsync(2)
+    puts the file there, and turns the waiting edits that the kernel has sent into one such change.
+    A publication needs the changes in ``_earlier`` and takes their place; it removes the file from
+    the other three tables.
+
+    ``_opened``, ``_writers``, ``_emptied`` and ``_lockers`` only decide which call publishes. A
+    release removes its handle from the first three, and a close(2) its process from the last.
+    """
 
     def __init__(self, ledger: Ledger) -> None:
         self._ledger = ledger
@@ -417,7 +429,7 @@ class _Sessions:
             self._publish(at, record.inode, in_background=True)
 
     def _publish(self, at: int, inode: int, *, in_background: bool = False) -> None:
-        """Later changes can overtake a publication in the background."""
+        """Later changes can be stored before a publication in the background."""
         if inode not in self._changed:
             return
         edits, needs = self._unpublished.pop(inode, []), self._earlier[inode]
