@@ -6,7 +6,7 @@ from tidefs.chunkserver import fences
 from tidefs.chunkserver.disks.server_files import FLOOR, ServerFiles
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import SESSION_LEASE_MS
-from tidefs.tests.metaserver.fake_disk import FakeDisk
+from tidefs.tests.metaserver.gated_disk import GatedDisk
 from trio.testing import MockClock
 
 
@@ -26,7 +26,7 @@ def refused(floor, version):
 
 
 async def test_grants_from_before_a_snapshot_are_refused_even_after_a_restart():
-    disk = FakeDisk()
+    disk = GatedDisk()
     floor = await load_write_floor(disk)
     floor.check(7, 1)
     await floor.set(5)
@@ -44,7 +44,7 @@ async def test_grants_from_before_a_snapshot_are_refused_even_after_a_restart():
 
 def test_writes_are_refused_after_a_session_lease_without_the_leader():
     async def wait():
-        floor = await load_write_floor(FakeDisk())
+        floor = await load_write_floor(GatedDisk())
         await floor.set(0)  # no snapshot yet: the next one may be the first
         floor.confirm_leader()
         await trio.sleep(SESSION_LEASE_MS / 1000)
@@ -56,7 +56,7 @@ def test_writes_are_refused_after_a_session_lease_without_the_leader():
 
 
 async def test_a_damaged_floor_file_prevents_start_up():
-    disk = FakeDisk()
+    disk = GatedDisk()
     disk.open(FLOOR, create=True).write(0, [b"five"])
     with pytest.raises(TideError, match="holds b'five', not a number"):
         await load_write_floor(disk)

@@ -13,7 +13,7 @@ from tidefs.metaserver.storage.data_directory import configuration_of
 from tidefs.metaserver.storage.recovery import recover
 from tidefs.metaserver.storage.store_memory import MemoryStores
 
-from .fake_disk import FakeDisk
+from .gated_disk import GatedDisk
 from .live import until
 
 SEGMENT_BYTES = 64 * 1024
@@ -72,7 +72,7 @@ class Members:
         self.clock = FakeClock()
         places = [ServerAddress(server, "", []) for server in range(1, count + 1)]
         self.founders = configuration_of(places)
-        self.disks = {place.server: FakeDisk() for place in places}
+        self.disks = {place.server: GatedDisk() for place in places}
         self.drivers: dict[int, Driver] = {}
         self.sent = []
         self.cut: set[tuple[int, int]] = set()
@@ -81,7 +81,7 @@ class Members:
     async def start(self, *servers: int) -> None:
         for server in servers or sorted(self.disks):
             founders = self.founders if server in self.founders.voters else configuration_of([])
-            disk = self.disks.setdefault(server, FakeDisk())
+            disk = self.disks.setdefault(server, GatedDisk())
             driver = await start_one(disk, self.clock, server=server, founders=founders)
             self.drivers[server] = driver
             self._scopes[server] = trio.CancelScope()
@@ -96,7 +96,7 @@ class Members:
         self._scopes.pop(server).cancel()
         del self.drivers[server]
         disk = self.disks[server]
-        self.disks[server] = disk.crash() if crash else disk.kill()
+        self.disks[server] = disk.after_crash() if crash else disk.after_kill()
 
     def send(self, envelopes):
         for envelope in envelopes:

@@ -23,7 +23,7 @@ from tidefs.metaserver.storage.data_directory import format_directory
 from tidefs.metaserver.storage.store_memory import MemoryStores
 from tidefs.tests.patient_clock import PatientClock
 
-from .fake_disk import FakeDisk
+from .gated_disk import GatedDisk
 
 CLUSTER = "cluster"
 assert HANDLES_PER_RESERVATION > 1000
@@ -35,7 +35,7 @@ class Metaserver:
     def __init__(self, directory, nursery, **options):
         self.address = f"unix:{directory}/meta.sock"
         self.nursery = nursery
-        self.disk = FakeDisk()
+        self.disk = GatedDisk()
         self.access = None
         """The access files of a secured cluster."""
         self.config = MetaserverConfig(
@@ -78,7 +78,7 @@ class Metaserver:
 
     async def stop(self, *, crash=False):
         """Stop the server. With ``crash``, unsynced data is lost."""
-        disk = self.disk.crash() if crash else self.disk.kill()
+        disk = self.disk.after_crash() if crash else self.disk.after_kill()
         self._scope.cancel()
         await self._stopped.wait()
         self.disk = disk

@@ -14,7 +14,7 @@ from tidefs.metaserver.state.entries import FormatCluster
 from tidefs.metaserver.storage.data_directory import configuration_of
 from tidefs.metaserver.storage.recovery import recover
 from tidefs.metaserver.storage.store_memory import MemoryStores
-from tidefs.tests.metaserver.fake_disk import FakeDisk
+from tidefs.tests.metaserver.gated_disk import GatedDisk
 from tidefs.tests.metaserver.members import TestMember, until
 
 CLUSTER = "cluster"
@@ -35,7 +35,7 @@ class Member(TestMember):
             listen=[address],
             election_timeout=Duration(election_ms),
         )
-        self.disk = FakeDisk()
+        self.disk = GatedDisk()
         self.founders = configuration_of(founders)
         self.pieces = 0
         self.outer = nursery
@@ -77,7 +77,7 @@ class Member(TestMember):
                 self.nursery.start_soon(self.sender.run)
                 task_status.started()
                 await trio.sleep_forever()
-        self.disk = self.disk.kill()
+        self.disk = self.disk.after_kill()
         self.ended.set()
 
     def _join_group(self):

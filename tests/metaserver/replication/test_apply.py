@@ -15,7 +15,7 @@ from tidefs.metaserver.storage.log import Log
 from tidefs.metaserver.storage.store_lmdb import LmdbStore
 from tidefs.metaserver.storage.store_memory import MemoryStore
 
-from ..fake_disk import FakeDisk
+from ..gated_disk import GatedDisk
 
 
 class SlowMachine:
@@ -36,7 +36,7 @@ def record(index, request):
 
 
 async def test_slow_entries_are_applied_in_several_slices():
-    store, tail = MemoryStore(FakeDisk(), MemoryKeyValue()), LogTail()
+    store, tail = MemoryStore(GatedDisk(), MemoryKeyValue()), LogTail()
     answered = []
     applier = Applier(
         store,
@@ -62,7 +62,7 @@ async def test_slow_entries_are_applied_in_several_slices():
 
 async def applier_after_restart(count):
     """An applier with ``count`` committed records on disk, and the indexes that it reads."""
-    disk = FakeDisk()
+    disk = GatedDisk()
     oplog = await Log.open(disk, "cluster")
     await oplog.append([record(1, FormatCluster("cluster", 1, 0o755, 0, 0))])
     await oplog.append([record(index, Reap([])) for index in range(2, count + 1)])

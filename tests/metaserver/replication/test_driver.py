@@ -13,11 +13,11 @@ from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.storage.free_space import SpaceGuard
 
 from ..drivers import FakeClock, start_one
-from ..fake_disk import FakeDisk
+from ..gated_disk import GatedDisk
 
 
 async def start(
-    nursery: trio.Nursery, disk: FakeDisk, clock: FakeClock | None = None
+    nursery: trio.Nursery, disk: GatedDisk, clock: FakeClock | None = None
 ) -> tuple[Driver, State]:
     """Return a running driver that leads a single-member group, and its state."""
     driver = await start_one(disk, clock or FakeClock())
@@ -26,7 +26,7 @@ async def start(
     return driver, driver.state
 
 
-async def recovered(disk: FakeDisk) -> State:
+async def recovered(disk: GatedDisk) -> State:
     """Return the state of a driver that starts on this disk and becomes leader."""
     async with trio.open_nursery() as nursery:
         _, state = await start(nursery, disk)
@@ -60,7 +60,7 @@ class Answers:
 
 
 async def test_nothing_is_answered_before_it_is_synced(nursery):
-    disk = FakeDisk()
+    disk = GatedDisk()
     driver, state = await start(nursery, disk)
     await driver.perform(formatted())
     disk.sync_gate = trio.Event()
@@ -70,7 +70,7 @@ async def test_nothing_is_answered_before_it_is_synced(nursery):
     assert not answers.outcomes
     with pytest.raises(TideError):
         state.lookup(1, b"a")
-    crashed = disk.crash()
+    crashed = disk.after_crash()
     disk.sync_gate.set()
     await answers.wait(1)
     assert isinstance(answers.outcomes[0][0], EntryReply)
@@ -79,13 +79,13 @@ async def test_nothing_is_answered_before_it_is_synced(nursery):
     lost = await recovered(crashed)
     with pytest.raises(TideError):
         lost.lookup(1, b"a")
-    kept = await recovered(disk.crash())
+    kept = await recovered(disk.after_crash())
     assert kept.lookup(1, b"a")
     assert kept.listing(1, 0, 10) == state.listing(1, 0, 10)
 
 
 async def test_waiting_proposals_share_a_sync(nursery):
-    disk = FakeDisk()
+    disk = GatedDisk()
     driver, state = await start(nursery, disk)
     await driver.perform(formatted())
     answers = Answers()
@@ -101,7 +101,7 @@ async def test_waiting_proposals_share_a_sync(nursery):
 
 
 async def test_proposals_during_a_sync_share_the_next_sync(nursery):
-    disk = FakeDisk()
+    disk = GatedDisk()
     driver, _ = await start(nursery, disk)
     await driver.perform(formatted())
     answers = Answers()
@@ -117,7 +117,7 @@ async def test_proposals_during_a_sync_share_the_next_sync(nursery):
 
 
 async def test_time_never_goes_back(nursery):
-    disk = FakeDisk()
+    disk = GatedDisk()
     clock = FakeClock()
     driver, state = await start(nursery, disk, clock)
     await driver.perform(formatted())
@@ -128,13 +128,13 @@ async def test_time_never_goes_back(nursery):
     await driver.perform(mkdir("b"))
     second = state.lookup(1, b"b").attributes.ctime_ns
     assert (first, second) == (5_000, 5_001)
-    driver, state = await start(nursery, disk.crash(), clock)
+    driver, state = await start(nursery, disk.after_crash(), clock)
     await driver.perform(mkdir("c"))
     assert state.lookup(1, b"c").attributes.ctime_ns > second
 
 
 async def test_state_errors_are_returned_as_replies(nursery):
-    driver, _ = await start(nursery, FakeDisk())
+    driver, _ = await start(nursery, GatedDisk())
     await driver.perform(formatted())
     with pytest.raises(TideError) as caught:
         await driver.perform(Unlink(1, b"nobody"))
@@ -142,7 +142,7 @@ async def test_state_errors_are_returned_as_replies(nursery):
 
 
 async def test_full_log_fails_only_the_pending_proposals(nursery, caplog):
-    disk = FakeDisk()
+    disk = GatedDisk()
     driver, state = await start(nursery, disk)
     await driver.perform(formatted())
     await driver.perform(mkdir("before"))
@@ -159,12 +159,12 @@ async def test_full_log_fails_only_the_pending_proposals(nursery, caplog):
     disk.capacity_bytes *= 10
     await driver.perform(mkdir("after"))
     assert state.lookup(1, b"after")
-    again = await recovered(disk.crash())
+    again = await recovered(disk.after_crash())
     assert again.listing(1, 0, 10) == state.listing(1, 0, 10)
 
 
 async def test_a_failing_disk_ends_the_driver():
-    disk = FakeDisk()
+    disk = GatedDisk()
 
     def fail(path):
         raise TideError(Code.DEVICE_ERROR, f"syncing {path}")
@@ -181,7 +181,7 @@ async def test_a_failing_disk_ends_the_driver():
 
 
 async def test_a_batch_is_bounded_in_bytes(nursery):
-    disk = FakeDisk()
+    disk = GatedDisk()
     driver, _ = await start(nursery, disk)
     await driver.perform(formatted())
     answers = Answers()
@@ -192,7 +192,7 @@ async def test_a_batch_is_bounded_in_bytes(nursery):
 
 
 async def test_entry_too_large_to_replicate_is_refused(nursery):
-    driver, state = await start(nursery, FakeDisk())
+    driver, state = await start(nursery, GatedDisk())
     await driver.perform(formatted())
     answers = Answers()
     driver.propose(mkdir("before"), answers)
@@ -208,12 +208,12 @@ async def test_entry_too_large_to_replicate_is_refused(nursery):
 # --- disk space -----------------------------------------------------------------------------------
 
 
-def guarded(driver: Driver, disk: FakeDisk) -> None:
+def guarded(driver: Driver, disk: GatedDisk) -> None:
     driver.space = SpaceGuard(disk, FakeClock(), "/the/folder")
 
 
 async def test_changes_are_refused_before_the_disk_is_full(nursery, autojump_clock):
-    disk = FakeDisk(1000 * MIB)
+    disk = GatedDisk(1000 * MIB)
     driver, state = await start(nursery, disk)
     await driver.perform(formatted())
     await driver.perform(mkdir("kept"))
@@ -237,7 +237,7 @@ async def test_changes_are_refused_before_the_disk_is_full(nursery, autojump_clo
 
 async def test_a_session_ends_on_a_full_disk(nursery, autojump_clock):
     """Until the session ends, no other client can read the files that it holds."""
-    disk = FakeDisk(1000 * MIB)
+    disk = GatedDisk(1000 * MIB)
     driver, state = await start(nursery, disk)
     await driver.perform(formatted())
     session = (await driver.perform(StartSession(b"n" * 16, "host", 7))).session
@@ -249,7 +249,7 @@ async def test_a_session_ends_on_a_full_disk(nursery, autojump_clock):
 
 
 async def test_a_volume_can_be_removed_on_a_full_disk():
-    disk = FakeDisk(1000 * MIB)
+    disk = GatedDisk(1000 * MIB)
     disk.reserved_bytes = 995 * MIB
     guard = SpaceGuard(disk, FakeClock(), "f")
     guard.check(RemoveVolume(2, force=True))
@@ -259,7 +259,7 @@ async def test_a_volume_can_be_removed_on_a_full_disk():
 
 
 def test_small_disk_reserves_a_fraction_of_its_size(autojump_clock):
-    disk = FakeDisk(100 * MIB)
+    disk = GatedDisk(100 * MIB)
     disk.reserved_bytes = 94 * MIB
 
     async def main():

@@ -9,7 +9,7 @@ from tidefs.metaserver.replication import log_tail
 from tidefs.metaserver.replication.log_tail import AppendSender, LogTail, split
 from tidefs.metaserver.storage.log import Log
 
-from ..fake_disk import SMALL_SEGMENT_BYTES, FakeDisk
+from ..gated_disk import SMALL_SEGMENT_BYTES, GatedDisk
 
 LAST = 300
 
@@ -34,7 +34,7 @@ class Bench:
         self._nursery = nursery
 
     async def open(self) -> "Bench":
-        self.log = await Log.open(FakeDisk(), "cluster", segment_bytes=SMALL_SEGMENT_BYTES)
+        self.log = await Log.open(GatedDisk(), "cluster", segment_bytes=SMALL_SEGMENT_BYTES)
         await self.log.append([record(index) for index in range(1, LAST + 1)])
         read = self.log.read
 

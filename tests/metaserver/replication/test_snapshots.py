@@ -16,7 +16,7 @@ from tidefs.metaserver.replication.peers.snapshot_receiver import SnapshotReceiv
 from tidefs.metaserver.replication.peers.snapshot_sender import SnapshotSender
 from tidefs.metaserver.storage.changed_keys import ChangedKeys
 from tidefs.metaserver.storage.checkpoint import Checkpoints
-from tidefs.tests.metaserver.fake_disk import FakeDisk
+from tidefs.tests.metaserver.gated_disk import GatedDisk
 from tidefs.tests.metaserver.members import CLUSTER, members_of, until
 
 PIECE = 1000
@@ -69,11 +69,11 @@ class Pair:
 
     def __init__(self, directory, disk=None, leader_disk=None):
         self.leader, self.follower = members_of(directory, 2)
-        self.leader_disk = leader_disk or FakeDisk()
+        self.leader_disk = leader_disk or GatedDisk()
         self.leader_checkpoints = Checkpoints(self.leader_disk, CLUSTER)
         self.first_index = 100
         self.needs = True
-        self.begin(disk or FakeDisk())
+        self.begin(disk or GatedDisk())
 
     def begin(self, disk, commit_index=0):
         """Start the follower on ``disk``."""
@@ -226,7 +226,7 @@ async def test_restarted_receiver_resumes_from_its_disk(pair, power):
     async with pair.living(), pair.sending():
         await stop.wait()
         await until(lambda: not pair.receiver._syncs)
-        disk = pair.disk.crash() if power else pair.disk.kill()
+        disk = pair.disk.after_crash() if power else pair.disk.after_kill()
         pair.begin(disk)
         await pair.receiver.discard_obsolete()
         offset = pair.receiver._snapshot.offset
@@ -247,8 +247,8 @@ async def test_piece_corrupted_on_disk_is_requested_again(pair):
     pair.on_take = on_take
     async with pair.living(), pair.sending():
         await stop.wait()
-        disk = pair.disk.kill()
-        disk.files["incoming/state"].data[4 * PIECE + 7] ^= 1
+        disk = pair.disk.after_kill()
+        disk.flip_bit("incoming/state", 4 * PIECE + 7)
         pair.begin(disk)
         await installed(pair)
         assert pair.taken[0] == 4 * PIECE
@@ -292,7 +292,7 @@ async def test_leader_does_not_send_a_corrupted_checkpoint(tmp_path, caplog):
     pair = Pair(tmp_path)
     await pair.make_checkpoint()
     await pair.make_checkpoint(b"y" * 5000, index=130)
-    pair.leader_disk.files["checkpoints/00000000000000000130/state"].data[5] ^= 1
+    pair.leader_disk.flip_bit("checkpoints/00000000000000000130/state", 5)
     async with pair.living(), pair.sending():
         await installed(pair)
     assert len([text for text in warnings(caplog) if "130 is not sent" in text]) == 1
@@ -323,7 +323,7 @@ async def test_a_newer_checkpoint_does_not_disturb_a_transfer(pair, breaks):
         await halfway.wait()
         for index in (130, 140, 150):
             await pair.make_checkpoint(b"z" * 3000, index=index)
-        assert "checkpoints/00000000000000000120/state" not in pair.leader_disk.files
+        assert "checkpoints/00000000000000000120/state" not in pair.leader_disk.paths()
         await installed(pair)
     if not breaks:
         assert pair.taken == list(range(0, len(STATE), PIECE))
@@ -414,7 +414,7 @@ async def test_an_install_that_fails_is_tried_again(pair, caplog):
 
 async def test_snapshot_corrupted_before_installation_is_sent_again(pair, caplog):
     async def fail(checkpoint):
-        pair.disk.files[checkpoint.state_path].data[3] ^= 1
+        pair.disk.flip_bit(checkpoint.state_path, 3)
         del pair.driver.install
         raise TideError(Code.NO_SPACE, "the disk is full")
 
@@ -431,7 +431,7 @@ async def test_a_full_disk_refuses_and_harms_nothing(pair, caplog):
         await until(lambda: "free space on it" in caplog.text)
         assert not pair.disk.exists("incoming")
         pair.disk.capacity_bytes = 12_000
-        pair.disk.space = lambda: FakeDisk().space()  # other programs use up the space
+        pair.disk.space = lambda: GatedDisk().space()  # other programs use up the space
         await until(lambda: len(pair.taken) > 20)
         pair.disk.capacity_bytes = 1 << 30
         await installed(pair)
@@ -451,8 +451,9 @@ class SlowStore(FakeStore):
 
 
 async def test_local_and_received_checkpoints_do_not_mix(nursery):
-    disk = FakeDisk()
+    disk = GatedDisk()
     checkpoints = Checkpoints(disk, CLUSTER)
+    disk.make_directory("came")
     disk.open("came/state", create=True).write(0, [STATE])
     store = SlowStore(disk, b"own")
     nursery.start_soon(checkpoints.make, store, 100, 6)
@@ -526,10 +527,10 @@ async def test_obsolete_partial_snapshot_is_discarded_at_startup(pair):
     async with pair.living():
         first = SnapshotPiece(index=120, offset=0, checksum=checksum(b"abc"))
         assert await asked(pair, OFFER, first) == [0, 3]
-    pair.begin(pair.disk.kill(), commit_index=119)
+    pair.begin(pair.disk.after_kill(), commit_index=119)
     await pair.receiver.discard_obsolete()
     assert pair.disk.exists("incoming/state")
-    pair.begin(pair.disk.kill(), commit_index=120)
+    pair.begin(pair.disk.after_kill(), commit_index=120)
     await pair.receiver.discard_obsolete()
     assert not pair.disk.exists("incoming")
     await pair.receiver.discard_obsolete()
@@ -538,7 +539,7 @@ async def test_obsolete_partial_snapshot_is_discarded_at_startup(pair):
 @pytest.mark.parametrize("name", ["offer", "state", "pieces"])
 @pytest.mark.parametrize("damage", ["gone", "empty", "flipped"])
 async def test_only_verified_data_is_resumed_after_a_crash(tmp_path, name, damage):
-    disk = FakeDisk()
+    disk = GatedDisk()
     offer = OfferSnapshot(index=120, term=7, length=30, checksum=5)
     snapshot = await IncomingSnapshot.begin(disk, offer)
     for offset, data in ((0, b"abc"), (3, b"de"), (5, b"fghi")):
@@ -548,9 +549,9 @@ async def test_only_verified_data_is_resumed_after_a_crash(tmp_path, name, damag
     if damage == "gone":
         disk.remove(path)
     elif damage == "empty":
-        disk.files[path].data.clear()
+        disk.cut(path, 0)
     else:
-        disk.files[path].data[-1] ^= 1
+        disk.flip_bit(path, len(disk.content(path)) - 1)
     found = await unfinished(disk)
     if name == "offer" or damage == "gone":
         assert found is None

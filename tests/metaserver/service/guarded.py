@@ -10,7 +10,7 @@ from tidefs.fs.messages import access, snapshots, volumes
 from tidefs.fs.messages.hello import CLIENT
 from tidefs.fs.ports.replace_file import replace_file
 from tidefs.fs.tls.certificates import new_authority
-from tidefs.tests.metaserver.fake_disk import FakeDisk
+from tidefs.tests.metaserver.gated_disk import GatedDisk
 from tidefs.tests.metaserver.live import CLUSTER, Client, Metaserver, eventually
 from tidefs.tests.rights_table import LIMITED, Vouching, speakers
 
@@ -45,7 +45,7 @@ class Guarded(Metaserver):
 @pytest.fixture
 async def server(tmp_path, nursery):
     made = Guarded(tmp_path, nursery)
-    disk, authority = FakeDisk(), new_authority(CLUSTER)
+    disk, authority = GatedDisk(), new_authority(CLUSTER)
     for name, text in ((AUTHORITY, authority.certificate), (AUTHORITY_KEY, authority.key)):
         await replace_file(disk, name, [text])
     made.access = AuthorityFiles(disk)

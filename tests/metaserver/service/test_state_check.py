@@ -16,7 +16,7 @@ from tidefs.metaserver.state.entries import CorrectCounts, FormatCluster
 from tidefs.metaserver.storage.store_lmdb import LmdbStores
 
 from ..drivers import FakeClock, start_one
-from ..fake_disk import FakeDisk
+from ..gated_disk import GatedDisk
 from ..live import eventually, until
 
 
@@ -24,7 +24,7 @@ from ..live import eventually, until
 async def checked(directory):
     """Yield a leading driver and its ``StateChecks``."""
     stores = LmdbStores(RealDisk(str(directory)), str(directory), "cluster")
-    driver = await start_one(FakeDisk(), FakeClock(), stores=stores)
+    driver = await start_one(GatedDisk(), FakeClock(), stores=stores)
     checks = StateChecks(driver)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(driver.run)

@@ -20,7 +20,7 @@ from tidefs.metaserver.service.term import Term
 from tidefs.metaserver.sessions.recalls import RecallStatistics
 from tidefs.tests.patient_clock import PatientClock
 
-from ..fake_disk import FakeDisk
+from ..gated_disk import GatedDisk
 from ..group_live import LiveGroup
 from ..live import CLUSTER, TIMEOUT_S, Metaserver, eventually, until
 
@@ -70,7 +70,7 @@ class FakeView:
 
 
 def ports():
-    return Ports(PatientClock(), RealRandomness(), FakeDisk(), RealNetwork())
+    return Ports(PatientClock(), RealRandomness(), GatedDisk(), RealNetwork())
 
 
 CONFIG = MetaserverConfig(cluster=CLUSTER, server=1, data="d", listen=["unix:x"])

@@ -16,7 +16,7 @@ from tidefs.metaserver.storage.recovery import Recovered, recover
 from tidefs.metaserver.storage.store_memory import MemoryStores
 
 from ..drivers import FakeClock, config_of
-from ..fake_disk import FakeDisk
+from ..gated_disk import GatedDisk
 
 CLUSTER = "cluster"
 
@@ -97,5 +97,5 @@ def stop_all():
         server.stop()
 
 
-def in_memory(disk: FakeDisk) -> Server:
+def in_memory(disk: GatedDisk) -> Server:
     return Server(disk, MemoryStores(disk))

@@ -4,14 +4,14 @@ import pytest
 from tidefs.fs.errors import Code, TideError
 from tidefs.metaserver.storage.backup_file import BackupHeader, BackupReader, BackupWriter
 
-from ..fake_disk import FakeDisk
+from ..gated_disk import GatedDisk
 
 HEADER = BackupHeader("cluster", 5, [])
 PIECES = [[(b"a", b"1"), (b"b", b"")], [(b"\xff", bytes(1000))]]
 
 
 async def written():
-    file = FakeDisk().open("backup", create=True)
+    file = GatedDisk().open("backup", create=True)
     writer = BackupWriter(file, HEADER)
     for pairs in PIECES:
         writer.add(pairs)
@@ -20,7 +20,7 @@ async def written():
 
 
 async def read(data):
-    file = FakeDisk().open("backup", create=True)
+    file = GatedDisk().open("backup", create=True)
     file.write(0, [data])
     reader = BackupReader(file, "backup")
     return await reader.header(), [pairs async for pairs in reader.pieces()]

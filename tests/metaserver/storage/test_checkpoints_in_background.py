@@ -11,7 +11,7 @@ from tidefs.metaserver.storage.kv_lmdb import LmdbKeyValue
 from tidefs.metaserver.storage.store_lmdb import LmdbStore
 from tidefs.metaserver.storage.store_memory import MemoryStore
 
-from ..fake_disk import FakeDisk
+from ..gated_disk import GatedDisk
 from ..group_live import LiveGroup
 from ..live import eventually
 
@@ -46,7 +46,7 @@ async def test_members_stagger_their_checkpoints(tmp_path, nursery):
 
 
 async def test_an_old_checkpoint_is_not_found_while_it_is_being_removed(monkeypatch):
-    disk = FakeDisk()
+    disk = GatedDisk()
     checkpoints, seen = Checkpoints(disk, "cluster"), []
     remove = disk.remove_large
 
@@ -62,7 +62,7 @@ async def test_an_old_checkpoint_is_not_found_while_it_is_being_removed(monkeypa
 
 
 async def test_freeing_space_works_without_any_checkpoint():
-    assert await Checkpoints(FakeDisk(), "cluster").drop_spare() == 0
+    assert await Checkpoints(GatedDisk(), "cluster").drop_spare() == 0
 
 
 async def test_a_digest_yields_to_the_event_loop(tmp_path, monkeypatch):

@@ -7,7 +7,7 @@ from tidefs.fs.process.identity import IDENTITY
 from tidefs.fs.rpc.handshake import Identity
 from tidefs.metaserver.storage.data_directory import format_directory, open_directory
 
-from ..fake_disk import FakeDisk
+from ..gated_disk import GatedDisk
 
 OURS = Identity("cluster", "metaserver", 1)
 FOUNDERS = [ServerAddress(n, f'"host" {n}\\ ü𝄞\x7f', [f"tcp:h:{n}", "unix:/x"]) for n in (1, 2, 3)]
@@ -16,7 +16,7 @@ OLD = 'format = 1\nrole = "metaserver"\ncluster = "cluster"\nserver = 1\n'
 
 
 def with_identity(text):
-    disk = FakeDisk()
+    disk = GatedDisk()
     disk.open(IDENTITY, create=True).write(0, [text.encode()])
     return disk
 
@@ -29,9 +29,9 @@ async def refused(coroutine, code=Code.FOREIGN_FOLDER):
 
 
 async def test_a_founder_stores_the_founding_configuration():
-    disk = FakeDisk()
+    disk = GatedDisk()
     assert await format_directory(disk, OURS, "data", FOUNDERS)
-    configuration = await open_directory(disk.crash(), OURS, "data", OWN)
+    configuration = await open_directory(disk.after_crash(), OURS, "data", OWN)
     assert configuration.voters == [1, 2, 3]
     assert configuration.places == FOUNDERS
     assert not configuration.voters_before
@@ -39,9 +39,9 @@ async def test_a_founder_stores_the_founding_configuration():
 
 
 async def test_a_joining_member_belongs_to_no_group():
-    disk = FakeDisk()
+    disk = GatedDisk()
     assert await format_directory(disk, OURS, "data", None)
-    configuration = await open_directory(disk.crash(), OURS, "data", OWN)
+    configuration = await open_directory(disk.after_crash(), OURS, "data", OWN)
     assert configuration.voters == configuration.places == []
 
 
@@ -56,22 +56,22 @@ async def test_a_directory_without_a_list_of_founders_is_a_group_of_one():
 
 
 async def test_formatting_is_idempotent():
-    disk = FakeDisk()
+    disk = GatedDisk()
     await format_directory(disk, OURS, "data", FOUNDERS)
     moved = [ServerAddress(place.server, "new", ["tcp:new:1"]) for place in reversed(FOUNDERS)]
     assert not await format_directory(disk, OURS, "data", moved)
-    joining = FakeDisk()
+    joining = GatedDisk()
     await format_directory(joining, OURS, "data", None)
     assert not await format_directory(joining, OURS, "data", None)
 
 
 async def test_a_conflicting_format_is_refused_with_the_existing_one():
-    disk = FakeDisk()
+    disk = GatedDisk()
     await format_directory(disk, OURS, "data", FOUNDERS)
     words = await refused(format_directory(disk, OURS, "data", FOUNDERS[:1]))
     assert "formatted already, as a founder of the group of 0000000000000001, 0000" in words
     assert "as a founder" in await refused(format_directory(disk, OURS, "data", None))
-    joining = FakeDisk()
+    joining = GatedDisk()
     await format_directory(joining, OURS, "data", None)
     assert "to join a group" in await refused(format_directory(joining, OURS, "data", FOUNDERS))
     other = Identity("cluster", "metaserver", 2)
@@ -80,7 +80,7 @@ async def test_a_conflicting_format_is_refused_with_the_existing_one():
 
 
 async def test_foreign_files_are_refused_and_left_untouched():
-    disk = FakeDisk()
+    disk = GatedDisk()
     disk.open("thesis.tex", create=True)
     assert "thesis.tex" in await refused(format_directory(disk, OURS, "data", FOUNDERS))
     assert "thesis.tex" in await refused(open_directory(disk, OURS, "data", OWN))
@@ -88,7 +88,7 @@ async def test_foreign_files_are_refused_and_left_untouched():
 
 
 async def test_an_unformatted_directory_is_refused():
-    words = await refused(open_directory(FakeDisk(), OURS, "data", OWN))
+    words = await refused(open_directory(GatedDisk(), OURS, "data", OWN))
     assert "data is not formatted" in words
     assert "tidefs metaserver --format" in words
     assert "tidefs cluster replace" in words
@@ -97,7 +97,7 @@ async def test_an_unformatted_directory_is_refused():
 async def test_a_crash_during_formatting_leaves_the_directory_unformatted():
     """Crash at every sync: the directory is either complete or can be formatted again."""
     for survived in range(10):
-        disk = FakeDisk()
+        disk = GatedDisk()
         left = [survived]
 
         def crash_at(path, left=left):
@@ -109,19 +109,19 @@ async def test_a_crash_during_formatting_leaves_the_directory_unformatted():
         try:
             await format_directory(disk, OURS, "data", FOUNDERS)
         except TideError:
-            after = disk.crash()
+            after = disk.after_crash()
             assert "not formatted" in await refused(open_directory(after, OURS, "data", OWN))
             assert await format_directory(after, OURS, "data", FOUNDERS)
             disk = after
         else:
             assert survived, "nothing was synced"
             return
-        assert (await open_directory(disk.crash(), OURS, "data", OWN)).places == FOUNDERS
+        assert (await open_directory(disk.after_crash(), OURS, "data", OWN)).places == FOUNDERS
     raise AssertionError("it syncs for ever")
 
 
 async def test_a_missing_hard_state_is_refused():
-    disk = FakeDisk()
+    disk = GatedDisk()
     await format_directory(disk, OURS, "data", FOUNDERS)
     disk.remove("hard_state")
     words = await refused(open_directory(disk, OURS, "data", OWN), Code.CORRUPT)

@@ -16,7 +16,7 @@ from tidefs.metaserver.state.entries import Reap
 from tidefs.metaserver.storage import kv_lmdb, store_lmdb
 from tidefs.metaserver.storage.store_lmdb import LmdbStores
 
-from ..fake_disk import FakeDisk
+from ..gated_disk import GatedDisk
 from ..live import eventually
 from .restartable import CLUSTER, BootDisk, Server, in_memory, stop_all  # noqa: F401
 from .small_disk import small_disk
@@ -124,11 +124,11 @@ async def test_nothing_is_copied_while_the_state_shrinks(nursery, tmp_path):
 
 
 async def test_no_crash_and_no_damaged_checkpoint_loses_the_shrunken_state(nursery):
-    server = await filled(nursery, in_memory(FakeDisk()))
+    server = await filled(nursery, in_memory(GatedDisk()))
     await server.upkeep.make_checkpoint()
     await delete(server, range(5, FILES))
     disk, crashed = server.disk, []
-    disk.on_sync = lambda path: crashed.append(disk.crash())
+    disk.on_sync = lambda path: crashed.append(disk.after_crash())
     await free_space(server)
     await trio.testing.wait_all_tasks_blocked()
     assert server.driver.oplog.first_index > FILES
@@ -136,8 +136,8 @@ async def test_no_crash_and_no_damaged_checkpoint_loses_the_shrunken_state(nurse
     older, newer = disk.names("checkpoints")
     assert newer == f"{older}.2"
     for name in (older, newer):
-        crashed.append(disk.crash())
-        crashed[-1].files[f"checkpoints/{name}/state"].data[0] ^= 1
+        crashed.append(disk.after_crash())
+        crashed[-1].flip_bit(f"checkpoints/{name}/state", 0)
     for found in crashed:
         again = await in_memory(found).start(nursery)
         assert again.contents() == server.contents()

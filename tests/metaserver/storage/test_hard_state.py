@@ -10,26 +10,26 @@ from tidefs.metaserver.raft.contract import HardState
 from tidefs.metaserver.storage.hard_state import PATH, SLOT_BYTES, SLOT_OFFSETS, HardStateFile
 
 from ..drivers import FakeClock, Members, formatted, start_one
-from ..fake_disk import FakeDisk
+from ..gated_disk import GatedDisk
 
 
-async def load(disk: FakeDisk) -> HardState:
+async def load(disk: GatedDisk) -> HardState:
     file = await HardStateFile.open(disk)
     file.close()
     return file.state
 
 
-async def stored(*states: HardState) -> FakeDisk:
-    disk = FakeDisk()
+async def stored(*states: HardState) -> GatedDisk:
+    disk = GatedDisk()
     file = await HardStateFile.open(disk)
     for state in states:
         await file.store(state)
     return disk
 
 
-def slots(disk: FakeDisk) -> list[bytes]:
-    data = disk.files[PATH].data
-    return [bytes(data[at : at + SLOT_BYTES]) for at in SLOT_OFFSETS]
+def slots(disk: GatedDisk) -> list[bytes]:
+    data = disk.content(PATH)
+    return [data[at : at + SLOT_BYTES] for at in SLOT_OFFSETS]
 
 
 def newest_of(before: list[bytes], after: list[bytes]) -> int:
@@ -39,15 +39,15 @@ def newest_of(before: list[bytes], after: list[bytes]) -> int:
 
 
 async def test_a_new_hard_state_has_no_term_and_no_vote():
-    assert await load(FakeDisk()) == HardState(0, 0)
+    assert await load(GatedDisk()) == HardState(0, 0)
 
 
 async def test_a_stored_state_survives_a_crash():
     disk = await stored(*(HardState(term, 1 << 62) for term in range(1, 6)))
-    assert await load(disk.crash()) == HardState(5, 1 << 62)
+    assert await load(disk.after_crash()) == HardState(5, 1 << 62)
     file = await HardStateFile.open(disk)
     await file.store(HardState(6, 0))
-    assert await load(disk.crash()) == HardState(6, 0)
+    assert await load(disk.after_crash()) == HardState(6, 0)
 
 
 async def test_one_store_is_one_sync_and_needs_no_space():
@@ -57,7 +57,7 @@ async def test_one_store_is_one_sync_and_needs_no_space():
     disk.syncs.clear()
     await file.store(HardState(2, 1))
     assert disk.syncs == [PATH]
-    assert await load(disk.crash()) == HardState(2, 1)
+    assert await load(disk.after_crash()) == HardState(2, 1)
 
 
 @pytest.mark.parametrize("before", [(), (HardState(1, 1),), (HardState(1, 1), HardState(2, 3))])
@@ -69,13 +69,13 @@ async def test_a_torn_write_leaves_the_old_state_or_the_new(before):
     at = newest_of(old, after)
     known = before[-1] if before else HardState(0, 0)
     for arrived in range(SLOT_BYTES + 1):
-        disk = old_disk.crash()
+        disk = old_disk.after_crash()
         torn = after[at][:arrived] + old[at][arrived:]
-        disk.files[PATH].data[SLOT_OFFSETS[at] : SLOT_OFFSETS[at] + SLOT_BYTES] = torn
+        disk.overwrite(PATH, SLOT_OFFSETS[at], torn)
         assert await load(disk) == (new if arrived == SLOT_BYTES else known), arrived
         file = await HardStateFile.open(disk)
         await file.store(HardState(10, 1))
-        assert await load(disk.crash()) == HardState(10, 1)
+        assert await load(disk.after_crash()) == HardState(10, 1)
 
 
 @pytest.mark.parametrize("bit", range(0, SLOT_BYTES * 8, 5))
@@ -84,7 +84,7 @@ async def test_a_corrupt_newer_slot_is_refused(bit):
     disk = await stored(HardState(3, 9), HardState(4, 2))
     before = slots(await stored(HardState(3, 9)))
     at = newest_of(before, slots(disk))
-    disk.files[PATH].data[SLOT_OFFSETS[at] + bit // 8] ^= 1 << bit % 8
+    disk.flip_bit(PATH, SLOT_OFFSETS[at] + bit // 8, bit % 8)
     with pytest.raises(TideError, match=r"hard_state.*tidefs cluster replace") as caught:
         await load(disk)
     assert caught.value.code is Code.CORRUPT
@@ -93,8 +93,7 @@ async def test_a_corrupt_newer_slot_is_refused(bit):
 @pytest.mark.parametrize("lost", [0, 1])
 async def test_a_slot_that_reads_as_zeros_is_refused(lost):
     disk = await stored(HardState(3, 9), HardState(4, 2), HardState(5, 1))
-    at = SLOT_OFFSETS[lost]
-    disk.files[PATH].data[at : at + SLOT_BYTES] = bytes(SLOT_BYTES)
+    disk.overwrite(PATH, SLOT_OFFSETS[lost], bytes(SLOT_BYTES))
     with pytest.raises(TideError, match="valid before"):
         await load(disk)
 
@@ -104,8 +103,8 @@ async def test_slots_of_different_generations_are_refused():
     disk = await stored(*(HardState(term, 1) for term in range(1, 8)))
     old = slots(await stored(*(HardState(term, 1) for term in range(1, 4))))
     for at in (0, 1):
-        mixed = disk.crash()
-        mixed.files[PATH].data[SLOT_OFFSETS[at] : SLOT_OFFSETS[at] + SLOT_BYTES] = old[at]
+        mixed = disk.after_crash()
+        mixed.overwrite(PATH, SLOT_OFFSETS[at], old[at])
         with pytest.raises(TideError, match="do not match each other"):
             await load(mixed)
 
@@ -113,7 +112,7 @@ async def test_slots_of_different_generations_are_refused():
 @pytest.mark.parametrize("length", [0, 5, SLOT_BYTES, 4096, 4096 + SLOT_BYTES - 1])
 async def test_a_short_file_is_refused(length):
     disk = await stored(HardState(3, 9), HardState(4, 2))
-    del disk.files[PATH].data[length:]
+    disk.cut(PATH, length)
     with pytest.raises(TideError, match=PATH):
         await load(disk)
 
@@ -126,8 +125,8 @@ def old_file(term: int, vote: int) -> bytes:
     return head + checksum(head).to_bytes(8, "little")
 
 
-def with_file(data: bytes) -> FakeDisk:
-    disk = FakeDisk()
+def with_file(data: bytes) -> GatedDisk:
+    disk = GatedDisk()
     disk.open(PATH, create=True).write(0, [data])
     return disk
 
@@ -135,11 +134,11 @@ def with_file(data: bytes) -> FakeDisk:
 async def test_the_old_format_is_read_and_replaced_at_once():
     disk = with_file(old_file(7, 9))
     crashed = []
-    disk.on_sync = lambda path: crashed.append(disk.kill())
+    disk.on_sync = lambda path: crashed.append(disk.after_kill())
     file = await HardStateFile.open(disk)
     assert file.state == HardState(7, 9)
     await file.store(HardState(8, 9))
-    assert await load(disk.crash()) == HardState(8, 9)
+    assert await load(disk.after_crash()) == HardState(8, 9)
     for found in itertools.islice(crashed, 1):
         assert await load(found) == HardState(7, 9)
 
@@ -156,7 +155,7 @@ async def test_a_damaged_old_file_is_refused(at):
 # --- a full disk on which each write needs space -----------------------------------------------
 
 
-class CopyOnWriteDisk(FakeDisk):
+class CopyOnWriteDisk(GatedDisk):
     """Like btrfs and ZFS: while the disk is ``full``, even overwrites fail."""
 
     full = False
@@ -179,30 +178,30 @@ async def test_a_member_that_cannot_store_its_vote_waits_for_space(nursery, auto
     disk.full = True
     nursery.start_soon(driver.run)
     await trio.sleep(60)
-    assert await load(disk.crash()) == HardState(0, 0)
+    assert await load(disk.after_crash()) == HardState(0, 0)
     assert caplog.text.count("cannot take part in elections") == 1
     disk.full = False
     term = await driver.wait_leading()
-    assert (await load(disk.crash())).term == term
+    assert (await load(disk.after_crash())).term == term
 
 
 # --- a hard state that is older than the log -----------------------------------------------------
 
 
-async def forget(disk: FakeDisk) -> None:
+async def forget(disk: GatedDisk) -> None:
     """Reset the hard state to its initial value."""
-    disk.files[PATH].data[:] = (await stored()).files[PATH].data
+    disk.overwrite(PATH, 0, (await stored()).content(PATH))
 
 
 async def test_a_single_member_recovers_its_term_from_the_log(nursery, caplog):
-    disk = FakeDisk()
+    disk = GatedDisk()
     for _ in range(3):
         async with trio.open_nursery() as life:
             driver = await start_one(disk, FakeClock())
             life.start_soon(driver.run)
             term = await driver.wait_leading()
             life.cancel_scope.cancel()
-    disk = disk.crash()
+    disk = disk.after_crash()
     await forget(disk)
     driver = await start_one(disk, FakeClock())
     nursery.start_soon(driver.run)

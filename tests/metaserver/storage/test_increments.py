@@ -11,7 +11,7 @@ from tidefs.metaserver.storage import increment, kv_lmdb, log_values
 from tidefs.metaserver.storage.store_lmdb import LmdbStores
 from tidefs.metaserver.storage.store_memory import MemoryStores
 
-from ..fake_disk import FakeDisk
+from ..gated_disk import GatedDisk
 from .restartable import CLUSTER, BootDisk, Server, in_memory, stop_all  # noqa: F401
 
 LARGE_VALUE = bytes(range(256)) * 4
@@ -49,9 +49,9 @@ def parts(disk) -> list[str]:
 
 
 async def test_entries_in_an_increment_are_not_replayed(nursery):
-    server = await with_changes(nursery, in_memory(FakeDisk()))
+    server = await with_changes(nursery, in_memory(GatedDisk()))
     assert len(parts(server.disk)) == 3
-    again = await in_memory(server.disk.crash()).start(nursery)
+    again = await in_memory(server.disk.after_crash()).start(nursery)
     assert again.replayed == 5
     assert again.contents() == server.contents()
     assert "a7" not in again.names()
@@ -59,26 +59,26 @@ async def test_entries_in_an_increment_are_not_replayed(nursery):
 
 
 async def test_increments_continue_after_a_reboot(nursery):
-    server = await with_changes(nursery, in_memory(FakeDisk()))
-    again = await in_memory(server.disk.crash()).start(nursery)
+    server = await with_changes(nursery, in_memory(GatedDisk()))
+    again = await in_memory(server.disk.after_crash()).start(nursery)
     await again.fill("e", 10)
     await advanced(again)
     assert len(parts(again.disk)) == 4
-    last = await in_memory(again.disk.crash()).start(nursery)
+    last = await in_memory(again.disk.after_crash()).start(nursery)
     assert last.replayed == 0
     assert last.contents() == again.contents()
 
 
 async def test_only_the_newest_checkpoint_retains_increments(nursery, caplog):
-    server = await with_changes(nursery, in_memory(FakeDisk()))
+    server = await with_changes(nursery, in_memory(GatedDisk()))
     await server.upkeep.make_checkpoint()
     await server.fill("e", 5)
     await advanced(server)
     older, changes, newer = parts(server.disk)
     assert older.endswith("/state")
     assert changes.startswith(newer.replace("state", "changes-"))
-    disk = server.disk.crash()
-    disk.files[f"checkpoints/{newer}"].data[0] ^= 1
+    disk = server.disk.after_crash()
+    disk.flip_bit(f"checkpoints/{newer}", 0)
     again = await in_memory(disk).start(nursery)
     assert newer in caplog.text
     assert again.contents() == server.contents()
@@ -110,12 +110,12 @@ async def test_no_increment_is_written_after_a_kill(nursery, tmp_path, monkeypat
 
 @pytest.mark.parametrize("which", [1, 2])
 async def test_a_damaged_increment_only_lengthens_the_replay(nursery, which, caplog):
-    server = await with_changes(nursery, in_memory(FakeDisk()))
+    server = await with_changes(nursery, in_memory(GatedDisk()))
     damaged = parts(server.disk)[which - 1]  # "changes-" sorts before "state"
-    size = len(server.disk.files[f"checkpoints/{damaged}"].data)
+    size = len(server.disk.content(f"checkpoints/{damaged}"))
     for at in range(0, size, 37):
-        disk = server.disk.crash()
-        disk.files[f"checkpoints/{damaged}"].data[at] ^= 1
+        disk = server.disk.after_crash()
+        disk.flip_bit(f"checkpoints/{damaged}", at)
         caplog.clear()
         with caplog.at_level(logging.WARNING):
             again = await in_memory(disk).start(nursery)
@@ -125,12 +125,12 @@ async def test_a_damaged_increment_only_lengthens_the_replay(nursery, which, cap
 
 
 async def test_a_crash_during_an_increment_loses_nothing(nursery):
-    server = await in_memory(FakeDisk()).start(nursery)
+    server = await in_memory(GatedDisk()).start(nursery)
     await server.fill("a", 30)
     await advanced(server)
     await server.fill("b", 20)
     disk, crashed = server.disk, []
-    disk.on_sync = lambda path: crashed.append(disk.crash())
+    disk.on_sync = lambda path: crashed.append(disk.after_crash())
     await advanced(server)
     assert crashed
     for found in crashed:
@@ -139,7 +139,7 @@ async def test_a_crash_during_an_increment_loses_nothing(nursery):
 
 
 async def test_an_increment_is_not_written_without_space(nursery, monkeypatch):
-    server = await in_memory(FakeDisk()).start(nursery)
+    server = await in_memory(GatedDisk()).start(nursery)
     await server.fill("a", 30)
     await advanced(server)
     await server.fill("b", 200)
@@ -154,12 +154,12 @@ async def test_an_increment_is_not_written_without_space(nursery, monkeypatch):
     server.disk.capacity_bytes *= 10
     assert not await server.upkeep._add_changes(), "what has changed since is not known"
     await server.upkeep.make_checkpoint()
-    again = await in_memory(server.disk.crash()).start(nursery)
+    again = await in_memory(server.disk.after_crash()).start(nursery)
     assert again.contents() == server.contents()
 
 
 async def test_mutations_continue_while_an_increment_is_written(nursery):
-    server = await in_memory(FakeDisk()).start(nursery)
+    server = await in_memory(GatedDisk()).start(nursery)
     await server.fill("a", 300)
     await advanced(server)
     await server.fill("b", 300)
@@ -167,14 +167,14 @@ async def test_mutations_continue_while_an_increment_is_written(nursery):
         both.start_soon(advanced, server)
         both.start_soon(server.fill, "c", 50)
     await advanced(server)
-    again = await in_memory(server.disk.crash()).start(nursery)
+    again = await in_memory(server.disk.after_crash()).start(nursery)
     assert again.replayed == 0
     assert again.contents() == server.contents()
 
 
 async def test_the_whole_state_is_copied_when_the_log_is_long(nursery, monkeypatch):
     """The total cost of checkpoints thus grows with the changes, not with the size of the state."""
-    disk = FakeDisk()
+    disk = GatedDisk()
     server = await Server(disk, MemoryStores(disk), every=100).start(nursery)
     copies, copy_to = [], server.driver.store.copy_to
 
@@ -196,7 +196,7 @@ async def test_the_whole_state_is_copied_when_the_log_is_long(nursery, monkeypat
 
 
 async def with_large_value(nursery) -> Server:
-    server = await in_memory(FakeDisk()).start(nursery)
+    server = await in_memory(GatedDisk()).start(nursery)
     await server.fill("a", 30)
     await advanced(server)
     await server.driver.perform(SetXattr(1, b"user.a", LARGE_VALUE, 0))
@@ -208,15 +208,16 @@ async def test_an_increment_whose_value_the_log_lacks_is_ignored(nursery, monkey
     monkeypatch.setattr(log_values, "checksum", lambda value: 0)
     await advanced(server)
     monkeypatch.undo()
-    again = await in_memory(server.disk.crash()).start(nursery)
+    again = await in_memory(server.disk.after_crash()).start(nursery)
     assert "lacks the expected value" in caplog.text
     assert again.contents() == server.contents()
 
 
 async def test_no_increment_refers_to_a_damaged_log(nursery):
     server = await with_large_value(nursery)
-    (data,) = (file.data for file in server.disk.files.values() if LARGE_VALUE in file.data)
-    data[data.index(LARGE_VALUE)] ^= 1
+    disk = server.disk
+    (path,) = (path for path in disk.paths() if LARGE_VALUE in disk.content(path))
+    disk.flip_bit(path, disk.content(path).index(LARGE_VALUE))
     assert not await server.upkeep._add_changes()
     assert len(parts(server.disk)) == 1
 
@@ -230,6 +231,6 @@ async def test_an_increment_of_format_1_is_used(nursery):
     for body in (header, list(server.state.tables.kv.scan(b"")), []):
         offset = increment._write_frame(file, offset, body)
     await file.sync()
-    again = await in_memory(server.disk.crash()).start(nursery)
+    again = await in_memory(server.disk.after_crash()).start(nursery)
     assert again.replayed == 0
     assert again.contents() == server.contents()

@@ -10,7 +10,7 @@ from tidefs.fs.ports.disk_real import RealDisk
 from tidefs.metaserver.raft.contract import Record
 from tidefs.metaserver.storage.log import Log
 
-from ..fake_disk import SMALL_SEGMENT_BYTES, FakeDisk
+from ..gated_disk import SMALL_SEGMENT_BYTES, GatedDisk
 from .small_disk import small_disk
 
 
@@ -18,12 +18,12 @@ def batch(first: int, count: int, size: int = 100) -> list[Record]:
     return [Record(1, index, bytes([1]) * size) for index in range(first, first + count)]
 
 
-async def open_log(disk: FakeDisk) -> Log:
+async def open_log(disk: GatedDisk) -> Log:
     return await Log.open(disk, "cluster", segment_bytes=SMALL_SEGMENT_BYTES)
 
 
 async def test_a_batch_that_does_not_fit_leaves_nothing_behind():
-    disk = FakeDisk()
+    disk = GatedDisk()
     log = await open_log(disk)
     await log.append(batch(1, 5))
     disk.capacity_bytes = disk.used_bytes + SMALL_SEGMENT_BYTES
@@ -31,27 +31,27 @@ async def test_a_batch_that_does_not_fit_leaves_nothing_behind():
         await log.append(batch(6, 100))  # fills this segment and the next, and finds no third
     assert caught.value.code is Code.NO_SPACE
     assert log.last_index == 5
-    assert (await open_log(disk.crash())).last_index == 5
+    assert (await open_log(disk.after_crash())).last_index == 5
     await log.append(batch(6, 3))  # a batch that still fits
     disk.capacity_bytes *= 10
     await log.append(batch(9, 100))
-    assert (await open_log(disk.crash())).last_index == 108
+    assert (await open_log(disk.after_crash())).last_index == 108
 
 
 async def test_the_prepared_segment_is_used_when_the_disk_is_full():
-    disk = FakeDisk()
+    disk = GatedDisk()
     log = await open_log(disk)
     await log.prepare()
     disk.capacity_bytes = disk.used_bytes
     await log.append(batch(1, 40))
     with pytest.raises(TideError):
         await log.prepare()
-    assert (await open_log(disk.crash())).last_index == 40
+    assert (await open_log(disk.after_crash())).last_index == 40
 
 
 async def test_a_suffix_that_cannot_be_dropped_stays_whole():
     """Truncation copies the segment, which needs space; in place, it would not be crash-safe."""
-    disk = FakeDisk()
+    disk = GatedDisk()
     log = await open_log(disk)
     await log.append(batch(1, 20))
     disk.capacity_bytes = disk.used_bytes
@@ -59,11 +59,11 @@ async def test_a_suffix_that_cannot_be_dropped_stays_whole():
         await log.truncate_suffix(3)
     assert caught.value.code is Code.NO_SPACE
     assert log.last_index == 20
-    assert (await open_log(disk.crash())).last_index == 20
+    assert (await open_log(disk.after_crash())).last_index == 20
     disk.capacity_bytes *= 10
     await log.truncate_suffix(3)
     await log.append(batch(3, 5))
-    assert (await open_log(disk.crash())).last_index == 7
+    assert (await open_log(disk.after_crash())).last_index == 7
 
 
 async def fill(log: Log) -> int:

@@ -10,7 +10,7 @@ from tidefs.fs.messages.raft import Configuration
 from tidefs.metaserver.raft.contract import Kind, Record
 from tidefs.metaserver.storage.log import Log
 
-from ..fake_disk import SMALL_SEGMENT_BYTES, FakeDisk
+from ..gated_disk import SMALL_SEGMENT_BYTES, GatedDisk
 
 
 def group(*voters: int) -> Configuration:
@@ -25,7 +25,7 @@ def members(index: int, *voters: int, term: int = 1) -> Record:
     return Record(term, index, pack(group(*voters)), Kind.MEMBERS)
 
 
-async def open_log(disk: FakeDisk, **options) -> Log:
+async def open_log(disk: GatedDisk, **options) -> Log:
     return await Log.open(disk, "cluster", segment_bytes=SMALL_SEGMENT_BYTES, **options)
 
 
@@ -37,28 +37,28 @@ async def read_all(log: Log) -> list[Record]:
 
 
 async def test_record_kinds_are_preserved():
-    disk = FakeDisk()
+    disk = GatedDisk()
     log = await open_log(disk)
     wanted = [Record(1, 1, b"", Kind.NOOP), members(2, 1), entry(3), Record(2, 4, b"", Kind.NOOP)]
     await log.append(wanted)
     assert await read_all(log) == wanted
-    assert await read_all(await open_log(disk.crash())) == wanted
+    assert await read_all(await open_log(disk.after_crash())) == wanted
 
 
 async def test_configurations_track_the_records_in_the_log():
-    disk = FakeDisk()
+    disk = GatedDisk()
     log = await open_log(disk)
     await log.append([members(1, 1), *(entry(index) for index in range(2, 50)), members(50, 1, 2)])
     await log.append([members(51, 1, 2, 3)])
     known = [(1, group(1)), (50, group(1, 2)), (51, group(1, 2, 3))]
     assert log.configurations == known
     assert log.last_members_index == 51
-    assert (await open_log(disk.crash())).configurations == known
+    assert (await open_log(disk.after_crash())).configurations == known
     await log.truncate_suffix(51)
     assert log.configurations == known[:2]
     await log.truncate_prefix(45)
     assert log.configurations == known[1:2]
-    assert (await open_log(disk.crash())).configurations == known[1:2]
+    assert (await open_log(disk.after_crash())).configurations == known[1:2]
     await log.reset(90, 4)
     assert (log.configurations, log.last_members_index) == ([], 0)
 
@@ -67,7 +67,7 @@ async def test_configurations_track_the_records_in_the_log():
 
 
 async def test_the_term_before_the_log_is_known_also_after_a_restart():
-    disk = FakeDisk()
+    disk = GatedDisk()
     log = await open_log(disk)
     await log.append([entry(index, term=index // 10 + 1) for index in range(1, 100)])
     await log.truncate_prefix(80)
@@ -75,36 +75,36 @@ async def test_the_term_before_the_log_is_known_also_after_a_restart():
     assert 1 < first <= 80
     before = (first - 1) // 10 + 1
     assert log.terms.at(first - 1) == before
-    again = await open_log(disk.crash())
+    again = await open_log(disk.after_crash())
     assert [again.terms.at(index) for index in range(first - 1, 100)] == [
         index // 10 + 1 for index in range(first - 1, 100)
     ]
 
 
 async def test_a_reset_log_starts_after_the_snapshot():
-    disk = FakeDisk()
+    disk = GatedDisk()
     log = await open_log(disk)
     await log.append([entry(index) for index in range(1, 100)])
     await log.reset(500, 7)
-    for found in (log, await open_log(disk.crash())):
+    for found in (log, await open_log(disk.after_crash())):
         assert (found.first_index, found.last_index, found.last_term) == (501, 500, 7)
         assert found.terms.at(500) == 7
         assert found.terms.at(499) is None
     await log.append([entry(501, term=7), entry(502, term=9)])
-    again = await open_log(disk.crash())
+    again = await open_log(disk.after_crash())
     assert (again.last_index, again.last_term) == (502, 9)
 
 
 # --- settled segments are verified only when they are read -------------------------------------
 
 
-async def long_log(disk: FakeDisk) -> Log:
+async def long_log(disk: GatedDisk) -> Log:
     log = await open_log(disk)
     await log.append([entry(index, term=1 if index < 100 else 3) for index in range(1, 400)])
     return log
 
 
-def count_reads(disk: FakeDisk) -> list[str]:
+def count_reads(disk: GatedDisk) -> list[str]:
     """The paths of files that are read as a whole from now on."""
     whole = []
     open_file = disk.open
@@ -126,9 +126,9 @@ def count_reads(disk: FakeDisk) -> list[str]:
 
 
 async def test_settled_segments_are_not_read_at_a_start():
-    disk = FakeDisk()
+    disk = GatedDisk()
     log = await long_log(disk)
-    disk = disk.crash()
+    disk = disk.after_crash()
     whole = count_reads(disk)
     again = await open_log(disk, settled_index=350, applied_index=350)
     segments = [name for name in disk.names("log") if name.endswith(".log")]
@@ -140,21 +140,21 @@ async def test_settled_segments_are_not_read_at_a_start():
 
 
 async def test_a_start_that_settles_nothing_reads_everything():
-    disk = FakeDisk()
+    disk = GatedDisk()
     await long_log(disk)
-    disk = disk.crash()
+    disk = disk.after_crash()
     whole = count_reads(disk)
     await open_log(disk)
     assert len(whole) == len([name for name in disk.names("log") if name.endswith(".log")])
 
 
 async def test_damage_in_a_settled_segment_is_found_when_it_is_read():
-    disk = FakeDisk()
+    disk = GatedDisk()
     await long_log(disk)
-    disk = disk.crash()
+    disk = disk.after_crash()
     path = f"log/{disk.names('log')[1]}"
     first = int(disk.names("log")[1].partition(".")[0])
-    disk.files[path].data[500] ^= 1
+    disk.flip_bit(path, 500)
     log = await open_log(disk, settled_index=350, applied_index=350)
     for _ in range(2):
         with pytest.raises(TideError, match=rf"{path} is damaged.*tidefs cluster replace") as found:
@@ -164,9 +164,9 @@ async def test_damage_in_a_settled_segment_is_found_when_it_is_read():
 
 
 async def test_settled_segments_are_truncated_like_others():
-    disk = FakeDisk()
+    disk = GatedDisk()
     await long_log(disk)
-    log = await open_log(disk.crash(), settled_index=390, applied_index=390)
+    log = await open_log(disk.after_crash(), settled_index=390, applied_index=390)
     await log.truncate_prefix(200)
     assert 150 < log.first_index <= 200
     assert log.terms.at(log.first_index - 1) == 3
@@ -176,7 +176,7 @@ async def test_settled_segments_are_truncated_like_others():
 
 
 async def test_a_read_during_a_reset_returns_old_records_or_none():
-    disk = FakeDisk()
+    disk = GatedDisk()
     log = await long_log(disk)
     old = await read_all(log)
     found = []
@@ -208,8 +208,8 @@ def old_segment(first_index: int, last_index: int, term: int) -> bytes:
     return data.ljust(SMALL_SEGMENT_BYTES, b"\0")
 
 
-def old_disk(*segments: tuple[int, int, int]) -> FakeDisk:
-    disk = FakeDisk()
+def old_disk(*segments: tuple[int, int, int]) -> GatedDisk:
+    disk = GatedDisk()
     disk.make_directory("log")
     for first, last, term in segments:
         disk.open(f"log/{first:020d}.log", create=True).write(0, [old_segment(first, last, term)])
@@ -218,7 +218,7 @@ def old_disk(*segments: tuple[int, int, int]) -> FakeDisk:
 
 async def test_the_older_format_is_read_and_never_written_to():
     disk = old_disk((1, 5, 1), (6, 9, 2))
-    before = bytes(disk.files["log/00000000000000000006.log"].data)
+    before = disk.content("log/00000000000000000006.log")
     log = await open_log(disk)
     assert (log.first_index, log.last_index, log.last_term) == (1, 9, 2)
     more = [Record(2, 10, b"", Kind.NOOP), members(11, 1, term=2)]
@@ -227,7 +227,7 @@ async def test_the_older_format_is_read_and_never_written_to():
         Kind.NOOP,
         Kind.MEMBERS,
     ]
-    assert bytes(disk.files["log/00000000000000000006.log"].data) == before
+    assert disk.content("log/00000000000000000006.log") == before
     again = await open_log(disk)
     assert again.last_index == 11
     assert (await read_all(again))[9:] == more
@@ -248,7 +248,7 @@ async def test_an_empty_last_segment_of_the_older_format_is_replaced():
 
 
 async def test_a_segment_is_closed_only_after_its_reads_finish():
-    disk = FakeDisk()
+    disk = GatedDisk()
     log = await long_log(disk)
     reading, go_on = trio.Event(), trio.Event()
     events = []

@@ -13,8 +13,9 @@ from tidefs.metaserver.storage.checkpoint import Checkpoints
 from tidefs.metaserver.storage.kv_lmdb import LmdbCopy
 from tidefs.metaserver.storage.store_lmdb import LmdbStores
 from tidefs.metaserver.storage.store_memory import MemoryStores
+from tidefs.tests.sim.harness.crash_disk import CrashFile
 
-from ..fake_disk import FakeDisk, FakeFile
+from ..gated_disk import GatedDisk
 from ..live import until
 from .restartable import CLUSTER, BootDisk, Server, in_memory, stop_all
 
@@ -34,29 +35,29 @@ def on_disk(directory, boot="first", mount="first") -> Server:
 
 
 async def test_everything_is_replayed_from_the_log(nursery):
-    server = await in_memory(FakeDisk()).start(nursery)
+    server = await in_memory(GatedDisk()).start(nursery)
     await server.fill("d", 30)
-    again = await in_memory(server.disk.crash()).start(nursery)
+    again = await in_memory(server.disk.after_crash()).start(nursery)
     assert again.replayed == server.state.totals.applied_index
     assert again.contents() == server.contents()
 
 
 async def test_recovery_uses_a_checkpoint_and_the_log_after_it(nursery):
-    server = await in_memory(FakeDisk()).start(nursery)
+    server = await in_memory(GatedDisk()).start(nursery)
     await server.fill("a", 30)
     await server.upkeep.make_checkpoint()
     await server.fill("b", 10)
-    again = await in_memory(server.disk.crash()).start(nursery)
+    again = await in_memory(server.disk.after_crash()).start(nursery)
     assert again.replayed == 10
     assert again.contents() == server.contents()
 
 
 async def test_a_crash_in_the_middle_of_a_checkpoint_changes_nothing(nursery):
-    server = await in_memory(FakeDisk()).start(nursery)
+    server = await in_memory(GatedDisk()).start(nursery)
     await server.fill("a", 30)
     disk = server.disk
     crashed = []
-    disk.on_sync = lambda path: crashed.append(disk.crash())
+    disk.on_sync = lambda path: crashed.append(disk.after_crash())
     await server.upkeep.make_checkpoint()
     assert len(crashed) >= 2
     for found in crashed:
@@ -65,7 +66,7 @@ async def test_a_crash_in_the_middle_of_a_checkpoint_changes_nothing(nursery):
 
 
 async def test_two_checkpoints_and_the_log_since_the_older_are_retained(nursery):
-    server = await in_memory(FakeDisk()).start(nursery)
+    server = await in_memory(GatedDisk()).start(nursery)
     indexes = []
     for prefix in "abcd":
         await server.fill(prefix, 100)
@@ -77,7 +78,7 @@ async def test_two_checkpoints_and_the_log_since_the_older_are_retained(nursery)
 
 
 async def test_the_log_is_retained_for_a_snapshot_receiver_for_a_limited_time(nursery):
-    server = await in_memory(FakeDisk()).start(nursery)
+    server = await in_memory(GatedDisk()).start(nursery)
     server.upkeep._every_entries = 100
     held_from = 40
     server.upkeep._held_from = lambda: held_from
@@ -96,13 +97,13 @@ async def test_the_log_is_retained_for_a_snapshot_receiver_for_a_limited_time(nu
 
 @pytest.mark.parametrize("file", ["state", "manifest"])
 async def test_a_damaged_checkpoint_falls_back_to_the_older_one(nursery, file, caplog):
-    server = await in_memory(FakeDisk()).start(nursery)
+    server = await in_memory(GatedDisk()).start(nursery)
     for prefix in "abc":
         await server.fill(prefix, 100)
         await server.upkeep.make_checkpoint()
-    disk = server.disk.crash()
+    disk = server.disk.after_crash()
     newest = disk.names("checkpoints")[-1]
-    disk.files[f"checkpoints/{newest}/{file}"].data[30] ^= 1
+    disk.flip_bit(f"checkpoints/{newest}/{file}", 30)
     with caplog.at_level(logging.WARNING):
         again = await in_memory(disk).start(nursery)
     assert newest in caplog.text
@@ -111,12 +112,12 @@ async def test_a_damaged_checkpoint_falls_back_to_the_older_one(nursery, file, c
 
 
 async def test_a_truncated_log_without_a_good_checkpoint_is_refused(nursery):
-    server = await in_memory(FakeDisk()).start(nursery)
+    server = await in_memory(GatedDisk()).start(nursery)
     for prefix in "abcd":
         await server.fill(prefix, 100)
         await server.upkeep.make_checkpoint()
     await trio.testing.wait_all_tasks_blocked()
-    disk = server.disk.crash()
+    disk = server.disk.after_crash()
     disk.remove("checkpoints")
     with pytest.raises(TideError, match="no good checkpoint") as caught:
         await in_memory(disk).start(nursery)
@@ -124,10 +125,10 @@ async def test_a_truncated_log_without_a_good_checkpoint_is_refused(nursery):
 
 
 async def test_a_log_that_lost_its_end_is_refused(nursery):
-    server = await in_memory(FakeDisk()).start(nursery)
+    server = await in_memory(GatedDisk()).start(nursery)
     await server.fill("a", 30)
     await server.upkeep.make_checkpoint()
-    disk = server.disk.crash()
+    disk = server.disk.after_crash()
     for name in disk.names("log"):
         disk.remove(f"log/{name}")
     with pytest.raises(TideError, match="records that were acknowledged are missing") as caught:
@@ -136,7 +137,7 @@ async def test_a_log_that_lost_its_end_is_refused(nursery):
 
 
 async def test_a_checkpoint_that_finds_no_space_leaves_everything_as_it_was(nursery):
-    server = await in_memory(FakeDisk()).start(nursery)
+    server = await in_memory(GatedDisk()).start(nursery)
     await server.fill("a", 30)
     server.disk.capacity_bytes = server.disk.used_bytes
     with pytest.raises(TideError) as caught:
@@ -150,7 +151,7 @@ async def test_a_checkpoint_that_finds_no_space_leaves_everything_as_it_was(nurs
 
 async def crowded(nursery) -> Server:
     """A server with two checkpoints, and no space for a third."""
-    server = await in_memory(FakeDisk()).start(nursery)
+    server = await in_memory(GatedDisk()).start(nursery)
     for prefix in "ab":
         await server.fill(prefix, 300)
         await server.upkeep.make_checkpoint()
@@ -176,7 +177,7 @@ async def test_the_older_checkpoint_is_removed_if_a_third_does_not_fit(nursery):
     assert seen == [[newer, "new"]]
     assert len(disk.names("checkpoints")) == 2
     assert server.upkeep.is_low_on_space
-    again = await in_memory(disk.crash()).start(nursery)
+    again = await in_memory(disk.after_crash()).start(nursery)
     assert again.replayed == 0
     assert again.contents() == server.contents()
 
@@ -188,10 +189,10 @@ async def test_of_two_checkpoints_the_good_one_stays(nursery, caplog, monkeypatc
 
     def drop_cached(file):
         """Simulate data on the device that differs from the page cache."""
-        if file._node is disk.files.get(f"checkpoints/{newer}/state"):
-            file._node.data[30] ^= 1
+        if file._path == f"checkpoints/{newer}/state":
+            disk.flip_bit(file._path, 30)
 
-    monkeypatch.setattr(FakeFile, "drop_cached", drop_cached)
+    monkeypatch.setattr(CrashFile, "drop_cached", drop_cached)
     await server.upkeep.make_checkpoint()
     assert older in disk.names("checkpoints")
     assert newer not in disk.names("checkpoints")
@@ -211,12 +212,12 @@ async def test_a_checkpoint_that_does_not_fit_is_not_begun(nursery):
         assert caught.value.code is Code.NO_SPACE
     assert disk.names("checkpoints") == [newer]
     assert not [path for path in opened if "new" in path]
-    again = await in_memory(disk.crash()).start(nursery)
+    again = await in_memory(disk.after_crash()).start(nursery)
     assert again.contents() == server.contents()
 
 
 async def test_redundant_data_is_removed_before_mutations_are_refused(nursery):
-    server = await in_memory(FakeDisk()).start(nursery)
+    server = await in_memory(GatedDisk()).start(nursery)
     server.upkeep._every_entries = 1_000_000
     for prefix in "ab":
         await server.fill(prefix, 300)
@@ -234,12 +235,12 @@ async def test_redundant_data_is_removed_before_mutations_are_refused(nursery):
     disk.reserved_bytes = int(disk.capacity_bytes * 0.96) - disk.used_bytes
     await until(lambda: server.upkeep.problem)
     assert disk.names("checkpoints") == [newer], "a new one does not fit"
-    again = await in_memory(disk.crash()).start(nursery)
+    again = await in_memory(disk.after_crash()).start(nursery)
     assert again.contents() == server.contents()
 
 
 async def test_a_checkpoint_replaces_the_log_when_the_disk_is_nearly_full(nursery):
-    server = await in_memory(FakeDisk()).start(nursery)
+    server = await in_memory(GatedDisk()).start(nursery)
     for _ in range(4):
         for number in range(60):
             await server.driver.perform(SetXattr(1, b"user.a", bytes([number]) * 2_000, 0))
@@ -252,7 +253,7 @@ async def test_a_checkpoint_replaces_the_log_when_the_disk_is_nearly_full(nurser
 
 
 async def test_a_checkpoint_is_made_when_the_log_is_long_enough(nursery):
-    server = Server(disk := FakeDisk(), MemoryStores(disk), every=50)
+    server = Server(disk := GatedDisk(), MemoryStores(disk), every=50)
     await server.start(nursery)
     nursery.start_soon(server.upkeep.run)
     for number in range(4):

@@ -9,8 +9,9 @@ It injects these faults, all of which real disks have:
 - ``kill``: only the process dies; the page cache survives. Its open files become unusable.
 - ``die_after_writes``: the process dies in the middle of a write, of which a prefix is applied. All
   its further disk operations raise ``Died``, until ``kill``.
-- ``flip_bit``: stable storage is silently corrupted.
+- ``flip_bit``, ``overwrite`` and ``cut``: stable storage is silently corrupted.
 - ``capacity_bytes``: the disk is full; a write that reaches the limit stores the part that fits.
+  ``reserved_bytes`` of the capacity are used by other programs.
 - ``cold_percent``: the percentage of reads that must wait for the disk, even for data that was
   cached.
 - ``failing``: paths whose sync fails with DEVICE_ERROR. As on Linux
@@ -18,11 +19,12 @@ It injects these faults, all of which real disks have:
   afterwards: they read as written, also for the next process, no later sync writes them, and a
   crash of the machine restores the old content.
 
-Never injected: a synced page that changes without ``flip_bit``, a sector that holds neither the old
-nor the new bytes.
+Never injected by a crash: a synced page that changes, a sector that holds neither the old nor the
+new bytes.
 """
 
 from collections.abc import Iterable, Sequence
+from copy import deepcopy
 from typing import NamedTuple
 
 import trio
@@ -177,7 +179,7 @@ class CrashFile:
         inode = self._inode
         length = len(inode.cache)
         pages = {page: (write, inode.page(page)) for page, write in inode.dirty.items()}
-        await self._disk.wait_for_device()
+        await self._disk.wait_for_sync(inode)
         self._check()
         if self._disk.fails(inode):
             inode.clean(pages)
@@ -187,7 +189,7 @@ class CrashFile:
     def sync_nowait(self) -> bool:
         self._check()
         inode = self._inode
-        if self._disk.latency_s or self._disk.fails(inode):
+        if self._disk.syncs_block() or self._disk.fails(inode):
             return False
         inode.commit(
             len(inode.cache),
@@ -238,6 +240,7 @@ class CrashDisk:
         latency_s: float = 0.0,
     ) -> None:
         self.capacity_bytes = capacity_bytes
+        self.reserved_bytes = 0
         self.cold_percent = cold_percent
         self.latency_s = latency_s
         self.failing: set[str] = set()
@@ -347,7 +350,7 @@ class CrashDisk:
                 self._make_stable(change)
 
     def space(self) -> DiskSpace:
-        return DiskSpace(self.capacity_bytes, max(self.capacity_bytes - self._used_bytes, 0))
+        return DiskSpace(self.capacity_bytes, max(self.capacity_bytes - self.used_bytes, 0))
 
     def lacks_inodes(self) -> bool:
         return False
@@ -409,6 +412,35 @@ class CrashDisk:
             if offset < len(content):
                 content[offset] ^= 1 << bit
 
+    def overwrite(self, path: str, offset: int, data: bytes) -> None:
+        """Replace bytes within a file, in the page cache and on stable storage."""
+        inode = self._files[path]
+        assert offset + len(data) <= len(inode.cache), f"{path} is too short"
+        for content in (inode.cache, inode.stable):
+            within = data[: max(len(content) - offset, 0)]
+            content[offset : offset + len(within)] = within
+
+    def cut(self, path: str, length: int) -> None:
+        """Lose the end of a file, in the page cache and on stable storage."""
+        inode = self._files[path]
+        del inode.stable[length:]
+        CrashFile(self, path, inode).truncate(min(length, len(inode.cache)))
+
+    # --- inspection ----------------------------------------------------------------------------
+
+    def copy_from(self, other: "CrashDisk") -> None:
+        """Take a copy of the page cache and the stable storage of another disk."""
+        self._boots, self._mounts, self._used_bytes = other._boots, other._mounts, other._used_bytes
+        self._directories = set(other._directories)
+        self._stable_directories = set(other._stable_directories)
+        with_inodes = other._files, other._stable_files, other._changes
+        self._files, self._stable_files, self._changes = deepcopy(with_inodes)
+
+    @property
+    def used_bytes(self) -> int:
+        """The allocated pages, and ``reserved_bytes``."""
+        return self._used_bytes + self.reserved_bytes
+
     def paths(self) -> list[str]:
         """All files, sorted."""
         return sorted(self._files)
@@ -436,6 +468,14 @@ class CrashDisk:
         else:
             await trio.lowlevel.checkpoint()
 
+    def syncs_block(self) -> bool:
+        """Whether ``sync_nowait`` refuses."""
+        return bool(self.latency_s)
+
+    async def wait_for_sync(self, inode: Inode) -> None:
+        """The time between the start of a file's sync and its effect."""
+        await self.wait_for_device()
+
     def count_write(self) -> Randomness | None:
         """Count a write. If the process dies in it, return the randomness for the partial
         length."""
@@ -450,7 +490,7 @@ class CrashDisk:
             return 0
         for page in range(offset // PAGE_BYTES, -(-(offset + length) // PAGE_BYTES)):
             if page not in inode.allocated:
-                if self._used_bytes + PAGE_BYTES > self.capacity_bytes:
+                if self.used_bytes + PAGE_BYTES > self.capacity_bytes:
                     return max(page * PAGE_BYTES - offset, 0)
                 self._used_bytes += PAGE_BYTES
                 inode.allocated.add(page)
