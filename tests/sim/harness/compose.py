@@ -41,7 +41,7 @@ from .checkers.disconnection import note_states
 from .checkers.group_watch import GroupWatch
 from .client_host import MountLife
 from .cluster import Cluster, Lies, Server
-from .kernel_pages import paged
+from .descriptors import with_kernel
 from .limited_access import PlaceholderAuthority, identify_hosts
 from .trace import Trace
 from .user import MOUNT_ROOTS
@@ -172,7 +172,7 @@ def mount(cluster: Cluster, options: "Options", lies: Lies) -> MountLife:
     """The life cycle of a client."""
 
     async def life(ports: Ports, serve: Callable[[FileSystem], Awaitable[None]], host: str) -> None:
-        mounted_s = trio.current_time()
+        mode, mounted_s = mode_named(options.mode), trio.current_time()
         async with trio.open_nursery() as nursery:
             disk_cache = None
             if options.disk_cache:
@@ -183,7 +183,7 @@ def mount(cluster: Cluster, options: "Options", lies: Lies) -> MountLife:
             client = await open_client(
                 ports,
                 Identity(cluster.addresses(), host, pid=1),
-                MountOptions(mode=mode_named(options.mode), write_back=options.writes_back),
+                MountOptions(mode=mode, write_back=options.writes_back),
                 nursery,
                 disk_cache=disk_cache,
                 timeout_ms=TIMEOUT_MS,
@@ -202,7 +202,7 @@ def mount(cluster: Cluster, options: "Options", lies: Lies) -> MountLife:
             with cluster.watch.locks.connected(
                 host, KnownLease(client.meta), ports.clock.monotonic_ns
             ):
-                kernel = paged(client.vfs, f"{cluster.seed} {host} kernel")
+                kernel = with_kernel(client.vfs, mode, f"{cluster.seed} {host} kernel", nursery)
                 async with kernel if options.mappers else nullcontext():
                     await serve(client.vfs)
             try:

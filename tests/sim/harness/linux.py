@@ -2,12 +2,17 @@
 
 Each method names the function of fs/fuse/, fs/namei.c or mm/ whose behaviour it models. Omitted are
 cached listings, eviction, renames between directories and the limit on background requests.
+
+A page is read in when a mapping or a read(2) through the page cache needs it, and becomes dirty
+with a store. The whole page is written back through the newest mapping: by fsync(2), munmap(2) and
+close(2), before direct I/O in its range, before it is dropped, and in the background. Direct I/O
+bypasses the pages, so other threads may read them in again while the call is in progress.
 """
 
 import stat
-from collections import deque
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, nullcontext, suppress
+from collections import Counter, defaultdict, deque
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from math import inf
 from mmap import PAGESIZE
@@ -20,10 +25,12 @@ from tidefs.client.fuse.protocol import structures as s
 from tidefs.client.fuse.protocol.opcodes import Notification, Opcode, OpenReplyFlag, SetAttrValid
 
 from .checkers.model import Path
-from .linux_connection import CURRENT, Connection
+from .linux_connection import CURRENT, Connection, Thread
 
 TICK_S = 0.004
 READ_AHEAD_PAGES = 2
+WRITTEN_BACK_MAX_S = 1.0
+"""The longest pause of the write-back in the background."""
 
 
 class Stat(NamedTuple):
@@ -42,6 +49,15 @@ def _deadline_s(seconds: int, nanoseconds: int) -> float:
     """``fuse_time_to_jiffies``: a timeout starts when the reply is processed."""
     ttl_s = seconds + nanoseconds / 1e9
     return trio.current_time() + ttl_s + TICK_S if ttl_s else -inf
+
+
+def _indexes(offset: int, length: int) -> range:
+    """The pages that overlap a range of bytes."""
+    return range(offset // PAGESIZE, -(-(offset + length) // PAGESIZE))
+
+
+def _raise(error: OSError) -> None:
+    raise error
 
 
 class _InodeLock:
@@ -78,6 +94,11 @@ class _Page:
     is_dirty: bool = False
     lock: trio.Semaphore = field(default_factory=lambda: trio.Semaphore(1))
 
+    def put(self, start: int, data: bytes) -> None:
+        """Copy the part of ``data`` that overlaps the page. ``start`` may be negative."""
+        part, start = data[max(-start, 0) : PAGESIZE - start], max(start, 0)
+        self.data = self.data[:start] + part + self.data[start + len(part) :]
+
 
 @dataclass(eq=False)
 class Inode:
@@ -89,9 +110,14 @@ class Inode:
     is_modified: bool = False
     attr_version: int = 0
     is_size_unstable: bool = False
-    write_handle: int = 0
     lock: _InodeLock = field(default_factory=_InodeLock)
     pages: dict[int, _Page] = field(default_factory=dict)
+    writing_back: dict[int, trio.Lock] = field(default_factory=lambda: defaultdict(trio.Lock))
+    """By index, a lock that is held during a write-back, which can outlast its page."""
+    write_back_error: OSError | None = None
+    """The last one, until a call reports it."""
+    mapped: list["File"] = field(default_factory=list)
+    """The file of each writable mapping, the newest last."""
     dentries: dict[bytes, "_Dentry"] = field(default_factory=dict)
     in_lookup: dict[bytes, trio.Lock] = field(default_factory=dict)
 
@@ -103,18 +129,26 @@ class _Dentry:
 
 
 class File(NamedTuple):
-    """An open file."""
+    """An open file. ``owner``: the lock owner in its requests."""
 
     inode: Inode
     handle: int
     is_direct: bool
+    owner: int = 0
 
 
 class Linux:
     """The kernel of one mount. The public methods are system calls of the current thread."""
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: Connection, *, writes_copies: bool = False) -> None:
+        """``writes_copies``: a write-back sends a copy of the page, which can therefore be dropped
+        meanwhile, as before Linux 6.16 (``fuse_writepage_args_page_fill``)."""
         self.connection = connection
+        self.when_lost: Callable[[OSError], None] = _raise
+        """Called when a dirty page could not be written back."""
+        self._writes_copies = writes_copies
+        self._references: Counter[int] = Counter()
+        """By handle: the descriptor, each mapping, and each page under write-back."""
         connection.notify, connection.notify_now = self._notify, self._invalidate_attributes
         connection.store_now = self._store
         self._ask, self._step = connection.ask, connection.step
@@ -260,7 +294,7 @@ class Linux:
             reply = s.CREATE_REPLY.unpack(await self._ask(Opcode.CREATE, parent.node, body))
             inode = await self._link(parent, path[-1], reply[3:], 0)
         await self._permission(inode)
-        return File(inode, reply[-2], bool(reply[-1] & OpenReplyFlag.DIRECT_IO))
+        return self._new_file(inode, reply[-2], reply[-1])
 
     async def unlink(self, path: Path) -> None:
         """``fuse_unlink``."""
@@ -293,6 +327,57 @@ class Linux:
                         await self._link(directory, name, entry, asked)
         await self._ask(Opcode.RELEASEDIR, node, s.RELEASE_IN.pack(handle, 0, 0, 0))
 
+    # --- write-back
+
+    async def _clean(self, inode: Inode, index: int, page: _Page, *, drops: bool) -> None:
+        """``fuse_launder_folio`` if the page is dropped, and else ``fuse_writepages``. The caller
+        has locked the dirty page, which is unlocked here unless it is dropped."""
+        is_early = self._writes_copies and not drops
+        async with inode.writing_back[index], self._referenced(inode.mapped[-1]) as file:
+            data, page.is_dirty = page.data, False
+            if drops:
+                page.data = None  # ``unmap_mapping_folio``
+            try:
+                unlock = page.lock.release if is_early else lambda: None
+                await self._send_write(file, index * PAGESIZE, data, o.WRITE_CACHE, unlock)
+            except OSError as error:
+                inode.write_back_error = error
+                self.when_lost(error)
+            if not (drops or is_early):
+                page.lock.release()
+
+    async def _wait_written_back(self, inode: Inode, index: int) -> None:
+        """``fuse_wait_on_page_writeback``."""
+        if index in inode.writing_back and inode.writing_back[index].locked():
+            async with inode.writing_back[index]:
+                pass
+
+    async def write_back(self, inode: Inode, first: int = 0, last: float = inf) -> None:
+        """``filemap_write_and_wait_range`` and ``fuse_sync_writes``."""
+        for index in sorted({*inode.pages, *inode.writing_back}):
+            if first <= index <= last:
+                if (page := inode.pages.get(index)) is not None and page.is_dirty:
+                    await page.lock.acquire()
+                    if page.is_dirty:
+                        await self._clean(inode, index, page, drops=False)
+                    else:
+                        page.lock.release()
+                await self._wait_written_back(inode, index)
+
+    async def write_back_forever(self) -> None:
+        """Write pages back at random intervals, as memory pressure and timers would."""
+        CURRENT.set(Thread(0))
+        while True:
+            await trio.sleep(self.connection.random.uniform(0, WRITTEN_BACK_MAX_S))
+            for inode in [*self._inodes.values()]:
+                await self.write_back(inode)
+
+    def _report_error(self, inode: Inode) -> None:
+        """``filemap_check_errors``."""
+        error, inode.write_back_error = inode.write_back_error, None
+        if error is not None:
+            raise error
+
     # --- pages
 
     async def _drop_pages(self, inode: Inode, first: int = 0, last: float = inf) -> None:
@@ -301,30 +386,36 @@ class Linux:
             if first <= index <= last:
                 async with page.lock:
                     if inode.pages.get(index) is page:
-                        await self._clean(inode, index, page)
+                        if page.is_dirty:
+                            await self._clean(inode, index, page, drops=True)
                         del inode.pages[index]
 
-    async def _clean(self, inode: Inode, index: int, page: _Page) -> None:
-        """``fuse_launder_folio``. The caller has locked the page."""
-        if page.is_dirty:
-            page.is_dirty = False
-            await self._send_write(inode, inode.write_handle, index, page.data, o.WRITE_CACHE)
-
     async def _send_write(
-        self, inode: Inode, handle: int, index: int, data: bytes, flags: int
+        self,
+        file: File,
+        offset: int,
+        data: bytes,
+        flags: int,
+        when_read: Callable[[], None] = lambda: None,
     ) -> None:
-        body = s.WRITE_IN.pack(handle, index * PAGESIZE, len(data), flags, 0, 0) + data
-        await self._ask(Opcode.WRITE, inode.node, body)
+        owner = file.owner if flags & o.WRITE_LOCKOWNER else 0
+        body = s.WRITE_IN.pack(file.handle, offset, len(data), flags, owner, 0) + data
+        reply = await self._ask(Opcode.WRITE, file.inode.node, body, when_read)
+        written = s.WRITE_REPLY.unpack(reply)[3]
+        assert written == len(data), f"write took {written} of {len(data)} bytes"
 
-    async def _send_read(self, file: File, index: int, count: int, flags: int) -> bytes:
-        body = s.READ_IN.pack(file.handle, index * PAGESIZE, count * PAGESIZE, flags, 0, 0)
+    async def _send_read(self, file: File, offset: int, length: int, flags: int) -> bytes:
+        owner = file.owner if flags & o.READ_LOCKOWNER else 0
+        body = s.READ_IN.pack(file.handle, offset, length, flags, owner, 0)
         return (await self._ask(Opcode.READ, file.inode.node, body))[s.OUT_HEADER.size :]
 
     async def _fill(self, file: File, index: int, pages: Sequence[_Page]) -> None:
         """``fuse_send_readpages`` or ``fuse_do_readpage`` of locked pages. A short reply can lower
         the size (``fuse_read_update_size``)."""
         inode, asked = file.inode, self._attr_version
-        data = await self._send_read(file, index, len(pages), 0)
+        for one in range(index, index + len(pages)):
+            await self._wait_written_back(inode, one)
+        data = await self._send_read(file, index * PAGESIZE, len(pages) * PAGESIZE, 0)
         end = index * PAGESIZE + len(data)
         is_short = len(data) < len(pages) * PAGESIZE and end < inode.stat.size
         if is_short and asked >= inode.attr_version and not inode.is_size_unstable:
@@ -344,10 +435,12 @@ class Linux:
                 missing.append(inode.pages.setdefault(one, _Page(lock=trio.Semaphore(0))))
             page = inode.pages[index]
             if missing:
-                with suppress(BlockingIOError):  # Linux ignores all errors of read-ahead
-                    await self._fill(file, index, missing)
-                for one in missing:
-                    one.lock.release()
+                try:
+                    with suppress(BlockingIOError):  # Linux ignores all errors of read-ahead
+                        await self._fill(file, index, missing)
+                finally:
+                    for one in missing:
+                        one.lock.release()
             async with nullcontext() if page.data else page.lock:
                 if inode.pages.get(index) is page:
                     if page.data is None:
@@ -355,37 +448,79 @@ class Linux:
                     return page.data
         return b""
 
-    async def store(self, file: File, index: int, data: bytes) -> None:
-        """Overwrite a page through a mapping (``fuse_page_mkwrite``)."""
+    async def store(self, file: File, index: int, data: bytes, start: int = 0) -> None:
+        """Write to a page through a mapping. Only a clean page faults (``fuse_page_mkwrite``)."""
         inode = file.inode
+        assert file in inode.mapped, "the file has no writable mapping"
         while await self.load(file, index):
             page = inode.pages[index]
-            async with page.lock:
-                if inode.pages.get(index) is page:
-                    page.data, page.is_dirty, inode.write_handle = data, True, file.handle
+            async with nullcontext() if page.is_dirty else page.lock:
+                if inode.pages.get(index) is page and page.data is not None:
+                    if not page.is_dirty:
+                        await self._wait_written_back(inode, index)
+                    page.put(start, data)
+                    page.is_dirty = True
                     return
 
-    async def write_back(self, inode: Inode, index: int) -> None:
-        """``filemap_write_and_wait_range`` of one page."""
-        if (page := inode.pages.get(index)) is not None and page.data:
-            async with page.lock:
-                await self._clean(inode, index, page)
+    def mmap(self, file: File) -> None:
+        """``fuse_file_mmap`` of the whole file, with MAP_SHARED and PROT_WRITE."""
+        self._references[file.handle] += 1
+        file.inode.mapped.append(file)
+
+    async def munmap(self, file: File) -> None:
+        """``fuse_vma_close``."""
+        await self.write_back(file.inode)
+        file.inode.mapped.remove(file)
+        await self._put(file)
 
     # --- open files
 
+    def _new_file(self, inode: Inode, handle: int, flags: int) -> File:
+        self._references[handle] += 1
+        return File(inode, handle, bool(flags & OpenReplyFlag.DIRECT_IO))
+
+    @asynccontextmanager
+    async def _referenced(self, file: File) -> AsyncIterator[File]:
+        """``fuse_file_get``."""
+        self._references[file.handle] += 1
+        yield file
+        await self._put(file)
+
+    async def _put(self, file: File) -> None:
+        """``fuse_file_put``."""
+        self._references[file.handle] -= 1
+        if not self._references[file.handle]:
+            body = s.RELEASE_IN.pack(file.handle, 0, 0, 0)
+            await self._ask(Opcode.RELEASE, file.inode.node, body)
+
     async def open(self, path: Path, flags: int) -> File:
+        """open(2) of an existing file."""
+        return await self.open_inode(await self.resolve(path), flags)
+
+    async def open_inode(self, inode: Inode, flags: int) -> File:
         """``may_open`` and ``fuse_open``."""
-        inode = await self.resolve(path)
         await self._permission(inode)
         reply = await self._ask(Opcode.OPEN, inode.node, s.OPEN_IN.pack(flags, 0))
         handle, given = s.OPEN_REPLY.unpack(reply)[3:5]
         if not given & OpenReplyFlag.KEEP_CACHE:
             await self._drop_pages(inode)
-        return File(inode, handle, bool(given & OpenReplyFlag.DIRECT_IO))
+        return self._new_file(inode, handle, given)
 
     async def close(self, file: File) -> None:
-        await self._ask(Opcode.FLUSH, file.inode.node, s.FLUSH_IN.pack(file.handle, 0))
-        await self._ask(Opcode.RELEASE, file.inode.node, s.RELEASE_IN.pack(file.handle, 0, 0, 0))
+        """``fuse_flush`` and ``fuse_release``. A mapping outlives the descriptor."""
+        try:
+            await self.write_back(file.inode)
+            await self._ask(Opcode.FLUSH, file.inode.node, s.FLUSH_IN.pack(file.handle, file.owner))
+            self._report_error(file.inode)
+        finally:
+            await self._put(file)
+
+    async def fsync(self, file: File) -> None:
+        """``fuse_fsync``, which also serves msync(2) with MS_SYNC."""
+        async with file.inode.lock():
+            await self.write_back(file.inode)
+            await self._ask(Opcode.FSYNC, file.inode.node, s.FSYNC_IN.pack(file.handle, 0))
+        self._report_error(file.inode)
 
     async def seek_end(self, file: File) -> int:
         """``fuse_file_llseek``."""
@@ -394,23 +529,66 @@ class Linux:
             return file.inode.stat.size
 
     async def read(self, file: File, index: int) -> bytes:
-        """``fuse_direct_io`` or ``fuse_cache_read_iter`` of one page."""
+        """Read one page."""
+        return await self.pread(file, index * PAGESIZE, PAGESIZE)
+
+    async def pread(self, file: File, offset: int, length: int) -> bytes:
+        """``fuse_direct_io`` or ``fuse_cache_read_iter``."""
+        inode, indexes = file.inode, _indexes(offset, length)
         if file.is_direct:
-            await self.write_back(file.inode, index)
-            return await self._send_read(file, index, 1, o.READ_LOCKOWNER)
-        await self.fstat(file.inode, file.handle)
+            await self.write_back(inode, indexes[0], indexes[-1])
+            return await self._send_read(file, offset, length, o.READ_LOCKOWNER)
+        await self.fstat(inode, file.handle)
         await self._step()
-        page = await self.load(file, index)
-        return page if index * PAGESIZE < file.inode.stat.size else b""  # ``filemap_read``
+        pages = b""
+        for index in indexes:
+            if not (page := await self.load(file, index)):
+                break
+            pages += page
+        length = min(length, max(inode.stat.size - offset, 0))  # ``filemap_read``
+        return pages[offset % PAGESIZE :][:length]
 
     async def write(self, file: File, index: int, data: bytes) -> None:
-        """``fuse_direct_write_iter`` of one page. Not every kernel drops the page again after the
-        write."""
-        inode, end = file.inode, index * PAGESIZE + len(data)
-        async with inode.lock(shared=end <= inode.stat.size):
-            await self._drop_pages(inode, index, index)
-            await self._send_write(inode, file.handle, index, data, o.WRITE_LOCKOWNER)
+        """Write from the start of a page."""
+        await self.pwrite(file, index * PAGESIZE, data)
+
+    async def pwrite(self, file: File, offset: int, data: bytes) -> None:
+        """``fuse_direct_write_iter`` or ``fuse_cache_write_iter``. Not every kernel drops the pages
+        again after a direct write."""
+        inode, end, indexes = file.inode, offset + len(data), _indexes(offset, len(data))
+        async with inode.lock(shared=file.is_direct and end <= inode.stat.size):
+            if file.is_direct:
+                await self.write_back(inode, indexes[0], indexes[-1])
+                await self._drop_pages(inode, indexes[0], indexes[-1])
+                await self._send_write(file, offset, data, o.WRITE_LOCKOWNER)
+            else:
+                await self._write_through(file, offset, data)
             self._written(inode, end)
+
+    async def _write_through(self, file: File, offset: int, data: bytes) -> None:
+        """``fuse_perform_write``. All pages stay locked until the reply, although Linux retains at
+        most the lock of the last."""
+        async with AsyncExitStack() as locks:
+            for index in _indexes(offset, len(data)):
+                page = await locks.enter_async_context(self._locked_for_write(file.inode, index))
+                if page.data is not None:
+                    page.put(offset - index * PAGESIZE, data)
+            await self._send_write(file, offset, data, 0)
+
+    @asynccontextmanager
+    async def _locked_for_write(self, inode: Inode, index: int) -> AsyncIterator[_Page]:
+        """``fuse_fill_write_pages``. After a failed write, the page is not up to date."""
+        while True:
+            page = inode.pages.setdefault(index, _Page())
+            async with page.lock:
+                if inode.pages.get(index) is page:
+                    await self._wait_written_back(inode, index)
+                    try:
+                        yield page
+                    except OSError:
+                        page.data, page.is_dirty = None, False
+                        raise
+                    return
 
     # --- notifications
 

@@ -16,11 +16,13 @@ from weakref import WeakSet
 
 import trio
 from tidefs.client.fuse.directory_modes import serve
-from tidefs.client.fuse.dispatch import Dispatcher
+from tidefs.client.fuse.dispatch import Dispatcher, Operation
 from tidefs.client.fuse.notifications import KernelNotifier
 from tidefs.client.fuse.protocol.opcodes import Opcode
+from tidefs.client.fuse.protocol.requests import UNIQUE, Header
 from tidefs.client.fuse.protocol.structures import IN_HEADER, OUT_HEADER
 from tidefs.client.fuse.served_mode import ServedMode
+from tidefs.client.modes import Mode, mode_named
 from tidefs.client.vfs.vfs import Vfs
 
 FIRST_THREAD = 1 << 23
@@ -28,6 +30,7 @@ FIRST_THREAD = 1 << 23
 STEP_MAX_S = 0.0002
 PREEMPTED_IN = 0.05
 PREEMPTED_MAX_S = 0.06
+STRICT = mode_named("strict")
 
 
 class Sight(Enum):
@@ -104,13 +107,17 @@ class Connection:
     store_now: Callable[[bytes, bytes], bool]
     notify: Callable[[bytes], Awaitable[None]]
 
-    def __init__(self, vfs: Vfs, nursery: trio.Nursery, seed: str, sight: Sight) -> None:
+    def __init__(
+        self, vfs: Vfs, nursery: trio.Nursery, seed: str, sight: Sight, mode: Mode = STRICT
+    ) -> None:
         self.shows_holders = sight is Sight.STACKS
         self.random = random.Random(seed)
+        self._vfs = vfs
         self._sight = sight
         self._nursery = nursery
         self._threads: dict[int, Thread] = {}
         self._unique = count(1)
+        self._causes: dict[int, Exception] = {}
         self._pending: dict[int, tuple[Thread, trio.MemorySendChannel[bytes]]] = {}
         self._dispatcher = Dispatcher(self, vfs.counters, lambda _: None)
         self._dispatcher.nursery = self._dispatcher.outliving = nursery
@@ -118,9 +125,27 @@ class Connection:
         self._catch_up = _CatchUp(self._dispatcher)
         trio.lowlevel.add_instrument(self._catch_up)
         caches = _Notifier(self, self._dispatcher)
-        serve(ServedMode(vfs, caches, self._dispatcher, leases=True, callers=self))
-        nursery.start_soon(caches.send_forever)
+        leases, sessions = mode.leases, mode.sessions
+        serve(
+            ServedMode(
+                vfs, caches, self._dispatcher, leases=leases, sessions=sessions, callers=self
+            )
+        )
+        self._sending = trio.CancelScope()
+        nursery.start_soon(self._send_until_closed, caches)
         vfs.kernel = caches
+        # No thread exits, but the driver takes one that the real /proc lacks for exiting.
+        vfs.flush_unreported = lambda handle: None
+
+    async def _send_until_closed(self, caches: _Notifier) -> None:
+        with self._sending:
+            await caches.send_forever()
+
+    def close(self) -> None:
+        """Detach the kernel from the client. Notifications in flight still complete."""
+        self._vfs.kernel = None
+        self._sending.cancel()
+        trio.lowlevel.remove_instrument(self._catch_up)
 
     # --- threads
 
@@ -154,6 +179,17 @@ class Connection:
 
     # --- the device
 
+    def note_causes(self) -> None:
+        """Make the client's exception the cause of each OSError of ``ask``. This is optional,
+        because it adds to the calls that tests/bench/test_cost_per_call.py counts."""
+        fail = self._dispatcher._fail
+
+        def noting(header: Header, operation: Operation, error: Exception) -> None:
+            self._causes[header[UNIQUE]] = error
+            fail(header, operation, error)
+
+        self._dispatcher._fail = noting
+
     def post(self, opcode: Opcode, node: int, body: bytes, unique: int = 0, pid: int = 0) -> None:
         """Pass a request to the client."""
         length = IN_HEADER.size + len(body)
@@ -161,18 +197,23 @@ class Connection:
         self.postponed.is_allowed = True
         self._dispatcher.handle(memoryview(bytearray(request)), length)
 
-    async def ask(self, opcode: Opcode, node: int, body: bytes) -> bytes:
-        """Return the whole reply to a request, or raise its error (``fuse_simple_request``)."""
+    async def ask(
+        self, opcode: Opcode, node: int, body: bytes, when_read: Callable[[], None] = lambda: None
+    ) -> bytes:
+        """Return the whole reply to a request (``fuse_simple_request``), or raise its error.
+        ``when_read`` is called once the client has the request."""
         thread, unique = CURRENT.get(), next(self._unique)
         sent, received = trio.open_memory_channel[bytes](1)
         self._pending[unique] = thread, sent
         await self.step()
         thread.is_idle = True
         self.post(opcode, node, body, unique, thread.id)
+        when_read()
         reply = await received.receive()
         await self.step()
         if number := -OUT_HEADER.unpack_from(reply)[1]:
-            raise OSError(number, f"{opcode.name} of inode {node}: {os.strerror(number)}")
+            text = f"{opcode.name} of inode {node}: {os.strerror(number)}"
+            raise OSError(number, text) from self._causes.pop(unique, None)
         return reply
 
     def send(self, reply: Any) -> bool:

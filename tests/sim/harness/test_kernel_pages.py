@@ -8,11 +8,17 @@ from mmap import PAGESIZE
 import pytest
 import trio
 from tidefs.client.fuse.mappings import Mappings
+from tidefs.client.fuse.protocol.notify import invalidate_pages
+from tidefs.client.modes import mode_named
 from tidefs.client.vfs.interface import Caller
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
+from tidefs.fs.ids import ROOT
 from tidefs.tests.mount.memory_file_system import MemoryFileSystem
-from tidefs.tests.sim.harness.kernel_pages import Kernel
+from tidefs.tests.sim.harness.calls import Reports
+from tidefs.tests.sim.harness.descriptors import Descriptor
+from tidefs.tests.sim.harness.linux import Linux
+from tidefs.tests.sim.harness.linux_connection import Connection, Sight
 from tidefs.tests.sim.mutations.mutation import patching
 
 WRITE_S = 0.1
@@ -24,6 +30,7 @@ class SlowFiles(MemoryFileSystem):
         super().__init__()
         self.file = self.new(Kind.FILE, 0o644, Caller(0, 0, 0, 0))
         self.file.data = bytearray(b"." * 2 * PAGESIZE)
+        self.put(ROOT, b"file", self.file)
         self.refusal = None
 
     async def write(self, handle, offset, data, **how):
@@ -43,10 +50,15 @@ async def files(request, autojump_clock, nursery):
 
 async def opened(files, **how):
     """A kernel, and the descriptors of two processes that have the file open and mapped."""
-    kernel = Kernel(files, "seed", files.nursery, **how)
-    both = [await kernel.open(files.file.inode, os.O_RDWR, process) for process in (1, 2)]
-    for one in both:
-        one.map()
+    connection = Connection(files, files.nursery, "seed", Sight.STACKS, mode_named("uncached"))
+    connection.step = trio.lowlevel.checkpoint
+    connection.note_causes()
+    connection.become_thread()
+    kernel, both = Linux(connection, **how), []
+    for _ in range(2):
+        file = await kernel.open((b"file",), os.O_RDWR)
+        both.append(Descriptor(kernel, file, Reports(files, file.inode.node, "file")))
+        both[-1].map()
     return kernel, *both
 
 
@@ -98,10 +110,21 @@ async def test_a_store_concurrent_with_a_write(files, driver):
 async def test_a_write_back_error_is_reported_once(files):
     kernel, file, other = await opened(files)
     lost = []
-    kernel.when_lost = lambda: lost.append("stored")
+    kernel.when_lost = lambda _: lost.append("stored")
     await file.store(0, b"stored")
     files.refusal = TideError(Code.NO_SPACE, "full")
     with pytest.raises(TideError, match="full"):
         await file.sync()
     await other.close()
     assert lost == ["stored"]
+
+
+@pytest.mark.parametrize("writes_copies", [False, True])
+async def test_only_a_copy_lets_a_page_be_dropped_during_its_write_back(files, writes_copies):
+    kernel, file, _ = await opened(files, writes_copies=writes_copies)
+    await file.store(0, b"one")
+    files.nursery.start_soon(file.sync)
+    await trio.sleep(WRITE_S / 2)
+    await kernel.connection.notify(invalidate_pages(files.file.inode))
+    assert files.file.data[:3] == (b"..." if writes_copies else b"one")
+    assert await file.load(0, 3) == b"one"

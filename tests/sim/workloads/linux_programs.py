@@ -158,9 +158,10 @@ class Program:
 
     async def write_page(self) -> None:
         async def store() -> None:
+            linux.mmap(file)
             await linux.store(file, index, data)
             await trio.sleep(self._random.choice((0, 0.05)))
-            await linux.write_back(file.inode, index)
+            await linux.write_back(file.inode, index, index)
 
         linux, index = self._linux, self._random.randrange(PAGES)
         register, file = self._registers[DATA, index], await self._file(DATA, os.O_RDWR)

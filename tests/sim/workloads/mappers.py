@@ -9,7 +9,6 @@ The kernel writes back whole pages, so only programs of one mount write to each 
 close(2) replaces the whole file, the same applies to each file.
 """
 
-import os
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from mmap import PAGESIZE
@@ -21,7 +20,7 @@ from tidefs.fs.limits import CHUNK_BYTES
 
 from ..harness.checkers.model import Path
 from ..harness.cluster import Cluster
-from ..harness.kernel_pages import Descriptor, kernel_of
+from ..harness.descriptors import Descriptor, kernel_of, open_descriptor
 from ..harness.user import User
 from .byte_witness import SharedFile
 from .sharers import LostError, Sharer
@@ -94,7 +93,9 @@ class Mapper(Sharer):
     async def attach(self, user: User) -> None:
         await super().attach(user)
         self._mount = self._ledger.number_of(user.vfs)
-        kernel_of(user.vfs).when_lost = partial(self._ledger.lose, self._mount)
+        linux, mount = kernel_of(user.vfs), self._mount
+        linux.when_lost = lambda _: self._ledger.lose(mount)
+        linux.connection.become_thread()
 
     def client_died(self) -> None:
         self._ledger.lose(self._mount)
@@ -116,11 +117,8 @@ class Mapper(Sharer):
 
     async def _open_and_map(self, shared: SharedFile) -> "Visit":
         since = self._ledger.now()
-
-        async def open_it() -> Descriptor:
-            inode = (await self.user.look(shared.path)).inode
-            return await kernel_of(self.user.vfs).open(inode, os.O_RDWR, 1 + self._number)
-
+        path, name = self.base + shared.path, self.user.name_of(shared.path)
+        open_it = partial(open_descriptor, self.user.vfs, path, name, 1 + self._number)
         file = await self._ask(f"open {shared.name}", open_it)
         file.map()
         return Visit(shared, file, since)
