@@ -284,7 +284,7 @@ def test_a_waiting_request_gets_its_lock_after_the_outage(released_s):
 @pytest.mark.smoke
 @pytest.mark.parametrize("is_contested", [False, True])
 def test_only_the_changes_under_a_contested_lock_are_lost(is_contested, lost):
-    """`flock lock cp a b; rm a`. `test_late_changes.py` shows that the copy is saved first."""
+    """`flock lock cp a b; rm a`. The copy is saved first: see `test_replay_durability.py`."""
 
     async def scene(stage):
         user, other = await buffering(stage), await stage.mount("c1")
