@@ -55,6 +55,7 @@ class Refresher:
         self._tree = parts.tree
         self._vfs = vfs
         self._write_back, self._pages = vfs.core.write_back, vfs.core.pages
+        self._changes = vfs.core.changes
         self._metadata = vfs.core.metadata
         self._attributes = vfs.core.metadata.attributes
         self._listing_volumes = trio.Lock()
