@@ -27,7 +27,7 @@ from ...fs.ids import version_of
 from ...fs.limits import HANDLES_PER_RESERVATION
 from ...fs.messages.base import Message
 from ...fs.messages.chunk import ChunkReport, Heartbeat, Register, ReportBad
-from ...fs.messages.disks import DISKS_MAX
+from ...fs.messages.disks import DISKS_MAX, ReportDisks
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.locations import ServerAddress
 from ...fs.messages.meta import Commit, NewChunk
@@ -266,6 +266,13 @@ class ChunkManager:
         self.servers.damaged(server, request.handle, Damage(request.version, request.offset))
         self.grants.forget(request.handle)
         self.changed()
+
+    def report_disks(self, server: int, request: ReportDisks) -> int:
+        """Record the state of a chunkserver's disks. Return a new chunk version if the report
+        follows a loss, and otherwise 0."""
+        if self.servers.set_disks(server, request.disks):
+            self.changed()
+        return self.versions.next() if request.after_loss else 0
 
     def examine(self, handles: Iterable[int]) -> None:
         """Have chunks settled in the background, or given their new replica count."""

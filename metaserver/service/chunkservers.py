@@ -27,7 +27,6 @@ from ...fs.messages.chunkservers import (
 from ...fs.messages.disks import (
     ADD,
     ADOPT,
-    DISKS_MAX,
     FAILED,
     ONLY_DISK,
     PATH_MAX_BYTES,
@@ -36,10 +35,8 @@ from ...fs.messages.disks import (
     ChangeDisk,
     ClusterDisks,
     Disks,
-    DisksReported,
     GetDisks,
     ListDisks,
-    ReportDisks,
     ServerDisks,
 )
 from ...fs.messages.hello import CHUNKSERVER
@@ -240,15 +237,6 @@ class DiskRequests:
         self._leader = leader
         self._servers = leader.chunks.servers
         self._connections = leader.chunks.connections
-
-    def report(self, server: int, request: ReportDisks) -> Answer:
-        """Answer a ``ReportDisks``."""
-        if len(request.disks) > DISKS_MAX:
-            raise TideError(Code.TOO_LARGE, f"a chunkserver has at most {DISKS_MAX} disks")
-        chunks = self._leader.chunks
-        if self._servers.set_disks(server, request.disks):
-            chunks.changed()
-        return Answer(DisksReported(chunks.versions.next() if request.after_loss else 0))
 
     async def list_all(self, request: ListDisks) -> Answer:
         """Answer a ``ListDisks``."""

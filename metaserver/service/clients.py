@@ -154,7 +154,7 @@ class ClientAdministration:
             open_files=sessions.open_files.count_of(session),
             ending=not sessions.session_leases.is_alive(session),
             lease_left_ms=sessions.session_leases.left_ns(session, now_ns) // _MS,
-            release=sessions.releases.get(session, ""),
+            release=sessions.client_release(session),
         )
         if session not in tables.sessions.silent:
             return described

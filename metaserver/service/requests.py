@@ -1,29 +1,26 @@
 """Dispatches every request that the leader answers. This is its handler for the RPC shell.
 
 Reads are answered immediately from the applied state, so they never return anything that is not
-durable.
+durable. Changes go to `mutations.py`. Every other request has a row in one of the tables of
+handlers at the end of this module.
 """
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 
-import msgspec
 import trio
 
 from ...fs.attributes import Kind
 from ...fs.errors import Code, TideError
-from ...fs.limits import LEASE_BATCH_MAX, SESSION_SLOTS
 from ...fs.messages import chunk as chunk_messages
 from ...fs.messages import meta, own_snapshots, referrals, roles
 from ...fs.messages.base import Done, Message, Request
 from ...fs.messages.check import (
     CheckCopies,
     CompareCopies,
-    DamagedBlocks,
     ListChunkFiles,
     ListDamage,
     ReadCopies,
@@ -39,189 +36,91 @@ from ...fs.messages.clones import CloneAsUser
 from ...fs.messages.disks import ChangeDisk, ListDisks, ReportDisks
 from ...fs.messages.feed import OpenFeed, ReadFeed
 from ...fs.messages.hello import CHUNKSERVER
-from ...fs.messages.leases import Claim, Claimed, ClaimFree, Confirm, GetContents, Nodes
-from ...fs.messages.locks import LockKind, ReclaimSession, TestLock
+from ...fs.messages.leases import Claim, ClaimFree, Confirm, GetContents
+from ...fs.messages.locks import ReclaimSession, TestLock
 from ...fs.messages.maintenance import ListMaintenance, StartMaintenance, StopMaintenance
 from ...fs.messages.prefetch import GetLayouts, ReadTree
 from ...fs.messages.quotas import ListQuotas
 from ...fs.messages.replica_count import SetReplicaCount
 from ...fs.messages.snapshots import CreateSnapshot
 from ...fs.messages.volumes import Volumes
-from ...fs.releases import release_of
-from ...fs.rpc.peer import Incoming, Mutation, Peer
-from ...fs.snapshot_inodes import TRASH_NAMES, is_in_snapshot, is_in_trash
-from ..chunks.comparison import compare_replicas
+from ...fs.rpc.peer import Incoming, Peer
+from ...fs.snapshot_inodes import TRASH_NAMES, is_in_trash
 from ..chunks.layouts import Layouts
-from ..chunks.replica_check import check_replicas
 from ..sessions.coherence import Answered, DelayedAnswer
-from ..state.entries import EndSession, StartSession
-from ..state.quota_reads import list_quotas, scope_of
-from ..state.read_requests import READS, Answer, content
-from ..state.role_rules import check_role
-from ..state.tables.sessions import nonce_of
-from ..state.volume_rules import check_change, volume_of
+from ..state.quota_reads import list_quotas
+from ..state.read_requests import READS, Answer
 from .authorization import Authorization
+from .caller import Caller
+from .chunkserver_requests import ChunkserverRequests
 from .chunkservers import ChunkserverAdministration, DiskRequests
 from .clients import ClientAdministration, check_history
 from .clone_rights import CloneRights
 from .cluster_status import answer_space, status
 from .compound import Execution, parse
-from .incidents import Incident
+from .file_requests import FileRequests
 from .leader import Leader
 from .maintenance_mode import MaintenanceMode
 from .mutations import RETRIED, Check
 from .own_trash import is_in_virtual_trash, redirected
 from .prefetch import Prefetches
 from .replica_count import set_replica_count
+from .replica_requests import ReplicaRequests
+from .session_requests import SessionRequests, WriteLeaseRequests
 from .silent_sessions import SilentRequests
 from .snapshot_owners import SnapshotOwners
-from .validation import check_files, validate
+from .validation import validate
 from .watchers import Watchers
-from .write_only import WriteOnlyFiles
 
-READ_REPLICAS_TIMEOUT_MS = 60_000
-DAMAGES_AT_ONCE = 2_000
 _WRITES = (meta.Create, meta.Commit, meta.Publish, meta.Punch, meta.ShareData, meta.SetAttributes)
 
-log = logging.getLogger(__name__)
-
-
-class Caller(NamedTuple):
-    """The sender of a request, and the identity by which a retried change is recognised."""
-
-    peer: Peer
-    mutation: Mutation | None
-
-
-def _machine(caller: Caller) -> int:
-    """The number of the caller's access; 0 on a connection without identities."""
-    principal = caller.peer.principal
-    return 0 if principal is None else principal.number
+Handlers = dict[type[Request[Any]], Callable[[Any, Caller], Answered]]
 
 
 class Service:
-    """Answers requests under one leader."""
+    """Admits each request to one leader, passes it to its handler, and sends the reply."""
 
     def __init__(self, leader: Leader) -> None:
         self._leader = leader
         self._state = leader.state
-        self._driver = leader.driver
+        self._group_clock = leader.driver.group_clock
         self._connections = leader.connections
         self._sessions = leader.sessions
         self._recalls = leader.recalls
         self._coherence = leader.coherence
         self._mutations = leader.mutations
         self._chunks = leader.chunks
-        self._layouts = Layouts(
+        self._feeds = leader.feeds
+        self._snapshots = leader.snapshots
+        self._authorization = authorization = Authorization(leader.state, leader.sessions)
+        layouts = Layouts(
             leader.state,
             leader.chunks,
             leader.capabilities,
-            self._check_alive,
-            lambda inode: (
-                leader.sessions.orphans.frees_space or leader.sessions.silence.release_quota(inode)
-            ),
+            leader.sessions.check_alive,
+            lambda inode: leader.orphans.frees_space or leader.silence.release_quota(inode),
         )
-        self._write_only = WriteOnlyFiles(leader)
-        self._authorization = Authorization(leader.state, leader.sessions)
-        self._incidents = leader.incidents
-        self._resuming: dict[Peer, meta.ResumeSession] = {}
-        """The parts received so far of each multi-part ResumeSession."""
-        administration = ChunkserverAdministration(leader)
-        maintenance = MaintenanceMode(leader)
+        self._files = FileRequests(leader, authorization, layouts, self._read, self._admitted)
         self._clients = ClientAdministration(leader)
-        self._silent = silent = SilentRequests(leader, self._authorization)
-        disks = DiskRequests(leader)
-        prefetches = Prefetches(leader, self._authorization, self._layouts)
-        watchers = Watchers(leader, self._authorization)
-        self._owners = owners = SnapshotOwners(leader)
-        home, moves = leader.coordinator, leader.participant
-        self._others: dict[type[Request[Any]], Callable[[Any, Caller], Answered]]
-        self._others = {
-            meta.Open: self._open,
+        self._session_requests = SessionRequests(leader, authorization, self._clients)
+        self._silent = SilentRequests(leader, authorization)
+        self._owners = SnapshotOwners(leader)
+        self._others: Handlers = {
+            meta.Compound: self._compound,
+            CloneAsUser: self._clone_as_user,
+            meta.GetStatus: self._get_status,
             CreateSnapshot: self._create_snapshot,
             own_snapshots.CreateOwnSnapshot: self._change_as_owner,
             own_snapshots.RemoveOwnSnapshot: self._change_as_owner,
             own_snapshots.SetOwnSchedule: self._change_as_owner,
-            own_snapshots.ListOwnSnapshots: lambda request, caller: owners.list_snapshots(request),
-            own_snapshots.ListSchedules: lambda request, caller: owners.list_schedules(request),
-            OpenFeed: lambda request, caller: watchers.open(request, caller.peer),
-            ReadFeed: lambda request, caller: watchers.read(request, caller.peer),
-            referrals.KeepMove: lambda request, caller: Answer(home.keep(request.id)),
-            referrals.ReportMove: lambda request, caller: _awaited(home.report(request)),
-            referrals.FreezeVolume: lambda request, caller: _awaited(moves.freeze(request)),
-            referrals.PrepareVolume: lambda request, caller: _awaited(moves.prepare(request)),
-            referrals.CheckOpen: lambda request, caller: _awaited(
-                moves.check_open(request, caller.peer)
-            ),
-            roles.FindWriters: lambda request, caller: _awaited(moves.find_writers(request)),
-            roles.ListAccessRoots: lambda request, caller: Answer(
-                self._state.access_roots(request.root)
-            ),
-            meta.Release: self._release,
-            meta.KeepUpload: self._keep_upload,
-            meta.DiscardUpload: self._discard_upload,
-            meta.GetLayout: self._get_layout,
-            meta.ReportFailure: self._report_failure,
-            meta.ReturnGrants: self._return_grants,
-            meta.GetSpace: lambda request, caller: answer_space(leader, request),
-            ListQuotas: lambda request, caller: Answer(list_quotas(self._state.tables, request)),
-            meta.GetStatus: self._get_status,
-            meta.Compound: self._compound,
-            CloneAsUser: self._clone_as_user,
-            CheckCopies: lambda request, caller: _awaited(
-                check_replicas(self._state, self._chunks, request)
-            ),
-            CompareCopies: lambda request, caller: _awaited(
-                compare_replicas(self._state, self._chunks, request)
-            ),
-            ReadCopies: self._read_replicas,
-            ListDamage: self._list_damage,
-            ListChunkFiles: lambda request, caller: Answer(
-                self._state.files_with(request.handle, request.after)
-            ),
-            Claim: self._acquire_write_lease,
-            ClaimFree: self._acquire_free_write_leases,
-            GetContents: lambda request, caller: prefetches.contents(
-                request, self._session(caller)
-            ),
-            GetLayouts: lambda request, caller: prefetches.layouts(request, self._session(caller)),
-            ReadTree: lambda request, caller: prefetches.tree(
-                request, caller.peer, self._session(caller)
-            ),
-            Confirm: lambda request, caller: Answer(
-                self._recalls.confirmed(self._session(caller), request)
-            ),
-            meta.OpenSession: self._open_session,
-            meta.ResumeSession: self._resume_session,
-            meta.KeepAlive: self._keep_alive,
-            meta.CloseSession: self._close_session,
-            meta.GetReply: lambda request, caller: silent.get_reply(request, caller.peer),
-            ReclaimSession: lambda request, caller: silent.reclaim(request, caller.peer),
-            meta.CheckHistory: lambda request, caller: check_history(leader, request),
-            ListClients: lambda request, caller: self._clients.list_all(request),
-            ListFileClients: lambda request, caller: self._clients.list_for_file(request),
-            EvictClient: lambda request, caller: self._clients.evict(request),
-            ListChunkservers: lambda request, caller: administration.list_all(request),
-            CheckChunkservers: lambda request, caller: administration.check(request),
-            DrainChunkservers: lambda request, caller: administration.drain(request),
-            ForgetChunkservers: lambda request, caller: administration.forget(request),
-            ListMaintenance: lambda request, caller: maintenance.list_all(request),
-            StartMaintenance: lambda request, caller: maintenance.start(request),
-            StopMaintenance: lambda request, caller: maintenance.stop(request),
-            SetReplicaCount: lambda request, caller: set_replica_count(leader, request),
-            ListDisks: lambda request, caller: disks.list_all(request),
-            ChangeDisk: lambda request, caller: disks.change(request, caller.peer.principal),
-            ReportDisks: lambda request, caller: disks.report(self._chunkserver(caller), request),
-            chunk_messages.Register: self._register,
-            chunk_messages.ReportChunks: self._report_chunks,
-            chunk_messages.Heartbeat: self._heartbeat,
-            chunk_messages.ReportBad: self._report_bad,
-            chunk_messages.VerifyReplicas: lambda request, caller: _awaited(
-                self._chunks.reverted.verify(caller.peer, request)
-            ),
-            chunk_messages.EndVerification: lambda request, caller: _awaited(
-                self._chunks.reverted.end(caller.peer, request.unverified)
-            ),
+            **_session_handlers(leader, self._session_requests, self._silent),
+            **_lease_handlers(leader, authorization, layouts),
+            **_file_handlers(self._files),
+            **_volume_handlers(leader, authorization, self._owners),
+            **_move_handlers(leader),
+            **_administration_handlers(leader, self._clients),
+            **_replica_handlers(ReplicaRequests(leader)),
+            **_chunkserver_handlers(ChunkserverRequests(leader)),
         }
 
     # --- for the RPC shell -------------------------------------------------------------------
@@ -233,10 +132,11 @@ class Service:
             if isinstance(request, meta.Open | meta.GetContent) and (
                 self._authorization.is_write_only(incoming.peer, request.inode)
             ):
-                return self._reply_later(incoming, self._without_data(request, incoming.peer))
+                answer = self._files.without_data(request, incoming.peer)
+                return self._reply_later(incoming, answer)
             request = self._admitted(request, Caller(incoming.peer, incoming.mutation))
         if type(request) is meta.Lookup and request.pin:
-            return self._respond(incoming, self._pin(request, Caller(incoming.peer, None)))
+            return self._respond(incoming, self._files.pin(request, Caller(incoming.peer, None)))
         # While no session can have unsent changes, a read needs no recall. TestLock may first have
         # to revoke the lock of a silent session.
         read = READS.get(type(request))
@@ -293,10 +193,10 @@ class Service:
             if isinstance(outcome, TideError):
                 incoming.fail(outcome)
             elif is_new:
-                self._leader.feeds.note_change(incoming.peer)
+                self._feeds.note_change(incoming.peer)
                 if self._state.tables.feeds.records and isinstance(incoming.request, _WRITES):
                     assert isinstance(outcome, meta.EntryReply | meta.Node)
-                    self._leader.feeds.wrote(incoming.peer, outcome.attributes.inode)
+                    self._feeds.wrote(incoming.peer, outcome.attributes.inode)
                 self._reply(incoming, Answer(outcome))
             else:
                 # A stored reply describes an earlier state, so it must not grant a lease.
@@ -306,10 +206,9 @@ class Service:
 
     def disconnected(self, peer: Peer) -> None:
         """Clean up after a closed connection."""
-        self._resuming.pop(peer, None)
-        self._connections.drop(peer)
+        self._session_requests.disconnected(peer)
         self._clients.disconnected(peer)
-        self._leader.feeds.disconnected(peer)
+        self._feeds.disconnected(peer)
         if peer.remote.role == CHUNKSERVER:
             self._chunks.disconnected(peer)
 
@@ -373,7 +272,7 @@ class Service:
         return Execution(parse(request), each).start()
 
     def _clone_as_user(self, request: CloneAsUser, caller: Caller) -> Answered:
-        rights = CloneRights(self._state, request, self._session(caller))
+        rights = CloneRights(self._state, request, self._sessions.live_session_on(caller.peer))
 
         def read(step: Request[Any]) -> Answer:  # after the recalls, which may change permissions
             rights.check(step)
@@ -384,7 +283,7 @@ class Service:
 
         async def perform(step: Request[Any]) -> Answer:
             await trio.lowlevel.checkpoint()  # the path check of each step may take milliseconds
-            step = self._admitted(rights.narrowed(step, self._driver.group_clock.wall_ns()), caller)
+            step = self._admitted(rights.narrowed(step, self._group_clock.wall_ns()), caller)
             if isinstance(step, meta.Change):
                 return await self._change(step, caller, partial(rights.check, step))
             if type(step) in READS:
@@ -416,325 +315,20 @@ class Service:
             raise outcomes[0]
         return Answer(outcomes[0])
 
+    # --- answers that depend on the access of the sender -------------------------------------
+
     async def _create_snapshot(self, request: CreateSnapshot, caller: Caller) -> Answer:
         """Answer a ``CreateSnapshot``. A retry is recognised by its nonce."""
         limited = self._authorization.limits(caller.peer) is not None
-        return Answer(await self._leader.snapshots.create(request, with_paths=not limited))
+        return Answer(await self._snapshots.create(request, with_paths=not limited))
 
     def _change_as_owner(self, request: own_snapshots.OwnerChange, caller: Caller) -> Answered:
         session = self._connections.session_on(caller.peer)
         return self._owners.change(request, self._authorization.limits(caller.peer), session)
 
-    # --- open files, layouts, status ---------------------------------------------------------
-
-    def _open(self, request: meta.Open, caller: Caller) -> Answered:
-        session = self._session(caller)
-        if is_in_snapshot(request.inode):  # deletion in a snapshot does not depend on open files
-            return READS[meta.GetContent](self._state, request)
-        return self._read(request, caller, lambda: self._open_now(request, session))
-
-    def _pin(self, request: meta.Lookup, caller: Caller) -> Answered:
-        """Look up a name and open its inode in one step. As with a lease, the session then needs no
-        path to the inode, but still needs the inode's own permissions."""
-        session = self._session(caller)
-
-        def pin() -> Answer:
-            self._check_alive(session)  # the session may have ended during a recall
-            answer = READS[meta.Lookup](self._state, request)
-            assert isinstance(answer.message, meta.EntryReply)
-            if not is_in_snapshot(inode := answer.message.attributes.inode):
-                self._sessions.open_files.open(session, inode)
-            return answer
-
-        return self._read(request, caller, pin)
-
-    def _open_now(self, request: meta.Open, session: int) -> Answer:
-        self._check_alive(session)  # the session may have ended during a recall
-        open_files = self._sessions.open_files
-        inode, tables = request.inode, self._state.tables
-        if request.writes and tables.volume_roles.restrict:
-            check_role(tables, volume_of(tables, inode), request, session)
-        if open_files.settled and not open_files.is_open(inode) and self._state.has_no_name(inode):
-            raise TideError(Code.STALE_HANDLE, f"inode {inode} has no name any more")
-        answer = content(self._state, inode, request.known_data_version)
-        open_files.open(session, inode)
-        return answer
-
-    async def _without_data(self, request: meta.Open | meta.GetContent, peer: Peer) -> Answer:
-        session = self._session(Caller(peer, None))
-
-        def checked() -> Answer:  # a recall may have changed the permissions
-            if not self._authorization.is_write_only(peer, request.inode):
-                self._admitted(request, Caller(peer, None))
-            if isinstance(request, meta.Open):
-                return self._open_now(request, session)
-            return content(self._state, request.inode, request.known_data_version)
-
-        return await self._write_only.answer(request, session, checked)
-
-    def _release(self, request: meta.Release, caller: Caller) -> Answer:
-        self._sessions.release(self._session(caller), request.inodes)
-        return Answer(Done())
-
-    def _keep_upload(self, request: meta.KeepUpload, caller: Caller) -> Answer:
-        session = self._session(caller)
-        self._sessions.orphans.keep_upload(_machine(caller), session, request.inode)
-        return Answer(meta.Node(self._state.attributes(request.inode)))
-
-    def _discard_upload(self, request: meta.DiscardUpload, caller: Caller) -> Answer:
-        self._sessions.orphans.discard_upload(_machine(caller), request.inode)
-        return Answer(Done())
-
-    def _get_layout(self, request: meta.GetLayout, caller: Caller) -> Answered:
-        session = self._session(caller) if request.write else 0
-
-        def layout() -> Answered:
-            check_files(self._state, request)
-            is_write_only = request.write and self._authorization.is_write_only(
-                caller.peer, request.inode
-            )
-            return self._layouts.get(request, session, write_only=is_write_only)
-
-        return self._read(request, caller, layout)
-
-    def _report_failure(self, request: meta.ReportFailure, caller: Caller) -> Answer:
-        session = self._connections.session_on(caller.peer)
-        limited = self._authorization.limits(caller.peer) is not None
-        return self._layouts.report_failure(request, session, limited=limited)
-
-    async def _return_grants(self, request: meta.ReturnGrants, caller: Caller) -> Answer:
-        session = self._connections.session_on(caller.peer)
-        self._check_alive(session)
-        await self._leader.writers.returned(session, request.inodes, failed=request.failed)
-        return Answer(Done())
-
     def _get_status(self, request: meta.GetStatus, caller: Caller) -> Answer:
         limited = self._authorization.limits(caller.peer) is not None
         return Answer(status(self._leader, limited=limited))
-
-    async def _read_replicas(self, request: ReadCopies, caller: Caller) -> Answer:
-        read_all = chunk_messages.ReadAll(request.after, request.only)
-        call = self._chunks.connections.call(request.server, read_all, READ_REPLICAS_TIMEOUT_MS)
-        return Answer(await call)
-
-    def _list_damage(self, request: ListDamage, caller: Caller) -> Answer:
-        number = self._incidents.number if request.number < 0 else request.number
-        if request.reported:
-            self._incidents.reported = max(self._incidents.reported, number)
-        incidents = self._incidents.after(number, DAMAGES_AT_ONCE)
-        chunks = {damage.handle: self._state.chunk(damage.handle) for damage in incidents}
-        inodes = {
-            handle: self._state.file_with(handle, chunk) if chunk else 0
-            for handle, chunk in chunks.items()
-        }
-        blocks = [
-            (damage.server, damage.handle, damage.offset, inodes[damage.handle])
-            for damage in incidents
-        ]
-        return Answer(DamagedBlocks(number + len(incidents), blocks, self._incidents.reported))
-
-    # --- sessions ----------------------------------------------------------------------------
-
-    def _session(self, caller: Caller) -> int:
-        """The session of a request. Raises INVALID if there is none, SESSION_EXPIRED if it has
-        ended."""
-        session = self._connections.session_on(caller.peer)
-        if not session:
-            raise TideError(Code.INVALID, "open or resume a session on this connection first")
-        self._check_alive(session)
-        return session
-
-    def _check_alive(self, session: int) -> None:
-        if not self._sessions.session_leases.is_alive(session):
-            raise TideError(Code.SESSION_EXPIRED, f"session {session}")
-
-    def _alive(self) -> Answer:
-        lease_ms = self._sessions.session_leases.lease_ms
-        return Answer(meta.Alive(lease_ms, self._state.totals.version))
-
-    async def _open_session(self, request: meta.OpenSession, caller: Caller) -> Answer:
-        access = self._authorization.limits(caller.peer)
-        nonce = nonce_of(request.nonce, 0 if access is None else access.number)
-        ends = not request.reclaims and self._state.totals.rules.silent_sessions
-        entry = StartSession(
-            nonce, request.host, request.pid, request.leases, request.retains_replies, ends
-        )
-        self._clients.opening(caller.peer)
-        self._state.precheck(entry)
-        opened = await self._driver.perform(entry)
-        assert isinstance(opened, meta.SessionOpened)
-        # While the entry was logged, a retry with the same nonce may have bound the session to a
-        # newer connection.
-        self._connections.check_not_superseded(opened.session, caller.peer)
-        self._sessions.opened(opened.session)
-        self._bind(caller.peer, opened.session, request)
-        lease_ms = self._sessions.session_leases.lease_ms
-        recovery = self._state.tables.recoveries.last
-        history = 0 if recovery is None else recovery.term
-        version = self._state.totals.version
-        return Answer(meta.SessionOpened(opened.session, lease_ms, SESSION_SLOTS, history, version))
-
-    def _bind(
-        self, peer: Peer, session: int, request: meta.OpenSession | meta.ResumeSession
-    ) -> None:
-        """Bind the session to this connection."""
-        record = self._state.session(session)
-        if record is not None:
-            machine = self._state.tables.sessions.machine(session)
-            self._sessions.changers.identify(record, machine, request.mount)
-            self._sessions.releases[session] = release_of(request.release)
-        if not request.reclaims and record is not None:
-            self._sessions.silence.exclude(session)
-        elif self._sessions.session_leases.is_alive(session):
-            self._sessions.silence.include(session)
-        self._leader.feeds.connected(peer)
-        if self._leader.participant.is_switching:
-            peer.notify(referrals.VolumeSwitching())
-        if self._connections.bind(session, peer):
-            # The replies to changes in flight go to the old connection, so the session may never
-            # learn of them, and must not cache what they change.
-            self._mutations.moved(session)
-            if record is not None and record.leases:
-                self._recalls.begin(session)
-            self._coherence.session_reclaimed()
-
-    def _resume_session(self, request: meta.ResumeSession, caller: Caller) -> Answer:
-        self._clients.check_not_evicted(caller.peer, request.session)
-        self._check_alive(request.session)
-        self._connections.check_not_superseded(request.session, caller.peer)
-        earlier = self._resuming.pop(caller.peer, None)
-        if earlier is not None and earlier.session == request.session:
-            request = msgspec.structs.replace(
-                request,
-                open_inodes=earlier.open_inodes + request.open_inodes,
-                reserved=earlier.reserved + request.reserved,
-                claims=earlier.claims + request.claims,
-            )
-        # Nothing is restored before the last part. Once the session has resumed, the
-        # leader could delete an open file that a later part names.
-        if request.more:
-            self._sessions.renew(request.session)
-            self._resuming[caller.peer] = request
-            return self._alive()
-        reserved = request.reserved
-        if self._authorization.limits(caller.peer) is not None:
-            # A limited machine could name the chunks of others, so only known reservations are
-            # accepted. The client writes the rest again.
-            reserved = [chunk for chunk in reserved if chunk[2] in self._chunks.reservations]
-        self._authorization.resuming(caller.peer, request)
-        self._leader.resume(request.session, request.open_inodes, reserved)
-        self._bind(caller.peer, request.session, request)
-        # ``_bind`` has woken the requests that waited for this session. They must find its write
-        # leases, so nothing may wait between the two.
-        for inode in request.claims:
-            if not self._sessions.leases.reclaim(request.session, inode):
-                self._sessions.session_leases.revoke(request.session)
-                raise TideError(
-                    Code.SESSION_EXPIRED,
-                    f"session {request.session} has not held its write lease on inode {inode}"
-                    " continuously",
-                )
-        return self._alive()
-
-    def _keep_alive(self, request: meta.KeepAlive, caller: Caller) -> Answer:
-        self._check_alive(request.session)
-        self._authorization.check_continues(caller.peer, request.session)
-        self._sessions.renew(request.session)
-        self._sessions.internal_errors[request.session] = request.internal_errors
-        self._sessions.leased_opens.report(request.session, request.opened, request.closed)
-        return self._alive()
-
-    async def _close_session(self, request: meta.CloseSession, caller: Caller) -> Answer:
-        await self._leader.writers.before_close(request.session)
-        await self._driver.perform(EndSession(request.session, expired=False))
-        return Answer(Done())
-
-    # --- write leases ------------------------------------------------------------------------
-
-    async def _acquire_write_lease(self, request: Claim, caller: Caller) -> Answer:
-        session, inode = self._leasing_session(caller), request.inode
-        # Raises if the inode does not exist, before anything is recalled.
-        self._state.attributes(inode)
-        check_change(self._state.tables, request, session)
-        claimed = await self._coherence.grant_write_lease(
-            session, inode, lambda: self._recalls.session_on(caller.peer) == session
-        )
-        limited = self._authorization.is_limited(caller.peer, inode, scoped=request.scoped)
-        scope = scope_of(self._state.tables, inode) if request.scoped else None
-        grant = claimed and self._recalls.generation
-        has_appender = self._coherence.is_locked_by_others(session, inode, [LockKind.APPEND])
-        shared_ms = self._sessions.changers.shared_ms(session, inode, self._leader.clock.now_ns())
-        # Read after the wait, so that they include what the previous holder has written back.
-        attributes = self._state.attributes(inode)
-        return Answer(Claimed(attributes, grant, limited, scope, has_appender, shared_ms))
-
-    def _acquire_free_write_leases(self, request: ClaimFree, caller: Caller) -> Answer:
-        # The reply cannot say ``limited``, and a limited machine must not write back changes.
-        is_limited = self._authorization.limits(caller.peer) is not None
-        inodes, scoped = [] if is_limited else request.inodes[:LEASE_BATCH_MAX], request.scoped
-        session, now_ns = self._leasing_session(caller), self._leader.clock.now_ns()
-        claimed = self._coherence.grant_free_write_leases(session, inodes, scoped=scoped)
-        scopes = [scope_of(self._state.tables, inode) for inode in claimed if scoped]
-        shared_ms = self._sessions.changers.shared_ms
-        shared = [
-            (inode, left_ms) for inode in claimed if (left_ms := shared_ms(session, inode, now_ns))
-        ]
-        attributes = [self._state.attributes(inode) for inode in claimed]
-        return Answer(Nodes(attributes, scopes=scopes, shared=shared))
-
-    def _leasing_session(self, caller: Caller) -> int:
-        session = self._session(caller)
-        if self._recalls.session_on(caller.peer) != session:
-            raise TideError(
-                Code.INVALID, f"session {session} was opened without leases: it cannot acquire one"
-            )
-        return session
-
-    # --- chunkservers ------------------------------------------------------------------------
-
-    def _register(self, request: chunk_messages.Register, caller: Caller) -> Answer:
-        remote, place = caller.peer.remote, request.place
-        if remote.role != CHUNKSERVER or remote.server != place.server:
-            raise TideError(
-                Code.WRONG_ROLE,
-                f"{remote.role} {remote.server:016x} cannot register {place.server:016x}",
-            )
-        later = self._chunks.register(caller.peer, request)
-        leader = self._leader
-        keys, floor = leader.capabilities.keys, self._state.write_floor
-        heartbeat_ms, retired = leader.config.heartbeat, leader.capabilities.retired
-        return Answer(
-            chunk_messages.Registered(heartbeat_ms, leader.term, keys, floor, retired, later)
-        )
-
-    def _chunkserver(self, caller: Caller) -> int:
-        """The chunkserver that is registered on this connection. Raises INVALID if there is
-        none."""
-        server = caller.peer.remote.server
-        # A delayed report on an old connection must not alter what the server has reported since.
-        if self._chunks.connections.get(server) is not caller.peer:
-            raise TideError(Code.INVALID, "register on this connection first")
-        return server
-
-    def _report_chunks(self, request: chunk_messages.ReportChunks, caller: Caller) -> Answer:
-        self._chunks.report(self._chunkserver(caller), request.chunks, last=request.last)
-        return Answer(Done())
-
-    def _heartbeat(self, request: chunk_messages.Heartbeat, caller: Caller) -> Answer:
-        self._chunks.heartbeat(self._chunkserver(caller), request)
-        return Answer(Done())
-
-    def _report_bad(self, request: chunk_messages.ReportBad, caller: Caller) -> Answer:
-        server, handle = self._chunkserver(caller), request.handle
-        for offset in (request.offset, *request.others):
-            log.warning("chunkserver %016x: bad block in chunk %016x at %d", server, handle, offset)
-            self._incidents.note(Incident(self._leader.clock.now_ns(), handle, server, offset))
-        self._chunks.report_bad(server, request)
-        return Answer(Done())
-
-
-async def _awaited(reply: Awaitable[Message | None]) -> Answer:
-    return Answer(await reply or Done())
 
 
 def _describes_trash(request: Request[Any], number: int, reply: Message) -> bool:
@@ -747,3 +341,126 @@ def _describes_trash(request: Request[Any], number: int, reply: Message) -> bool
     return type(reply) is meta.Listing or (
         type(reply) is meta.Node and reply.attributes.kind is Kind.DIRECTORY
     )
+
+
+# --- tables of handlers --------------------------------------------------------------------------
+
+
+def _session_handlers(
+    leader: Leader, sessions: SessionRequests, silent: SilentRequests
+) -> Handlers:
+    return {
+        meta.OpenSession: sessions.open,
+        meta.ResumeSession: sessions.resume,
+        meta.KeepAlive: sessions.keep_alive,
+        meta.CloseSession: sessions.close,
+        meta.GetReply: lambda request, caller: silent.get_reply(request, caller.peer),
+        ReclaimSession: lambda request, caller: silent.reclaim(request, caller.peer),
+        meta.CheckHistory: lambda request, caller: check_history(leader, request),
+    }
+
+
+def _lease_handlers(leader: Leader, authorization: Authorization, layouts: Layouts) -> Handlers:
+    write_leases = WriteLeaseRequests(leader, authorization)
+    prefetches = Prefetches(leader, authorization, layouts)
+    recalls, session_on = leader.recalls, leader.sessions.live_session_on
+    return {
+        Claim: write_leases.acquire,
+        ClaimFree: write_leases.acquire_free,
+        Confirm: lambda request, caller: Answer(
+            recalls.confirmed(session_on(caller.peer), request)
+        ),
+        GetContents: lambda request, caller: prefetches.contents(request, session_on(caller.peer)),
+        GetLayouts: lambda request, caller: prefetches.layouts(request, session_on(caller.peer)),
+        ReadTree: lambda request, caller: prefetches.tree(
+            request, caller.peer, session_on(caller.peer)
+        ),
+    }
+
+
+def _file_handlers(files: FileRequests) -> Handlers:
+    return {
+        meta.Open: files.open,
+        meta.Release: files.release,
+        meta.KeepUpload: files.keep_upload,
+        meta.DiscardUpload: files.discard_upload,
+        meta.GetLayout: files.get_layout,
+        meta.ReportFailure: files.report_failure,
+        meta.ReturnGrants: files.return_grants,
+    }
+
+
+def _volume_handlers(
+    leader: Leader, authorization: Authorization, owners: SnapshotOwners
+) -> Handlers:
+    state, watchers = leader.state, Watchers(leader, authorization)
+    return {
+        meta.GetSpace: lambda request, caller: answer_space(leader, request),
+        ListQuotas: lambda request, caller: Answer(list_quotas(state.tables, request)),
+        own_snapshots.ListOwnSnapshots: lambda request, caller: owners.list_snapshots(request),
+        own_snapshots.ListSchedules: lambda request, caller: owners.list_schedules(request),
+        OpenFeed: lambda request, caller: watchers.open(request, caller.peer),
+        ReadFeed: lambda request, caller: watchers.read(request, caller.peer),
+    }
+
+
+def _move_handlers(leader: Leader) -> Handlers:
+    state, home, moves = leader.state, leader.coordinator, leader.participant
+    return {
+        referrals.KeepMove: lambda request, caller: Answer(home.keep(request.id)),
+        referrals.ReportMove: lambda request, caller: _awaited(home.report(request)),
+        referrals.FreezeVolume: lambda request, caller: _awaited(moves.freeze(request)),
+        referrals.PrepareVolume: lambda request, caller: _awaited(moves.prepare(request)),
+        referrals.CheckOpen: lambda request, caller: _awaited(
+            moves.check_open(request, caller.peer)
+        ),
+        roles.FindWriters: lambda request, caller: _awaited(moves.find_writers(request)),
+        roles.ListAccessRoots: lambda request, caller: Answer(state.access_roots(request.root)),
+    }
+
+
+def _administration_handlers(leader: Leader, clients: ClientAdministration) -> Handlers:
+    chunkservers = ChunkserverAdministration(leader)
+    maintenance = MaintenanceMode(leader)
+    disks = DiskRequests(leader)
+    return {
+        ListClients: lambda request, caller: clients.list_all(request),
+        ListFileClients: lambda request, caller: clients.list_for_file(request),
+        EvictClient: lambda request, caller: clients.evict(request),
+        ListChunkservers: lambda request, caller: chunkservers.list_all(request),
+        CheckChunkservers: lambda request, caller: chunkservers.check(request),
+        DrainChunkservers: lambda request, caller: chunkservers.drain(request),
+        ForgetChunkservers: lambda request, caller: chunkservers.forget(request),
+        ListMaintenance: lambda request, caller: maintenance.list_all(request),
+        StartMaintenance: lambda request, caller: maintenance.start(request),
+        StopMaintenance: lambda request, caller: maintenance.stop(request),
+        SetReplicaCount: lambda request, caller: set_replica_count(leader, request),
+        ListDisks: lambda request, caller: disks.list_all(request),
+        ChangeDisk: lambda request, caller: disks.change(request, caller.peer.principal),
+    }
+
+
+def _replica_handlers(replicas: ReplicaRequests) -> Handlers:
+    return {
+        CheckCopies: replicas.check,
+        CompareCopies: replicas.compare,
+        ReadCopies: replicas.read,
+        ListDamage: replicas.list_damage,
+        ListChunkFiles: replicas.list_files,
+    }
+
+
+def _chunkserver_handlers(chunkservers: ChunkserverRequests) -> Handlers:
+    return {
+        chunk_messages.Register: chunkservers.register,
+        chunk_messages.ReportChunks: chunkservers.report_chunks,
+        chunk_messages.Heartbeat: chunkservers.heartbeat,
+        chunk_messages.ReportBad: chunkservers.report_bad,
+        ReportDisks: chunkservers.report_disks,
+        chunk_messages.VerifyReplicas: chunkservers.verify,
+        chunk_messages.EndVerification: chunkservers.end_verification,
+    }
+
+
+async def _awaited(reply: Awaitable[Message | None]) -> Answer:
+    return Answer(await reply or Done())

@@ -15,6 +15,8 @@ from ...fs.errors import Code, TideError
 from ...fs.flight_recorder import NO_INODE, recorder
 from ...fs.messages.base import Notice
 from ...fs.messages.health import InternalErrors
+from ...fs.messages.meta import KeepAlive, OpenSession, ResumeSession
+from ...fs.releases import release_of
 from ...fs.rpc.peer import Peer
 from ..replication.driver import Driver, perform_with_retry
 from ..replication.pause_aware_clock import PauseAwareClock
@@ -57,7 +59,7 @@ class SessionManager:
             state.sessions(), state.sessions_with_logs(), self.leases, state.totals.next_inode
         )
         self.open_files = OpenFiles(self.grace_period)
-        self.leased_opens = LeasedOpens(self.leases)
+        self._leased_opens = LeasedOpens(self.leases)
         self.session_leases = self._new_session_leases(lease_ms)
         """``begin`` may replace this table, so no constructor may keep a reference to it."""
         self.orphans = OrphanReaper(state, driver, self.open_files, self.leases, clock.now_ns)
@@ -65,9 +67,9 @@ class SessionManager:
             state, driver, self.open_files, self.orphans, clock.now_ns, protection_ms
         )
         self.changers = DirectoryChangers()
-        self.internal_errors: dict[int, InternalErrors | None] = {}
+        self._internal_errors: dict[int, InternalErrors | None] = {}
         """By session, what its last KeepAlive has reported."""
-        self.releases: dict[int, str] = {}
+        self._releases: dict[int, str] = {}
         """By session, the release of the client that has last opened or resumed it."""
         self._leases_changed = trio.Event()
 
@@ -98,6 +100,15 @@ class SessionManager:
         if not self.session_leases.is_alive(session):
             raise TideError(Code.SESSION_EXPIRED, f"session {session}")
 
+    def live_session_on(self, peer: Peer) -> int:
+        """The session of a connection. Raises INVALID if there is none, SESSION_EXPIRED if it has
+        ended."""
+        session = self._connections.session_on(peer)
+        if not session:
+            raise TideError(Code.INVALID, "open or resume a session on this connection first")
+        self.check_alive(session)
+        return session
+
     def revoke(self, session: int) -> None:
         """Refuse the session from now on. It ends when its session lease does."""
         self.session_leases.revoke(session)
@@ -125,17 +136,17 @@ class SessionManager:
         recorder.record(NO_INODE, "session resumed", session=session)
         self.renew(session)
         self.grace_period.reclaimed(session)
-        self.leased_opens.forget(session)
+        self._leased_opens.forget(session)
         self._closed(self.open_files.resume(session, open_inodes))
         self.orphans.sweep()
 
     def end(self, session: int) -> None:
         """Clean up a session that has ended or become silent. ``Recalls.end`` ends its leases."""
         self.session_leases.end(session)
-        self.internal_errors.pop(session, None)
-        self.releases.pop(session, None)
+        self._internal_errors.pop(session, None)
+        self._releases.pop(session, None)
         self.changers.end(session)
-        self.leased_opens.forget(session)
+        self._leased_opens.forget(session)
         self.grace_period.reclaimed(session)
         if session in self._state.tables.sessions.silent:
             self.silence.began(session)
@@ -162,13 +173,35 @@ class SessionManager:
 
     # --- what the clients report -------------------------------------------------------------
 
+    def bound(self, session: int, request: OpenSession | ResumeSession) -> None:
+        """Record what a client states about itself when it opens or resumes a session."""
+        record = self._state.session(session)
+        if record is not None:
+            machine = self._state.tables.sessions.machine(session)
+            self.changers.identify(record, machine, request.mount)
+            self._releases[session] = release_of(request.release)
+        if not request.reclaims and record is not None:
+            self.silence.exclude(session)
+        elif self.session_leases.is_alive(session):
+            self.silence.include(session)
+
+    def keep_alive(self, request: KeepAlive) -> None:
+        """Perform a ``KeepAlive``."""
+        self.renew(request.session)
+        self._internal_errors[request.session] = request.internal_errors
+        self._leased_opens.report(request.session, request.opened, request.closed)
+
+    def client_release(self, session: int) -> str:
+        """The release of the session's client; empty if unknown."""
+        return self._releases.get(session, "")
+
     def sessions_by_release(self) -> Counter[str]:
         """The number of sessions of each release."""
-        return Counter(self.releases.values())
+        return Counter(self._releases.values())
 
     def internal_errors_of(self, session: int) -> InternalErrors | None:
         """The internal errors in the session's last KeepAlive."""
-        return self.internal_errors.get(session)
+        return self._internal_errors.get(session)
 
     # --- expiry ------------------------------------------------------------------------------
 
@@ -187,7 +220,7 @@ class SessionManager:
                     volumes = await self.silence.volumes_of(self.leases.exclusive_to(session))
                     entry = self.silence.entry_for(
                         session,
-                        self.leased_opens.of(session),
+                        self._leased_opens.of(session),
                         has_resumed=not self.grace_period.is_missing(session),
                         has_hung_up=self._connections.has_hung_up(session),
                         leased_volumes=volumes,

@@ -20,7 +20,6 @@ ALLOWED = {
     "Mover._tasks": "exists while it runs; an earlier use raises",
     "OpenDisk._tasks": "exists while it runs; an earlier use raises",
     "Rereplicator._copies": "exists while it runs; an earlier use raises",
-    "Service._others": "the constructor assigns it",
     "History.put": "the constructor assigns it",
     "History.delete": "the constructor assigns it",
     "ReadyLoop.follow": "exists while this member leads",
