@@ -5,5 +5,6 @@ unique chunk version, which the replicas accept before it is logged and given to
 below the logged version is stale. A chunk in a snapshot is copied before it is written.
 
 Begin with `chunk_manager.py`, which holds the tables of one term, and `write_grants.py`.
-`maintenance.py` schedules re-replication, moves and garbage collection.
+`settling.py` makes the replicas of a chunk identical if no writer will. `maintenance.py` schedules
+re-replication, moves and garbage collection.
 """

@@ -40,12 +40,16 @@ from ..replication.pause_aware_clock import PauseAwareClock
 from ..state.entries import AdmitServer, HandlesReserved, ReserveHandles
 from ..state.machine import State
 from ..state.records import FIRST_ALIAS
+from .chunk_locks import ChunkLocks
 from .copy_on_write import ChunkCloner, PendingTruncations
 from .locations import Chunkserver, Chunkservers, ClusterFacts, Damage
+from .lost_chunks import LostChunks
 from .replica_table import ReplicaTable
-from .replicas import ChunkserverConnections, Deletion
+from .replicas import ChunkserverConnections, Deletion, Replicas
 from .reservations import HandleAllocator, Reservation, Reservations, VersionCounter
 from .reverted import RevertedServers
+from .server_choice import ServerChoice
+from .settling import Settler
 from .write_grants import Grant, Grants
 
 DUPLICATE_HOLD_TIMEOUTS = 12
@@ -74,7 +78,8 @@ class ChunkManager:
         self._driver = driver
         self._clock = clock
         facts = ClusterFacts(state.chunkservers, self._replica_count, version_of(term, 0))
-        self.servers = Chunkservers(facts, config.chunkserver_dead * 10**6, config.domain_label)
+        dead_ns = config.chunkserver_dead * 10**6
+        self.servers = servers = Chunkservers(facts, dead_ns, config.domain_label)
         self.servers.drain(state.draining())
         self.connections = ChunkserverConnections()
         hold_ns = DUPLICATE_HOLD_TIMEOUTS * config.chunkserver_dead * 10**6
@@ -83,29 +88,42 @@ class ChunkManager:
         self.reservations = Reservations(self.servers.changed.add)
         self.handles = HandleAllocator(self._reserve_handles, HANDLES_PER_RESERVATION // 4)
         self.versions = versions = VersionCounter(term)
+        self.replicas = replicas = Replicas(servers, self.connections)
+        self.locks = locks = ChunkLocks()
+        self.choice = choice = ServerChoice(
+            state, servers, replicas, self.reservations, randomness, config.replicas_min
+        )
+        self.lost = LostChunks(state, servers, replicas, versions, locks, choice)
         self.grants = Grants(
             state,
             driver,
-            self.servers,
-            self.connections,
+            servers,
+            replicas,
             self.reservations,
             versions,
-            randomness,
-            config.replicas_min,
+            locks,
+            choice,
+            self.lost,
             self._copy_on_write,
         )
+        self.settler = Settler(state, servers, replicas, locks, choice, self.grants)
         self._cloner = ChunkCloner(
             state,
             driver,
-            self.servers,
+            servers,
             self.connections,
+            replicas,
             self.reservations,
             self.handles,
             versions,
+            locks,
+            choice,
+            self.lost,
             self.grants,
+            self.settler,
         )
-        self.reverted = RevertedServers(state, driver, self.servers, self.grants)
-        self.truncations = PendingTruncations(state, self.grants)
+        self.reverted = RevertedServers(state, driver, servers, replicas, self.settler)
+        self.truncations = PendingTruncations(state, servers, self.grants)
         self._changed = trio.Event()
         self._settled = trio.Event()
         self._is_registration_over = False
@@ -334,7 +352,7 @@ class ChunkManager:
             return
         for handle in handles:
             asked = [server.server for server in reading if server.may_hold(handle)]
-            await self.grants.replicas.ask_for_report(handle, asked)
+            await self.replicas.ask_for_report(handle, asked)
         await trio.sleep(REPORT_DELAY_S)
 
     def knows_space(self) -> bool:
@@ -471,7 +489,7 @@ class ChunkManager:
         reservation = self.reservations.of(chunk.handle)
         if reservation is not None:
             written = reservation.servers or [server.server for server in self.servers.up()]
-            self.grants.replicas.verify(chunk.handle, chunk.version, written)
+            self.replicas.verify(chunk.handle, chunk.version, written)
             for handle in self.reservations.drop_at(reservation.inode, reservation.index):
                 if handle != chunk.handle:
                     self.grants.dropped(handle)

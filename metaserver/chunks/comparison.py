@@ -29,7 +29,7 @@ async def compare_replicas(
 
     def is_at_rest(handle: int, chunk: ChunkRecord) -> bool:
         is_changing = chunk.in_doubt or chunk.cut != NO_CUT or state.writers.of(handle)
-        return not (is_changing or chunks.grants.is_busy(handle)) and state.chunk(handle) == chunk
+        return not (is_changing or chunks.locks.is_locked(handle)) and state.chunk(handle) == chunk
 
     def holders(handle: int, chunk: ChunkRecord) -> list[int]:
         return [holder.server for holder in chunks.servers.intact(handle, chunk.version)]
@@ -40,7 +40,7 @@ async def compare_replicas(
             return
         if was_at_rest:  # a write would then change the record of the chunk
             chunks.grants.forget(handle)
-        digests = await chunks.grants.replicas.digests(handle, chunk.version, servers)
+        digests = await chunks.replicas.digests(handle, chunk.version, servers)
         alike: dict[int, list[int]] = {}
         for server, reply in digests.items():
             alike.setdefault(reply.digest, []).append(server)

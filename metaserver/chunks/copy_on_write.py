@@ -26,9 +26,13 @@ from ..state.machine import State
 from ..state.paths import shown_path
 from ..state.records import Alias, ChunkRecord
 from ..state.tables.chunks import NO_CUT
+from .chunk_locks import ChunkLocks
 from .locations import Chunkservers, Replica
-from .replicas import COPY_TIMEOUT_MS, ChunkserverConnections, name_of
+from .lost_chunks import LostChunks
+from .replicas import COPY_TIMEOUT_MS, ChunkserverConnections, Replicas, name_of
 from .reservations import HandleAllocator, Reservations, VersionCounter
+from .server_choice import ServerChoice
+from .settling import Settler
 from .write_grants import Grant, Grants
 
 LEADER = -1
@@ -48,19 +52,29 @@ class ChunkCloner:
         driver: Driver,
         servers: Chunkservers,
         connections: ChunkserverConnections,
+        replicas: Replicas,
         reservations: Reservations,
         handles: HandleAllocator,
         versions: VersionCounter,
+        locks: ChunkLocks,
+        choice: ServerChoice,
+        lost: LostChunks,
         grants: Grants,
+        settler: Settler,
     ) -> None:
         self._state = state
         self._driver = driver
         self._servers = servers
         self._connections = connections
+        self._replicas = replicas
         self._reservations = reservations
         self._handles = handles
         self._versions = versions
+        self._locks = locks
+        self._choice = choice
+        self._lost = lost
         self._grants = grants
+        self._settler = settler
 
     async def clone_for_write(self, handle: int) -> Grant:
         """Replace a locked chunk in its file with a clone, and return the grant to write the clone.
@@ -72,7 +86,7 @@ class ChunkCloner:
         if isinstance(chunk, Alias):
             return await self._clone_base(handle, chunk)
         if self._state.tables.aliases.is_base(handle):
-            await self._grants.check_not_lost(handle, chunk)
+            await self._lost.check_not_lost(handle, chunk)
         if sources := self._unchanged_since_backup(handle, chunk):
             with suppress(TideError):
                 return await self._replace(handle, handle, chunk.version, sources)
@@ -84,13 +98,13 @@ class ChunkCloner:
 
         A fence would make the replica on a server that is down stale, at each first write of each
         clone. So it is used only if the replicas may differ, or have failed without it."""
-        async with self._grants.exclusively(alias.base):
+        async with self._locks.exclusively(alias.base):
             self._in_file(handle)
             base = self._state.chunk(alias.base)
             assert base is not None, "its alias exists"
-            await self._grants.check_not_lost(alias.base, base)
+            await self._lost.check_not_lost(alias.base, base)
             sources = [holder.server for holder in self._servers.intact(alias.base, base.version)]
-            if not self._grants.is_unsettled(alias.base, base):
+            if not self._settler.is_unsettled(alias.base, base):
                 try:
                     return await self._replace(handle, alias.base, base.version, sources)
                 except TideError as error:
@@ -110,7 +124,7 @@ class ChunkCloner:
         restore, fsck would report a new version as a possible change."""
         pins = self._state.tables.pins
         is_frozen = pins.covers(handle) and chunk.version <= pins.floor
-        if not is_frozen or self._grants.is_unsettled(handle, chunk):
+        if not is_frozen or self._settler.is_unsettled(handle, chunk):
             return []
         return [holder.server for holder in self._servers.intact(handle, chunk.version)]
 
@@ -118,7 +132,7 @@ class ChunkCloner:
         """Replace ``handle`` with a clone of ``source``, which ``sources`` have at ``version``."""
         chunk = self._in_file(handle)
         # Before the copy: each retry of a waiting write would make one, and delete it again.
-        if len(sources) < (needed := self._grants.minimum(handle)):
+        if len(sources) < (needed := self._choice.minimum(handle)):
             detail = f"{len(sources)} of its replicas can be copied, a write needs {needed}"
             raise TideError(Code.UNAVAILABLE, f"{name_of(source)} is shared: {detail}")
         copy, copy_version = self._handles.take(), self._versions.next()
@@ -144,8 +158,8 @@ class ChunkCloner:
     async def _fence(self, handle: int, chunk: ChunkRecord) -> tuple[ChunkVersion, list[int]]:
         """Give the good replicas a new version, so that other replicas, which may have received a
         delayed write, become stale. Return the version and the servers that have it."""
-        version, sources = await self._grants.equalize(handle, chunk.version)
-        self._grants.check_enough(handle, len(sources))
+        version, sources = await self._settler.equalize(handle, chunk.version)
+        self._choice.check_enough(handle, len(sources))
         await self._driver.perform(GrantChunk(handle, version, NO_CUT))
         self._servers.changed.add(handle)
         return version, sources
@@ -164,9 +178,9 @@ class ChunkCloner:
             if isinstance(outcome, Cloned)
         }
         errors = [outcome for outcome in outcomes.values() if isinstance(outcome, TideError)]
-        if len({*cloned.values()}) == 1 and len(cloned) >= self._grants.minimum(request.handle):
+        if len({*cloned.values()}) == 1 and len(cloned) >= self._choice.minimum(request.handle):
             return sorted(cloned)
-        await self._grants.replicas.delete(request.handle, request.version, [*cloned])
+        await self._replicas.delete(request.handle, request.version, [*cloned])
         no_space = [error for error in errors if error.code is Code.NO_SPACE]
         if no_space:
             raise no_space[0]
@@ -184,10 +198,11 @@ CHUNKS_PER_SLICE = 100
 class PendingTruncations:
     """The pending truncations that one leader knows."""
 
-    def __init__(self, state: State, grants: Grants) -> None:
+    def __init__(self, state: State, servers: Chunkservers, grants: Grants) -> None:
         self._all_examined = trio.Event()
         """Set once every chunk has been examined in this term."""
         self._state = state
+        self._servers = servers
         self._grants = grants
         self._suspects: set[int] = set()
 
@@ -232,7 +247,7 @@ class PendingTruncations:
         return cut != NO_CUT and file is not None and file.size > chunk.index * CHUNK_BYTES + cut
 
     async def _apply_one(self, handle: int, chunk: ChunkRecord, *, with_path: bool) -> None:
-        if self._grants.is_lost(self._state.tables.chunks.data_of(handle)):
+        if self._servers.is_lost(self._state.tables.chunks.data_of(handle)):
             return  # a grant would recreate the chunk and hide the loss
         try:
             await self._grants.obtain(handle)

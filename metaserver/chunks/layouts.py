@@ -55,7 +55,10 @@ class Layouts:
         self._state = state
         self._chunks = chunks
         self._servers = chunks.servers
+        self._choice = chunks.choice
+        self._lost = chunks.lost
         self._grants = chunks.grants
+        self._settler = chunks.settler
         self._reservations = chunks.reservations
         self._handles = chunks.handles
         self._capabilities = capabilities
@@ -105,7 +108,7 @@ class Layouts:
                 return Answer(self._layout(request, draft, right))
             for handle in draft.unready:
                 if request.nowait:
-                    self._grants.check_reachable(handle)
+                    self._choice.check_reachable(handle)
                 await self._grants.obtain(handle, session)
         raise TideError(Code.UNAVAILABLE, f"inode {request.inode} keeps changing: try again")
 
@@ -123,8 +126,8 @@ class Layouts:
         is_certain = True
         for handle in draft.unready:
             data = self._state.tables.chunks.data_of(handle)
-            if self._grants.is_lost(data):
-                is_certain &= await self._grants.search(data)
+            if self._servers.is_lost(data):
+                is_certain &= await self._lost.search(data)
             else:
                 await self._make_readable(handle, data)
         draft = self._draft_to_read(request)
@@ -141,7 +144,7 @@ class Layouts:
         return Answer(self._layout(request, draft, Right.READ))
 
     def _is_lost(self, location: ChunkLocation) -> bool:
-        return not location.replicas and self._grants.is_lost(location.handle)
+        return not location.replicas and self._servers.is_lost(location.handle)
 
     async def _make_readable(self, handle: int, data: int) -> None:
         """Apply a pending truncation, or settle the chunk that has the ``data``. If that fails, the
@@ -150,7 +153,7 @@ class Layouts:
             if self._state.pending_truncation_of(handle) != NO_CUT:
                 await self._grants.obtain(handle)
         with contextlib.suppress(TideError):
-            await self._grants.settle(data)
+            await self._settler.settle(data)
 
     def _layout(self, request: GetLayout, draft: _Draft, right: Right) -> Layout:
         is_preallocated = request.write and self._state.is_preallocated(request.inode)
@@ -173,7 +176,7 @@ class Layouts:
         for chunk in chunks_of(self._state, request.inode, request.first, request.count):
             has_old_bytes = chunk.cut != NO_CUT and size > chunk.index * CHUNK_BYTES + chunk.cut
             is_frozen = chunk.alias or is_in_snapshot(request.inode)
-            is_interrupted = is_frozen and self._grants.is_interrupted(chunk.handle, chunk.version)
+            is_interrupted = is_frozen and self._settler.is_interrupted(chunk.handle, chunk.version)
             if has_old_bytes or chunk.in_doubt or is_interrupted:
                 # Truncated or in-doubt data must not be read before a grant has settled it.
                 unready.append(chunk.alias or chunk.handle)
@@ -183,7 +186,7 @@ class Layouts:
                 continue
             good = self._servers.good(chunk.handle, chunk.version)
             if not good and (
-                self._grants.is_lost(chunk.handle) or not self._chunks.is_located(chunk.handle)
+                self._servers.is_lost(chunk.handle) or not self._chunks.is_located(chunk.handle)
             ):
                 unready.append(chunk.handle)
             servers = [server.address for server in good]
@@ -292,7 +295,7 @@ class Layouts:
         if self._grants.is_paused:
             return None
         up = len(self._servers.up())
-        if not self._chunks.settled and up < self._grants.wanted(reservation.handle):
+        if not self._chunks.settled and up < self._choice.wanted(reservation.handle):
             return None
         return self._grants.place_fresh(reservation)
 

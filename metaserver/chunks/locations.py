@@ -374,6 +374,21 @@ class Chunkservers:
             for server in servers
         )
 
+    def have_all_reported(self) -> bool:
+        """Whether all chunkservers are up and have reported their chunks. A failed disk counts as
+        unreported."""
+        if any(server.has_failed_disk for server in self.all()):
+            return False
+        known = {*self._facts.admitted(), *(server.server for server in self.all())}
+        return bool(known) and self.have_reported(known)
+
+    def is_lost(self, handle: int) -> bool:
+        """Whether all chunkservers are up and none has a replica.
+
+        This happens to a chunk that was never synced if its machines lose power.
+        """
+        return not self.holders(handle) and self.have_all_reported()
+
     def holders(self, handle: int) -> list[Chunkserver]:
         """The servers with a replica of any version, up or down, by server id."""
         return [self._servers[server] for server in self._table.holders(handle)]
@@ -409,6 +424,13 @@ class Chunkservers:
         best = self.best(handle, version_min)
         is_unclean = bool(best) and best[0].flaw(handle) == UNCLEAN
         return [] if is_unclean and self.awaited(handle, version_min) else best
+
+    def is_unclean(self, handle: int, version_min: int) -> bool:
+        """Whether the ``good`` replicas have lost power, and so may lack unsynced writes."""
+        good = self.good(handle, version_min)
+        return any(
+            not holder.replicas[handle].clean and handle not in holder.damaged for holder in good
+        )
 
     def best(self, handle: int, version_min: int) -> list[Chunkserver]:
         """The servers that are up and have a replica of at least that version, sorted by id.

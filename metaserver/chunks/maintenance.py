@@ -40,7 +40,7 @@ from .replica_check import files_with_any
 from .replica_mover import ReplicaMover
 from .rereplication import UnderReplicated, need_of
 from .rereplicator import Rereplicator
-from .write_grants import Grants
+from .settling import Settler
 
 IDLE_INTERVAL_MS = 10_000
 """The interval between passes while nothing changes."""
@@ -91,19 +91,27 @@ class Maintenance:
         self._chunks = chunks
         self._servers = chunks.servers
         self._changed = self._servers.changed
-        self._grants = chunks.grants
+        self._lost_chunks = chunks.lost
         self._truncations = chunks.truncations
         self._clock = clock
         self._pause_ms = min(IDLE_INTERVAL_MS, config.garbage_grace)
         self._rereplicator = Rereplicator(
-            state, chunks.servers, chunks.grants, clock, randomness, config.repair_after * 10**6
+            state,
+            chunks.servers,
+            chunks.locks,
+            chunks.settler,
+            clock,
+            randomness,
+            config.repair_after * 10**6,
         )
         self.repair_progress = self._rereplicator.progress
         self.moving = ReplicaMover(
             state,
             driver,
             chunks.servers,
-            chunks.grants,
+            chunks.replicas,
+            chunks.locks,
+            chunks.settler,
             randomness,
             config.move_rate,
             lambda: self._rereplicator.is_copying,
@@ -118,7 +126,7 @@ class Maintenance:
             self._pause_ms * 10**6,
         )
         self._newer = NewerReplicas(state, driver, chunks.servers)
-        self._unsettled = UnsettledChunks(chunks.grants)
+        self._unsettled = UnsettledChunks(chunks.servers, chunks.settler)
         self._replica_counts: dict[int, int] = {}
         """The replica count of each volume (0: the cluster), as of the last full scan."""
         self._full_scan_ns = 0
@@ -243,13 +251,13 @@ class Maintenance:
             self._sweeper.suspect(handle)
 
     async def _summarize(self) -> None:
-        under_replicated, grants = self._rereplicator.under_replicated, self._grants
-        conditions = under_replicated.without_replicas_changes, grants.have_all_reported()
+        under_replicated = self._rereplicator.under_replicated
+        conditions = under_replicated.without_replicas_changes, self._servers.have_all_reported()
         if conditions != self._lost_since:
             self._lost = await self._find_lost()
             is_certain = (
                 len(self._lost) == len(under_replicated.without_replicas)
-                or not grants.have_all_reported()
+                or not self._servers.have_all_reported()
             )
             self._lost_since = conditions if is_certain else None
             self._lost_in = await files_with_any(self._state, self._lost)
@@ -268,14 +276,14 @@ class Maintenance:
     async def _find_lost(self) -> list[int]:
         """The chunks that no server has. The servers are queried, because a chunk that was created
         after its server's report is not in the table."""
-        grants = self._grants
         lost = [
             handle
             for handle in self._rereplicator.under_replicated.without_replicas
-            if grants.is_lost(handle)
+            if self._servers.is_lost(handle)
         ]
-        unsure = {handle for handle in lost[:SEARCHED_AT_ONCE] if not await grants.search(handle)}
-        return [handle for handle in lost if handle not in unsure and grants.is_lost(handle)]
+        searched = lost[:SEARCHED_AT_ONCE]
+        unsure = {handle for handle in searched if not await self._lost_chunks.search(handle)}
+        return [handle for handle in lost if handle not in unsure and self._servers.is_lost(handle)]
 
 
 def _never(server: Chunkserver) -> bool:
@@ -309,6 +317,8 @@ class GarbageSweeper:
         self._state = state
         self._driver = driver
         self._servers = chunks.servers
+        self._locks = chunks.locks
+        self._choice = chunks.choice
         self._grants = chunks.grants
         self._reservations = chunks.reservations
         self._deletion = chunks.deletion
@@ -396,12 +406,12 @@ class GarbageSweeper:
     def _in_use(self, handle: int) -> Collection[int]:
         """The servers whose replica must stay, because a grant names it, or because a grant or a
         copy is in progress."""
-        grants = self._grants
-        grant = grants.known(handle)
-        if grant is not None and len(grant.servers) <= grants.wanted(handle):
+        grant = self._grants.known(handle)
+        if grant is not None and len(grant.servers) <= self._choice.wanted(handle):
             return grant.servers
-        grants.forget(handle)  # the replica count was lowered: the next grant names fewer servers
-        if grants.is_busy(handle):
+        # The replica count was lowered: the next grant names fewer servers.
+        self._grants.forget(handle)
+        if self._locks.is_locked(handle):
             return [holder.server for holder in self._servers.holders(handle)]
         return ()
 
@@ -421,20 +431,21 @@ CHUNKS_PER_PASS = 100
 class UnsettledChunks:
     """The unsettled chunks that one leader knows."""
 
-    def __init__(self, grants: Grants) -> None:
-        self._grants = grants
+    def __init__(self, servers: Chunkservers, settler: Settler) -> None:
+        self._servers = servers
+        self._settler = settler
         self._handles: dict[int, None] = {}
 
     def examine(self, handle: int, chunk: ChunkRecord) -> None:
         """Note a chunk that is in doubt or not fully replicated."""
-        if self._grants.is_unsettled(handle, chunk):
+        if self._settler.is_unsettled(handle, chunk):
             self._handles[handle] = None
 
     @property
     def is_busy(self) -> bool:
         """Whether ``settle`` has work. The replica of a server that is down would become stale,
         and may be the only clean one."""
-        return bool(self._handles) and self._grants.have_all_reported()
+        return bool(self._handles) and self._servers.have_all_reported()
 
     async def settle(self) -> None:
         """Settle some of the chunks. A chunk that fails goes to the end of the queue."""
@@ -443,7 +454,7 @@ class UnsettledChunks:
                 return
             self._handles[handle] = self._handles.pop(handle)
             with suppress(TideError):
-                await self._grants.settle(handle)
+                await self._settler.settle(handle)
                 del self._handles[handle]
 
 

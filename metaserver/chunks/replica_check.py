@@ -29,7 +29,7 @@ async def check_replicas(
         raise TideError(
             Code.BUSY, "the chunkservers are still reporting to the new leader", delay_ms=500
         )
-    has_all_reports = chunks.grants.have_all_reported()
+    has_all_reports = chunks.servers.have_all_reported()
     if request.handles:
         requested = request.handles[:CHUNKS_AT_ONCE]
         found = [_check_chunk(state, chunks, handle, state.chunk(handle)) for handle in requested]
@@ -61,7 +61,7 @@ async def _rewritten_files(
     handles = {handle for handle, _ in records if recoveries.was_rewritten(handle)}
 
     async def examine(handle: int, version: int) -> None:
-        origins = await chunks.grants.replicas.origins(handle)
+        origins = await chunks.replicas.origins(handle)
         if not any(origin.written < lost.start and version <= origin.version for origin in origins):
             handles.add(handle)
 

@@ -22,11 +22,13 @@ from ...fs.limits import FETCH_AHEAD_MIN_BYTES, MIB
 from ...fs.ports.randomness import Randomness
 from ..replication.driver import Driver
 from ..state.machine import State
+from .chunk_locks import ChunkLocks
 from .garbage_collection import choose_surplus
 from .handle_sets import RankedChunks
 from .locations import Chunkserver, Chunkservers
 from .placement import Candidate, place, spread_of
-from .write_grants import Grants
+from .replicas import Replicas
+from .settling import Settler
 
 UTILISATION_DIFFERENCE = 0.05
 """Servers whose utilisation differs by less than this fraction are not rebalanced."""
@@ -132,7 +134,9 @@ class ReplicaMover:
         state: State,
         driver: Driver,
         servers: Chunkservers,
-        grants: Grants,
+        replicas: Replicas,
+        locks: ChunkLocks,
+        settler: Settler,
         randomness: Randomness,
         bytes_per_s: int,
         is_repairing: Callable[[], bool],
@@ -147,7 +151,9 @@ class ReplicaMover:
         self._state = state
         self._driver = driver
         self._servers = servers
-        self._grants = grants
+        self._replicas = replicas
+        self._locks = locks
+        self._settler = settler
         self._randomness = randomness
         self._bytes_per_s = bytes_per_s
         self._is_repairing = is_repairing
@@ -294,7 +300,7 @@ class ReplicaMover:
         try:
             if not 0 < length < FETCH_AHEAD_MIN_BYTES:
                 await self._fetch_ahead(move, int(share))
-            async with self._grants.exclusively(move.handle):
+            async with self._locks.exclusively(move.handle):
                 is_done = await self._move_exclusively(move)
             if not is_done:
                 self._failed.add(move.handle)
@@ -315,22 +321,17 @@ class ReplicaMover:
         if chunk is not None:
             good = self._servers.good(move.handle, chunk.version)
             sources = [server.server for server in good]
-            replicas = self._grants.replicas
-            await replicas.fetch_ahead(move.handle, sources, move.target, max(1, bytes_per_s))
+            await self._replicas.fetch_ahead(move.handle, sources, move.target, max(1, bytes_per_s))
 
     async def _move_exclusively(self, move: Move) -> bool:
         """Move a replica of a locked chunk. Return whether the move is done or has become
         unnecessary."""
         handle, source, target = move
-        grants, servers, chunk = (
-            self._grants,
-            self._servers,
-            self._state.chunk(handle),
-        )
+        servers, chunk = self._servers, self._state.chunk(handle)
         if chunk is None:
             return True
         wanted = self._state.replica_count_for(handle, chunk)
-        version, sources = await grants.fence(handle, chunk.version)
+        version, sources = await self._settler.fence(handle, chunk.version)
         target_server = servers.get(target)
         if (
             source not in sources
@@ -339,11 +340,13 @@ class ReplicaMover:
             or target_server is None
         ):
             return False
-        if target_server.draining or not await grants.copy_fenced(handle, version, sources, target):
+        if target_server.draining:
+            return False
+        if not await self._settler.copy_fenced(handle, version, sources, target):
             return False
         if len(servers.good(handle, version)) <= wanted:
             return False  # another replica was lost meanwhile, so the source is needed
         await self._driver.confirm()
-        await grants.replicas.delete(handle, version, [source])
+        await self._replicas.delete(handle, version, [source])
         log.info("chunk %016x was moved from chunkserver %016x to %016x", handle, source, target)
         return True

@@ -10,11 +10,12 @@ from ...fs.messages.health import RepairProgress
 from ...fs.ports.randomness import Randomness
 from ..replication.pause_aware_clock import PauseAwareClock
 from ..state.machine import State
+from .chunk_locks import ChunkLocks
 from .copy_scheduler import CopyOrder, CopyPlan, CopyScheduler
 from .locations import Chunkserver, Chunkservers
 from .repair_meter import RepairMeter
 from .rereplication import UnderReplicatedChunks, best_targets, due_need, possible_targets
-from .write_grants import Grants
+from .settling import Settler
 
 RETRY_DAMAGED_MS = 60_000
 """The retry delay for a chunk without an available intact replica: each attempt reads the whole
@@ -32,7 +33,8 @@ class Rereplicator:
         self,
         state: State,
         servers: Chunkservers,
-        grants: Grants,
+        locks: ChunkLocks,
+        settler: Settler,
         clock: PauseAwareClock,
         randomness: Randomness,
         repair_after_ns: int,
@@ -41,7 +43,8 @@ class Rereplicator:
         self.under_replicated = UnderReplicatedChunks()
         self._state = state
         self._servers = servers
-        self._grants = grants
+        self._locks = locks
+        self._settler = settler
         self._clock = clock
         self._began_ns = clock.now_ns()
         self._repair_after_ns = repair_after_ns
@@ -152,7 +155,7 @@ class Rereplicator:
 
     async def _copy(self, order: CopyOrder) -> None:
         try:
-            async with self._grants.exclusively(order.plan.handle):
+            async with self._locks.exclusively(order.plan.handle):
                 is_made = await self._copy_exclusively(order)
         finally:
             self._scheduler.finished(order)
@@ -174,16 +177,16 @@ class Rereplicator:
 
     async def _copy_exclusively(self, order: CopyOrder) -> bool:
         """Copy a locked chunk. Return whether the copy succeeded."""
-        grants, handle = self._grants, order.plan.handle
+        handle = order.plan.handle
         chunk = self._state.chunk(handle)
         if chunk is None:
             return False
-        version, fenced = await grants.fence(handle, chunk.version)
+        version, fenced = await self._settler.fence(handle, chunk.version)
         sources = [server for server in order.sources if server in fenced]
         sources += [server for server in fenced if server not in (*sources, order.target)]
         if not sources or not self._is_target_unchanged(order):
             return False
-        if not await grants.copy_fenced(handle, version, sources, order.target):
+        if not await self._settler.copy_fenced(handle, version, sources, order.target):
             if not self._lacks_intact_replica(handle):
                 now_ns = self._clock.now_ns()
                 self._avoided_until_ns[order.target] = now_ns + AVOID_FAILED_MS * 10**6

@@ -18,8 +18,8 @@ from ..state.entries import AddWriter, NoteGeneration
 from ..state.machine import State
 from ..state.tables.chunk_writers import FAULT
 from .locations import Chunkservers
-from .replicas import name_of
-from .write_grants import Grants
+from .replicas import Replicas, name_of
+from .settling import Settler
 
 VERIFY_S = 1.0
 """A request starts no further chunk after this time."""
@@ -37,11 +37,19 @@ class _Verdict(Enum):
 class RevertedServers:
     """The generations of the chunkservers, and the verifications of one term."""
 
-    def __init__(self, state: State, driver: Driver, servers: Chunkservers, grants: Grants) -> None:
+    def __init__(
+        self,
+        state: State,
+        driver: Driver,
+        servers: Chunkservers,
+        replicas: Replicas,
+        settler: Settler,
+    ) -> None:
         self._state = state
         self._driver = driver
         self._servers = servers
-        self._grants = grants
+        self._replicas = replicas
+        self._settler = settler
         self._verifying: dict[int, tuple[Peer, int]] = {}
         self.divergent: set[int] = set()
         """Chunks whose replicas differed at their last comparison in this term."""
@@ -103,14 +111,14 @@ class RevertedServers:
         others = [holder.server for holder in self._servers.best(handle, chunk.version)]
         if not others:
             return _Verdict.ALONE if self._have_others_reported() else _Verdict.POSTPONED
-        digests = await self._grants.replicas.digests(handle, chunk.version, others)
+        digests = await self._replicas.digests(handle, chunk.version, others)
         if not digests:
             return _Verdict.POSTPONED
         if {reply.digest for reply in digests.values()} == {replica.digest}:
             return _Verdict.HARMLESS
         log.warning("a reverted replica of %s differs: it becomes stale", name_of(handle))
         await self._driver.perform(AddWriter(FAULT, [handle]))
-        await self._grants.settle(handle)
+        await self._settler.settle(handle)
         return _Verdict.POSTPONED if self._is_current(replica) else _Verdict.HARMLESS
 
     def _have_others_reported(self) -> bool:

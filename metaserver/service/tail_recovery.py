@@ -57,6 +57,10 @@ class TailRecovery:
         self._coherence = coherence
         self._chunks = chunks
         self._servers = chunks.servers
+        self._replicas = chunks.replicas
+        self._locks = chunks.locks
+        self._lost = chunks.lost
+        self._settler = chunks.settler
         self._attempts: dict[_Attempt, trio.Event] = {}
         self._queue, self._queued = trio.open_memory_channel[_Attempt](math.inf)
         self._repeated: set[int] = set()
@@ -137,7 +141,7 @@ class TailRecovery:
 
     async def _recover(self, attempt: _Attempt) -> bool:
         """Return whether the tail stays open because its chunk is lost."""
-        tail, grants = attempt.tail, self._chunks.grants
+        tail = attempt.tail
         recovery = tail_phases.begin(tail.token, may_hold_lease=attempt.recalls)
         with self._coherence.changing(NO_SESSION, KeepTail(tail.inode, tail.token)) as pending:
             if recovery.phase is Phase.RECALLING and self._is_open(tail):
@@ -146,7 +150,7 @@ class TailRecovery:
             if not self._is_open(tail):
                 return False
             await self._chunks.wait_settled()
-            is_lost = await grants.search(tail.handle) and grants.is_lost(tail.handle)
+            is_lost = await self._lost.search(tail.handle) and self._servers.is_lost(tail.handle)
             if is_lost and growing_file(self._tables, tail) is not None:
                 if not attempt.gives_up:
                     return True
@@ -155,21 +159,20 @@ class TailRecovery:
             return False
 
     async def _recover_size(self, tail: TailRecord, recovery: Recovery) -> None:
-        grants = self._chunks.grants
         # Under this lock, no replica is copied, deleted or granted between the phases.
-        async with grants.exclusively(tail.handle):
+        async with self._locks.exclusively(tail.handle):
             if not self._is_open(tail):
                 return
             if growing_file(self._tables, tail) is None:
                 recovery = tail_phases.obsolete(recovery)
             if recovery.phase is Phase.SETTLING:
-                version, servers = await grants.settle_locked(tail.handle)
+                version, servers = await self._settler.settle_locked(tail.handle)
                 recovery = tail_phases.settled(recovery, servers)
             if recovery.phase is Phase.READING:
-                ends = await grants.replicas.synced_ends(tail.handle, version, recovery.servers)
+                ends = await self._replicas.synced_ends(tail.handle, version, recovery.servers)
                 recovery = tail_phases.read(recovery, ends)
             if recovery.phase is Phase.EXCLUDING:
-                servers = await grants.exclude_others(tail.handle, version, recovery.servers)
+                servers = await self._settler.exclude_others(tail.handle, version, recovery.servers)
                 recovery = tail_phases.excluded(recovery, servers)
             if recovery.phase is Phase.KEEPING:
                 await self._driver.perform(tail_phases.entry(recovery, tail))

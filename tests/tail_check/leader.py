@@ -1,5 +1,5 @@
 """The leader's tasks around the product's `tail_phases.py`, after
-`metaserver/service/tail_recovery.py` and `metaserver/chunks/write_grants.py`; and the other client.
+`metaserver/service/tail_recovery.py` and `metaserver/chunks/settling.py`; and the other client.
 """
 
 from tidefs.metaserver.chunks import tail_phases

@@ -9,7 +9,7 @@ from tidefs.fs.codec import decode
 from tidefs.fs.limits import CHUNK_BYTES, KIB
 from tidefs.fs.messages.meta import GetStatus
 from tidefs.fs.messages.monitoring import GetSamples, Sample
-from tidefs.metaserver.chunks.write_grants import Grants
+from tidefs.metaserver.chunks.settling import Settler
 from tidefs.tests.sim.harness.stage import Stage, play
 
 REQUEST_S = 0.02
@@ -62,7 +62,7 @@ async def until(condition, poll_s: float = POLL_S) -> None:
 @pytest.fixture
 def copies(monkeypatch):
     """The start, the chunk and the number of sources of each copy, and the ends of the copies."""
-    begun, ended, copy_fenced = [], [], Grants.copy_fenced
+    begun, ended, copy_fenced = [], [], Settler.copy_fenced
 
     async def noted(self, handle, version, sources, target):
         begun.append((trio.current_time(), handle, len(sources)))
@@ -70,7 +70,7 @@ def copies(monkeypatch):
             ended.append(trio.current_time())
         return is_made
 
-    monkeypatch.setattr(Grants, "copy_fenced", noted)
+    monkeypatch.setattr(Settler, "copy_fenced", noted)
     return begun, ended
 
 
