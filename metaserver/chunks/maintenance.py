@@ -154,7 +154,7 @@ class Maintenance:
         )
 
     @property
-    def held_chunks(self) -> int:
+    def retained_chunks(self) -> int:
         """The number of chunks without a file that are retained until a recovery is accepted."""
         return len(self._sweeper.retained)
 

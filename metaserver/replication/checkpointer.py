@@ -32,7 +32,7 @@ WASTE_MIN_BYTES = 32 * MIB
 SHRINKING_MS = 5_000
 """Space is freed once the state has not shrunk for this long. An earlier copy would include data
 that is about to be deleted, just when the disk usage is highest."""
-HELD_MAX = 10
+RECEIVER_INTERVALS_MAX = 10
 """The most checkpoint intervals for which the log is retained for the receiver of a snapshot."""
 SAMPLE_PARTS = 10
 """The replay time is estimated once this fraction of its limit has been measured."""
@@ -50,12 +50,12 @@ class Checkpointer:
         clock: Clock,
         every_entries: int,
         server: int,
-        held_from: Callable[[], int | None],
+        others_need_from: Callable[[], int | None],
     ) -> None:
         """``server``: this member. Its position among the voters staggers its checkpoints.
 
-        ``held_from`` returns the first record that other members need, whatever the retained
-        checkpoints cover, or None.
+        ``others_need_from`` returns the first record that other members need, whatever the
+        retained checkpoints cover, or None.
         """
         self._checkpoints = recovered.checkpoints
         self._stores = recovered.stores
@@ -63,7 +63,7 @@ class Checkpointer:
         self._clock = clock
         self._every_entries = every_entries
         self._server = server
-        self._held_from = held_from
+        self._others_need_from = others_need_from
         self.checkpoint_index = recovered.checkpoint_index
         """The last entry that the newest checkpoint covers."""
         self._copy_index = recovered.checkpoint_index
@@ -259,8 +259,9 @@ class Checkpointer:
     def _shorten_log(self, needed_from: int) -> int:
         """Drop the unneeded prefix of the log. Return the first retained record."""
         self._needed_from = needed_from
-        if (held_from := self._held_from()) is not None:
-            oldest = self._driver.state.totals.applied_index - HELD_MAX * self._every_entries
-            needed_from = min(needed_from, max(held_from, oldest))
+        if (others_need_from := self._others_need_from()) is not None:
+            entries_max = RECEIVER_INTERVALS_MAX * self._every_entries
+            oldest = self._driver.state.totals.applied_index - entries_max
+            needed_from = min(needed_from, max(others_need_from, oldest))
         self._driver.drop_log_before(needed_from)
         return needed_from

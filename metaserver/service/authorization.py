@@ -249,7 +249,10 @@ class PathAuthorization:
 
     def __init__(self, state: State, sessions: SessionManager) -> None:
         self._state = state
-        self._sessions = sessions
+        self._leases = sessions.leases
+        self._open_files = sessions.open_files
+        self._orphans = sessions.orphans
+        self._silence = sessions.silence
         self._unverified: dict[int, set[int]] = {}
         """By session: the inodes that it has reported as in use, without a verified path."""
         self._links: dict[tuple[int, int], int] = {}
@@ -300,7 +303,7 @@ class PathAuthorization:
         if not self._applies or not access.is_limited_by_path:
             return
         session, paths = request.session, PathRights(self._state, access)
-        is_new_leader = not self._sessions.open_files.settled
+        is_new_leader = not self._open_files.settled
 
         def is_verified(number: int) -> bool:
             exists = self._state.tables.inodes.get(number) is not None
@@ -329,8 +332,8 @@ class PathAuthorization:
         self._forget_ended()
         unverified = self._unverified.setdefault(session, set())
         unverified.update(self._unverified.get(silent, ()))
-        if silent in self._sessions.silence.of_earlier_terms:
-            opened = self._sessions.open_files.of(silent)
+        if silent in self._silence.of_earlier_terms:
+            opened = self._open_files.of(silent)
             unverified.update(inode for inode in opened if not self._state.is_orphan(inode))
 
     def note_reply(self, access: Access, reply: Message) -> None:
@@ -404,7 +407,7 @@ class PathAuthorization:
     ) -> TideError | None:
         if self._is_in_use(session, inode):
             return None
-        is_retained = self._sessions.orphans.is_retained_for(access.number, inode)
+        is_retained = self._orphans.is_retained_for(access.number, inode)
         if is_retained and self._state.is_orphan(inode):
             return None  # the machine had the file in use at its first KeepUpload
         refusal = paths.refusal(inode, self._links.get((access.number, inode), 0))
@@ -417,10 +420,7 @@ class PathAuthorization:
         because it would give a path to all its entries."""
         if number in self._unverified.get(session, ()):
             return False
-        if not (
-            self._sessions.open_files.is_open_in(session, number)
-            or self._has_lease(session, number)
-        ):
+        if not (self._open_files.is_open_in(session, number) or self._has_lease(session, number)):
             return False
         inode = self._state.tables.inodes.get(number)
         return inode is not None and inode.kind is not Kind.DIRECTORY
@@ -428,14 +428,15 @@ class PathAuthorization:
     def _has_lease(self, session: int, inode: int, *, exclusive: bool = False) -> bool:
         """Whether the session holds a lease. The lease counts during its recall, while the session
         sends its changes and reports open files."""
-        held = self._sessions.leases
         if not exclusive:
-            return held.is_held_by(session, inode)
+            return self._leases.is_held_by(session, inode)
         recalls = [
-            recall for recall in held.pending(NO_SESSION, (inode,)) if recall.session == session
+            recall
+            for recall in self._leases.pending(NO_SESSION, (inode,))
+            if recall.session == session
         ]
         return inode not in self._unverified.get(session, ()) and (
-            held.is_exclusive_to(session, inode)
+            self._leases.is_exclusive_to(session, inode)
             or any(inode in recall.exclusive for recall in recalls)
         )
 

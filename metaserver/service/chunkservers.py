@@ -57,7 +57,7 @@ class ChunkserverAdministration:
 
     def __init__(self, leader: Leader) -> None:
         self._leader = leader
-        self._servers = leader.chunks.servers
+        self._servers = leader.chunkservers
         self._deciding = trio.Lock()
         """Serialises changes: two that are safe separately may be unsafe together."""
 
@@ -164,7 +164,7 @@ SAMPLE = 200
 
 def obstacle(leader: Leader, leaving: Collection[int]) -> str:
     """Why ``leaving`` and the servers already draining cannot be drained; empty if they can."""
-    servers, state = leader.chunks.servers, leader.state
+    servers, state = leader.chunkservers, leader.state
     departing = [
         chunkserver
         for chunkserver in servers.all()
@@ -205,14 +205,14 @@ def _stored_bytes(leader: Leader, server: locations.Chunkserver) -> int:
 def notes(leader: Leader) -> Iterator[str]:
     """Status notes on the replicas that are being moved, with the reasons."""
     moving = leader.maintenance.moving
-    for server in leader.chunks.servers.all():
+    for server in leader.chunkservers.all():
         if server.draining and server.connected:
             left = f"being drained: {len(server.replicas):,} chunks are left"
             is_empty = not (server.replicas or server.is_report_incomplete)
             yield f"{_name(server)} is {'empty, and can be removed' if is_empty else left}"
     if count := moving.sharing_domain:
         label = leader.config.domain_label
-        when = "will be" if leader.chunks.servers.in_maintenance else "are being"
+        when = "will be" if leader.chunkservers.in_maintenance else "are being"
         yield f"{count:,} chunks have replicas with the same {label}: they {when} moved apart"
     if moving.rebalancing is not None:
         full, empty = moving.rebalancing
@@ -235,7 +235,7 @@ class DiskRequests:
 
     def __init__(self, leader: Leader) -> None:
         self._leader = leader
-        self._servers = leader.chunks.servers
+        self._servers = leader.chunkservers
         self._connections = leader.chunks.connections
 
     async def list_all(self, request: ListDisks) -> Answer:

@@ -3,7 +3,7 @@
 An evicted client may use its cached data and its locks until it learns of the eviction or its
 session lease expires. So the session is only refused at first, and ends at the earlier of these
 moments. A client of any release shows that it has learned of the eviction: when its
-``ResumeSession`` is refused, it drops what it held and sends ``OpenSession`` on the same
+``ResumeSession`` is refused, it drops its cached state and sends ``OpenSession`` on the same
 connection.
 """
 
@@ -49,6 +49,10 @@ class ClientAdministration:
 
     def __init__(self, leader: Leader) -> None:
         self._leader = leader
+        self._sessions = leader.sessions
+        self._leases = leader.sessions.leases
+        self._open_files = leader.sessions.open_files
+        self._silence = leader.silence
         self._evicted: dict[int, None] = {}
         """The evicted sessions, the oldest eviction first."""
         self._refused_on: dict[Peer, int] = {}
@@ -67,12 +71,12 @@ class ClientAdministration:
 
     def list_for_file(self, request: ListFileClients) -> Answer:
         """Answer a ``ListFileClients``."""
-        state, sessions, inode = self._leader.state, self._leader.sessions, request.inode
+        state, inode = self._leader.state, request.inode
         if len(request.name) > NAME_MAX_BYTES:
             raise TideError(Code.INVALID, "the name is too long")
         if request.name:
             inode = state.resolve(inode, request.name)
-        leases, opened = sessions.leases, {*sessions.open_files.holders(inode)}
+        leases, opened = self._leases, {*self._open_files.holders(inode)}
         recalled = {recall.session: recall for recall in leases.pending(NO_SESSION, (inode,))}
         leased = {*leases.holders(inode), *recalled}
         found = sorted(session for session in leased | opened if session > request.after)
@@ -105,8 +109,8 @@ class ClientAdministration:
                 self._evicted[session] = None
                 if len(self._evicted) > EVICTIONS_REMEMBERED:
                     del self._evicted[next(iter(self._evicted))]
-            self._leader.sessions.session_leases.revoke(session)
-            self._leader.sessions.silence.exclude(session)
+            self._sessions.revoke(session)
+            self._silence.exclude(session)
             if peer := self._leader.connections.peer_of(session):
                 peer.close(_sentence(session))
             if session in self._leader.state.tables.sessions.silent:
@@ -127,7 +131,7 @@ class ClientAdministration:
         """End the evicted session of a client that opens a new one, and so has stopped relying on
         it."""
         if session := self._refused_on.pop(peer, 0):
-            self._leader.sessions.expire_now(session)
+            self._sessions.expire_now(session)
 
     def disconnected(self, peer: Peer) -> None:
         """Forget a closed connection."""
@@ -135,8 +139,8 @@ class ClientAdministration:
 
     def _described(self, record: SessionRecord) -> ClientSession:
         leader, session = self._leader, record.session
-        sessions, tables, now_ns = leader.sessions, leader.state.tables, leader.clock.now_ns()
-        peer = leader.connections.peer_of(session)
+        sessions, tables, now_ns = self._sessions, leader.state.tables, leader.clock.now_ns()
+        peer, session_leases = leader.connections.peer_of(session), sessions.session_leases
         principal = None if peer is None else peer.principal
         number = tables.sessions.machine(session) if principal is None else principal.number
         access = leader.state.access(number) if number else None
@@ -148,25 +152,25 @@ class ClientAdministration:
             address="" if peer is None else peer.address,
             caches=record.leases,
             age_ms=max(0, leader.ports.clock.wall_ns() - record.started_ns) // _MS,
-            idle_ms=sessions.session_leases.idle_ns(session, now_ns) // _MS,
-            leases=sessions.leases.count_of(session),
+            idle_ms=session_leases.idle_ns(session, now_ns) // _MS,
+            leases=self._leases.count_of(session),
             locks=tables.locks.count(session),
-            open_files=sessions.open_files.count_of(session),
-            ending=not sessions.session_leases.is_alive(session),
-            lease_left_ms=sessions.session_leases.left_ns(session, now_ns) // _MS,
+            open_files=self._open_files.count_of(session),
+            ending=not session_leases.is_alive(session),
+            lease_left_ms=session_leases.left_ns(session, now_ns) // _MS,
             release=sessions.client_release(session),
         )
         if session not in tables.sessions.silent:
             return described
-        silent_ms, is_ending = sessions.silence.age_ms(session), sessions.silence.is_ending(session)
+        silent_ms, is_ending = self._silence.age_ms(session), self._silence.is_ending(session)
         return replace(
             described,
             idle_ms=described.idle_ms + silent_ms,
             ending=is_ending,
             lease_left_ms=0 if is_ending else max(0, SILENT_SESSION_MS - silent_ms),
             silent=True,
-            held_bytes=sessions.silence.held.sums().bytes_by_session.get(session, 0),
-            protected_ms=sessions.silence.protected_ms(session),
+            held_bytes=leader.retained_files.sums().bytes_by_session.get(session, 0),
+            protected_ms=self._silence.protected_ms(session),
         )
 
 

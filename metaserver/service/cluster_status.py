@@ -50,9 +50,9 @@ def space(leader: Leader, request: GetSpace) -> Space:
     servers = leader.chunkservers.all()
     total_bytes = sum(server.total_bytes for server in servers) // replica_count
     free_bytes = sum(server.free_bytes for server in servers if server.connected) // replica_count
-    held = leader.silence.held.sums()
-    in_volume = held.of(Owner(volume.root, OwnerKind.VOLUME, 0))
-    spare_bytes = trash.stored_bytes() + tables.pins.held_bytes + held.stored_bytes
+    retained = leader.retained_files.sums()
+    in_volume = retained.of(Owner(volume.root, OwnerKind.VOLUME, 0))
+    spare_bytes = trash.stored_bytes() + tables.pins.held_bytes + retained.stored_bytes
     free_bytes = min(total_bytes, free_bytes + spare_bytes)
     free_inodes, quota_free_bytes, by_quota = -1, -1, False
     if volume.bytes_max and not request.without_quotas:
@@ -65,7 +65,7 @@ def space(leader: Leader, request: GetSpace) -> Space:
         if inode.kind is not Kind.FILE:
             by_quota = True
         elif (
-            left := free_bytes_of_owners(tables, inode, held.of)
+            left := free_bytes_of_owners(tables, inode, retained.of)
         ) is not None and left <= free_bytes:
             free_bytes, by_quota = left, True
     inodes = volume.inodes - in_volume.inodes

@@ -94,6 +94,7 @@ class Leader:
             state, driver, clock, self.connections, config.session_lease, config.lock_protection
         )
         self.silence = self.sessions.silence
+        self.retained_files = self.sessions.retained_files
         self.orphans = self.sessions.orphans
         leases, grace_period = self.sessions.leases, self.sessions.grace_period
         arbiter = Arbiter(
@@ -211,7 +212,7 @@ class Leader:
         for effect in effects:
             if isinstance(effect, Orphaned):
                 self.orphans.orphaned(effect.inode)
-                self.silence.held.orphaned(effect.inode)
+                self.retained_files.orphaned(effect.inode)
             elif isinstance(effect, ChunksDropped):
                 self.chunks.delete(effect.handles)
             elif isinstance(effect, ChunksDoubted):

@@ -109,6 +109,7 @@ class Mutations:
         self._open_files = sessions.open_files
         self._orphans = sessions.orphans
         self._silence = sessions.silence
+        self._retained_files = sessions.retained_files
         self._changers = sessions.changers
         self._chunks = chunks
         self._coherence = coherence
@@ -309,10 +310,10 @@ class Mutations:
     def _make_space_for_batch(self, session: int, batch: Reintegrate, payload: Buffer) -> None:
         """Raise BUSY while absent clients give up space for a batch that no budget covers, because
         its reply is final."""
-        tables, silence = self._state.tables, self._silence
-        log = tables.write_back_logs.get(batch.log) if silence.held.may_exist else None
+        tables, retained = self._state.tables, self._retained_files
+        log = tables.write_back_logs.get(batch.log) if retained.may_exist else None
         is_uncovered = log is not None and (batch.guards is not None or log.session != session)
-        if is_uncovered and silence.held.is_under_quota():
+        if is_uncovered and retained.is_under_quota():
             for error in foreseen_errors(tables, batch, payload, session):
                 if self._makes_space(error):
                     raise TideError(Code.BUSY, error.detail, delay_ms=BUSY_DELAY_MS)

@@ -66,6 +66,7 @@ class SessionManager:
         self.silence = Silence(
             state, driver, self.open_files, self.orphans, clock.now_ns, protection_ms
         )
+        self.retained_files = self.silence.retained_files
         self.changers = DirectoryChangers()
         self._internal_errors: dict[int, InternalErrors | None] = {}
         """By session, what its last KeepAlive has reported."""
@@ -168,7 +169,7 @@ class SessionManager:
 
     def _closed(self, inodes: list[int]) -> None:
         """Handle files that no session has open any more."""
-        self.silence.held.closed(inodes)
+        self.retained_files.closed(inodes)
         self.orphans.reap(inodes)
 
     # --- what the clients report -------------------------------------------------------------

@@ -19,9 +19,9 @@ from ..state.machine import State
 from ..state.tables.inode import Inode
 from ..state.tables.quotas import QuotaError
 from ..state.volume_rules import volume_of
-from .held_files import HeldFile, HeldFiles, HeldSums
 from .open_files import OpenFiles
 from .orphan_reaper import OrphanReaper
+from .retained_files import RetainedFile, RetainedFiles, RetainedSums
 
 POLL_S = 1.0
 FREED_WITHIN_MS = 5_000
@@ -35,7 +35,13 @@ log = logging.getLogger(__name__)
 
 
 class Silence:
-    """The silent sessions under one leader. ``now_ns`` is the leader's clock."""
+    """The silent sessions under one leader. ``now_ns`` is the leader's clock.
+
+    A session is in ``_since_ns`` from ``began`` to ``ended``. ``_protected_until_ns`` and
+    ``_ending`` have only such sessions, and ``run`` logs the end of those in ``_ending``.
+    ``_excluded`` also has live sessions: those that will end instead of falling silent. ``ended``
+    removes a session from all four tables.
+    """
 
     def __init__(
         self,
@@ -55,7 +61,9 @@ class Silence:
         self._protection_ms = protection_ms
         self._protected_until_ns: dict[int, int] = {}
         """Each leader grants the whole time: no client can return while there is no leader."""
-        self.held = HeldFiles(state, open_files, self._since_ns, orphans.uploads, now_ns)
+        self.retained_files = RetainedFiles(
+            state, open_files, self._since_ns, orphans.uploads, now_ns
+        )
         self._orphans = orphans
         self._first_new_inode = state.totals.next_inode
         self._assumed_max = ASSUMED_OPEN_MAX // max(1, len(state.sessions()))
@@ -137,7 +145,7 @@ class Silence:
             self._open_files.open(session, inode)
         if session in self._excluded:
             self.exclude(session)
-        self.held.examine(self._open_files.of(session))
+        self.retained_files.examine(self._open_files.of(session))
         self._check_access(session)
         self._work.set()
 
@@ -154,7 +162,7 @@ class Silence:
     def ended(self, session: int) -> None:
         """Forget a session that is neither live nor silent."""
         if self._since_ns.pop(session, None) is not None:
-            self.held.examine(self._open_files.of(session))
+            self.retained_files.examine(self._open_files.of(session))
         self._ending.pop(session, None)
         self._protected_until_ns.pop(session, None)
         self._excluded.discard(session)
@@ -177,7 +185,7 @@ class Silence:
         """Release a file whose deletion ``helps`` a write that full disks have refused. Return
         whether more space is about to be free."""
         if self._now_ns() >= self._freed_by_ns:
-            files = self._oldest_first(self.held.all())
+            files = self._oldest_first(self.retained_files.all())
             if (
                 file := next((candidate for candidate in files if helps(candidate.inode)), None)
             ) is not None:
@@ -194,17 +202,17 @@ class Silence:
         return True
 
     def release_excess(self, error: QuotaError) -> bool:
-        """Release held files until a refused change fits all its quotas, or none if it cannot fit.
-        Return whether it is about to fit."""
+        """Release retained files until a refused change fits all its quotas, or none if it cannot
+        fit. Return whether it is about to fit."""
 
-        def suffice(sums: HeldSums) -> bool:
+        def suffice(sums: RetainedSums) -> bool:
             return all(max(over.minus(sums.of(owner))) <= 0 for owner, over in error.excess.items())
 
-        if not (suffice(self.held.sums()) or self._orphans.frees_space):
+        if not (suffice(self.retained_files.sums()) or self._orphans.frees_space):
             return False
         is_trashed = self._state.tables.inodes.is_trashed  # the trash is charged to no quota
-        files = [file for file in self.held.all() if not is_trashed(file.inode.number)]
-        if not suffice(HeldSums(files)):
+        files = [file for file in self.retained_files.all() if not is_trashed(file.inode.number)]
+        if not suffice(RetainedSums(files)):
             return False
         for owner, excess in error.excess.items():
             left = excess
@@ -214,11 +222,11 @@ class Silence:
                     left = left.minus(file.used)
         return True
 
-    def _oldest_first(self, files: Iterable[HeldFile]) -> list[HeldFile]:
+    def _oldest_first(self, files: Iterable[RetainedFile]) -> list[RetainedFile]:
         """Sort files by the newest session that must end. Files that need no more come first, and
         among them the uploads last, since the others are about to be deleted anyway."""
 
-        def cost(file: HeldFile) -> tuple[list[int], bool]:
+        def cost(file: RetainedFile) -> tuple[list[int], bool]:
             remaining = (session for session in file.sessions if session not in self._ending)
             return sorted(
                 (self._since_ns[session] for session in remaining), reverse=True
@@ -226,7 +234,7 @@ class Silence:
 
         return sorted(files, key=cost)
 
-    def _release(self, file: HeldFile) -> None:
+    def _release(self, file: RetainedFile) -> None:
         """During the grace period a missing session may have the file open, so the request only
         waits."""
         if not self._open_files.settled:
@@ -235,7 +243,7 @@ class Silence:
             number = file.inode.number
             log.warning("the interrupted upload in inode %d is deleted: space is needed", number)
             self._orphans.release_upload(number)
-            self.held.examine([number])
+            self.retained_files.examine([number])
         for session in file.sessions:
             self._end(session, "the space of its files without a name is needed")
 

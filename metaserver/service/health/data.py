@@ -69,7 +69,7 @@ def _awaited(leader: Leader, handles: Sequence[int]) -> str:
     awaited: set[int] = set()
     for handle in handles[:UNAVAILABLE_LISTED]:
         if (chunk := leader.state.chunk(handle)) is not None:
-            awaited.update(leader.chunks.servers.awaited(handle, chunk.version))
+            awaited.update(leader.chunkservers.awaited(handle, chunk.version))
     return " and ".join(
         server_title(CHUNKSERVER, server.server, server.address.host)
         for server in leader.chunks.all_servers()
@@ -87,10 +87,10 @@ def _files(leader: Leader, handles: Sequence[int], count: int) -> str:
 
 def _remedy_for_unavailable(leader: Leader) -> str:
     start = "start the chunkservers that are down, or move their disks with `tidefs disk adopt`"
-    if any(server.is_report_incomplete for server in leader.chunks.servers.up()):
+    if any(server.is_report_incomplete for server in leader.chunkservers.up()):
         wait = "wait until all chunkservers have reported their replicas"
         return f"{wait}; {start}" if down_chunkservers(leader) else wait
-    if not any(server.has_failed_disk for server in leader.chunks.servers.up()):
+    if not any(server.has_failed_disk for server in leader.chunkservers.up()):
         return start
     repair = "repair or mount the failed disks (`tidefs disk list`), and run `tidefs disk add`"
     return f"{start}; {repair}" if down_chunkservers(leader) else repair
@@ -145,7 +145,7 @@ def _placement(leader: Leader) -> Iterator[Alert]:
         return
     if not leader.config.move_rate:
         remedy = "configure the metaservers with a `move_rate` above 0"
-    elif leader.chunks.servers.in_maintenance:
+    elif leader.chunkservers.in_maintenance:
         remedy = "replicas are moved apart when the maintenance has ended"
     else:
         remedy = "wait while replicas are moved apart, which needs free space on another host"
@@ -176,7 +176,7 @@ def check_damage(leader: Leader) -> Iterator[Alert]:
 
 
 def _cause(leader: Leader, incident: Incident) -> str:
-    server = leader.chunks.servers.get(incident.server)
+    server = leader.chunkservers.get(incident.server)
     name = server_title(CHUNKSERVER, incident.server, server.address.host if server else "")
     what = (
         f"a bad block on {name}, in chunk {incident.handle:016x} at offset {incident.offset}: it"
@@ -215,12 +215,12 @@ def check_space(leader: Leader) -> Iterator[Alert]:
 
 
 def _chunk_space(leader: Leader) -> Iterator[Alert]:
-    for server in leader.chunks.servers.up():
+    for server in leader.chunkservers.up():
         if server.free_bytes < server.total_bytes // SPACE_PARTS:
             name = server_title(CHUNKSERVER, server.server, server.address.host)
             cause = f"the disk of {name} is nearly full: {server.free_bytes // MIB} MiB are free"
             yield Alert("CHUNKSERVER_FULL", WARNING, cause, _ADD_SPACE)
-    servers = leader.chunks.servers.not_draining()
+    servers = leader.chunkservers.not_draining()
     total_bytes = sum(server.total_bytes for server in servers)
     free_bytes = sum(server.free_bytes for server in servers)
     # The trash is purged when space is needed.
@@ -311,7 +311,7 @@ def recovery_hold(leader: Leader) -> Iterator[Alert]:
             RECOVERY_HOLD,
             WARNING,
             "garbage collection is held since the metadata was recovered, and has found"
-            f" {leader.maintenance.held_chunks:,} chunks so far that belong to no file",
+            f" {leader.maintenance.retained_chunks:,} chunks so far that belong to no file",
             "check the files with `tidefs fsck SOURCE --read`, then run `tidefs backup accept"
             " SOURCE`",
         )

@@ -80,19 +80,19 @@ async def test_two_checkpoints_and_the_log_since_the_older_are_retained(nursery)
 async def test_the_log_is_retained_for_a_snapshot_receiver_for_a_limited_time(nursery):
     server = await in_memory(GatedDisk()).start(nursery)
     server.upkeep._every_entries = 100
-    held_from = 40
-    server.upkeep._held_from = lambda: held_from
+    others_need_from = 40
+    server.upkeep._others_need_from = lambda: others_need_from
     for prefix in "abcde":
         await server.fill(prefix, 100)
         await server.upkeep.make_checkpoint()
     await trio.testing.wait_all_tasks_blocked()
-    assert 1 <= server.driver.oplog.first_index <= held_from
+    assert 1 <= server.driver.oplog.first_index <= others_need_from
     for prefix in "fghijklmno":
         await server.fill(prefix, 100)
         await server.upkeep.make_checkpoint()
     await trio.testing.wait_all_tasks_blocked()
     applied_index = server.state.totals.applied_index
-    assert held_from < server.driver.oplog.first_index <= applied_index - 1000
+    assert others_need_from < server.driver.oplog.first_index <= applied_index - 1000
 
 
 @pytest.mark.parametrize("file", ["state", "manifest"])

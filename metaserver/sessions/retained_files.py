@@ -1,5 +1,5 @@
-"""Tracks the files without a name that exist only for absent clients: those that silent sessions
-have open, and interrupted uploads."""
+"""Tracks the files without a name that are retained only for absent clients: those that silent
+sessions have open, and interrupted uploads."""
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -14,7 +14,7 @@ SUMS_TTL_NS = 10**9
 """How long the sums may miss that a live session has opened or closed such a file."""
 
 
-class HeldFile(NamedTuple):
+class RetainedFile(NamedTuple):
     """A file that is deleted when these silent sessions have ended, and it is not retained as an
     upload. Both may have happened already."""
 
@@ -35,10 +35,10 @@ class HeldFile(NamedTuple):
         return Used(self.inode.stored_bytes, 1)
 
 
-class HeldSums:
-    """The usage of held files. A file of several sessions counts for each."""
+class RetainedSums:
+    """The usage of retained files. A file of several sessions counts for each."""
 
-    def __init__(self, files: Iterable[HeldFile]) -> None:
+    def __init__(self, files: Iterable[RetainedFile]) -> None:
         self.stored_bytes = 0
         self.by_owner: dict[Owner, Used] = defaultdict(Used)
         self.bytes_by_session: dict[int, int] = defaultdict(int)
@@ -53,8 +53,8 @@ class HeldSums:
         return self.by_owner.get(owner, Used())
 
 
-class HeldFiles:
-    """The held files under one leader. ``silent`` is a live view of the silent sessions, and
+class RetainedFiles:
+    """The retained files under one leader. ``silent`` is a live view of the silent sessions, and
     ``uploads`` of the files that are retained without any session."""
 
     def __init__(
@@ -72,7 +72,7 @@ class HeldFiles:
         self._now_ns = now_ns
         self._orphans: set[int] = set()
         """The orphans that a silent session has or had open, and the released uploads."""
-        self._sums: HeldSums | None = None
+        self._sums: RetainedSums | None = None
         self._summed_ns = 0
         self._has_released = False
 
@@ -97,28 +97,28 @@ class HeldFiles:
     def may_exist(self) -> bool:
         return bool(self._orphans or self._uploads)
 
-    def all(self) -> Iterator[HeldFile]:
-        """The held files at this moment, by number."""
+    def all(self) -> Iterator[RetainedFile]:
+        """The retained files at this moment, by number."""
         self._orphans = {*filter(self._state.is_orphan, self._orphans)}
         for number in sorted(self._orphans.union(filter(self._state.is_orphan, self._uploads))):
             sessions = self._open_files.holders(number)
             if all(session in self._silent for session in sessions):
                 inode = self._state.tables.inodes.require(number)
-                yield HeldFile(inode, sessions, number in self._uploads)
+                yield RetainedFile(inode, sessions, number in self._uploads)
 
     def is_under_quota(self) -> bool:
-        """Whether a held file, or one that was just released, may count against a quota."""
+        """Whether a retained file, or one that was just released, may count against a quota."""
         volumes = {owner.volume for owner in self.sums().by_owner}
         tables = self._state.tables
         return self._has_released or any(
             tables.volumes.exists(volume) and tables.quotas.kinds_in(volume) for volume in volumes
         )
 
-    def sums(self) -> HeldSums:
+    def sums(self) -> RetainedSums:
         """The usage of the files that are not released. Cached, because statfs(2) needs it."""
         if self._sums is None or self._now_ns() - self._summed_ns >= SUMS_TTL_NS:
             files = list(self.all())
-            self._sums = HeldSums(file for file in files if not file.is_released)
+            self._sums = RetainedSums(file for file in files if not file.is_released)
             self._has_released = any(file.is_released for file in files)
             self._summed_ns = self._now_ns()
         return self._sums
