@@ -15,7 +15,7 @@ from ..state.machine import State
 from ..storage.log import Log
 from ..storage.log_entries import entry_of
 from ..storage.store import Store
-from .log_tail import LogTail
+from .log_suffix import LogSuffix
 
 SLICE_ENTRIES = 256
 """The most entries to apply before reading messages again, so that a member with a long backlog
@@ -34,14 +34,14 @@ log = logging.getLogger(__name__)
 
 
 class Applier:
-    """Applies records of ``oplog``, from memory where ``tail`` has them."""
+    """Applies records of ``oplog``, from memory where ``suffix`` has them."""
 
     def __init__(
         self,
         store: Store,
         state: State,
         oplog: Log,
-        tail: LogTail,
+        suffix: LogSuffix,
         clock: Clock,
         answer: Callable[[int, Message | TideError], None],
         follow: Callable[[int, Sequence[Effect]], None],
@@ -52,7 +52,7 @@ class Applier:
         self._changed = store.changed
         self.state = state
         self._log = oplog
-        self._tail = tail
+        self._suffix = suffix
         self._clock = clock
         self._committed_index = state.totals.applied_index
         self._answer = answer
@@ -92,7 +92,7 @@ class Applier:
             last = min(self._committed_index, first + SLICE_ENTRIES - 1)
             if first > last:
                 return
-            records += self._tail.get(first, last) or await self._log.read(first, last)
+            records += self._suffix.get(first, last) or await self._log.read(first, last)
         now_ns = began_ns = self._clock.monotonic_ns()
         while records and now_ns < began_ns + SLICE_NS:
             self._apply(records[0])

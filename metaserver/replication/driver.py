@@ -26,7 +26,7 @@ from ..storage.hard_state import HardStateFile
 from ..storage.recovery import Recovered
 from ..storage.store import Store
 from .group_clock import GroupClock
-from .log_tail import Send, drop
+from .log_suffix import Send, drop
 from .proposals import OWN, DoneCallback, Origin, Proposal
 from .ready_loop import ReadyLoop, ignore_effects
 

@@ -35,7 +35,7 @@ from .apply import Applier
 from .conditions import Conditions
 from .core_timer import CoreTimer
 from .group_clock import GroupClock
-from .log_tail import AppendSender, LogTail, Send
+from .log_suffix import AppendSender, LogSuffix, Send
 from .proposals import Proposal, Proposals
 from .read_index import ReadIndex, ReadRound
 
@@ -70,13 +70,13 @@ class ReadyLoop:
         self._hard_state = hard_state
         self._clock = clock
         self._group_clock = group_clock
-        self._tail = LogTail()
+        self._suffix = LogSuffix()
         self._proposals = Proposals(group_clock)
         self.applier = Applier(
             recovered.store,
             recovered.state,
             self._log,
-            self._tail,
+            self._suffix,
             clock,
             answer=self._proposals.answer,
             follow=self._follow_effects,
@@ -155,7 +155,7 @@ class ReadyLoop:
         """Run until cancelled. Raises the TideError of a disk failure, other than a full disk."""
         async with trio.open_nursery() as self._tasks:
             self._appends = AppendSender(
-                self._log, self._tail, lambda term: self.leading_term == term, send, self._tasks
+                self._log, self._suffix, lambda term: self.leading_term == term, send, self._tasks
             )
             self._tasks.start_soon(self.applier.keep_committing)
             self._tasks.start_soon(self._timer.run)
@@ -251,7 +251,7 @@ class ReadyLoop:
 
     async def _perform_duties(self, ready: Ready) -> None:
         """Perform the duties of ``raft/contract.py``, in order."""
-        self._tail.put(ready.records)
+        self._suffix.put(ready.records)
         if ready.early:
             self._post(ready.early)
         if self.leading_term:
@@ -319,7 +319,7 @@ class ReadyLoop:
         """Handle a log without space. The leader of a larger group steps down, and the other
         members decide the outcome of its records; in a group of one, the records have definitely
         failed."""
-        self._tail.drop_from(ready.records[0].index)
+        self._suffix.drop_from(ready.records[0].index)
         self._core.abandon(ready, elapsed_ns(self._clock))
         log.warning("no space in the log for %d records: %s", len(ready.records), error)
         self._note_leading()
@@ -357,7 +357,7 @@ class ReadyLoop:
         else:
             self.applier.replace(store, state)
             await restart_log(self._checkpoints, checkpoint, state, self._log)
-            self._tail.clear()
+            self._suffix.clear()
             group = state.tables.servers.group() or self._core.configuration
             self._core.restored(index, term, group, elapsed_ns(self._clock))
             log.info("the checkpoint of %d that the leader sent is installed", index)

@@ -6,7 +6,7 @@ import trio.testing
 from tidefs.fs.codec import pack
 from tidefs.metaserver.raft.contract import Record
 from tidefs.metaserver.replication.apply import LANDMARK_NS, SLICE_NS, Applier
-from tidefs.metaserver.replication.log_tail import LogTail
+from tidefs.metaserver.replication.log_suffix import LogSuffix
 from tidefs.metaserver.state.entries import FormatCluster, LogEntry, Reap
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
@@ -36,19 +36,19 @@ def record(index, request):
 
 
 async def test_slow_entries_are_applied_in_several_slices():
-    store, tail = MemoryStore(GatedDisk(), MemoryKeyValue()), LogTail()
+    store, suffix = MemoryStore(GatedDisk(), MemoryKeyValue()), LogSuffix()
     answered = []
     applier = Applier(
         store,
         State(store.kv),
         None,
-        tail,
+        suffix,
         SlowMachine(),
         answer=lambda index, reply: answered.append(index),
         follow=lambda term, effects: None,
     )
-    tail.put([record(1, FormatCluster("cluster", 1, 0o755, 0, 0))])
-    tail.put([record(index, Reap([])) for index in range(2, 8)])
+    suffix.put([record(1, FormatCluster("cluster", 1, 0o755, 0, 0))])
+    suffix.put([record(index, Reap([])) for index in range(2, 8)])
     applier.committed(7)
     slices = []
     while applier.is_behind:
@@ -76,7 +76,7 @@ async def applier_after_restart(count):
     oplog.read = counting_read
     store = MemoryStore(disk, MemoryKeyValue())
     ignore = [lambda *_: None] * 2
-    applier = Applier(store, State(store.kv), oplog, LogTail(), SlowMachine(), *ignore)
+    applier = Applier(store, State(store.kv), oplog, LogSuffix(), SlowMachine(), *ignore)
     applier.committed(count)
     return applier, indexes
 
@@ -103,10 +103,10 @@ async def test_a_replaced_state_gets_no_record_that_was_read_for_the_old_state()
 async def test_members_at_different_entries_commit_at_the_same_landmark(
     autojump_clock, tmp_path, asked_at, expected
 ):
-    store, tail = LmdbStore(str(tmp_path), LmdbKeyValue(str(tmp_path))), LogTail()
-    applier = Applier(store, State(store.kv), None, tail, SlowMachine(), *[lambda *_: None] * 2)
-    tail.put([record(1, FormatCluster("cluster", 1, 0o755, 0, 0))])
-    tail.put([record(index, Reap([])) for index in range(2, 8)])
+    store, suffix = LmdbStore(str(tmp_path), LmdbKeyValue(str(tmp_path))), LogSuffix()
+    applier = Applier(store, State(store.kv), None, suffix, SlowMachine(), *[lambda *_: None] * 2)
+    suffix.put([record(1, FormatCluster("cluster", 1, 0o755, 0, 0))])
+    suffix.put([record(index, Reap([])) for index in range(2, 8)])
 
     async def apply_up_to(index):
         applier.committed(index)

@@ -11,7 +11,7 @@ from tidefs.fs.messages.meta import EntryReply, MakeDirectory
 from tidefs.fs.messages.raft import Append, AppendReply, AskReadIndex, Heartbeat, HeartbeatReply
 from tidefs.metaserver.raft.contract import Envelope, Role
 from tidefs.metaserver.replication import apply as apply_module
-from tidefs.metaserver.replication import log_tail
+from tidefs.metaserver.replication import log_suffix
 from tidefs.metaserver.replication.proposals import Origin
 from tidefs.metaserver.state.entries import StartSession
 
@@ -315,7 +315,7 @@ async def _set_later(event):
 async def test_records_that_are_not_in_memory_come_from_the_log(
     nursery, autojump_clock, monkeypatch
 ):
-    monkeypatch.setattr(log_tail, "TAIL_MAX_RECORDS", 16)
+    monkeypatch.setattr(log_suffix, "SUFFIX_MAX_RECORDS", 16)
     members = Members(nursery, 3)
     leader = await formatted(members)
     behind = members.id_of(members.others(leader)[0])

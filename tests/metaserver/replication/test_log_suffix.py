@@ -5,8 +5,8 @@ import trio
 from tidefs.fs.limits import APPEND_MAX_BYTES
 from tidefs.fs.messages.raft import Append, Heartbeat
 from tidefs.metaserver.raft.contract import Envelope, Record
-from tidefs.metaserver.replication import log_tail
-from tidefs.metaserver.replication.log_tail import AppendSender, LogTail, split
+from tidefs.metaserver.replication import log_suffix
+from tidefs.metaserver.replication.log_suffix import AppendSender, LogSuffix, split
 from tidefs.metaserver.storage.log import Log
 
 from ..gated_disk import SMALL_SEGMENT_BYTES, GatedDisk
@@ -29,7 +29,7 @@ class Bench:
     def __init__(self, nursery: trio.Nursery):
         self.sent: list[Envelope] = []
         self.term = 1
-        self.tail = LogTail()
+        self.suffix = LogSuffix()
         self.gate = trio.Event()
         self._nursery = nursery
 
@@ -44,7 +44,7 @@ class Bench:
 
         self.log.read = gated
         self.sender = AppendSender(
-            self.log, self.tail, lambda term: term == self.term, self.sent.extend, self._nursery
+            self.log, self.suffix, lambda term: term == self.term, self.sent.extend, self._nursery
         )
         return self
 
@@ -60,7 +60,7 @@ async def settled():
 
 async def test_records_in_memory_are_sent_at_once(nursery):
     bench = await Bench(nursery).open()
-    bench.tail.put([record(index) for index in range(100, LAST + 1)])
+    bench.suffix.put([record(index) for index in range(100, LAST + 1)])
     bench.sender.post([append(100, 150), append(151, 160)])
     assert bench.indexes() == list(range(100, 161))
 
@@ -77,7 +77,7 @@ async def test_other_messages_do_not_wait_for_the_disk(nursery):
 async def test_appends_to_one_member_keep_their_order(nursery):
     """Appends from memory wait behind appends that need a read, but only for the same member."""
     bench = await Bench(nursery).open()
-    bench.tail.put([record(index) for index in range(200, LAST + 1)])
+    bench.suffix.put([record(index) for index in range(200, LAST + 1)])
     bench.sender.post([append(100, 199), append(200, 250), append(200, 210, receiver=3)])
     assert bench.indexes(3) == list(range(200, 211))
     assert not bench.indexes(2)
@@ -149,29 +149,29 @@ def test_pieces_have_all_records_in_order(sizes):
         previous = (piece.records[-1].index, piece.records[-1].term)
 
 
-# --- the tail ------------------------------------------------------------------------------------
+# --- the suffix ----------------------------------------------------------------------------------
 
 
-def test_the_tail_is_bounded_in_records_and_bytes(monkeypatch):
-    monkeypatch.setattr(log_tail, "TAIL_MAX_RECORDS", 20)
-    monkeypatch.setattr(log_tail, "TAIL_MAX_BYTES", 1_500)
-    tail = LogTail()
+def test_the_suffix_is_bounded_in_records_and_bytes(monkeypatch):
+    monkeypatch.setattr(log_suffix, "SUFFIX_MAX_RECORDS", 20)
+    monkeypatch.setattr(log_suffix, "SUFFIX_MAX_BYTES", 1_500)
+    suffix = LogSuffix()
     for index in range(1, 100):
-        tail.put([record(index)])
-        assert tail.get(index, index)
-    held = [index for index in range(1, 100) if tail.get(index, index)]
+        suffix.put([record(index)])
+        assert suffix.get(index, index)
+    held = [index for index in range(1, 100) if suffix.get(index, index)]
     assert 5 <= len(held) <= 15
-    tail.put([record(100, size=5_000)])
-    assert not tail.get(100, 100), "larger than all of it"
+    suffix.put([record(100, size=5_000)])
+    assert not suffix.get(100, 100), "larger than all of it"
 
 
-def test_conflicting_records_are_removed_from_the_tail():
-    tail = LogTail()
-    tail.put([record(index) for index in range(1, 11)])
-    tail.put([record(6, term=2)])
-    assert [one.term for one in tail.get(4, 10)] == [1, 1, 2]
-    tail.put([record(20, term=2)])
-    assert not tail.get(6, 6)
-    assert tail.get(20, 25)
-    tail.drop_from(20)
-    assert not tail.get(20, 20)
+def test_conflicting_records_are_removed_from_the_suffix():
+    suffix = LogSuffix()
+    suffix.put([record(index) for index in range(1, 11)])
+    suffix.put([record(6, term=2)])
+    assert [one.term for one in suffix.get(4, 10)] == [1, 1, 2]
+    suffix.put([record(20, term=2)])
+    assert not suffix.get(6, 6)
+    assert suffix.get(20, 25)
+    suffix.drop_from(20)
+    assert not suffix.get(20, 20)

@@ -18,8 +18,8 @@ from ...fs.messages.raft import Append
 from ..raft.contract import Envelope, Record
 from ..storage.log import Log
 
-TAIL_MAX_BYTES = 8 * MIB
-TAIL_MAX_RECORDS = 8_192
+SUFFIX_MAX_BYTES = 8 * MIB
+SUFFIX_MAX_RECORDS = 8_192
 _DROPPED_PARTS = 4
 """A full cache drops 1/_DROPPED_PARTS of its records at once."""
 
@@ -27,7 +27,7 @@ Send = Callable[[Sequence[Envelope]], None]
 """Sends messages to other members. It must not block."""
 
 
-class LogTail:
+class LogSuffix:
     """Consecutive records, up to the last one of the log."""
 
     def __init__(self) -> None:
@@ -43,7 +43,7 @@ class LogTail:
             self.clear()
         self._records.extend(records)
         self._size_bytes += sum(len(record.body) for record in records)
-        while self._size_bytes > TAIL_MAX_BYTES or len(self._records) > TAIL_MAX_RECORDS:
+        while self._size_bytes > SUFFIX_MAX_BYTES or len(self._records) > SUFFIX_MAX_RECORDS:
             self._drop_oldest()
 
     def _drop_oldest(self) -> None:
@@ -75,14 +75,14 @@ class AppendSender:
     def __init__(
         self,
         oplog: Log,
-        tail: LogTail,
+        suffix: LogSuffix,
         leads_in: Callable[[int], bool],
         send: Send,
         tasks: trio.Nursery,
     ) -> None:
         """``leads_in`` returns whether this member still leads a given term."""
         self._log = oplog
-        self._tail = tail
+        self._suffix = suffix
         self._leads_in = leads_in
         self._send = send
         self._tasks = tasks
@@ -101,7 +101,7 @@ class AppendSender:
                 self._wait(envelope)
             else:
                 first = message.previous_index + 1
-                records = self._tail.get(first, message.previous_index + message.count)
+                records = self._suffix.get(first, message.previous_index + message.count)
                 if len(records) == message.count:
                     filled.extend(split(envelope, message, records))
                 else:
