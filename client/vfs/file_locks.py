@@ -184,7 +184,7 @@ class FileLocks:
         """The locks that end with an open file description: flock(2) and F_OFD_SETLK. The kernel
         does not report them. (Processes that held other locks through it lost them when they closed
         it.)"""
-        return self._manager.cached.known.through(file.inode, handle)
+        return self._manager.known.through(file.inode, handle)
 
     async def unlock_all(self, file: File, holders: list[Holder]) -> None:
         """Release locks. Raises TideError if written data could not be stored."""

@@ -101,7 +101,7 @@ class SessionLocks:
 
     def _changed(self, inode: int) -> None:
         self._processes.unlocked(inode, self.manager.held.holds)
-        if inode not in self.manager.cached.known.files:
+        if inode not in self.manager.known.files:
             self._processes.ended(inode)
         file = self._files.peek(inode)
         if file is None:

@@ -8,7 +8,7 @@ import trio
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages import meta, raft
 from tidefs.fs.messages.clients import ListClients
-from tidefs.metaserver.state.versions import NEWEST, PROTOCOL_2_FIELDS
+from tidefs.metaserver.state.versions import NEWEST, first_version
 from tidefs.tests.metaserver.group_processes import SERVERS, Caller, Processes
 from tidefs.tests.metaserver.live import until
 from tidefs.tests.released.source import LAST_RELEASE, unpack
@@ -82,7 +82,7 @@ async def work(group, caller, name, version):
     written_ns = (await caller.call(meta.GetAttributes(inode))).attributes.ctime_ns + 1
     commit = meta.Commit(inode, 1, written_ns, [], [], 0, False, written_ns=written_ns)
     written = (await caller.change(commit)).attributes
-    assert (written.ctime_ns == written_ns) == (version >= PROTOCOL_2_FIELDS)
+    assert (written.ctime_ns == written_ns) == (version >= first_version("protocol_2_fields"))
     assert (await caller.call(meta.KeepAlive(caller.session))).cluster_version == version
     await group.digests_agree()
 

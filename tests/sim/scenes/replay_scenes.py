@@ -64,7 +64,7 @@ async def two_mounts(stage, mode="strict", size=10, end=b""):
 
 async def agreed(stage, *users):
     """The tree, which these mounts and a new one must all see."""
-    await users[0].vfs.core.write_back.flusher.flush()
+    await users[0].vfs.core.write_back.flush()
     trees = [await tree_of(user) for user in (*users, await stage.mount("c2", "uncached"))]
     assert all(tree == trees[0] for tree in trees), trees
     return trees[0]

@@ -89,7 +89,7 @@ def test_a_save_with_a_backup_leaves_a_file_on_full_disks(mode, stores):
         await user.rename(A, (b"a.bak",), 0)
         await user.rename((b"a.new",), A, 0)
         await user.unlink(B)
-        await user.vfs.core.write_back.flusher.flush()
+        await user.vfs.core.write_back.flush()
         waiting, *lost = stores[0].changes
         assert (waiting.outcome, list(waiting.pieces)) == (Outcome.WAITING, [(0, new)])
         assert [change.what for change in lost] == ["rename", "rename"]
@@ -161,7 +161,7 @@ def test_a_recall_waits_for_the_file_that_a_late_log_is_writing(caplog):
             await write(user, A, b"new")
         async with trio.open_nursery() as nursery:
             with stage.kept_back("c0", stage.cluster.chunkservers[0].host):
-                while write_back.transmission.late_lease_among([inode]) is None:  # noqa: ASYNC110
+                while write_back.replay_lease_among([inode]) is None:  # noqa: ASYNC110
                     await trio.sleep(0.001)
                 nursery.start_soon(read)
                 await trio.sleep(1)
