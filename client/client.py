@@ -226,7 +226,7 @@ async def open_client(
     meta = new_meta(
         ports, identity, options, counters, write_leases=write_leases, known_history=known_history
     )
-    own_history = meta.known_history if mode.sessions else None
+    own_history = meta.known_history if mode.session_semantics else None
     if own_history is not None:
         # Until the cache is opened, another history is no error: the cache can be set aside.
         own_history.is_in_use = False
@@ -242,7 +242,7 @@ async def open_client(
         capacity_bytes = options.cache_bytes or FILE_CACHE_BYTES
         if mode.disconnects:
             local, containers = await persistent.open_cache(ports, cluster, capacity_bytes)
-        elif mode.sessions:
+        elif mode.session_semantics:
             containers = await persistent.open_containers(ports.disk, cluster, capacity_bytes, None)
         # Last: if the new position were stored first, a crash would make the old cache look valid.
         if own_history is not None:
@@ -265,14 +265,14 @@ def new_meta(
 ) -> MetaClient:
     """A metaserver client that does not run yet."""
     leases = write_leases or options.mode.leases
-    if options.mode.sessions:
+    if options.mode.session_semantics:
         known_history = KnownHistory(ports.disk)
     owner = SessionOwner(
         identity.host,
         identity.pid,
         options.timeout_ms,
         leases,
-        options.mode.sessions,
+        options.mode.session_semantics,
         known_history,
         reclaims=not (options.mode.disconnects or write_leases),
         cluster=identity.cluster,
@@ -319,7 +319,7 @@ def assemble(
         servers or meta,
         connections,
         identity.host,
-        paces=mode.sessions or write_leases,
+        paces=mode.session_semantics or write_leases,
         meter=meta.transfer_meter,
         disk_cache=disk_cache if mode.cache_data else None,
         cluster=cluster,
@@ -342,7 +342,7 @@ def assemble(
         mode,
         tasks,
         timeout_ms=options.timeout_ms,
-        cache_bytes=CACHE_BYTES if mode.sessions else options.cache_bytes or CACHE_BYTES,
+        cache_bytes=CACHE_BYTES if mode.session_semantics else options.cache_bytes or CACHE_BYTES,
         host=identity.host,
         access_times=AccessTimes.NEVER if options.read_only else options.access_times,
         directory_access_times=options.directory_access_times,
@@ -426,7 +426,7 @@ def mount_parts(
         must_review=lambda: bool(sender.review.pending()),
         must_stay_offline=must_stay_offline,
         holds_ended=partial(persistent.holds_ended, core.files),
-        held_changes=lambda: sender.pauses.holds.held,
+        blocked_changes=lambda: sender.pauses.blocked,
         lack_of_space=sender.pauses.causes.lack_of_space,
         written=lambda: {file.inode for file in core.files.all_open() if file.writers},
         forget_names=core.metadata.forget_names,

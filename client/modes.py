@@ -1,9 +1,10 @@
 """The table of consistency modes: how long caches are valid, and when writes are committed.
 
 Each mode is one row. The caches and the vfs test its fields rather than its name, but some fields
-select separate code: ``write_back`` uses `client/modlog/`, ``sessions`` uses `client/wholefile/`,
-and ``disconnects`` (mode ``coda``) uses `client/coda/`. A mode with new behaviour therefore needs
-new code as well as a row. `docs/spec/modes.md` describes the guarantees of each mode.
+select separate code: ``write_back`` uses `client/modlog/`, ``session_semantics`` uses
+`client/wholefile/`, and ``disconnects`` (mode ``coda``) uses `client/coda/`. A mode with new
+behaviour therefore needs new code as well as a row. `docs/spec/modes.md` describes the guarantees
+of each mode.
 """
 
 from enum import Enum
@@ -64,7 +65,7 @@ class Mode(NamedTuple):
     read(2) returns one leased version, and each write(2) needs a write lease."""
     write_back: bool = False
     """Inodes under a write lease are changed locally first, and on the servers soon afterwards."""
-    sessions: bool = False
+    session_semantics: bool = False
     """An open file is a copy of the whole file in the file cache; a close publishes its changes."""
     disconnects: bool = False
     """While no server is reachable, the mount works offline from its cache and logs its changes
@@ -123,7 +124,7 @@ MODES: dict[str, Mode] = {
             write_through=False,
             leases=True,
             write_back=True,
-            sessions=True,
+            session_semantics=True,
         ),
         Mode(
             name="coda",
@@ -137,7 +138,7 @@ MODES: dict[str, Mode] = {
             write_through=False,
             leases=True,
             write_back=True,
-            sessions=True,
+            session_semantics=True,
             disconnects=True,
         ),
     )

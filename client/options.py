@@ -453,7 +453,7 @@ def _check_combination(given: dict[str, str]) -> None:
     if "disk_cache_size" in given and "disk_cache" not in given:
         raise TideError(Code.INVALID, "-o disk_cache_size: add disk_cache=DIRECTORY")
     # Without a named mode, volumes and directories choose theirs. The offline merge of mode coda
-    # relies on appends, and the other modes have no sessions.
+    # relies on appends, and the other modes have no session semantics.
     if given.get("append") == AppendTime.CLOSE and given.get("mode") != "afs":
         raise TideError(
             Code.INVALID,

@@ -35,7 +35,6 @@ log = logging.getLogger(__name__)
 def protect_uploads(disk: Disk, local: Local) -> None:
     """Name the containers that were being uploaded like those with offline writes, which the file
     cache retains when it is opened."""
-    _merger, _undo = local.parts.merger, local.tree.undo
     for inode, upload in left_uploads(local.journal):
         path = upload.path
         if upload.origin and path and not path.startswith((KEPT, OPEN)) and disk.exists(path):

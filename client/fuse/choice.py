@@ -128,7 +128,7 @@ def _open_pyfuse3(file_system: FileSystem, target: MountTarget) -> IdleDriver:
                 target.point,
                 options,
                 invalidation,
-                session_semantics=target.options.mode.sessions,
+                session_semantics=target.options.mode.session_semantics,
             )
             return IdleDriver(driver, invalidation)
         except (RuntimeError, OSError) as error:

@@ -196,7 +196,7 @@ class DirectoryModes:
             self._dispatcher,
             modes=self,
             leases=mode.leases,
-            session_semantics=mode.sessions,
+            session_semantics=mode.session_semantics,
             number=caches.mode,
             opens_directories=own.opens_directories,
         )

@@ -113,7 +113,9 @@ class KernelDriver:
         self.loop = Loop(self._device, file_system.counters, target.root)
         dispatcher = self.dispatcher = self.loop.dispatcher
         self.caches = KernelNotifier(device, dispatcher)
-        self._passthrough = Passthrough(self._device, self.caches) if mode.sessions else None
+        self._passthrough = (
+            Passthrough(self._device, self.caches) if mode.session_semantics else None
+        )
         self.modes = DirectoryModes(dispatcher, device, target.open_mode, target.clusters)
         formats.of_members = self.modes.numberings
         self.own_mode = ServedMode(
@@ -122,7 +124,7 @@ class KernelDriver:
             dispatcher,
             modes=self.modes if target.open_mode or target.clusters else None,
             leases=mode.leases,
-            session_semantics=mode.sessions,
+            session_semantics=mode.session_semantics,
             numbering=numbering,
             passthrough=self._passthrough,
             opens_directories=not skips_opens,
@@ -165,7 +167,7 @@ class KernelDriver:
         if not self.own_mode.mappings.through_pages:
             return ""
         split = ""
-        if self.mode.leases and not self.mode.sessions:
+        if self.mode.leases and not self.mode.session_semantics:
             split = "other machines can see a write to an O_RDWR file in two parts, and "
         return (
             f"before Linux 6.6, {split}files that are open for appending"

@@ -481,7 +481,7 @@ class Pyfuse3Driver:
         session_semantics: bool,
     ) -> None:
         """Mount. Raises OSError or RuntimeError if libfuse fails; its reason is on stderr.
-        ``session_semantics`` is ``Mode.sessions``."""
+        ``session_semantics`` is ``Mode.session_semantics``."""
         self._invalidation = invalidation
         self._detached = False
         operations = Operations(

@@ -169,7 +169,7 @@ class Clients:
         """After ``close``: whether the salvage stores have all unsent changes. They do not get the
         open files of a file cache."""
         lacks_files = any(
-            _has_unsent(client) and client.vfs.core.mode.sessions for client in self.all
+            _has_unsent(client) and client.vfs.core.mode.session_semantics for client in self.all
         )
         return not (lacks_files or any(store.failure for store in self.salvage.values()))
 
@@ -413,7 +413,7 @@ def _directory(
     request: MountRequest, mode: Mode, member: str
 ) -> AbstractContextManager[LockedDirectory | None]:
     """The directory for cached files, if the mode has one."""
-    if mode.sessions:
+    if mode.session_semantics:
         parent, point = request.options.cache_directory, request.point
         return cache_directory(parent, point, works_offline=mode.disconnects, member=member)
     return nullcontext()

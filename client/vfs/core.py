@@ -85,7 +85,7 @@ class Environment(NamedTuple):
     directory_access_times: bool = True
     fsync_publishes: bool = False
     merges_appends: bool = True
-    """In a mode with sessions, false if an append is an ordinary write (``-o append=close``)."""
+    """With session semantics, false if an append is an ordinary write (``-o append=close``)."""
     write_back: bool = True
     """Whether the write-back log is used, in modes with leases."""
     clones: CloneRelay | None = None
@@ -201,7 +201,7 @@ class Core:
             self.changes,
             self.tails,
             self.write_back.window,
-            buffers=not (mode.write_through or mode.sessions),
+            buffers=not (mode.write_through or mode.session_semantics),
             offline_timeout_ms=CHUNKS_TIMEOUT_MS if mode.disconnects else None,
             bound=self.locking_processes.bound,
             salvage=environment.salvage,
@@ -287,7 +287,7 @@ class Core:
             self.writer,
             self.write_back,
             self.emulation,
-            publishes_on_close=mode.sessions,
+            publishes_on_close=mode.session_semantics,
         )
         mount_xattrs.values.update(sizes.values)
         self.xattrs = ExtendedAttributes(

@@ -40,7 +40,7 @@ class FileLocks:
         self._files = core.files
         self._writer = core.writer
         self._write_leases = core.write_leases
-        self._caches_locks = core.mode.leases and not core.mode.sessions
+        self._caches_locks = core.mode.leases and not core.mode.session_semantics
         self._buffers = core.backend.buffers
 
     # --- requests of applications

@@ -196,7 +196,7 @@ class MountXattrs:
         return b"%d %d" % (space.quota_free_bytes, space.free_inodes)
 
     def _sharing(self, inode: int) -> bytes:
-        if self._mode.sessions or self._meta.cluster_version < SHARING_VERSION:
+        if self._mode.session_semantics or self._meta.cluster_version < SHARING_VERSION:
             raise TideError(Code.NO_ATTRIBUTE, f"no copy of inode {inode} shares its data")
         return self._mode.name.encode()
 

@@ -508,7 +508,7 @@ class PagedFiles:
         """Start the tasks that flush files that have been dirty for long, and expire pages."""
         nursery.start_soon(self._writer.flush_forever)
         nursery.start_soon(self._writer.pusher.grants.run)
-        if self._mode.leases and not self._mode.sessions:
+        if self._mode.leases and not self._mode.session_semantics:
             nursery.start_soon(self._expire_pages_forever)
 
     async def drop_pages(self) -> None:

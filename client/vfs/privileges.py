@@ -21,7 +21,7 @@ class Privileges:
     ) -> None:
         self._metadata = metadata
         self._attributes = metadata.attributes
-        self._writes_copies = mode.sessions
+        self._writes_copies = mode.session_semantics
         self._xattrs = xattrs
         self._kernel = kernel
 

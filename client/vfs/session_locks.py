@@ -90,7 +90,9 @@ class SessionLocks:
         """The number of the write lease under which locks can be cached (`client/locks/cached.py`);
         0 if none. With a file cache, releasing a lock publishes the writes, so it cannot be
         deferred."""
-        return 0 if self._mode.sessions else self._attributes.write_lease_number(inode, since)
+        return (
+            0 if self._mode.session_semantics else self._attributes.write_lease_number(inode, since)
+        )
 
     async def lock_granted(self, file: File, answer: LockAnswer) -> None:
         """Update a file after a lock was granted, since its previous holder may have changed it."""

@@ -15,7 +15,7 @@ from .open_container import OpenContainer, has_copy
 from .whole_files import WholeFiles
 
 
-def sessions_of(core: Core) -> dict[int, OpenContainer]:
+def open_containers_of(core: Core) -> dict[int, OpenContainer]:
     """The handles that cannot do without their containers."""
     handles = core.open_files.handles.by_handle()
     return {
@@ -30,7 +30,7 @@ def obstacle(core: Core, contents: WholeFiles) -> str:
     if contents.recovery.is_busy:
         return "closed files wait to be published, for space or for the servers"
     used = [
-        opened.container for opened in sessions_of(core).values()
+        opened.container for opened in open_containers_of(core).values()
     ] + contents.containers.index.all_changed()
     return (
         "a file is being published"
@@ -41,7 +41,7 @@ def obstacle(core: Core, contents: WholeFiles) -> str:
 
 def export(core: Core, contents: WholeFiles) -> tuple[StoreRecord, WholeFilesRecord]:
     """The containers, and how they are used."""
-    handles, appends, publisher = sessions_of(core), contents.appends, contents.publisher
+    handles, appends, publisher = open_containers_of(core), contents.appends, contents.publisher
     uses = {
         handle: ContainerUseRecord(
             opened.container.path,

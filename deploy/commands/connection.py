@@ -100,7 +100,7 @@ def reconnect(mount_point: str, only_plan: bool, as_json: bool) -> None:
     caches = unsent_work.caches()
     others = [cache for cache in caches if not (cache.is_mounted and cache.point == outcome.point)]
     clusters = {cache.cluster for cache in caches if cache not in others} - {""}
-    stranded = [
+    unmounted = [
         cache
         for cache in others
         if cache.cluster in clusters and cache.has_unsent and not cache.is_mounted
@@ -118,9 +118,9 @@ def reconnect(mount_point: str, only_plan: bool, as_json: bool) -> None:
         print_json(fields)
     else:
         click.echo(
-            "\n".join([*_lines(mount_point, outcome, stranded), *unsent_work.notices(others)])
+            "\n".join([*_lines(mount_point, outcome, unmounted), *unsent_work.notices(others)])
         )
-    if outcome.refused or outcome.status.only_paused or stranded:
+    if outcome.refused or outcome.status.only_paused or unmounted:
         click.get_current_context().exit(Exit.PARTIAL)
 
 
@@ -149,14 +149,14 @@ async def _reconnect(mount: MountClient) -> _Outcome:
     return _Outcome(mount.point, waited, status, await all_conflicts(mount), known, written.paths)
 
 
-def _lines(point: str, outcome: _Outcome, stranded: list[Cache]) -> list[str]:
+def _lines(point: str, outcome: _Outcome, unmounted: list[Cache]) -> list[str]:
     refused = outcome.refused
     conflicts = [conflict for conflict in outcome.listed if not is_refusal(conflict.kind)]
     sent = f" ({count(outcome.waited, 'change')})" if outcome.waited else ""
     result = f"and everything is sent{sent}"
     if refused or outcome.status.only_paused:
         result = "but some work is not on the servers"
-    elif stranded:
+    elif unmounted:
         result = f"and its changes are sent{sent}, but another cache has unsent work"
     elif outcome.open_files:
         result = f"and its offline changes are sent{sent}, but not all writes to open files"

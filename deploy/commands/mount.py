@@ -359,7 +359,7 @@ def _report_mounted(name: str, point: str, options: MountOptions, *, is_limited:
 
 def _fsync_notice(options: MountOptions) -> str:
     """Where fsync(2) puts data, in the modes in which that may not be the servers."""
-    if not options.mode.sessions or options.read_only:
+    if not options.mode.session_semantics or options.read_only:
         return ""
     if not options.fsync_publishes:
         return (

@@ -15,7 +15,7 @@ from ..sessions.coherence import Answered
 from ..state.quota_reads import free_bytes_of_owners, owner_notes
 from ..state.read_requests import Answer
 from ..state.snapshot_reads import live_inode_for
-from ..state.snapshots.held_space import TOTAL
+from ..state.snapshots.charges import TOTAL
 from ..state.tables.inode import Inode
 from ..state.versions import NEWEST
 from . import chunkservers

@@ -24,7 +24,7 @@ from . import keys
 from .earlier.snapshots import EarlierSnapshots
 from .kv import KeyValue
 from .records import Totals
-from .snapshots.held_space import SnapshotCharges
+from .snapshots.charges import SnapshotCharges
 from .snapshots.preserved import SnapshotList, SnapshotRecord, Version, Versions, newest_of
 from .snapshots.reach import SnapshotReach
 

@@ -46,7 +46,7 @@ From cluster version 3 on:
 | 0x89 session                    | its budgets: see ``quotas.py``                      |
 | 0x90 to 0x94                    | the trash: see ``trash_records.py``                 |
 | 0x98 key, 0, epoch              | 1, or empty: see ``snapshots/preserved.py``         |
-| 0x99 handle or 0, inode, epoch  | a length: see ``snapshots/held_space.py``           |
+| 0x99 handle or 0, inode, epoch  | a length: see ``snapshots/charges.py``           |
 | 0x9a epoch or 0                 | (bytes,) that this snapshot holds, or all of them   |
 | 0x9b                            | the last ``O`` key that was indexed afterwards, raw |
 | 0x9c volume                     | nothing: all its snapshots are to be removed        |

@@ -651,7 +651,7 @@ async def mounted(cluster, *modes, disk=None, **options):
     async with trio.open_nursery() as nursery:
         mounts = []
         for mode in modes:
-            if MODES[mode].sessions:
+            if MODES[mode].session_semantics:
                 own = disk or CrashDisk(SimulatedRandomness("a mount's disk"))
                 options["containers"] = await open_containers(own, "test", FILE_CACHE_BYTES, None)
             mounts.append(Mount(cluster, mode, nursery, **options))

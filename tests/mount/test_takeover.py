@@ -222,7 +222,7 @@ def test_open_files_and_directories_survive(mounted, both, mode):
         mounted.take_over()
         mounted.take_over()
 
-        if MODES[mode].sessions:
+        if MODES[mode].session_semantics:
             assert (there / "written").read_bytes() == b"", "only a close publishes"
         assert os.pread(unlinked.fileno(), 300_000, 0) == b"u" * 200_000
         assert os.fstat(unlinked.fileno()).st_nlink == 0

@@ -128,7 +128,7 @@ class Scenario:
         )
         mode = mode_named(self._options.mode)
         cluster.conditions.excuses = self.excuses
-        cluster.conditions.has_sessions = mode.sessions
+        cluster.conditions.has_sessions = mode.session_semantics
         cluster.conditions.works_without_servers = mode.disconnects
         for server in cluster.servers():
             server.start()

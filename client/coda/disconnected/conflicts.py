@@ -125,7 +125,7 @@ class Conflict(msgspec.Struct, array_like=True, frozen=True):
     """The local version is, or contains, something that this machine has only moved."""
     until: int = 0
     """The end of the log when the conflict was listed."""
-    stranded: int = 0
+    moved_change: int = 0
     """The number of the change, if it was refused because its volume has moved."""
     is_repository: bool = False
     """The versions are control directories, and the local one is inside the remote one."""
@@ -300,7 +300,14 @@ class Conflicts:
 
 
 def _identity(conflict: Conflict) -> tuple[object, ...]:
-    return "same", conflict.kind, conflict.path, conflict.entry, conflict.ours, conflict.stranded
+    return (
+        "same",
+        conflict.kind,
+        conflict.path,
+        conflict.entry,
+        conflict.ours,
+        conflict.moved_change,
+    )
 
 
 def _index_keys(conflict: Conflict) -> Iterator[tuple[object, ...]]:

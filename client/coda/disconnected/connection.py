@@ -31,9 +31,9 @@ ROUND_TRIPS = 20
 class ConnectionOwner(Protocol):
     """The mount whose connection this is."""
 
-    def held_changes(self) -> Collection[int]:
-        """The *held* changes: they stay in the log while the others are sent, because they wait
-        for space, a large upload or a move of a volume (`reintegration/holds.py`)."""
+    def blocked_changes(self) -> Collection[int]:
+        """The *blocked* changes: they stay in the log while the others are sent, because they wait
+        for space, a large upload or a move of a volume (`reintegration/blocked.py`)."""
         ...
 
     def is_ready(self) -> bool:
@@ -120,7 +120,7 @@ class Connection:
         if is_idle or self._sent != self._log.done_count:
             self._sent, self._progress_ns = self._log.done_count, now_ns
         left = self._left(first)
-        if left is Left.HELD:  # the held changes are old when they are released
+        if left is Left.BLOCKED:  # the blocked changes are old when they are released
             self._old_until = self._log.end
         link = (
             LinkQuality.DOWN
@@ -148,10 +148,14 @@ class Connection:
             return Left.NOTHING
         if first < self._old_until or self._is_stalled():
             return Left.OLD
-        return Left.HELD if any(map(self._log.has, self._owner().held_changes())) else Left.RECENT
+        return (
+            Left.BLOCKED
+            if any(map(self._log.has, self._owner().blocked_changes()))
+            else Left.RECENT
+        )
 
     def _first_sendable(self) -> int:
-        return self._log.first(skipping=self._owner().held_changes())
+        return self._log.first(skipping=self._owner().blocked_changes())
 
     def _is_stalled(self) -> bool:
         return self._clock.monotonic_ns() - self._progress_ns > self._allowance_ns(STALLED_MS)
@@ -185,7 +189,7 @@ class Connection:
                 await self._waiters.park()
 
     def has_sent(self, barrier: Barrier) -> bool:
-        """Whether each change before a barrier is sent or held."""
+        """Whether each change before a barrier is sent or blocked."""
         return self._first_sendable() >= barrier.end
 
     async def wait_sent(self, barrier: Barrier) -> None:
@@ -196,20 +200,21 @@ class Connection:
             await self._waiters.park()
 
     def is_unsent(self, number: int) -> bool:
-        """Whether a change is in the log, and is not held."""
-        return self._log.has(number) and number not in self._owner().held_changes()
+        """Whether a change is in the log, and is not blocked."""
+        return self._log.has(number) and number not in self._owner().blocked_changes()
 
-    def is_held(self, number: int) -> bool:
-        """Whether a change is in the log, and is held."""
-        return self._log.has(number) and number in self._owner().held_changes()
+    def is_blocked(self, number: int) -> bool:
+        """Whether a change is in the log, and is blocked."""
+        return self._log.has(number) and number in self._owner().blocked_changes()
 
     async def wait_for_decision(self) -> None:
         """Wait for the next ``decide``, which follows each probe and each attempt to send."""
         await self._waiters.park()
 
     async def wait_for_change(self, number: int) -> None:
-        """Wait until a change is sent or held, or the mount is disconnected. As in ``wait_sent``,
-        the sender must make progress. A backlog can take hours, so there the wait has a limit."""
+        """Wait until a change is sent or blocked, or the mount is disconnected. As in
+        ``wait_sent``, the sender must make progress. A backlog can take hours, so there the wait
+        has a limit."""
         due_ns = self._clock.monotonic_ns() + self._allowance_ns(STALLED_MS)
         while (
             self.is_unsent(number) and self._connectivity.phase is not ConnectionPhase.DISCONNECTED

@@ -11,9 +11,9 @@ call fails.
 | stale: WEAK, SENDING, DRAINING | only in a shared directory, because a wait is expensive |
 | DISCONNECTED | never |
 
-If the change is held in a shared directory, the call waits for the upload or the move. It fails if
-space is lacking, because only a user can end that wait. Any other change that is held, or that the
-sender does not reach in time, remains an ordinary one.
+If the change is blocked in a shared directory, the call waits for the upload or the move. It fails
+if space is lacking, because only a user can end that wait. Any other change that is blocked, or
+that the sender does not reach in time, remains an ordinary one.
 """
 
 from __future__ import annotations
@@ -161,7 +161,7 @@ class ExclusiveCreations:
         connection, directory = self._connection, excludes_in(creation.request)
         try:
             await connection.wait_for_change(number)
-            if connection.is_held(number) and self._is_shared(directory):
+            if connection.is_blocked(number) and self._is_shared(directory):
                 await self._outlast_hold(number)
         finally:
             self.awaited.pop(number, None)
@@ -171,13 +171,13 @@ class ExclusiveCreations:
             log.warning("new names in %s exclude no other machine until the log is sent", path)
 
     async def _outlast_hold(self, number: int) -> None:
-        """Wait until a held change is sent or withdrawn, or the mount is disconnected. The sender
-        plans no held change, so such a change is not in flight."""
+        """Wait until a blocked change is sent or withdrawn, or the mount is disconnected. The
+        sender plans no blocked change, so such a change is not in flight."""
         connection, connectivity = self._connection, self._connectivity
         while number in self.awaited and self._log.has(number):
             if connectivity.phase is ConnectionPhase.DISCONNECTED:
                 return
-            if connection.is_held(number) and (error := self._mount().lack_of_space(number)):
+            if connection.is_blocked(number) and (error := self._mount().lack_of_space(number)):
                 detail = "the name cannot reach the servers while changes wait for space"
                 self.withdraw(number, TideError(error.code, detail))
             else:

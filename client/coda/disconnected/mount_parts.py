@@ -46,8 +46,8 @@ class MountParts(NamedTuple):
     """Whether open files must be compared with the servers before the mount is connected."""
     must_stay_offline: Callable[[], bool]
     """Whether the cache may have files that the servers have lost (`lost_history.py`)."""
-    held_changes: Callable[[], Collection[int]]
-    """See ``ConnectionOwner.held_changes``."""
+    blocked_changes: Callable[[], Collection[int]]
+    """See ``ConnectionOwner.blocked_changes``."""
     lack_of_space: Callable[[int], TideError | None]
     """See ``Causes.lack_of_space``."""
     written: Callable[[], Collection[int]]

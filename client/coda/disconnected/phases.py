@@ -16,7 +16,7 @@ A ``ConnectionPhase`` is a state as the mount sees it. Users see four of the pha
 A link that is down leads to DISCONNECTED, and a slow one to WEAK. On a good link, what is left to
 send decides (``Left``):
 
-| phase                 | NOTHING   | OLD        | HELD       | RECENT    |
+| phase                 | NOTHING   | OLD        | BLOCKED    | RECENT    |
 |-----------------------|-----------|------------|------------|-----------|
 | DISCONNECTED, WEAK    | CONNECTED | SENDING    | SENDING    | SENDING   |
 | SENDING, DRAINING     | CONNECTED | SENDING    | BACKGROUND | DRAINING  |
@@ -87,8 +87,9 @@ class Left(Enum):
     NOTHING = auto()
     OLD = auto()
     """Changes that need not wait have accumulated, or their sender makes no progress."""
-    HELD = auto()
-    """Changes are held: they wait for space, or for a large upload (`reintegration/holds.py`)."""
+    BLOCKED = auto()
+    """Changes are blocked: they wait for space, or for a large upload
+    (`reintegration/blocked.py`)."""
     RECENT = auto()
     """What programs have changed, locked or opened while the old changes were sent."""
 
@@ -111,17 +112,17 @@ _COHERENT = (ConnectionPhase.CONNECTED, ConnectionPhase.BACKGROUND, ConnectionPh
 
 _RETURNING = {
     Left.OLD: ConnectionPhase.SENDING,
-    Left.HELD: ConnectionPhase.SENDING,
+    Left.BLOCKED: ConnectionPhase.SENDING,
     Left.RECENT: ConnectionPhase.SENDING,
 }
 _CATCHING_UP = {
     Left.OLD: ConnectionPhase.SENDING,
-    Left.HELD: ConnectionPhase.BACKGROUND,
+    Left.BLOCKED: ConnectionPhase.BACKGROUND,
     Left.RECENT: ConnectionPhase.DRAINING,
 }
 _CAUGHT_UP = {
     Left.OLD: ConnectionPhase.BACKGROUND,
-    Left.HELD: ConnectionPhase.BACKGROUND,
+    Left.BLOCKED: ConnectionPhase.BACKGROUND,
     Left.RECENT: ConnectionPhase.FINISHING,
 }
 _ON_A_GOOD_LINK = {

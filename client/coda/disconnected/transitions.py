@@ -52,8 +52,8 @@ class Transitions:
         self._locks = locks
         self._mount = mount
 
-    def held_changes(self) -> Collection[int]:
-        return self._mount().held_changes()
+    def blocked_changes(self) -> Collection[int]:
+        return self._mount().blocked_changes()
 
     def is_ready(self) -> bool:
         return self._locks.is_agreed() and not self._mount().must_review()

@@ -76,4 +76,6 @@ def _report(
         path = "/" + at.name.decode(errors="backslashreplace")  # it was the root of this mount
     detail = f"its volume has left this cluster, so this was not applied: {what}"
     conflict = Conflict(ConflictKind.REFUSED, path, "", detail, draft.time_ns, entry=at, redo=redo)
-    draft.effects.conflicts.append(Listed(replace(conflict, stranded=draft.change), None, retained))
+    draft.effects.conflicts.append(
+        Listed(replace(conflict, moved_change=draft.change), None, retained)
+    )

@@ -1,7 +1,7 @@
 """Lets the slow uploads of a plan continue in the background, while other changes are sent.
 
-The sender drops the plan, and holds the changes that need the data (`holds.py`). When the staging
-files are complete, it plans again, and the new uploads resume them (`resuming.py`).
+The sender drops the plan, and blocks the changes that need the data (`blocked.py`). When the
+staging files are complete, it plans again, and the new uploads resume them (`resuming.py`).
 """
 
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,7 @@
-"""Tracks why logged changes must wait. `holds.py` derives which changes do.
+"""Tracks why logged changes must wait. `blocked.py` derives which changes do.
 
-A hold has one of three causes: the volume is *paused*, because it lacks space or quota, the volume
-is frozen for a move, or the data is being uploaded in the background (`background.py`).
+A change waits for one of three causes: the volume is *paused*, because it lacks space or quota, the
+volume is frozen for a move, or the data is being uploaded in the background (`background.py`).
 """
 
 from collections.abc import Callable
@@ -17,7 +17,7 @@ from ....fs.messages.meta import GetSpace
 from ...servers.open_gate import OpenGate
 from ..disconnected.local import Local
 from ..planner.units import LocalState
-from .holds import Obstacles, Uploading, volume_of
+from .blocked import Obstacles, Uploading, volume_of
 from .queries import AT_ONCE, Queries
 
 RETRY_MIN_S, RETRY_MAX_S = 0.5, 30
@@ -75,7 +75,7 @@ class Causes:
         return not (self._is_resumed or self._frozen) and bool(self.description)
 
     def lack_of_space(self, change: int) -> TideError | None:
-        """The refusal for which a held change waits. None: it may wait only for an upload or a
+        """The refusal for which a blocked change waits. None: it may wait only for an upload or a
         move, which end without the user."""
         closed = sorted(self._paused.keys() - self._retried)
         state = LocalState(self._local)
@@ -92,7 +92,7 @@ class Causes:
         return "; ".join(f"the volume at {path} is moving to another cluster" for path in paths)
 
     async def follow_moves(self, gate: OpenGate) -> None:
-        """Hold the changes in frozen volumes, behind which the others would wait."""
+        """Block the changes in frozen volumes, behind which the others would wait."""
         tree, frozen = self._tree, set[int]()
 
         async def ask(root: int) -> None:

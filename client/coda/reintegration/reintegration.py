@@ -200,7 +200,7 @@ class Reintegration:
                 if core.meta.cluster_version >= TRANSACTIONS_VERSION or not self._log:
                     is_busy = await sender.send(self._is_due)
                     self._sent = ledger.done
-                    self.failure = self._causes.moving if self.pauses.held else ""
+                    self.failure = self._causes.moving if self.pauses.blocked else ""
                 elif self.failure != NO_TRANSACTIONS:
                     self.failure = NO_TRANSACTIONS
                     log.warning("%s", NO_TRANSACTIONS)
@@ -284,7 +284,7 @@ class Reintegration:
         return not 0 <= age_ns < AGEING_MS * NS_PER_MS
 
     def _first_sendable(self) -> int:
-        return self._log.first(skipping=self.pauses.held)
+        return self._log.first(skipping=self.pauses.blocked)
 
     def _overdue_until(self) -> int:
         """The changes below this number stand for a state that has aged. A file that is replaced

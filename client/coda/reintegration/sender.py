@@ -190,7 +190,7 @@ class Sender:
         while self._background and (job := self._background.take_ended()):
             self._update_holds()
             if job.error is None:
-                self._causes.resume()  # the changes that were held may free space
+                self._causes.resume()  # the changes that were blocked may free space
             elif isinstance(job.error, RefusedError):
                 log.info("an upload has failed: %s", job.error)
                 await self._blame(job.plan, job.error.step, job.error, job.began_s)
@@ -232,7 +232,7 @@ class Sender:
         units: list[Unit] = []
         count = inline_bytes = uploaded_bytes = awaited_bytes = 0
         for unit in units_of(
-            state, list(filter(state.log.has, window)), self._changes_max, self._pauses.held
+            state, list(filter(state.log.has, window)), self._changes_max, self._pauses.blocked
         ):
             count += len(unit)
             written = (item.subject for item in unit if isinstance(item.request, Publish))
@@ -253,7 +253,7 @@ class Sender:
                 (units and is_full)
                 or not is_due(unit[0].number, unit[0].change)
                 or any(item.change.is_in_doubt for item in unit)
-                or self._pauses.holds.takes_back(state, unit)
+                or self._pauses.classified.takes_back(state, unit)
             ):
                 break
             units.append(unit)

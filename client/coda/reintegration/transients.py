@@ -1,8 +1,8 @@
-"""Finds the removals that may be sent before held changes (`holds.py`). Pure.
+"""Finds the removals that may be sent before blocked changes (`blocked.py`). Pure.
 
-A file or directory that was created after the last held change is *transient*: it is neither the
-source of the held data, nor the lock under which that was written. Lock files and swap files
-would otherwise stay on the servers for as long as the hold lasts.
+A file or directory that was created after the last blocked change is *transient*: it is neither the
+source of the blocked data, nor the lock under which that was written. Lock files and swap files
+would otherwise stay on the servers for as long as those changes are blocked.
 """
 
 from collections import OrderedDict
@@ -21,21 +21,21 @@ class Transients:
 
     def __init__(self) -> None:
         self._created: OrderedDict[int, int] = OrderedDict()
-        self._held_until = 0
-        """No change from this number on was held, or merged into a held one."""
+        self._blocked_until = 0
+        """No change from this number on was blocked, or merged into a blocked one."""
 
     def examined(self, item: Item) -> None:
-        """Record a change before it is sent or held."""
+        """Record a change before it is sent or blocked."""
         if item.change.made:
             self._created[item.change.made] = item.number
             if len(self._created) > REMEMBERED_MAX:
                 self._created.popitem(last=False)
 
-    def note_held(self, item: Item) -> None:
-        """Record a held change."""
-        self._held_until = max(self._held_until, item.number + 1, item.change.until)
+    def note_blocked(self, item: Item) -> None:
+        """Record a blocked change."""
+        self._blocked_until = max(self._blocked_until, item.number + 1, item.change.until)
 
-    def is_removed_by(self, state: LocalState, item: Item, held: Set[int]) -> bool:
+    def is_removed_by(self, state: LocalState, item: Item, blocked: Set[int]) -> bool:
         """Whether a change removes a transient inode, or the lock file of a repository."""
         request = item.request
         if not isinstance(request, Unlink | RemoveDirectory):
@@ -43,6 +43,6 @@ class Transients:
         place = state.controls.of_entry((request.parent, request.name))
         if place is not None and place.role is Role.LOCK:
             return True
-        for number in state.log.take_rewritten() & held:
-            self.note_held(state.item(number))
-        return self._created.get(item.subject, 0) >= self._held_until
+        for number in state.log.take_rewritten() & blocked:
+            self.note_blocked(state.item(number))
+        return self._created.get(item.subject, 0) >= self._blocked_until

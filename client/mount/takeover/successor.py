@@ -33,7 +33,7 @@ from ...modes import mode_named
 from ...options import OFFLINE_AFTER_MS, DriverName
 from ...takeover_record import InotifyRecord, MountRecord, client_name
 from ...wholefile.cache_dir import LockedDirectory, directory_of
-from ...wholefile.takeover import sessions_of
+from ...wholefile.takeover import open_containers_of
 from .. import sd_notify, status_file
 from ..clients import Clients
 from ..point import own_mount_on
@@ -342,7 +342,7 @@ async def adopt(
         record.driver,
         by_name,
         {} if containers is None else containers.index.by_path(),
-        sessions_of(own.vfs.core),
+        open_containers_of(own.vfs.core),
     )
     for name, vfs in by_name.items():
         vfs.kernel = driver.modes.by_name[name].caches

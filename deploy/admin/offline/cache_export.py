@@ -174,7 +174,7 @@ class Export:
     def _make_in_moved_volumes(self) -> None:
         """Create the new directories and empty files of moved volumes."""
         for conflict in self._contents.journal.conflicts:
-            if not conflict.stranded or conflict.redo is None or conflict.ours:
+            if not conflict.moved_change or conflict.redo is None or conflict.ours:
                 continue
             names = self._names_in_moved_volume(conflict)
             try:
@@ -298,7 +298,7 @@ class Export:
         conflict, tree = self._conflict_of(file), self._contents.journal.tree
         if not file.inode or conflict is None or conflict.path == "/":
             return own_name  # the inode number may belong to another cluster
-        if conflict.stranded:
+        if conflict.moved_change:
             return self._names_in_moved_volume(conflict)
         names = self._names(file.inode)
         if conflict.entry is not None and not tree.names_of(file.inode):

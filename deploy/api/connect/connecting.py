@@ -381,7 +381,7 @@ class _Connector:
             if self._disk_cache is not None and identity.cluster == ANY_CLUSTER:
                 await self._disk_cache.start(tasks)
         disk = self.ports.disk
-        if mode.sessions:
+        if mode.session_semantics:
             if self._cache_disk is None:  # a client that fails to connect is opened again
                 with connection_errors():
                     directory = self._caches.enter_context(file_cache(self._locate()))

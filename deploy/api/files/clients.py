@@ -38,7 +38,7 @@ def options_for(mode: Mode, timeout_ms: int | None, *, read_only: bool) -> Mount
     return MountOptions(
         mode=mode,
         timeout_ms=timeout_ms,
-        cache_bytes=None if mode.sessions else API_CACHE_BYTES,
+        cache_bytes=None if mode.session_semantics else API_CACHE_BYTES,
         fsync_publishes=True,
         read_only=read_only,
         write_back=False,

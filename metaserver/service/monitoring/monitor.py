@@ -24,7 +24,7 @@ from ....fs.ports import Ports
 from ....fs.rpc.peer import Incoming
 from ...config import MetaserverConfig
 from ...replication.driver import Driver
-from ...state.snapshots.held_space import TOTAL
+from ...state.snapshots.charges import TOTAL
 from ..chunkservers import listed
 from ..health.checks import alerts
 from ..health.copies import mirror_lags

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from ....fs.codec import unpack
 from .. import keys
 from ..entries import CorrectCounts, RecordChange, UsageChange
-from ..snapshots.held_space import TOTAL, charge_key
+from ..snapshots.charges import TOTAL, charge_key
 from ..snapshots.preserved import index_row
 from ..tables.catalog import Tables
 from ..tables.feeds import Recorded, preserved_keys

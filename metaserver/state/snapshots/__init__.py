@@ -6,5 +6,5 @@ current record. From cluster version 3 on, file data is preserved only if a snap
 file.
 
 Begin with `preserved.py`, which stores the versions. `reach.py` finds the snapshots that contain an
-inode, and `held_space.py` accounts for their space.
+inode, and `charges.py` accounts for their space.
 """

@@ -36,7 +36,7 @@ from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.read_requests import READS
 from tidefs.metaserver.state.snapshot_reads import chunks_of
-from tidefs.metaserver.state.snapshots.held_space import TOTAL
+from tidefs.metaserver.state.snapshots.charges import TOTAL
 
 NAMES = [b"a", b"ab", b"a\1", b"b", b"c", b"d"]
 INDEXES = 6

@@ -23,7 +23,7 @@ from tidefs.metaserver.state.entries import (
 )
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.operations import snapshots
-from tidefs.metaserver.state.snapshots.held_space import TOTAL
+from tidefs.metaserver.state.snapshots.charges import TOTAL
 from tidefs.metaserver.state.tables import chunks
 
 from .snapshot_steps import ask, in_snapshot, listed, refused

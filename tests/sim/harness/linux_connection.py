@@ -125,7 +125,7 @@ class Connection:
         self._catch_up = _CatchUp(self._dispatcher)
         trio.lowlevel.add_instrument(self._catch_up)
         caches = _Notifier(self, self._dispatcher)
-        leases, sessions = mode.leases, mode.sessions
+        leases, sessions = mode.leases, mode.session_semantics
         serve(
             ServedMode(
                 vfs, caches, self._dispatcher, leases=leases, sessions=sessions, callers=self

@@ -102,7 +102,7 @@ LINEARIZABLE = tuple(
 """The modes that never use a stale cache. (With whole-file caching, open and close are the
 operations.)"""
 
-PAGED = tuple(name for name, mode in MODES.items() if not mode.sessions)
+PAGED = tuple(name for name, mode in MODES.items() if not mode.session_semantics)
 """The modes in which copy_file_range(2) shares chunks."""
 
 
@@ -224,7 +224,9 @@ class Options:
         """
         mode, deaths = mode_named(self.mode), {*DEATHS, *POWER_OF_CLIENTS, "die_writing"}
         knows = self.mailers + self.travellers + self.authors > 0
-        return mode.write_back and (knows or not mode.sessions or deaths.isdisjoint(self.faults))
+        return mode.write_back and (
+            knows or not mode.session_semantics or deaths.isdisjoint(self.faults)
+        )
 
     @classmethod
     def draw(
@@ -491,7 +493,7 @@ class Options:
     def _with_deaths(self, chance: random.Random) -> "Options":
         """In some write-back runs, kill clients instead of partitioning them for long."""
         mode = mode_named(self.mode)
-        if mode.sessions or not mode.write_back or chance.random() < 0.5:
+        if mode.session_semantics or not mode.write_back or chance.random() < 0.5:
             return self
         faults = [fault for fault in self.faults if fault not in (*LOCK_FAULTS, "isolate")]
         deaths = chance.choice((DEATHS, DEATHS[:1], DEATHS[1:]))

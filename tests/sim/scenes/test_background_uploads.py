@@ -47,7 +47,7 @@ async def sizes(user: User, top: str = "") -> dict[str, int]:
 async def rest_is_sent(laptop: Laptop) -> dict[str, int]:
     """Wait until only held changes remain, and return the files on the servers."""
     await until(
-        lambda: parts(laptop).reintegration.pauses.holds.holds_all or not parts(laptop).local.log
+        lambda: parts(laptop).reintegration.pauses.classified.are_all or not parts(laptop).local.log
     )
     return await sizes(laptop.office)
 
@@ -74,7 +74,7 @@ async def leave_with(laptop: Laptop, *names: str) -> None:
 async def suspend(laptop: Laptop) -> None:
     parts(laptop).reintegration.is_suspended = True
     await until(lambda: not parts(laptop).sessions.are_open)
-    assert not parts(laptop).reintegration.pauses.holds.held
+    assert not parts(laptop).reintegration.pauses.blocked
     parts(laptop).reintegration.is_suspended = False
 
 

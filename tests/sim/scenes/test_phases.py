@@ -325,7 +325,7 @@ def test_an_open_sees_the_last_close_in_both_directions():
     run(scene)
 
 
-def test_only_a_lock_over_held_changes_is_retained():
+def test_only_a_lock_over_blocked_changes_is_retained():
     async def scene(site):
         await site.fill()
         assert await can_lock(site.laptop, "small/n")
@@ -375,7 +375,7 @@ def test_a_wait_on_the_servers_leaves_no_lock_behind(end):
 
 async def remote_names(site, path):
     """The names in a directory, once the laptop has sent all that it can."""
-    await until(lambda: site.parts.reintegration.pauses.holds.holds_all)
+    await until(lambda: site.parts.reintegration.pauses.classified.are_all)
     return await listed(site.office, path)
 
 

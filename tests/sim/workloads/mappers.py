@@ -142,13 +142,13 @@ class Mapper(Sharer):
     async def _close(self, visit: "Visit") -> None:
         called = self._ledger.now()
         await self._of_file(f"close {visit.shared.name}", visit.file.close)
-        if visit.wrote or not self._place.mode.sessions:
+        if visit.wrote or not self._place.mode.session_semantics:
             self._publish(visit, called)
 
     async def _sync(self, visit: "Visit") -> None:
         called = self._ledger.now()
         await self._of_file(f"sync {visit.shared.name}", visit.file.sync)
-        if not self._place.mode.sessions:
+        if not self._place.mode.session_semantics:
             self._publish(visit, called)
 
     def _publish(self, visit: "Visit", called: float) -> None:
@@ -162,7 +162,7 @@ class Mapper(Sharer):
         load = partial(visit.file.load, unit * UNIT_BYTES, UNIT_BYTES)
         called = self._ledger.now()
         tags = visit.shared.tags(await self._of_file(f"load {visit.shared.name} {unit}", load))
-        if unit in self._own_units(visit.shared) or not self._place.mode.sessions:
+        if unit in self._own_units(visit.shared) or not self._place.mode.session_semantics:
             self._saw(visit, [unit], tags, visit.since, called)
 
     async def _read(self, visit: "Visit") -> None:
@@ -170,7 +170,7 @@ class Mapper(Sharer):
         read = partial(visit.file.read, units[0] * UNIT_BYTES, len(units) * UNIT_BYTES)
         called = self._ledger.now()
         tags = visit.shared.tags(await self._of_file(f"read {visit.shared.name} {units}", read))
-        is_now = self._place.mode.leases and not self._place.mode.sessions
+        is_now = self._place.mode.leases and not self._place.mode.session_semantics
         self._saw(visit, units, tags, called if is_now else visit.since, called)
 
     def _saw(
@@ -240,7 +240,7 @@ class Mapper(Sharer):
     def _own_units(self, shared: SharedFile) -> Sequence[int]:
         """The units to which this mount writes."""
         place, units = self._place, self._units(shared)
-        if place.mode.sessions:
+        if place.mode.session_semantics:
             return units if self._shared.index(shared) % place.mounts == place.mount else ()
         in_page = PAGESIZE // UNIT_BYTES
         pages = [units[at * in_page : (at + 1) * in_page] for at in range(PAGES)]

@@ -117,5 +117,5 @@ async def strand_calls(stage: Stage, seed: int, mode: str, calls: tuple[str, ...
 
 async def _strand(user: User, name: str, mode: str) -> None:
     """An open that fetches the whole file has no descriptor yet, so the removal can fail it."""
-    with suppress(*(TideError,) if mode_named(mode).sessions else ()):
+    with suppress(*(TideError,) if mode_named(mode).session_semantics else ()):
         await STRANDED_CALLS[name](user)

@@ -26,7 +26,7 @@ def make_witnesses(cluster: Cluster, options: Options, history: History) -> Iter
     for number in range(options.name_witnesses):
         yield NameWitness(cluster, f"d{number}", number, history)
     files = files_of(options)
-    if mode_named(options.mode).sessions:
+    if mode_named(options.mode).session_semantics:
         for number in range(min(options.byte_witnesses, options.clients)):  # one on each mount
             yield SessionWitness(cluster, f"b{number}", number, history, files=files)
     else:

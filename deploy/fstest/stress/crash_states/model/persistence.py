@@ -27,7 +27,7 @@ class _Rules(Protocol):
 
 def changes_in_mode(run: TracedRun, mode: Mode) -> list[AtomicChange]:
     """The changes of a run on a TideFS mount."""
-    if mode.sessions:
+    if mode.session_semantics:
         return _changes(run, _WholeFiles)
     if mode.write_back:
         return _changes(run, _WriteBack)

@@ -1,4 +1,4 @@
-"""The incremental classification of held changes, against one from scratch."""
+"""The incremental classification of blocked changes, against one from scratch."""
 
 from copy import deepcopy
 from random import Random
@@ -6,7 +6,7 @@ from random import Random
 import pytest
 from tidefs.client.coda.disconnected.volumes import put_volume_roots
 from tidefs.client.coda.planner.units import LocalState, units_of
-from tidefs.client.coda.reintegration.holds import Holds, volume_of
+from tidefs.client.coda.reintegration.blocked import BlockedChanges, volume_of
 from tidefs.client.coda.reintegration.pauses import Pauses
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
@@ -34,10 +34,10 @@ def offered(holds, local, step):
         while holds.classify(step):
             pass
         window, state = holds.sendable(ALL), LocalState(local)
-        units = units_of(state, window, ALL, holds.held)
+        units = units_of(state, window, ALL, holds.numbers)
         if not any(holds.takes_back(state, unit) for unit in units):
             return set(window)
-    raise AssertionError("a unit is taken back, but never held")
+    raise AssertionError("a unit is taken back, but never blocked")
 
 
 def change_a_cause(random, causes, local, volume):
@@ -59,7 +59,7 @@ async def test_nothing_is_sent_that_a_new_classification_holds(seed):
     """A hold outlasts the later calls that remove its reason, so the two are equal only when the
     causes have just changed."""
     random, cache = Random(seed), offline_cache()
-    local, pauses, held_count = cache.local, Pauses(cache.local), 0
+    local, pauses, blocked_count = cache.local, Pauses(cache.local), 0
     put_volume_roots(local.tree, [volume := local.tree.find(ROOT, b"e")])
     play(cache, ["write e/c"], "local")
     pauses.causes.pause(local.log.first(), volume, TideError(Code.OVER_QUOTA), 0)
@@ -69,8 +69,8 @@ async def test_nothing_is_sent_that_a_new_classification_holds(seed):
             change_a_cause(random, pauses.causes, local, volume)
         transients = deepcopy(pauses._transients)
         await pauses.sendable(ALL)
-        incremental = offered(pauses.holds, local, ALL)
-        anew = offered(Holds(local, pauses.causes.obstacles, transients), local, 3)
+        incremental = offered(pauses.classified, local, ALL)
+        anew = offered(BlockedChanges(local, pauses.causes.obstacles, transients), local, 3)
         assert incremental == anew if is_changed else incremental <= anew, call
-        held_count += len(pauses.holds.held)
-    assert held_count
+        blocked_count += len(pauses.classified.numbers)
+    assert blocked_count

@@ -1,13 +1,13 @@
-"""Decides which logged changes are *held*, while the others are sent. Pure.
+"""Decides which logged changes are *blocked*, while the others are sent. Pure.
 
-A held change stays in the log until its obstacle ends (`docs/spec/offline.md`). No lock is
-involved. A change is held if it has an obstacle of its own (`causes.py`). These are held too:
+A blocked change stays in the log until its obstacle ends (`docs/spec/offline.md`).
+A change is blocked if it has an obstacle of its own (`causes.py`). These are blocked too:
 
-- those that need a held change, or have one as a prerequisite (`planner/units.py`);
+- those that need a blocked change, or have one as a prerequisite (`planner/units.py`);
 - later removals: mv(1) between volumes and gzip(1) remove a file whose copy may be waiting
   (`transients.py` has the exceptions);
 - later changes in the same control directory: a commit must not precede what it refers to;
-- later moves and attribute changes of the directories above a held change.
+- later moves and attribute changes of the directories above a blocked change.
 """
 
 from itertools import islice, takewhile
@@ -21,7 +21,7 @@ from ..planner.units import Item, LocalFacts, LocalState, Unit
 from .transients import Transients
 
 UNCLASSIFIED_MAX = 256
-"""Limits the work of ``Holds.holds_before``, which runs without a checkpoint."""
+"""Limits the work of ``BlockedChanges.has_any_before``, which runs without a checkpoint."""
 
 
 class Uploading(Protocol):
@@ -41,42 +41,42 @@ class Obstacles(NamedTuple):
         return self.uploads is not None or bool(self.closed_volumes)
 
 
-class Holds:
-    """The held changes for fixed ``obstacles``. Changes are classified once, in the order of the
-    log, and a held change stays held."""
+class BlockedChanges:
+    """The blocked changes for fixed ``obstacles``. Changes are classified once, in the order of the
+    log, and a blocked change stays blocked."""
 
     def __init__(self, local: LocalFacts, obstacles: Obstacles, transients: Transients) -> None:
         """``transients`` outlasts this object, because it remembers changes that have been sent."""
         self.obstacles = obstacles
-        self.held: set[int] = set()
+        self.numbers: set[int] = set()
         """The changes that must wait."""
         self._local = local
         self._log = local.log
         self._transients = transients
         self._examined = self._skipped = 0
-        """All changes up to these numbers are classified, and are held or sent."""
+        """All changes up to these numbers are classified, and are blocked or sent."""
         self._first = 0
-        """The first held change."""
+        """The first blocked change."""
         self._above: dict[int, int] = {}
         self._repositories: dict[int, int] = {}
-        """The first held change below each directory, and in each control directory."""
+        """The first blocked change below each directory, and in each control directory."""
         self._emptied: list[int] = []
-        """The held changes that empty a file. A later write replaces such a change."""
+        """The blocked changes that empty a file. A later write replaces such a change."""
 
     @property
-    def holds_all(self) -> bool:
-        """Whether the log has changes, and all are classified as held."""
+    def are_all(self) -> bool:
+        """Whether the log has changes, and all are classified as blocked."""
         log = self._log
-        return bool(log) and all(number in self.held for number, _ in log.all(self._skipped))
+        return bool(log) and all(number in self.numbers for number, _ in log.all(self._skipped))
 
-    def holds_before(self, end: int) -> bool:
+    def has_any_before(self, end: int) -> bool:
         """Whether all changes below ``end`` must wait, and none for an upload of its own. That
         includes those that are not classified yet, as after each change of the causes."""
         state, uploads = LocalState(self._local), self.obstacles.uploads
         log = state.log
         earlier = takewhile(end.__gt__, (number for number, _ in log.all(self._skipped)))
         others = list(
-            islice((number for number in earlier if number not in self.held), UNCLASSIFIED_MAX)
+            islice((number for number in earlier if number not in self.numbers), UNCLASSIFIED_MAX)
         )
         if len(others) == UNCLASSIFIED_MAX:
             return False
@@ -89,7 +89,7 @@ class Holds:
 
     @property
     def is_outdated(self) -> bool:
-        """Whether a write has replaced a change that was held because it emptied a file."""
+        """Whether a write has replaced a change that was blocked because it emptied a file."""
         state = LocalState(self._local)
         emptying = map(state.item, filter(state.log.has, self._emptied))
         return not all(_may_end_a_move(state, item) for item in emptying)
@@ -102,15 +102,15 @@ class Holds:
         numbers = [number for number, _ in islice(state.log.all(self._examined), count)]
         for item in map(state.item, numbers):
             self._transients.examined(item)
-            if item.number not in self.held and self._must_wait(state, item):
+            if item.number not in self.numbers and self._must_wait(state, item):
                 self._hold(state, item)
             self._examined = item.number
         return bool(numbers)
 
     def sendable(self, count: int) -> list[int]:
-        """The first ``count`` changes that are not held."""
+        """The first ``count`` changes that are not blocked."""
         numbers = (number for number, _ in self._log.all(self._skipped))
-        found = list(islice((number for number in numbers if number not in self.held), count))
+        found = list(islice((number for number in numbers if number not in self.numbers), count))
         self._skipped = min([self._examined, *(number - 1 for number in found[:1])])
         return found
 
@@ -124,8 +124,8 @@ class Holds:
 
     def _hold(self, state: LocalState, item: Item) -> None:
         number = item.number
-        self.held.add(number)
-        self._transients.note_held(item)
+        self.numbers.add(number)
+        self._transients.note_blocked(item)
         if isinstance(item.request, Publish) and _may_end_a_move(state, item):
             self._emptied.append(number)
         self._first = min(self._first or number, number)
@@ -140,7 +140,8 @@ class Holds:
                 self._repositories[place.top] = min(first, number)
 
     def _must_wait(self, state: LocalState, item: Item) -> bool:
-        """Whether a change, or one that it needs, has a cause to wait or follows a held change."""
+        """Whether a change, or one that it needs, has a cause to wait or follows a blocked
+        change."""
         closed, uploads = self.obstacles
         if closed and volume_of(state, item) in closed:
             return True
@@ -148,7 +149,7 @@ class Holds:
         for needed in todo:
             if uploads is not None and uploads.delays(needed):
                 return True
-            if needed.number in self.held or (
+            if needed.number in self.numbers or (
                 0 < self._first < needed.number and self._follows(state, needed)
             ):
                 return True
@@ -158,7 +159,7 @@ class Holds:
         return False
 
     def _follows(self, state: LocalState, item: Item) -> bool:
-        """Whether a change must not be sent before the held ones."""
+        """Whether a change must not be sent before the blocked ones."""
         number = item.number
         if _may_end_a_move(state, item) and not self._is_spare(state, item):
             return True
@@ -172,7 +173,7 @@ class Holds:
             for ancestor in _ancestors(state, item)
         ):
             return True
-        earlier = map(state.item, self.held.intersection(state.prerequisites(item)))
+        earlier = map(state.item, self.numbers.intersection(state.prerequisites(item)))
         return any(
             other.subject == item.subject or not _sets_times(state, other) for other in earlier
         )
@@ -180,14 +181,14 @@ class Holds:
     def _is_spare(self, state: LocalState, item: Item) -> bool:
         """Whether a change removes a transient inode or, beside an upload, a further name of a file
         or the backup of a complete save. The next save needs that name again."""
-        if self._transients.is_removed_by(state, item, self.held):
+        if self._transients.is_removed_by(state, item, self.numbers):
             return True
         if self.obstacles.closed_volumes or not isinstance(item.request, Unlink):
             return False
         return state.is_linked(item.subject) or any(
             isinstance(other.request, Rename)
             and state.tree.find(other.request.parent, other.request.name)
-            and self.held.isdisjoint(range(other.number, item.number))
+            and self.numbers.isdisjoint(range(other.number, item.number))
             for other in state.own(item.subject)
         )
 
