@@ -69,12 +69,8 @@ async def open_descriptor(vfs: FileSystem, path: Path, name: str, process: int) 
     """open(2) with O_RDWR. ``name`` is the path as text."""
     linux = kernel_of(vfs)
     with _system_call(calling(name)):
-        inode = await linux.resolve(path)
-    with _system_call(calling(f"#{inode.node}")):
-        file = await linux.open_inode(inode, os.O_RDWR)
-    return Descriptor(
-        linux, file._replace(owner=process), Reports(vfs, inode.node, f"#{inode.node}")
-    )
+        file = await linux.open(path, os.O_RDWR)
+    return Descriptor(linux, file._replace(owner=process), Reports(vfs, file.inode.node, name))
 
 
 class Descriptor:

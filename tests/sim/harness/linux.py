@@ -494,11 +494,8 @@ class Linux:
             await self._ask(Opcode.RELEASE, file.inode.node, body)
 
     async def open(self, path: Path, flags: int) -> File:
-        """open(2) of an existing file."""
-        return await self.open_inode(await self.resolve(path), flags)
-
-    async def open_inode(self, inode: Inode, flags: int) -> File:
         """``may_open`` and ``fuse_open``."""
+        inode = await self.resolve(path)
         await self._permission(inode)
         reply = await self._ask(Opcode.OPEN, inode.node, s.OPEN_IN.pack(flags, 0))
         handle, given = s.OPEN_REPLY.unpack(reply)[3:5]
