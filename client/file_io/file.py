@@ -108,6 +108,8 @@ class File:
         """The data version of the clean data. The kernel's pages are valid if their version equals
         it."""
         self.kernel_version = 0
+        self.page_drop: object | None = None
+        """Identifies the order to drop the kernel's older pages, until it has been carried out."""
         self.seen_change = attributes.change
         self.seen = attributes
         self.inline = _is_inline(attributes)

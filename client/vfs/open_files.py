@@ -75,6 +75,7 @@ class OpenFile:
         "lost",
         "mappable",
         "no_atime",
+        "page_drop",
         "paged",
         "read_at_change",
         "stream",
@@ -100,6 +101,7 @@ class OpenFile:
         self.mappable = mappable
         if mappable:
             file.mappable += 1
+        self.page_drop = file.page_drop
         self.paged = paged
         if paged:
             file.paged += 1

@@ -124,7 +124,11 @@ class PagedFiles:
     def add_handle(self, file: File, flags: int, reserved: int = 0) -> tuple[OpenedFile, bool]:
         """The reply to an open, and ``OpenFile.paged``. ``reserved``: see ``Handles.add``."""
         mode = self._mode
-        keep_cache = mode.keep_kernel_cache and file.kernel_version == file.version
+        # The kernel drops its pages only after the reply (fs/fuse/file.c, ``fuse_open``). So each
+        # open repeats the order until a read or a release through one of them shows its effect.
+        if mode.keep_kernel_cache and file.kernel_version != file.version:
+            file.page_drop = object()
+        keep_cache = mode.keep_kernel_cache and file.page_drop is None
         file.kernel_version = file.version
         if (known := self._attributes.peek(file.inode)) is not None:
             file.changes_in_parts = known.changes_in_parts
@@ -170,6 +174,8 @@ class PagedFiles:
             return self._read_through(file, offset, length)
         if self._mode.leases:
             return self._coherent.read(opened, offset, length)
+        if opened.page_drop is file.page_drop:
+            file.page_drop = None
         if offset + length > file.size:
             return self._read_end(opened, offset, length)
         return self._reader.read(opened.stream, offset, length)
@@ -352,6 +358,8 @@ class PagedFiles:
             raise
 
     def release(self, opened: OpenFile) -> Awaitable[None] | None:
+        if opened.page_drop is opened.file.page_drop:
+            opened.file.page_drop = None
         return None
 
     async def _write_out(self, file: File, start: int, end: int) -> None:

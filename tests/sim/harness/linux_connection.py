@@ -125,10 +125,15 @@ class Connection:
         self._catch_up = _CatchUp(self._dispatcher)
         trio.lowlevel.add_instrument(self._catch_up)
         caches = _Notifier(self, self._dispatcher)
-        leases, sessions = mode.leases, mode.session_semantics
+        leases = mode.leases
         serve(
             ServedMode(
-                vfs, caches, self._dispatcher, leases=leases, sessions=sessions, callers=self
+                vfs,
+                caches,
+                self._dispatcher,
+                leases=leases,
+                session_semantics=mode.session_semantics,
+                callers=self,
             )
         )
         self._sending = trio.CancelScope()

@@ -15,14 +15,11 @@ from ..harness.stage import play
 
 PATH = (b"file",)
 OLD, NEW = b"o" * PAGESIZE, b"n" * PAGESIZE
-KEEPS_OLD_PAGES = pytest.mark.xfail(
-    strict=True, reason="the second open gets FOPEN_KEEP_CACHE before the first has dropped pages"
-)
 
 
-@pytest.mark.parametrize("delay_s", [0, pytest.param(1, marks=KEEPS_OLD_PAGES)])
+@pytest.mark.parametrize("delay_s", [0, 1])
 def test_a_mapping_after_an_open_shows_closed_data(delay_s):
-    """The reply without FOPEN_KEEP_CACHE is processed after ``delay_s``, and the other after
+    """A reply without FOPEN_KEEP_CACHE is processed after ``delay_s``, and any other after
     0.1 s."""
 
     async def scene(stage):
