@@ -1,4 +1,4 @@
-"""Validates the fields of requests that create or change a chunk. Pure."""
+"""Validates the fields of requests that create or change a chunk. Does no I/O."""
 
 from collections.abc import Sequence
 

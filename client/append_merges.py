@@ -1,4 +1,4 @@
-"""Decides whether the appends of two clients merge. Pure.
+"""Decides whether the appends of two clients merge. Does no I/O.
 
 A program that appends binary records may store their offsets, as Mercurial does in its revision
 logs (``hg help internals.revlogs``). Behind the records of another client, they make a file that

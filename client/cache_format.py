@@ -1,4 +1,4 @@
-"""What the file cache and the offline log both know about a cache directory. Pure."""
+"""What the file cache and the offline log both know about a cache directory. Does no I/O."""
 
 from typing import NamedTuple
 

@@ -1,4 +1,5 @@
-"""The trace of `client/mount/call_recorder.py`: the calls on one mount that bear on a crash. Pure.
+"""The trace of `client/mount/call_recorder.py`: the calls on one mount that bear on a crash. Does
+no I/O.
 
 Only ``tidefs crash-test`` of the same release reads a trace, so the format has no version.
 A record exists only for a call that has succeeded, unless its class says otherwise.

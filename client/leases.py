@@ -1,4 +1,4 @@
-"""The client's side of the lease protocol (`fs/messages/leases.py`). Pure.
+"""The client's side of the lease protocol (`fs/messages/leases.py`). Does no I/O.
 
 ``LeaseTable`` has the state of each inode. An inode is *in use* while it has changes or lock
 releases that the servers have not applied. ``A/B``: A if the inode is in use, otherwise B.

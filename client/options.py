@@ -1,4 +1,4 @@
-"""The ``-o`` options of a mount, from text. Pure."""
+"""The ``-o`` options of a mount, from text. Does no I/O."""
 
 import re
 import shlex

@@ -1,4 +1,4 @@
-"""Decides whether data gets readers whom a private directory has excluded. Pure.
+"""Decides whether data gets readers whom a private directory has excluded. Does no I/O.
 
 A file of mode 644 in a directory of mode 700 is private. Reintegration (`coda/planner/privacy.py`)
 and the replay rule (`modlog/readers.py`) each gather their facts, and ask here.

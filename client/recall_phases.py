@@ -1,4 +1,4 @@
-"""The phases through which a client answers one recall. Pure.
+"""The phases through which a client answers one recall. Does no I/O.
 
 A phase ends when its work is done, or at its deadline. Either way the next row follows, after the
 action of the row. Another mount waits for the answer, so only SENDING has no deadline: it stores

@@ -1,4 +1,5 @@
-"""The takeover record: what the kernel and the servers believe a client process to hold. Pure.
+"""The takeover record: what the kernel and the servers believe a client process to hold. Does no
+I/O.
 
 Each stateful part of the client has a method ``export`` that returns its part of the record, and a
 method ``inherit`` that restores it in the successor. ``inherit`` changes only memory, because the

@@ -1,4 +1,4 @@
-"""Decides how long the recall of a contended lease is deferred. Pure.
+"""Decides how long the recall of a contended lease is deferred. Does no I/O.
 
 Moving a lease costs round trips and cached state, so a lease that moves for each call makes all
 mounts slow. A mount that regains a recalled lease therefore has a *turn*, during which it defers

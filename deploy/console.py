@@ -13,7 +13,7 @@ ERASE_LINE = "\r\x1b[K"
 
 
 def echo(text: str) -> None:
-    """Print a progress message on standard error."""
+    """Print a progress message on standard error, so that standard output has only results."""
     click.echo(text, err=True)
 
 
@@ -44,7 +44,8 @@ def on_one_line(text: str) -> str:
 
 
 def confirm(consequences: Sequence[str], *, yes: bool, question: str = "Continue?") -> None:
-    """Print the consequences, and return if the user agrees; otherwise Failure."""
+    """Print the consequences, and raise Failure unless the user agrees. Call this before any
+    change, because the error says that nothing was changed."""
     for line in consequences:
         echo(line)
     if yes:

@@ -1,4 +1,4 @@
-"""POSIX access control lists: their format, and their relation to the mode of a file. Pure.
+"""POSIX access control lists: their format, and their relation to the mode of a file. Does no I/O.
 
 acl(5) defines the rules, and linux/posix_acl_xattr.h the format: a version, then the entries in the
 order of ``Tag``, each with tag, permissions and id, little endian.

@@ -1,4 +1,4 @@
-"""The blocks of a chunk, each of which has its own checksum. Pure."""
+"""The blocks of a chunk, each of which has its own checksum. Does no I/O."""
 
 from .codec import Buffer, checksum, checksum_of
 from .limits import CHECKSUM_BLOCK_BYTES

@@ -1,4 +1,4 @@
-"""The name, cause and remedy of every health check. Pure.
+"""The name, cause and remedy of every health check. Does no I/O.
 
 docs/reference/health-checks.md is generated from this catalog. The checks themselves are in
 `metaserver/service/health/` and `deploy/admin/reports/`; a test compares the names.

@@ -1,4 +1,4 @@
-"""Labels of chunkservers, such as ``rack=a``, which define failure domains. Pure."""
+"""Labels of chunkservers, such as ``rack=a``, which define failure domains. Does no I/O."""
 
 import re
 from collections.abc import Collection, Iterable

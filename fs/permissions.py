@@ -1,4 +1,4 @@
-"""Whether a user may read, write or search an inode: the access check of acl(5). Pure."""
+"""Whether a user may read, write or search an inode: the access check of acl(5). Does no I/O."""
 
 from collections.abc import Collection
 from typing import NamedTuple

@@ -1,4 +1,4 @@
-"""The releases that processes state, as listings show and compare them. Pure."""
+"""The releases that processes state, as listings show and compare them. Does no I/O."""
 
 import re
 

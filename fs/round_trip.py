@@ -1,4 +1,4 @@
-"""Estimates the round trip to a server, and derives timeouts from it. Pure.
+"""Estimates the round trip to a server, and derives timeouts from it. Does no I/O.
 
 A timeout is a fixed allowance for the server's work, plus the estimate for each round trip that the
 step needs. The estimate decides only how long a process waits, and never how long a lease is valid.

@@ -1,4 +1,4 @@
-"""The inode numbers of snapshots and of the trash. Pure.
+"""The inode numbers of snapshots and of the trash. Does no I/O.
 
 A *view* is a read-only tree: a snapshot, or a part of the trash. An inode in a view has its own
 number in the low bits, and the number of the view in the bits above.

@@ -47,8 +47,9 @@ async def clone_chunk(
 ) -> int:
     """Create the chunk durably on this ``server``, and return its digest.
 
-    If all sources fail, raises the error of the last source. Also raises INVALID; NO_SPACE; BUSY
-    while the same chunk is being created; STALE_VERSION if the local replica has another version.
+    If all sources fail, raises the error of the last source. Also raises INVALID; NO_SPACE; raises
+    BUSY while the same chunk is being created; raises STALE_VERSION if the local replica has
+    another version.
     """
     _check(store, request)
     last = TideError(Code.NO_CHUNK, f"chunk {request.source_handle:016x}: no source was named")

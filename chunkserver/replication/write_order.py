@@ -1,4 +1,5 @@
-"""The order and the route of writes to each chunk, and a reply cache for retransmissions. Pure.
+"""The order and the route of writes to each chunk, and a reply cache for retransmissions. Does no
+I/O.
 
 Within one chunk version the primary numbers the writes from 1, and every replica accepts them in
 that order without gaps (GFS, section 3.1: serial numbers in lease order). A replica that has

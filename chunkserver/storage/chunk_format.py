@@ -1,4 +1,4 @@
-"""The format of a chunk file: its header, and the position of its data and blocks. Pure.
+"""The format of a chunk file: its header, and the position of its data and blocks. Does no I/O.
 
 The file begins with the header (identity, version, checksums). The data follows at ``DATA_START``,
 each byte at its own offset; ranges that were never written are holes. The format is specified in

@@ -1,4 +1,4 @@
-"""The format of the journal: records and segment files. Pure.
+"""The format of the journal: records and segment files. Does no I/O.
 
 A record is a fixed header and a body, padded to 8 bytes; its checksum covers both. Each record
 stores the number up to which the journal was synced when it was appended. Recovery uses that number

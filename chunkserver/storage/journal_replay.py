@@ -1,4 +1,5 @@
-"""Journal replay after a restart: finds the valid records and their effect on each chunk. Pure.
+"""Journal replay after a restart: finds the valid records and their effect on each chunk. Does no
+I/O.
 
 Replay is physical and idempotent. All data is rewritten in journal order, from a point before which
 everything is known to be in the chunk file. It therefore does not matter which data had already

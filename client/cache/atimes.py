@@ -1,4 +1,4 @@
-"""Collects atime updates, which are sent to the metaservers later in batches. Pure.
+"""Collects atime updates, which are sent to the metaservers later in batches. Does no I/O.
 
 With relatime (mount(8)), a read updates the atime only if the file has changed since the last
 update, or after a day. The new atime is visible on this mount at once, and on others after the next

@@ -1,4 +1,4 @@
-"""Sets of byte ranges: which bytes of a file are cached, dirty or in flight. Pure.
+"""Sets of byte ranges: which bytes of a file are cached, dirty or in flight. Does no I/O.
 
 A set is a sorted list of edges ``[start, end, start, end, ...]``. Ranges are half open, and
 adjacent ranges are merged, so every query takes one or two binary searches. An odd insertion

@@ -1,4 +1,5 @@
-"""Remembers the directories that other clients have changed. Pure: the caller passes the time.
+"""Remembers the directories that other clients have changed. Does no I/O: the caller passes the
+time.
 
 Programs use the creation of a name as a lock. If the mount buffered it and then lost its session
 lease, another client could create the same name, and no later merge could restore the exclusion.

@@ -1,4 +1,4 @@
-"""Tracks the changed ranges of a file through the stages of write-back. Pure.
+"""Tracks the changed ranges of a file through the stages of write-back. Does no I/O.
 
     dirty -> pushing -> pushed -> committing -> (removed)
 

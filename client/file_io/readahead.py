@@ -1,4 +1,4 @@
-"""Decides when and how far to read ahead. Pure.
+"""Decides when and how far to read ahead. Does no I/O.
 
 ``Run`` follows one reader, and ``LinkWindow`` the link to the chunkservers. `read_stream.py`
 fetches what both allow.

@@ -1,4 +1,4 @@
-"""Reports write-back errors once to each open file. Pure.
+"""Reports write-back errors once to each open file. Does no I/O.
 
 The rules are those of Linux's errseq_t (Documentation/filesystems/vfs.rst, "Handling errors during
 writeback"). Each open file or directory reports an error once, at its next write(2), fsync(2) or

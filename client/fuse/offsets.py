@@ -1,4 +1,4 @@
-"""The offsets (``d_off``) in listings that are read without a handle. Pure.
+"""The offsets (``d_off``) in listings that are read without a handle. Does no I/O.
 
 A listing returns at most as many entries as its directory had at the start
 (`client/vfs/directory_pages.py`). Without a handle, only the offset connects the requests of one

@@ -1,4 +1,4 @@
-"""The inode numbers that programs see, in ``st_ino`` and ``d_ino``. Pure.
+"""The inode numbers that programs see, in ``st_ino`` and ``d_ino``. Does no I/O.
 
 Inodes in views (`fs/snapshot_inodes.py`) and inodes that are created offline have numbers from 2^53
 on. JavaScript rounds such numbers, and then takes different files for hard links of one file. So

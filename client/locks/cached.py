@@ -1,4 +1,4 @@
-"""Caches locks that were released locally but are still held on the servers. Pure.
+"""Caches locks that were released locally but are still held on the servers. Does no I/O.
 
 A Frangipani clerk retains a lock until another client wants it (Thekkath et al. 1997, section 6).
 Here the write lease on the file serves that purpose: before another client acquires or tests a lock

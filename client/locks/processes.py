@@ -1,4 +1,5 @@
-"""The processes that hold locks or have lost them, and the inodes that they are changing. Pure.
+"""The processes that hold locks or have lost them, and the inodes that they are changing. Does no
+I/O.
 
 A lock often protects other files than the locked one, such as the journal of a database. So every
 change of a process that holds a lock is *bound* to its locks, and is never applied after one of

@@ -1,4 +1,4 @@
-"""A table of the locks of one session. Pure.
+"""A table of the locks of one session. Does no I/O.
 
 A mount has two tables: the locks that applications hold, and those recorded on the servers. The
 servers have the same table for all sessions. The mount's tables determine which locks end with a

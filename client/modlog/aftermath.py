@@ -1,4 +1,4 @@
-"""Refuses the waiting calls whose basis a replay has changed. Pure.
+"""Refuses the waiting calls whose basis a replay has changed. Does no I/O.
 
 A call that waits for the write-back log was made in the state that the log predicts. It must not
 remove what has taken the place of this mount's file, nor give an incomplete file a name.

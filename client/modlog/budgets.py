@@ -1,4 +1,4 @@
-"""Tracks the budgets of this mount: how much quota its write-back may use. Pure.
+"""Tracks the budgets of this mount: how much quota its write-back may use. Does no I/O.
 
 The metaservers reduce a budget by the growth in usage when they apply a batch. The client subtracts
 each increase when the change is made, and adds nothing for a decrease. So it never relies on more

@@ -1,4 +1,4 @@
-"""The questions and the answers of the replay rule (`rule.py`). Pure."""
+"""The questions and the answers of the replay rule (`rule.py`). Does no I/O."""
 
 from collections.abc import Callable
 from typing import Any, NamedTuple

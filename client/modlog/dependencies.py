@@ -1,4 +1,4 @@
-"""Finds the buffered changes that are lost because an earlier change is lost. Pure.
+"""Finds the buffered changes that are lost because an earlier change is lost. Does no I/O.
 
 A program makes each change on top of its earlier ones. If the creation of a file is lost, a write
 to that file has nowhere to go. If the data is lost, a rename must not put the incomplete file in

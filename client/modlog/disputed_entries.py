@@ -1,4 +1,5 @@
-"""Tracks the directory entries that a replay could not make as the programs had made them. Pure.
+"""Tracks the directory entries that a replay could not make as the programs had made them. Does no
+I/O.
 
 If another client has taken a name, the local inode gets a conflict name. The later changes of the
 log still use the original name, so they must be directed to the conflict name.

@@ -1,4 +1,5 @@
-"""The private directories above each change of the write-back log, as its author saw them. Pure.
+"""The private directories above each change of the write-back log, as its author saw them. Does no
+I/O.
 
 A file of mode 644 in a directory of mode 700 is private. A change of such a file does not name that
 directory, nor those between, so the rule needs them in addition.

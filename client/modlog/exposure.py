@@ -1,4 +1,5 @@
-"""The part of the replay rule that gives no data more readers than its author has allowed. Pure.
+"""The part of the replay rule that gives no data more readers than its author has allowed. Does no
+I/O.
 
 During the outage, another client may have relaxed the permissions of a directory, or moved a file
 out of a private directory. The file has then *escaped*: this mount's data would be readable where

@@ -1,4 +1,4 @@
-"""Tracks files that are repeatedly overwritten in place and synced, such as databases. Pure.
+"""Tracks files that are repeatedly overwritten in place and synced, such as databases. Does no I/O.
 
 fdatasync(2) guarantees that the data can be read again, but not its timestamps. So once such a file
 is registered with the servers, an fdatasync only syncs its data on the chunkservers, and the

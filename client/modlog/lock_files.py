@@ -1,4 +1,4 @@
-"""Finds the lock files that may have had two owners when a log is replayed. Pure.
+"""Finds the lock files that may have had two owners when a log is replayed. Does no I/O.
 
 A *claim* is a buffered call that creates a name only if that is free. Any claim may be a lock.
 During the outage, another client may have created and removed the same name, and the servers

@@ -1,4 +1,4 @@
-"""The write-back log: the unsent changes of this client, in order. Pure.
+"""The write-back log: the unsent changes of this client, in order. Does no I/O.
 
 This is Coda's client modify log (Kistler and Satyanarayanan 1992, section 4.4). Changes leave it
 from the front, in batches, when the servers have executed them.

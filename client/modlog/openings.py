@@ -1,4 +1,4 @@
-"""What a change of a directory's permissions shows to new readers. Pure.
+"""What a change of a directory's permissions shows to new readers. Does no I/O.
 
 A replayed `chmod 755` must not show what another client has meanwhile put below a private
 directory. The change names only the directory, so its record also has the versions of all inodes

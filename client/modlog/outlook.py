@@ -1,4 +1,4 @@
-"""Finds the changes that follow a change in the write-back log. Pure."""
+"""Finds the changes that follow a change in the write-back log. Does no I/O."""
 
 from bisect import bisect_right
 from collections.abc import Callable, Hashable, Iterable, Iterator

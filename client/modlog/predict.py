@@ -1,4 +1,4 @@
-"""Predicts the replies to changes of inodes under a write lease. Pure.
+"""Predicts the replies to changes of inodes under a write lease. Does no I/O.
 
 Such a change can be applied locally and sent later (`fs/messages/leases.py` defines write leases).
 A request without a prediction goes to the metaservers, so rare cases are omitted. A prediction must

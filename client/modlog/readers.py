@@ -1,4 +1,5 @@
-"""The part of the replay rule that compares permissions, for `exposure.py` and `rule.py`. Pure.
+"""The part of the replay rule that compares permissions, for `exposure.py` and `rule.py`. Does no
+I/O.
 
 Both sides are authors. This mount may have written under permissions that another client has since
 widened. Another client may have written under permissions that this mount's log widens.

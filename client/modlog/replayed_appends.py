@@ -1,4 +1,4 @@
-"""The part of the replay rule that puts appends behind another client's data. Pure."""
+"""The part of the replay rule that puts appends behind another client's data. Does no I/O."""
 
 from collections.abc import Iterable
 from itertools import takewhile

@@ -1,4 +1,4 @@
-"""Keeps a lock file that had two owners from replacing the other owner's update. Pure.
+"""Keeps a lock file that had two owners from replacing the other owner's update. Does no I/O.
 
 A lock can outlast the replay that creates it (`lock_files.py`). Git, for example, creates
 ``index.lock``, reads ``index``, and later renames the first over the second.

@@ -1,4 +1,4 @@
-"""The writer's side of one open tail (`docs/design/synced-appends.md`). Pure.
+"""The writer's side of one open tail (`docs/design/synced-appends.md`). Does no I/O.
 
 An fsync(2) *offers* the file's end together with its last data. Once all replicas have acknowledged
 that, the call returns, although the write-back log still has the Commit. The data stays in the

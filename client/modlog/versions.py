@@ -1,4 +1,5 @@
-"""What other clients have done to the inodes of a write-back log since its leases ended. Pure.
+"""What other clients have done to the inodes of a write-back log since its leases ended. Does no
+I/O.
 
 For each inode, this module knows the version that the servers have if no other client has changed
 it. Any other version is thus the work of another client. ``guards`` make a transaction fail if a

@@ -110,7 +110,7 @@ def _is_aborted_for_owner(mount: mountinfo.Mount) -> bool:
 
 
 def own_mount_on(path: str) -> mountinfo.Mount:
-    """The mount on ``path``. TideError unless it is a TideFS mount of this user."""
+    """The mount on ``path``. Raises TideError unless it is a TideFS mount of this user."""
     point, mount = mountinfo.find(path)
     if mount is None:
         raise TideError(Code.INVALID, "nothing is mounted there: mount without --takeover")

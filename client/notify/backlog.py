@@ -1,4 +1,4 @@
-"""Selects the changes that somebody watches, and queues them. Pure.
+"""Selects the changes that somebody watches, and queues them. Does no I/O.
 
 A watch is found some time after it was added. So the other changes are retained until the next
 scan, and are queued late if that scan finds a watch for them.

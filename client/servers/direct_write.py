@@ -1,4 +1,4 @@
-"""Small synced writes that go from the client to all replicas at once. Pure.
+"""Small synced writes that go from the client to all replicas at once. Does no I/O.
 
 Usually the primary numbers a write and forwards it. But the only writer of a chunk knows the next
 serial number as well as the primary does. It therefore sends the numbered write to each replica

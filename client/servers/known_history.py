@@ -39,8 +39,8 @@ class KnownHistory:
         self._storing = trio.Lock()
 
     async def check(self, leader: Peer) -> None:
-        """Advance to the leader's position. WRONG_CLUSTER if the leader has another history, and
-        the cache is in use."""
+        """Advance to the leader's position. Raises WRONG_CLUSTER if the leader has another history,
+        and the cache is in use."""
         if self._known is None:
             self._known = await self._load()
         reply = await leader.call(CheckHistory(self.other or self._known))

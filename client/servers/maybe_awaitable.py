@@ -1,4 +1,4 @@
-"""The type of a result that may be available immediately. Pure."""
+"""The type of a result that may be available immediately. Does no I/O."""
 
 from collections.abc import Awaitable
 from typing import TypeAlias, TypeVar

@@ -1,4 +1,5 @@
-"""A session: its slots, open inodes and reserved chunks, and the rules for its requests. Pure.
+"""A session: its slots, open inodes and reserved chunks, and the rules for its requests. Does no
+I/O.
 
 A slot carries one change at a time (RFC 8881 section 2.10.6). It is freed only when its change is
 answered, since the next change would make the server discard the previous reply.

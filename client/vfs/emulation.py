@@ -32,7 +32,8 @@ class Emulation(Protocol):
         """Make the changes of names durable."""
 
     def fetching(self, inode: int) -> AbstractContextManager[None]:
-        """Enclose the fetch of a file. NOT_CACHED if the mount stops waiting for the servers."""
+        """Enclose the fetch of a file. Raises NOT_CACHED if the mount stops waiting for the
+        servers."""
 
     def check_reachable(self, inode: int) -> None:
         """Raise NOT_CACHED if a fetch of the file must not be attempted."""

@@ -182,7 +182,7 @@ class MountXattrs:
         }
 
     def _fence(self, inode: int) -> bytes:
-        """The fencing token; NO_ATTRIBUTE if this mount holds no lock on the file."""
+        """The fencing token; raises NO_ATTRIBUTE if this mount holds no lock on the file."""
         token = self._locks.token(inode, *APPLICATIONS)
         if not token:
             name = os.fsdecode(FENCE_XATTR)
@@ -212,7 +212,7 @@ class MountXattrs:
         }
 
     def _why(self, inode: int) -> dict[str, Any]:
-        """What is cached of an inode; NO_ATTRIBUTE if nothing is."""
+        """What is cached of an inode; raises NO_ATTRIBUTE if nothing is."""
         cached = self._attributes.peek(inode)
         if cached is None:
             raise TideError(Code.NO_ATTRIBUTE, f"inode {inode} is not cached")

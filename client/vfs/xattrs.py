@@ -95,7 +95,7 @@ class ModeAttributes:
                     await caches.expire_entry(name.directory, name.name)
 
     async def _name_of(self, directory: int) -> FoundName:
-        """The name of a directory in its parent; NO_ENTRY if it has none."""
+        """The name of a directory in its parent; raises NO_ENTRY if it has none."""
         try:
             for found in (await self._meta.call(GetNames([directory]))).found:
                 return found

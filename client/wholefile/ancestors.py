@@ -125,7 +125,8 @@ class Ancestors:
             self.copy(ancestor.inode, ancestor.version, content)
 
     async def _read(self, path: str, ancestor: Ancestor) -> Buffer:
-        """Read and sync a file; CORRUPT if its size or checksum differs from the ancestor's."""
+        """Read and sync a file; raises CORRUPT if its size or checksum differs from the
+        ancestor's."""
         with closing(self._disk.open(path)) as file:
             content = await file.read(0, ancestor.size + 1)
             if len(content) != ancestor.size or checksum_of_all(content) != ancestor.checksum:

@@ -76,7 +76,7 @@ def cache_directory(
     directory: str | None, point: str, *, works_offline: bool = False, member: str = ""
 ) -> Iterator[LockedDirectory]:
     """Lock and yield the cache directory of a mount (see ``directory_of``). The next mount on the
-    same point finds its files again. BUSY if another mount uses it."""
+    same point finds its files again. Raises BUSY if another mount uses it."""
     own = directory_of(directory, point, works_offline=works_offline, member=member)
     parent = os.path.dirname(own)
     _check_visible(parent, point)

@@ -382,8 +382,8 @@ def checksum_of_all(content: Buffer) -> int:
 
 
 async def checksum_read(container: Container, *, sparse: bool | None = None) -> int:
-    """Compute the checksum from the disk; DEVICE_ERROR if the file has the wrong size. By default
-    the checksum is sparse if the container is large, and has holes or already has a sparse
+    """Compute the checksum from the disk; raises DEVICE_ERROR if the file has the wrong size. By
+    default the checksum is sparse if the container is large, and has holes or already has a sparse
     checksum."""
     excess = container.file_bytes() - container.size
     if excess:
@@ -415,8 +415,8 @@ async def copy_into(source: Container, target: Container, size: int | None = Non
 
 
 async def exactly(container: Container, start: int, end: int) -> Buffer:
-    """Read exactly this range; DEVICE_ERROR if it is short. Yields to other tasks between the
-    pieces of a large file."""
+    """Read exactly this range; raises DEVICE_ERROR if it is short. Yields to other tasks between
+    the pieces of a large file."""
     if start:
         await trio.lowlevel.checkpoint()
     piece: Buffer = await settled(container.read(start, end - start))

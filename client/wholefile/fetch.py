@@ -186,8 +186,8 @@ class Fetcher:
         return self._current(file) is None
 
     async def _run_rounds(self, file: File, download: _Download) -> bool:
-        """Return whether the download, and no other container, has become the current one. BUSY if
-        writers have outlasted all holds."""
+        """Return whether the download, and no other container, has become the current one. Raises
+        BUSY if writers have outlasted all holds."""
         container, rounds = download.container, _Rounds()
         if not container.data:
             await self._catch_up.copy_previous(file, container)

@@ -88,7 +88,7 @@ class Recovery:
         return inode in self._in_progress
 
     async def ended(self, inode: int) -> None:
-        """Wait until a file is recovered. NOT_CACHED if that needs servers and the mount is
+        """Wait until a file is recovered. Raises NOT_CACHED if that needs servers and the mount is
         offline; TIMED_OUT as for any call on a soft mount."""
         while inode in self._in_progress:
             error = self._failures.get(inode)

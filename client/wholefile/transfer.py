@@ -226,7 +226,7 @@ class Transfers:
         self, container: Container, remote: Attributes, *, has_basis: bool
     ) -> tuple[File, list[Range]] | None:
         """Like ``begin``, for data that follows a remote version: see ``DeltaSender.extend``. None
-        if the chunkservers do not copy that version; LAYOUT_CHANGED if it is outdated."""
+        if the chunkservers do not copy that version; raises LAYOUT_CHANGED if it is outdated."""
         if remote.size <= INLINE_MAX_BYTES:
             return None
         basis: Future[RemoteFile] = Future()

@@ -64,7 +64,7 @@ async def reports(leader: RequestSender, volume: str) -> list[results.Quota]:
 
 
 async def _root_of(leader: RequestSender, name: str) -> int:
-    """Failure for a volume whose quotas apply in another cluster."""
+    """Raise Failure for a volume whose quotas apply in another cluster."""
     volume = await named(leader, name)
     if volume.state is VolumeState.MOVED:
         what = "the retained copy of a moved volume: name the cluster that has the volume now"

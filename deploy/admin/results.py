@@ -1,4 +1,4 @@
-"""The values that ``tidefs.admin`` returns and the commands print. Pure."""
+"""The values that ``tidefs.admin`` returns and the commands print. Does no I/O."""
 
 from dataclasses import dataclass, field
 

@@ -193,7 +193,7 @@ def _why_retained(source: str, name: str) -> str:
 
 
 async def named(leader: RequestSender, name: str) -> Volume:
-    """The volume with this name; Failure when there is none."""
+    """The volume with this name; raises Failure when there is none."""
     return _find((await leader.call(ListVolumes())).volumes, name)
 
 

@@ -27,7 +27,12 @@ from ..admin.access.authority_replacement import (
     finish,
     survey,
 )
-from ..admin.access.enrolment import authorise, check_secured, public_source, with_leader
+from ..admin.access.enrolment import (
+    authorise,
+    check_has_ports,
+    check_secured,
+    with_leader,
+)
 from ..admin.access.identities import issue_identities
 from ..admin.leader.paths import NO_SUCH_PATH, directory_path, inode_at
 from ..admin.leader.rpc_client import run_with_client
@@ -301,7 +306,7 @@ def add(
     if path == "":
         raise click.UsageError("--path is empty: give a directory, such as /projects/web")
     target = Target(source)
-    public_source(target)
+    check_has_ports(target)
     until_s = 0 if duration is None else int(time.time()) + _seconds(duration)
     uid, groups = (ANY_USER, []) if user is None else _user(user)
 

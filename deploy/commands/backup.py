@@ -22,7 +22,7 @@ from ..recovery.backup_program import BackupProgram
 from ..recovery.file_backup import BackupLock, FileBackup
 from ..recovery.file_restore import FileRestore
 from .mount_process import serve_in_background
-from .recover import configuration, destination, yes_option
+from .recover import config_instead_of_directory, directory_or_config, yes_option
 
 _source = click.argument("source", metavar="SOURCE")
 _command = click.argument("command", metavar="-- COMMAND...", nargs=-1, required=True)
@@ -148,7 +148,7 @@ def verify(file: Path) -> None:
 
 @backup.command(short_help="Create a new group from a backup, when all metaservers are lost")
 @_file
-@destination
+@directory_or_config
 @click.option(
     "--address",
     metavar="HOST",
@@ -189,7 +189,7 @@ def restore(
     else:
         if address:
             raise click.UsageError("--address needs DIR: with --config, set `listen` in the file")
-        config = configuration(directory, config_path)
+        config = config_instead_of_directory(directory, config_path)
         found = trio.run(backups.verify, file)
         lines = recovering.restore_configured(found, config, str(config_path), options)
     click.echo("\n".join(lines))

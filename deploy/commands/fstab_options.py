@@ -1,4 +1,4 @@
-"""Handles the mount options that are meant for mount(8) and service managers. Pure."""
+"""Handles the mount options that are meant for mount(8) and service managers. Does no I/O."""
 
 import math
 from collections.abc import Iterable

@@ -10,8 +10,8 @@ from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ..admin.access.enrolment import (
     UPGRADE_FIRST,
     authorise,
+    check_has_ports,
     lost_members,
-    public_source,
     with_leader,
 )
 from ..admin.access.joining import join_servers, split_token
@@ -61,7 +61,7 @@ def invite(source: str, name: str, has_metaserver: bool, has_chunkserver: bool) 
             "give the servers that the machine will run: --metaserver, --chunkserver, or both"
         )
     target = Target(source)
-    public_source(target)
+    check_has_ports(target)
     servers = [(role, new_server_id()) for role in roles]
     number = new_server_id()
     name = name or f"server-{number:016x}"

@@ -154,7 +154,7 @@ def _parsed(words: list[str]) -> MountOptions:
 
 
 def _check_shown(mount_point: str, snapshot: str) -> None:
-    """Failure if an existing mount does not show ``snapshot`` (empty: the live files)."""
+    """Raise Failure if an existing mount does not show ``snapshot`` (empty: the live files)."""
     shown = snapshot_shown(mount_point) or ""
     if shown != snapshot:
         what = f"the snapshot {shown}" if shown else "the live files"

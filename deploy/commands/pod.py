@@ -36,9 +36,10 @@ def pod(context: click.Context) -> None:
     """Prepare a pod of the Helm chart. The chart's init containers run these commands.
 
     SOURCE is the addresses of all metaserver pods (host:port, comma-separated). The commands wait
-    for other pods and for the Kubernetes API as long as necessary, and print the reason.
+    for other pods and for the Kubernetes API as long as necessary, and print what they wait for.
     """
-    # Process 1 ignores a signal that has no handler (pid_namespaces(7)).
+    # Process 1 ignores a signal that has no handler (pid_namespaces(7)). This handler makes
+    # SIGTERM end the command as Ctrl-C does.
     before = signal.signal(signal.SIGTERM, signal.default_int_handler)
     context.call_on_close(lambda: signal.signal(signal.SIGTERM, before))
 
@@ -77,19 +78,20 @@ def _server_options(command: F) -> F:
 def _pod(
     source: str, secret: str, address: str, claim: str, config: str, settings: str
 ) -> servers.Pod:
-    own = parse_addresses(address)[0]
+    own_address = parse_addresses(address)[0]
     try:
         values = msgspec.json.decode(settings, type=dict[str, Any])
     except msgspec.DecodeError as error:
         raise Failure(Exit.USAGE, f"--settings is not a JSON object: {error}") from None
-    if not is_own_address(ip_host(own)):
+    host = ip_host(own_address)
+    if not is_own_address(host):
         raise Failure(
             Exit.CONFIG,
-            f"{ip_host(own)} is not a name of this pod: set the chart's value `clusterDomain` to"
+            f"{host} is not a name of this pod: set the chart's value `clusterDomain` to"
             " the DNS domain of the Kubernetes cluster",
         )
-    record = ClusterSecret(Secrets(), secret)
-    return servers.Pod(record, Path(claim), Path(config), own, parse_addresses(source), values)
+    cluster_secret, metaservers = ClusterSecret(Secrets(), secret), parse_addresses(source)
+    return servers.Pod(cluster_secret, Path(claim), Path(config), own_address, metaservers, values)
 
 
 @pod.command()
@@ -100,13 +102,14 @@ def _pod(
 def metaserver(no_format: bool, **options: str) -> None:
     """Prepare the claim and the configuration file of a metaserver.
 
-    The first pod records a new cluster in the Secret, with the pods of SOURCE as its founders. The
-    first claim of a founder is formatted for that group. Any other empty claim gets a new server
-    id, and its metaserver waits for `tidefs cluster replace` or `tidefs cluster add`.
+    Whichever pod starts first records a new cluster in the Secret, with the pods of SOURCE as its
+    founders: the initial members of the group. A founder's first persistent volume is formatted for
+    that member. Any other empty volume gets a new server id, and its metaserver waits for `tidefs
+    cluster replace` or `tidefs cluster add`.
     """
-    own = _pod(**options)
-    with os_failures(own.claim):
-        click.echo(servers.prepare_metaserver(own, may_format=not no_format))
+    this_pod = _pod(**options)
+    with os_failures(this_pod.claim):
+        click.echo(servers.prepare_metaserver(this_pod, may_format=not no_format))
 
 
 @pod.command()
@@ -122,16 +125,16 @@ def chunkserver(node: str, **options: str) -> None:
 
     An empty claim gets a new server id.
     """
-    own = _pod(**options)
-    with os_failures(own.claim):
-        click.echo(servers.prepare_chunkserver(own, node))
+    this_pod = _pod(**options)
+    with os_failures(this_pod.claim):
+        click.echo(servers.prepare_chunkserver(this_pod, node))
 
 
 @pod.command()
 @_source
 @_secret
 @click.option(
-    "--alias", metavar="HOST:PORT", help="A further SOURCE for which to use the identity."
+    "--alias", metavar="HOST:PORT", help="Also use the identity for this address of the cluster."
 )
 @click.option(
     "--driver-secret",

@@ -11,7 +11,7 @@ from ...fs.messages.access import Access
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.process.config import load
 from ...metaserver.config import MetaserverConfig
-from ..admin.access.enrolment import authorise, public_source, with_leader
+from ..admin.access.enrolment import authorise, check_has_ports, with_leader
 from ..admin.access.joining import split_token
 from ..admin.leader.sources import parse_addresses
 from ..admin.leader.target import Target
@@ -23,7 +23,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 
 
-def destination(command: F) -> F:
+def directory_or_config(command: F) -> F:
     """Add the argument DIR and its alternative, the option --config, to a command."""
     directory = click.argument(
         "directory", metavar="[DIR]", required=False, type=click.Path(path_type=Path)
@@ -37,8 +37,11 @@ def destination(command: F) -> F:
     return directory(config(command))
 
 
-def configuration(directory: Path | None, config_path: str | None) -> MetaserverConfig:
-    """Load the metaserver configuration for a command that was given --config instead of DIR."""
+def config_instead_of_directory(
+    directory: Path | None, config_path: str | None
+) -> MetaserverConfig:
+    """Load the metaserver configuration for a command that was given --config instead of DIR.
+    Raises UsageError if it was given both, or neither."""
     if directory is not None or config_path is None:
         raise click.UsageError("give either the directory of a cluster, or --config FILE")
     config = load(config_path, MetaserverConfig)
@@ -47,7 +50,7 @@ def configuration(directory: Path | None, config_path: str | None) -> Metaserver
 
 
 @click.command(short_help="Create a new group from one survivor, when the majority is lost")
-@destination
+@directory_or_config
 @yes_option
 def recover(directory: Path | None, config_path: str | None, yes: bool) -> None:
     """Create a new group of one member from a surviving metaserver.
@@ -62,7 +65,7 @@ def recover(directory: Path | None, config_path: str | None, yes: bool) -> None:
     if directory is not None and config_path is None:
         lines = recovering.recover_directory(directory, yes=yes)
     else:
-        config = configuration(directory, config_path)
+        config = config_instead_of_directory(directory, config_path)
         lines = recovering.recover_configured(config, str(config_path), yes=yes)
     click.echo("\n".join(lines))
 
@@ -76,7 +79,7 @@ def rejoin(directory: Path, source: str, yes: bool) -> None:
 
     DIR is the cluster directory of this machine. HOST:PORT is the address of a metaserver of the
     recovered group. A TOKEN from `tidefs cluster reinvite` is needed if that group does not accept
-    the identity of this machine.
+    the identity of this machine, for example because it was enrolled after the surviving state.
 
     The former metaservers in DIR are stopped, and their data directories are preserved under other
     names. To start a new metaserver, run `tidefs cluster prepare` afterwards.
@@ -99,16 +102,17 @@ def reinvite(source: str, name: str, ids: tuple[str, ...], has_metaserver: bool)
     """Create a token with which a machine can rejoin a recovered group.
 
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). NAME is a
-    name for the machine, which keeps its cluster directory and its chunkservers. Each ID is the id
-    of one of these chunkservers (16 hexadecimal digits). If the recovered group refuses a machine,
-    `tidefs cluster rejoin` on that machine prints this command with the ids filled in.
+    name for the machine. Each ID is the id of one of its chunkservers (16 hexadecimal digits),
+    which keep their data. If the recovered group refuses a machine, `tidefs cluster rejoin` on that
+    machine prints this command with the ids filled in.
     """
-    if name == "NAME":
+    if name == "NAME":  # pasted from that output
         raise click.UsageError("replace NAME by a name for that machine, such as its host name")
     for server_id in ids:
         if not re.fullmatch("[0-7][0-9a-f]{15}", server_id):
             raise click.UsageError(
-                f"{server_id!r} is not the id of a server: 16 hexadecimal digits"
+                f"{server_id!r} is not the id of a server: 16 hexadecimal digits in lower case,"
+                " the first of them below 8"
             )
     servers = [(CHUNKSERVER, int(server_id, 16)) for server_id in ids]
     if has_metaserver:
@@ -116,7 +120,8 @@ def reinvite(source: str, name: str, ids: tuple[str, ...], has_metaserver: bool)
     if not servers:
         raise click.UsageError("give the IDs of its chunkservers, --metaserver, or both")
     target = Target(source)
-    public_source(target)
-    access = Access(new_server_id(), name, servers=servers)
+    check_has_ports(target)
+    number = new_server_id()  # access records have random numbers of the same range
+    access = Access(number, name, servers=servers)
     invitation = with_leader(target, lambda session: authorise(session, target, access))
     click.echo(f"on {name}, once:  tidefs cluster rejoin DIR {invitation}")

@@ -218,7 +218,8 @@ def _export(cache: Cache, destination: Path, *, as_json: bool) -> None:
 
 
 def _prepare(cache: Cache, destination: Path) -> None:
-    """Create the destination. Failure if writing there would change the cache or existing files."""
+    """Create the destination. Raises Failure if writing there would change the cache or existing
+    files."""
     real = Path(os.path.realpath(destination))
     if real.is_relative_to(cache.directory) or (
         cache.is_mounted and real.is_relative_to(cache.point)

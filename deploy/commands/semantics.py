@@ -346,7 +346,7 @@ def _modes(given: Sequence[str], tests: Sequence[Litmus], is_temporary: bool) ->
 
 
 def _checked(wanted: LitmusSelection) -> LitmusSelection:
-    """Drop the modes to which no selected test applies. Failure if no mode remains."""
+    """Drop the modes to which no selected test applies. Raises Failure if no mode remains."""
     modes = [mode for mode in wanted.modes if wanted.tests_in(mode)]
     if modes:
         return wanted._replace(modes=modes)

@@ -330,8 +330,8 @@ def _select(
     obstacle: Callable[[str], str],
     groups: dict[str, list[str]],
 ) -> tuple[list[str], dict[str, str]]:
-    """Return the selected names, and why ``all`` or a group omits the others. Failure if a name
-    that the user has given is unknown or unusable."""
+    """Return the selected names, and why ``all`` or a group omits the others. Raises Failure if a
+    name that the user has given is unknown or unusable."""
     for name in sorted(names - {ALL, NONE}):
         if name not in known and name not in groups:
             choices = ", ".join([*known, *groups, ALL, NONE])

@@ -45,7 +45,7 @@ logs_option = click.option(
 
 
 def check_texts(source: str | None, commands: Collection[str], others: Collection[str]) -> None:
-    """Failure for an empty SOURCE or ``--run``, and for text that is not UTF-8."""
+    """Raise Failure for an empty SOURCE or ``--run``, and for text that is not UTF-8."""
     if source == "":
         raise Failure(Exit.USAGE, f"SOURCE is empty: omit it, or give {HELP}")
     if not all(command.strip() for command in commands):
@@ -94,7 +94,7 @@ def seed_or_random(seed: int | None) -> int:
 
 
 def check_fuse() -> None:
-    """Failure if this user cannot mount."""
+    """Raise Failure if this user cannot mount."""
     with interruption.caught(), interruption.deferred():  # a signal would leave the trial mount
         probes.refuse_mounts(probes.fuse())
 

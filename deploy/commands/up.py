@@ -230,7 +230,8 @@ def _leader(cluster: Cluster) -> str:
 
 
 async def _wait_leader(cluster: Cluster, client: RpcClient) -> GroupView:
-    """Wait for a leader, and report the cause of a delay. TideError if none is elected in time."""
+    """Wait for a leader, and report the cause of a delay. Raises TideError if none is elected in
+    time."""
     observer = observer_of(cluster, client)
     with suppress(TideError):
         return await observer.wait_leader(QUIET_WAIT_MS)

@@ -61,7 +61,7 @@ class FsckRun:
         """Chunks with a block that is damaged in all replicas."""
 
     async def run(self) -> None:
-        """Fill in the report. TideError if there is no leader, or the leader refuses."""
+        """Fill in the report. Raises TideError if there is no leader, or the leader refuses."""
         await self._check_state()
         await self._leader.call(CheckCopies(0, []))  # a new leader first waits for its chunkservers
         status = await self._leader.call(GetStatus())

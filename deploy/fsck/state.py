@@ -49,7 +49,7 @@ class StateCheck:
         self._echo = echo
 
     async def members(self) -> list[MemberView]:
-        """Return the members, leader first. NOT_LEADER if there is no leader."""
+        """Return the members, leader first. Raises NOT_LEADER if there is no leader."""
         view = await self._observer.wait_leader()
         found = [member for member in view.members if not _is_outside(member)]
         return sorted(
@@ -57,7 +57,7 @@ class StateCheck:
         )
 
     async def check(self, member: MemberView) -> CheckedMember:
-        """Make a member check its state, and return the findings. TideError if it does not
+        """Make a member check its state, and return the findings. Raises TideError if it does not
         answer."""
         run = SystemRandom().randrange(1, RUN_END)
         progress = PhaseProgress(

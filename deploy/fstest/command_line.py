@@ -18,7 +18,7 @@ def names_in(values: Iterable[str]) -> set[str]:
 
 def selected(option: str, noun: str, values: Iterable[str], known: Collection[str]) -> list[str]:
     """The names that an option selects, in the order of ``known``; all if the option is absent.
-    Failure for an unknown name."""
+    Raises Failure for an unknown name."""
     names = names_in(values)
     for name in sorted(names.difference(known)):
         raise Failure(

@@ -12,11 +12,13 @@ from .testbed.time_source import now_s
 
 LOG_FIRST_S = 30.0
 LOG_EVERY_MAX_S = 300.0
-"""The pause between two lines of a log doubles up to this, so that a long test still shows life."""
+"""The pause between two lines of a log doubles, so that a long test does not flood the log. It
+stops at this value, so that the test does not seem to hang."""
 
 
 class StatusLine:
-    """Any thread may call the methods. ``every_s``: a fixed pause between two lines of a log."""
+    """Prints only when it is called. Any thread may call the methods: lines never mix, but two
+    threads may both find one due. ``every_s``: a fixed pause between two lines of a log."""
 
     def __init__(self, every_s: float | None = None) -> None:
         self._is_terminal = sys.stderr.isatty()
@@ -46,6 +48,6 @@ class StatusLine:
     def _write(self, text: str) -> None:
         with self._writing:
             try:
-                click.echo(ERASE_LINE * self._is_terminal + text, err=True, nl=False)
+                click.echo(ERASE_LINE + text if self._is_terminal else text, err=True, nl=False)
             except OSError:  # the terminal is gone, and the test must still clean up
                 self._is_terminal = False

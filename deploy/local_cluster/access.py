@@ -160,7 +160,7 @@ def _needed(
 
 def fetch_identity(directory: Path, cluster: str, member: Member, addresses: Sequence[str]) -> None:
     """Request a missing server identity from the metaservers, on a machine without the authority's
-    key. Failure if no metaserver issues one."""
+    key. Raises Failure if no metaserver issues one."""
     own = directory / member.name / IDENTITY
     if _files(directory).text(AUTHORITY_KEY) or all(
         local_paths.exists(own / name) for name in (KEY, CERTIFICATE)

@@ -560,7 +560,8 @@ def open_or_create(directory: Path, shape: Shape) -> tuple[Cluster, bool]:
 
 
 def resolved(directory: Path) -> Path:
-    """The absolute path without links; Failure when it cannot be read, or is not UTF-8 text."""
+    """The absolute path without links; raises Failure when it cannot be read, or is not UTF-8
+    text."""
     with os_failures(directory):
         found = directory.resolve()
     try:

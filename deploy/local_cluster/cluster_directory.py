@@ -142,7 +142,8 @@ def other_owner(directory: Path) -> int | None:
 
 
 def check_owner(directory: Path) -> None:
-    """Failure unless this user owns the cluster, whose owner could not use the files of another."""
+    """Raise Failure unless this user owns the cluster, whose owner could not use the files of
+    another."""
     if (owner := other_owner(directory)) is None:
         return
     try:

@@ -243,7 +243,7 @@ def read(directory: Path) -> ClusterFile:
 
 
 def _check(cluster: ClusterFile) -> None:
-    """ValueError if the cluster file is inconsistent."""
+    """Raise ValueError if the cluster file is inconsistent."""
     if cluster.version < 1:
         raise ValueError(f"version is {cluster.version}, not 1 to {FORMAT_VERSION}")
     roles = [member.role for member in cluster.members]

@@ -181,7 +181,8 @@ def retire(directory: Path, name: str) -> Path | None:
 
 
 def vacate(directory: Path, name: str) -> Path | None:
-    """Like ``retire``, for a name that a new member gets. Failure if its disk is unusable."""
+    """Like ``retire``, for a name that a new member gets. Raises Failure if its disk is
+    unusable."""
     retired = retire(directory, name)
     with os_failures(directory):
         for path in (directory / name, directory / name / DATA):

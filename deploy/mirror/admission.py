@@ -42,7 +42,8 @@ _OF_ALL_VOLUMES = (
 async def admit(
     source: States, target: States, volume: Volume, departed: list[Copy], *, overwrite: bool
 ) -> MirrorState:
-    """The state with which a round of a source volume begins; otherwise Failure. Only reads."""
+    """The state with which a round of a source volume begins; otherwise raises Failure. Only
+    reads."""
     name, reverse = volume.name, await source.read(volume)
     original = await source.copy_of(volume, reverse)
     origin = MirrorOrigin(source.site.cluster, volume.root, source.site.history, Position())

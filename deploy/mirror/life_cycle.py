@@ -1,5 +1,5 @@
-"""The life cycle of a volume's copies (docs/design/mirrors.md). Pure: the commands gather the
-facts, and these tables decide."""
+"""The life cycle of a volume's copies (docs/design/mirrors.md). Does no I/O: the commands gather
+the facts, and these tables decide."""
 
 from enum import Enum, StrEnum, auto
 from typing import NamedTuple

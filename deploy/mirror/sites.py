@@ -58,7 +58,7 @@ class MirrorSite:
         return await self.meta.call(request, payload, session=self.session)
 
     async def check_usable(self) -> None:
-        """Failure if the cluster cannot be a source or a target now."""
+        """Raise Failure if the cluster cannot be a source or a target now."""
         if self.meta.cluster_version < CLUSTER_VERSION:
             message = f"{self.name} lacks cluster version {CLUSTER_VERSION}"
             raise Failure(Exit.FAILURE, f"{message}: upgrade all its metaservers")

@@ -125,8 +125,8 @@ class BackupProgram:
             yield
 
     async def run_on_snapshot(self, run: str, volume: str, snapshot: str) -> None:
-        """Run the command in a soft mount of a snapshot. Failure if a read has failed, whatever the
-        exit code: that of a pipeline hides the failure of its first program."""
+        """Run the command in a soft mount of a snapshot. Raises Failure if a read has failed,
+        whatever the exit code: that of a pipeline hides the failure of its first program."""
         options = f"--snapshot=/@{snapshot}", f"-osoft,timeout={SOFT_TIMEOUT_MS}ms"
         async with self._mounted(volume, options) as (part, point):
             async with background() as nursery:

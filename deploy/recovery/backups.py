@@ -83,7 +83,7 @@ def reading(path: Path) -> Iterator[BackupReader]:
 
 
 async def verify(path: Path) -> Backup:
-    """Read and verify the whole file. CORRUPT if it is damaged or is not a backup."""
+    """Read and verify the whole file. Raises CORRUPT if it is damaged or is not a backup."""
     summary = MemoryKeyValue()
     with reading(path) as reader:
         header, size_bytes = await reader.header(), reader.size_bytes
@@ -156,7 +156,7 @@ def release(target: Target) -> str:
 
 
 def _check_replaceable(path: Path) -> None:
-    """Failure unless the path is new, empty or a backup: a mistyped name must not destroy a
+    """Raise Failure unless the path is new, empty or a backup: a mistyped name must not destroy a
     file."""
     with os_failures(path):
         if not local_paths.is_directory(path.parent):

@@ -122,7 +122,8 @@ async def _settled_status(client: RpcClient, address: str) -> MemberStatus:
 
 def find_running(settings: ConnectionSettings, addresses: Iterable[str]) -> list[Survivor]:
     """Return the running members at these addresses, and those discovered from their
-    configurations. Failure if a server refuses to answer, because the cluster may then be alive."""
+    configurations. Raises Failure if a server refuses to answer, because the cluster may then be
+    alive."""
     found: dict[int, Survivor] = {}
     refusals: list[str] = []
 

@@ -47,8 +47,8 @@ class DataDirectory:
         self._identity = Identity(cluster, METASERVER, own.server)
 
     async def inspect(self) -> Inspected:
-        """Read the log end, configuration and authority. TideError if the directory is unformatted,
-        damaged or fenced."""
+        """Read the log end, configuration and authority. Raises TideError if the directory is
+        unformatted, damaged or fenced."""
         founders = await open_directory(self._disk, self._identity, self._path, self._own)
         async with self._opened() as found:
             oplog, state = found.oplog, found.state

@@ -123,7 +123,7 @@ class FileBackup:
         self._has_new_referrals = False
 
     async def run(self) -> None:
-        """Failure unless all volumes and the manifest are saved."""
+        """Raise Failure unless all volumes and the manifest are saved."""
         if mark := await xattr_of(self._leader, ROOT, RESTORE_XATTR):
             raise Failure(
                 Exit.BUSY,

@@ -74,7 +74,7 @@ class FileRestore:
         self._is_partial = False
 
     async def run(self) -> None:
-        """Failure unless everything is restored."""
+        """Raise Failure unless everything is restored."""
         resolved(self._program.command)
         await self._check_run()
         saved = self._manifest.volumes

@@ -179,7 +179,7 @@ def _was_interrupted(cluster: Cluster, member: Member, survivor: Survivor) -> bo
 
 
 def _check_needed(chosen: Survivor, survivors: Sequence[Survivor]) -> None:
-    """Failure unless the group has lost its majority and ``chosen`` has the newest log."""
+    """Raise Failure unless the group has lost its majority and ``chosen`` has the newest log."""
     for survivor in survivors:
         if survivor.leads:
             raise Failure(

@@ -87,7 +87,7 @@ def _leader(
 
 
 def _check_accepted(cluster: Cluster, addresses: Sequence[str]) -> MemberStatus:
-    """Return the leader's status. Failure if this machine needs a token."""
+    """Return the leader's status. Raises Failure if this machine needs a token."""
     cluster.identify_commands()
     try:
         leader = _leader(cluster, connection_settings_of(cluster), addresses)
@@ -171,8 +171,8 @@ def _use_token(
 
 
 def _check_replaced(cluster: Cluster, leader: MemberStatus) -> None:
-    """Failure unless a recovery has replaced the local group: only then may its metaservers be
-    retired."""
+    """Raise Failure unless a recovery has replaced the local group: only then may its metaservers
+    be retired."""
     members = {server_address.server for server_address in leader.configuration.places}
     for member in cluster.file.of(METASERVER):
         if member.server in members:

@@ -25,7 +25,7 @@ DIFFERENCES_NAMED = 10
 async def run_compared_round(
     mirror: VolumeMirror, states: States, source: VolumeView, volume: Volume, bytes_per_s: int
 ) -> None:
-    """Failure if the copy differs. The next round then compares and repairs all files."""
+    """Raise Failure if the copy differs. The next round then compares and repairs all files."""
     name = await mirror.prepare(source)
     earlier = await _compared_round(mirror, states, source)
     settings = await read_settings(source.site, {volume.root: volume})

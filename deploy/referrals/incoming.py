@@ -65,8 +65,8 @@ async def current(view: VolumeView) -> Volume:
 
 
 async def admit(source: VolumeView, states: States, name: str) -> MirrorState:
-    """The state of an interrupted migration, or a new one. Failure if the volume with the name of
-    the copy may have other data. Only reads."""
+    """The state of an interrupted migration, or a new one. Raises Failure if the volume with the
+    name of the copy may have other data. Only reads."""
     origin = MirrorOrigin(source.site.cluster, source.root, source.site.history, Position())
     fresh, target = MirrorState(origin, time.time_ns(), 0), states.site
     if (copy := states.volumes.get(copy_name(name))) is None:

@@ -80,7 +80,7 @@ async def _check_not_incoming(member: MirrorSite, volume: Volume) -> None:
 async def _same_location(
     home: MirrorSite, existing: Volume, member: MirrorSite, member_volume: str | None
 ) -> Location:
-    """The location of a referral, if it leads to the named volume; otherwise Failure."""
+    """The location of a referral, if it leads to the named volume; otherwise raises Failure."""
     name = existing.name
     if existing.state is not VolumeState.REFERRAL:
         raise Failure(
@@ -117,7 +117,7 @@ async def volume_named(site: MirrorSite, name: str) -> Volume:
 
 
 def check_active(site: MirrorSite, volume: Volume) -> None:
-    """Failure unless this is an ordinary volume."""
+    """Raise Failure unless this is an ordinary volume."""
     if volume.state is not VolumeState.ACTIVE:
         reason = {
             VolumeState.REFERRAL: "is itself a referral: name the cluster that has its files",

@@ -101,7 +101,7 @@ class _Migration:
         return lines if target.cluster == home.cluster else [*lines, access_note(contact)]
 
     async def _catch_up(self, copy: incoming.IncomingCopy, bytes_per_s: int) -> None:
-        """Failure if the last round, which is like the latest one, would take too long."""
+        """Raise Failure if the last round, which is like the latest one, would take too long."""
         limit_s = self._overrides.max_pause_s
         if (took_s := await copy.catch_up(bytes_per_s, limit_s)) > limit_s:
             limited = " with --bandwidth" if bytes_per_s else ""
@@ -111,7 +111,7 @@ class _Migration:
             )
 
     async def _check_exposure(self, source: VolumeView) -> list[str]:
-        """Failure if the target would grant more access than the source. Returns the warnings
+        """Raise Failure if the target would grant more access than the source. Returns the warnings
         about what --force accepts."""
         home, target = self._home, self._target
         warnings, refusals = list[str](), list[str]()

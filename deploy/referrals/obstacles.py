@@ -52,7 +52,7 @@ class Overrides(NamedTuple):
 
 
 async def check_source(site: MirrorSite, volume: Volume) -> None:
-    """Failure if the volume cannot move, whatever the options."""
+    """Raise Failure if the volume cannot move, whatever the options."""
     what = f"volume {volume.name} of {site.name}"
     if volume.root == ROOT:
         raise Failure(
@@ -88,7 +88,7 @@ async def check_name_is_free(target: MirrorSite, name: str) -> None:
 
 
 async def check_replicas(source: MirrorSite, volume: Volume, target: MirrorSite) -> None:
-    """Failure if the target has too few chunkservers. A lower default is only reported."""
+    """Raise Failure if the target has too few chunkservers. A lower default is only reported."""
     ours, theirs = await source.call(GetStatus()), await target.call(GetStatus())
     servers = sum(server.role == CHUNKSERVER for server in theirs.servers)
     remedy = f"`tidefs volume set {shell_word(source.name)} {volume.name} --replicas N`"

@@ -46,8 +46,8 @@ async def new_coordinator(home: MirrorSite) -> Coordinator:
 
 
 async def check_links(home: MirrorSite, copy: IncomingCopy) -> None:
-    """Failure unless both leaders reach the home cluster. They are asked to vote in a move that
-    never begins, and so refuse with INVALID as soon as the home has answered."""
+    """Raise Failure unless both leaders reach the home cluster. They are asked to vote in a move
+    that never begins, and so refuse with INVALID as soon as the home has answered."""
     unknown = await new_coordinator(home)
     for volume in (copy.source, copy.target):
         try:

@@ -1,4 +1,4 @@
-"""Capabilities, which authorise a client to use one chunk. Pure.
+"""Capabilities, which authorise a client to use one chunk. Does no I/O.
 
 A metaserver issues a capability for each chunk in a layout. It is a message authentication code
 over the chunk handle and the right: keyed BLAKE2 (RFC 7693, section 1), with a key that the

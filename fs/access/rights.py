@@ -1,4 +1,4 @@
-"""The requests that clients and chunkservers may send over the network. Pure.
+"""The requests that clients and chunkservers may send over the network. Does no I/O.
 
 All other requests are reserved for metaservers: votes, log replication, checkpoints, and commands
 to chunkservers. A server accepts a request only if it is listed here. A Unix socket allows all

@@ -1,4 +1,4 @@
-"""A process's view of the metaservers: the members, their addresses, and the leader. Pure.
+"""A process's view of the metaservers: the members, their addresses, and the leader. Does no I/O.
 
 A process starts with configured addresses, and each member reports the others. A process that has
 reached one member therefore finds all, even after every configured member was replaced.

@@ -41,6 +41,11 @@ class Access(StrictMessage):
         """Whether the servers must check each request of the machine against restrictions."""
         return bool(self.volume) or self.read_only or self.uid != ANY_USER
 
+    @staticmethod
+    def only_directory(inode: int) -> int:
+        """The value of ``volume`` that limits a machine to the subtree of a directory."""
+        return -inode
+
     @property
     def directory(self) -> int:
         """The directory to whose subtree the machine is limited; 0: none."""

@@ -1,4 +1,5 @@
-"""The format of the file in which a machine stores the metaservers that it has discovered. Pure."""
+"""The format of the file in which a machine stores the metaservers that it has discovered. Does no
+I/O."""
 
 import msgspec
 

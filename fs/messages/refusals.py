@@ -1,4 +1,4 @@
-"""The messages for a client whose access does not allow a request. Pure."""
+"""The messages for a client whose access does not allow a request. Does no I/O."""
 
 NEEDS_FULL_ACCESS = (
     "this command needs unlimited access, but the access of this machine is limited: use a machine"

@@ -1,4 +1,5 @@
-"""The address of a metrics endpoint, as configuration files and mount options give it. Pure."""
+"""The address of a metrics endpoint, as configuration files and mount options give it. Does no
+I/O."""
 
 import re
 from typing import NamedTuple

@@ -1,4 +1,5 @@
-"""The name, meaning and labels of every metric, and the source of docs/reference/metrics.md. Pure.
+"""The name, meaning and labels of every metric, and the source of docs/reference/metrics.md. Does
+no I/O.
 
 A name that ends in ``_total`` is a counter, one that ends in ``_duration_seconds`` is a histogram,
 and any other is a gauge. Released names never change.

@@ -1,4 +1,4 @@
-"""Latency histograms. Pure."""
+"""Latency histograms. Does no I/O."""
 
 import math
 from bisect import bisect_left

@@ -1,4 +1,4 @@
-"""Exponential backoff, with and without jitter. Pure."""
+"""Exponential backoff, with and without jitter. Does no I/O."""
 
 from typing import TypeVar
 

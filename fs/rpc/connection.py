@@ -539,7 +539,8 @@ class Connection:
 
 
 def _code(number: object) -> Code:
-    """The error code that the other side sent; INTERNAL when this version does not know it."""
+    """The error code that the other side sent; raises INTERNAL when this version does not know
+    it."""
     try:
         return Code(number) if isinstance(number, int) else Code.INTERNAL
     except ValueError:

@@ -260,8 +260,8 @@ class Peer:
 
         Outside of a read pass, the network has the notice when this returns. With ``more``, further
         notices follow at once and share the system call. False: it was dropped, because the
-        connection is closed or has too many unsent bytes. TOO_LARGE when it does not fit into a
-        frame.
+        connection is closed or has too many unsent bytes. Raises TOO_LARGE when it does not fit
+        into a frame.
         """
         is_queued = self._connection.notify(notice, payload)
         if is_queued:

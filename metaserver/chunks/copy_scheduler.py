@@ -1,4 +1,5 @@
-"""Decides which copies of a re-replication start now, within each chunkserver's budget. Pure.
+"""Decides which copies of a re-replication start now, within each chunkserver's budget. Does no
+I/O.
 
 A server's budget is proportional to its disks, so the rate grows with the cluster. A budget has
 three parts: the copies in which the server takes part, the data that it sends, and the data that it

@@ -3,7 +3,7 @@
 The chunks of a deleted file are deleted immediately (``chunk_manager.py``). This module finds the
 leftovers, and ``maintenance.py`` has them deleted.
 
-Pure: the functions take the leader's knowledge and return what to delete.
+Does no I/O: the functions take the leader's knowledge and return what to delete.
 """
 
 from __future__ import annotations

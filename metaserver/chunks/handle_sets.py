@@ -1,4 +1,4 @@
-"""Compact sets and priority queues of chunk handles, with a few bits per handle. Pure.
+"""Compact sets and priority queues of chunk handles, with a few bits per handle. Does no I/O.
 
 Handles are allocated sequentially, so the chunks of one server, or with one problem, are clustered.
 A set has one bit for each possible handle of a page, as in a roaring bitmap (Chambi et al. 2016).

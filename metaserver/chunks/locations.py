@@ -1,7 +1,7 @@
 """The leader's table of chunkservers: their availability, free space and replicas.
 
 The table exists in memory only: chunkservers report these facts when they register and whenever
-they change (GFS section 2.6.2). Pure: the caller passes the time.
+they change (GFS section 2.6.2). Does no I/O: the caller passes the time.
 """
 
 from collections.abc import Callable, Collection, Iterable, Sequence

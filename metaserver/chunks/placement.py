@@ -1,4 +1,4 @@
-"""Chooses servers for new replicas, across failure domains. Pure.
+"""Chooses servers for new replicas, across failure domains. Does no I/O.
 
 The choice is random, weighted by free space, and prefers distinct failure domains and hosts.
 Randomness keeps concurrent clients from all filling the emptiest server (GFS section 4.2: equal

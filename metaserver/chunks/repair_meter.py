@@ -1,4 +1,4 @@
-"""Measures the rate of a repair, and estimates its end. Pure: the caller passes the time."""
+"""Measures the rate of a repair, and estimates its end. Does no I/O: the caller passes the time."""
 
 from collections import deque
 from math import ceil

@@ -1,4 +1,4 @@
-"""Stores the replicas of all chunks in about 20 bytes per chunk. Pure.
+"""Stores the replicas of all chunks in about 20 bytes per chunk. Does no I/O.
 
 Nearly all chunks have clean replicas of a single version. So the table stores one version per
 chunk, and a tuple of holders that many chunks share. Replicas that deviate have separate records

@@ -1,7 +1,7 @@
 """Decides which chunks need more replicas, and their targets (GFS section 4.3).
 
-The chunks with the fewest replicas come first. Pure: the functions take the leader's knowledge and
-return what to do.
+The chunks with the fewest replicas come first. Does no I/O: the functions take the leader's
+knowledge and return what to do.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The recovery of an open tail, as a table of phases. Pure.
+"""The recovery of an open tail, as a table of phases. Does no I/O.
 
 `metaserver/service/tail_recovery.py` does the work of each phase, and `tests/tail_check/` runs this
 table with a crash after every step. Only the last phase closes the tail, so a recovery that is

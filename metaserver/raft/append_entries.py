@@ -1,4 +1,5 @@
-"""A follower's handling of an Append: the receiver of AppendEntries in Raft figure 2. Pure."""
+"""A follower's handling of an Append: the receiver of AppendEntries in Raft figure 2. Does no
+I/O."""
 
 from collections.abc import Sequence
 

@@ -216,8 +216,9 @@ class Core(Protocol):
     def step(self, envelope: Envelope, now_ns: int) -> None:
         """Process a received message.
 
-        TideError if it is refused: it is addressed to another member, its sender was removed, its
-        records have gaps, or its term is out of range. A refused message changes nothing.
+        Raises TideError if it is refused: it is addressed to another member, its sender was
+        removed, its records have gaps, or its term is out of range. A refused message changes
+        nothing.
         """
         ...
 
@@ -241,8 +242,8 @@ class Core(Protocol):
         6). ``places`` has one address for each member. The change is complete when
         ``configuration`` is committed and not joint.
 
-        NOT_LEADER. BUSY while another change is in progress or nothing of this term is committed.
-        INVALID: no voters, duplicates, an even number of voters, or a removed member.
+        NOT_LEADER. Raises BUSY while another change is in progress or nothing of this term is
+        committed. INVALID: no voters, duplicates, an even number of voters, or a removed member.
         """
         ...
 

@@ -1,4 +1,5 @@
-"""The Raft protocol of one member: dispatches its inputs and collects its outputs. Sans-IO. Pure.
+"""The Raft protocol of one member: dispatches its inputs and collects its outputs. Sans-IO. Does no
+I/O.
 
 ``Member`` composes the parts: ``MemberState`` (term, vote, log, role), which the other parts share,
 ``Election`` and, on the leader, a ``Leadership``.

@@ -1,4 +1,4 @@
-"""Leader election: pre-vote, candidacy, and voting (section 5.2). Pure.
+"""Leader election: pre-vote, candidacy, and voting (section 5.2). Does no I/O.
 
 Unqualified section numbers refer to the paper cited in ``core.py``. In the thesis: pre-vote,
 section 9.6; withholding votes while a leader is active, 4.2.3; leadership transfer, 3.10.

@@ -1,4 +1,4 @@
-"""The election timer: tracks the last contact with a leader and the next election. Pure.
+"""The election timer: tracks the last contact with a leader and the next election. Does no I/O.
 
 Raft section 5.2; withholding votes while a leader is active: thesis section 4.2.3.
 """

@@ -1,4 +1,4 @@
-"""The leader's heartbeat rounds, which confirm its leadership and extend its lease. Pure.
+"""The leader's heartbeat rounds, which confirm its leadership and extend its lease. Does no I/O.
 
 Ongaro's thesis: a leader that reaches no majority steps down (section 6.2). A majority that replies
 to a round proves that the leader still led when the round began (6.4), and grants a leader lease

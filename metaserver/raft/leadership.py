@@ -1,4 +1,4 @@
-"""The state and the actions of a leader, from its election until it steps down. Pure.
+"""The state and the actions of a leader, from its election until it steps down. Does no I/O.
 
 Raft figure 2, "Leaders": replication and commitment (sections 5.3, 5.4.2), heartbeats, and
 linearisable reads (thesis section 6.4). Parts: ``replication``, ``heartbeats``, ``read_index``,

@@ -1,4 +1,5 @@
-"""Raft's view of the log: the terms of all records, and the bodies of those not on disk. Pure."""
+"""Raft's view of the log: the terms of all records, and the bodies of those not on disk. Does no
+I/O."""
 
 from collections.abc import Sequence
 

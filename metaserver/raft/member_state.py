@@ -1,4 +1,4 @@
-"""The state of a member: term, vote, log, configuration and role (Raft figure 2). Pure.
+"""The state of a member: term, vote, log, configuration and role (Raft figure 2). Does no I/O.
 
 ``core.Member`` shares this object among its parts.
 """

@@ -1,4 +1,4 @@
-"""The members of the group: configurations in the log, and their majorities. Pure.
+"""The members of the group: configurations in the log, and their majorities. Does no I/O.
 
 A configuration is in force as soon as it is in the log, committed or not (Raft section 6).
 """

@@ -1,4 +1,4 @@
-"""The messages and read results that a member emits with its next Ready. Pure."""
+"""The messages and read results that a member emits with its next Ready. Does no I/O."""
 
 from ...fs.messages.raft import AppendReply, RaftMessage
 from .contract import Envelope, ReadReady

@@ -1,4 +1,4 @@
-"""Lengthens a timeout while messages arrive irregularly, as on a busy machine. Pure.
+"""Lengthens a timeout while messages arrive irregularly, as on a busy machine. Does no I/O.
 
 Safety does not depend on it: votes are withheld, and the leader lease lasts, for the fixed minimum
 election timeout.

@@ -1,4 +1,5 @@
-"""ReadIndex: the index up to which the state must be applied before a linearisable read. Pure.
+"""ReadIndex: the index up to which the state must be applied before a linearisable read. Does no
+I/O.
 
 Ongaro's thesis, section 6.4: the leader answers with its commit index once a majority has confirmed
 a heartbeat round that began after the request arrived, or immediately under its leader lease

@@ -1,4 +1,4 @@
-"""Membership changes by joint consensus (Raft section 6; thesis section 4.3). Pure.
+"""Membership changes by joint consensus (Raft section 6; thesis section 4.3). Does no I/O.
 
 The leader moves from C_old through C_old,new to C_new. Each configuration is a record in the log.
 """
@@ -136,7 +136,7 @@ def plan_change(
     places: Sequence[ServerAddress],
 ) -> Configuration:
     """Return the next configuration on the way from ``current`` to these members; it is joint if
-    the voters change (Raft section 6). INVALID if the requested group is not allowed.
+    the voters change (Raft section 6). Raises INVALID if the requested group is not allowed.
 
     A voter that becomes a learner is in both lists of the joint configuration, and votes until that
     configuration is replaced.

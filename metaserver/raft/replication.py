@@ -1,4 +1,5 @@
-"""Log replication to one follower: the leader's view of its log, and what to send next. Pure.
+"""Log replication to one follower: the leader's view of its log, and what to send next. Does no
+I/O.
 
 The leader probes until it finds an index at which the logs match, and then replicates: it pipelines
 consecutive Appends without waiting for replies (thesis section 10.2.1). `leadership.py` decides

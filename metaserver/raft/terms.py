@@ -1,4 +1,4 @@
-"""The terms of all records of a log, run-length encoded. Pure."""
+"""The terms of all records of a log, run-length encoded. Does no I/O."""
 
 from bisect import bisect_right
 from typing import NamedTuple

@@ -1,4 +1,4 @@
-"""Leadership transfer from the leader to another voter (thesis section 3.10). Pure."""
+"""Leadership transfer from the leader to another voter (thesis section 3.10). Does no I/O."""
 
 from collections.abc import Mapping
 
@@ -43,7 +43,7 @@ class Transfer:
             raise TideError(Code.UNAVAILABLE, f"{self.successor:016x} is about to lead; try again")
 
     def begin(self, server: int, now_ns: int) -> None:
-        """Start a transfer to ``server``. INVALID if it is not a voter."""
+        """Start a transfer to ``server``. Raises INVALID if it is not a voter."""
         if server not in self._membership.current.voters:
             raise TideError(Code.INVALID, f"{server:016x} is not a voter, so it cannot lead")
         self.successor = server

@@ -1,5 +1,5 @@
 """Validation of Raft messages: an impossible message is refused before it changes anything.
-Pure."""
+Does no I/O."""
 
 from collections.abc import Sequence
 
@@ -91,7 +91,8 @@ def _check_numbers(sender: int, message: RaftMessage) -> None:
 
 
 def configurations_in(sender: int, records: Sequence[Record]) -> list[tuple[int, Configuration]]:
-    """The configurations among the records, with their indexes. MALFORMED when one is invalid."""
+    """The configurations among the records, with their indexes. Raises MALFORMED when one is
+    invalid."""
     found = []
     for record in records:
         if record.kind == Kind.MEMBERS:

@@ -1,4 +1,4 @@
-"""Determines the correct wall time from the clocks of all metaservers. Pure.
+"""Determines the correct wall time from the clocks of all metaservers. Does no I/O.
 
 A clock is represented by its *offset*: its wall time minus the elapsed time of the comparing
 member. So an old message from a member still gives that member's current time. If the clocks of

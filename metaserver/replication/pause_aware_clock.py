@@ -1,4 +1,4 @@
-"""A clock that stops while this process is paused. Pure.
+"""A clock that stops while this process is paused. Does no I/O.
 
 After a pause (a debugger, a migrated virtual machine, a hung disk), all peers appear to have been
 silent, because their messages are unread. So their deadlines are measured with this clock. It may

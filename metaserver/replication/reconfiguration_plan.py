@@ -1,4 +1,4 @@
-"""Plans and validates a membership change. Pure."""
+"""Plans and validates a membership change. Does no I/O."""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple

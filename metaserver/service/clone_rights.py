@@ -1,12 +1,16 @@
-"""Decides what a user of a mount may do in a ``CloneAsUser``.
+"""Decides what an ordinary user may do while `tidefs clone` copies a tree without its data.
 
-The mount vouches for the user, but the steps come from the user's own program. The user gets the
-rights of a machine that is limited to that user and to one directory (`state/rights.py`), narrowed
-to what a clone needs: it reads and changes only the user's own inodes, besides entries in
-directories that the user may write.
+The user's program has no credentials of its own. It hands its requests, the *steps*, to the mount,
+which wraps them in a ``CloneAsUser``. The mount vouches for the user's ids, and for the directory
+``top`` that the user has reached through the kernel. It does not vouch for the steps.
 
-The log does not record the user, so a change is checked just before it is proposed, as a kernel
-checks a system call before the mount sends it.
+The user gets the rights of an enrolled machine that is limited to that user and to ``top``
+(`state/rights.py`), narrowed further: the user can look up any inode there, and read its attributes
+and ACLs, but can read the rest of an inode, lock it or change it only as its owner.
+
+The operation log does not record the user, so a change is checked before it is proposed, and not
+when it is applied. A chmod in between is not noticed. The same holds for any system call, which the
+kernel checks before the mount sends it.
 """
 
 from __future__ import annotations
@@ -23,7 +27,7 @@ from ...fs.messages.access import Access
 from ...fs.messages.base import Message, Request
 from ...fs.messages.clones import CloneAsUser
 from ...fs.messages.locks import SetLock
-from ...fs.messages.modlog import BatchedChange, BeginLog, Reintegrate
+from ...fs.messages.modlog import BatchedChange, BeginLog, Guard, Reintegrate
 from ...fs.messages.own_snapshots import CreateOwnSnapshot, ListOwnSnapshots, RemoveOwnSnapshot
 from ...fs.messages.volumes import ListVolumes, Volumes
 from ..state.earlier.refusals import check_available
@@ -34,22 +38,24 @@ from ..state.rights import Rights, inodes_of
 from ..state.tables.catalog import Tables
 from .validation import validate
 
-_OWN_READS = (meta.ReadDirectory, meta.ReadLink, meta.ListXattrs, meta.GetXattr, meta.GetExtents)
+_OWNER_READS = (meta.ReadDirectory, meta.ReadLink, meta.ListXattrs, meta.GetXattr, meta.GetExtents)
+"""The reads for which the user must own the inode."""
 _STEPS = (
-    *_OWN_READS,
+    *_OWNER_READS,
     meta.Lookup,
     meta.GetAttributes,
     ListVolumes,
     ListOwnSnapshots,
     CreateOwnSnapshot,
     RemoveOwnSnapshot,
-    SetLock,
+    SetLock,  # excludes other clones from the staging directory
     BeginLog,
     Reintegrate,
 )
-_OWN_CHANGES = (meta.Link, meta.SetAttributes, meta.SetXattr, meta.RemoveXattr, meta.ShareData)
+_OWNER_CHANGES = (meta.Link, meta.SetAttributes, meta.SetXattr, meta.RemoveXattr, meta.ShareData)
+"""Likewise, the changes. ``ShareData`` gives a file the chunks of another, as a reflink does."""
 _BATCHED = (
-    *_OWN_CHANGES,
+    *_OWNER_CHANGES,
     meta.Create,
     meta.MakeDirectory,
     meta.MakeSymlink,
@@ -65,19 +71,26 @@ class CloneRights:
     """The rights of the user of one request, which has arrived in ``session``."""
 
     def __init__(self, state: State, request: CloneAsUser, session: int) -> None:
-        check_available(state.totals.rules, CloneAsUser)
+        check_available(state.totals.rules, CloneAsUser)  # the cluster version may be too old
         if not request.top:
             raise TideError(Code.INVALID, "the user has reached no directory")
         self._state = state
         self._session = session
-        self._user = Access(0, "", volume=-request.top, uid=request.uid, groups=request.groups)
+        self._user = Access(
+            number=0,
+            name="",
+            volume=Access.only_directory(request.top),
+            uid=request.uid,
+            groups=request.groups,
+        )
 
     def narrowed(self, step: Request[Any], wall_ns: int) -> Request[Any]:
-        """A step without the fields that the user may not choose."""
+        """Rebuild a step from the fields that the user may choose; the others get their defaults.
+        The user chooses neither the times of changes, nor whose snapshot or log is meant."""
         _check_kind(step, _STEPS)
         if isinstance(step, meta.Lookup):
-            leaves = (step.parent, step.name) == (self._user.root, b"..")
-            return meta.Lookup(step.parent, b"." if leaves else step.name)
+            is_above_top = (step.parent, step.name) == (self._user.root, b"..")
+            return meta.Lookup(step.parent, b"." if is_above_top else step.name)
         if isinstance(step, CreateOwnSnapshot | RemoveOwnSnapshot):
             return replace(step, uid=self._user.uid)
         if isinstance(step, BeginLog):
@@ -87,7 +100,8 @@ class CloneRights:
                 BatchedChange(change.method, change.fields, wall_ns, inode=change.inode)
                 for change in step.changes
             ]
-            guards = None if step.guards is None else step.guards[:0]
+            # An empty list keeps the batch a transaction. A guard could probe any inode.
+            guards: list[Guard] | None = None if step.guards is None else []
             return Reintegrate(step.log, step.batch, changes, guards=guards)
         return step
 
@@ -103,7 +117,7 @@ class CloneRights:
         if isinstance(step, meta.GetXattr) and step.name.startswith(_TRUSTED):
             raise TideError(Code.NO_ATTRIBUTE, f"{step.name!r} of inode {step.inode}")
         is_public = isinstance(step, meta.GetXattr) and step.name in acl.NAMES
-        if isinstance(step, (*_OWN_READS, SetLock)) and not is_public:
+        if isinstance(step, (*_OWNER_READS, SetLock)) and not is_public:
             self._check_owner(self._state.tables, step.inode)
 
     def shown(self, reply: Message) -> Message:
@@ -115,17 +129,17 @@ class CloneRights:
         top = self._state.tables.inodes.require(self._user.root)
         return Volumes(
             [
-                replace(volume, root=top.number, parent=0, entry=b"") if is_around else volume
+                replace(volume, root=top.number, parent=0, entry=b"") if contains_top else volume
                 for volume in reply.volumes
-                if (is_around := volume.root == top.volume)
+                if (contains_top := volume.root == top.volume)
                 or PathRights(self._state, self._user).refusal(volume.root) is None
             ]
         )
 
     def _check_batch(self, paths: PathRights, batch: Reintegrate) -> None:
         """Try the batch on a scratch state, in which each change sees the inodes that the earlier
-        ones create. Any failure refuses the whole batch: the later changes would be unchecked if
-        the failed one succeeded in the real state."""
+        ones create. Any failure refuses the whole batch. Otherwise a change that fails here could
+        succeed when it is applied, and the later ones would run in a state that was not checked."""
         log = self._state.tables.write_back_logs.get(batch.log)
         if log is None or log.session != self._session or batch.batch != log.batch + 1:
             message = f"batch {batch.batch} of log {batch.log} is not the next one of this session"
@@ -136,15 +150,17 @@ class CloneRights:
             _check_kind(change, _BATCHED)
             _check_paths(paths, change, new)
             Rights(scratch, self._user).check(change)
-            if isinstance(change, _OWN_CHANGES):
+            if isinstance(change, _OWNER_CHANGES):
                 self._check_changed(scratch, change)
 
-        for error in foreseen_errors(self._state.tables, batch, b"", self._session, check):
-            raise error
+        payload = b""  # a clone writes no data
+        for error in foreseen_errors(self._state.tables, batch, payload, self._session, check):
+            raise error  # the first
 
     def _check_changed(self, scratch: Tables, change: Any) -> None:
-        """The group of a file must be the user's too, or the user could alter a program that runs
-        as another group."""
+        """Require that the user owns the inode, and is in its group. Otherwise the user could alter
+        a program that runs as another group. For a directory, the group matters only if the change
+        sets the set-group-ID bit."""
         found = self._check_owner(scratch, change.inode)
         sets_group_id = (getattr(change, "mode", 0) or 0) & acl.SET_GROUP_ID
         needs_group = sets_group_id or found.kind is not Kind.DIRECTORY

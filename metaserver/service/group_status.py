@@ -1,4 +1,5 @@
-"""Describes the metaservers for GetStatus: the state of each, and the group's health. Pure."""
+"""Describes the metaservers for GetStatus: the state of each, and the group's health. Does no
+I/O."""
 
 from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple

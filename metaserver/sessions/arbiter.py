@@ -1,4 +1,5 @@
-"""The leader's side of the lease protocol: which request may proceed, and which must wait. Pure.
+"""The leader's side of the lease protocol: which request may proceed, and which must wait. Does no
+I/O.
 
 ``coherence.py`` finds the inodes of a request, and does the waiting. `tests/lease_check/` checks
 these rules, with the client's, in all interleavings.

@@ -1,4 +1,5 @@
-"""Remembers which directories more than one client changes. Pure: the caller passes the time.
+"""Remembers which directories more than one client changes. Does no I/O: the caller passes the
+time.
 
 A client does not buffer exclusive creations there (`client/cache/shared_directories.py`). The table
 is in the leader's memory only, so a change needs no further log entry.

@@ -1,4 +1,4 @@
-"""The lease table: which session holds which lease on which inode. Pure.
+"""The lease table: which session holds which lease on which inode. Does no I/O.
 
 A lease (``fs/messages/leases.py``) is *held* until it is recalled. The recall is *pending* until
 the session has answered it, has moved to a new connection, or has ended. So a lease that is granted

@@ -1,4 +1,5 @@
-"""Computes the inodes that a request writes and reads, and those that its reply describes. Pure.
+"""Computes the inodes that a request writes and reads, and those that its reply describes. Does no
+I/O.
 
 A missing inode would violate a lease, whereas a surplus inode costs only a recall. So these sets
 may be too large. An inode number that does not exist is harmless.

@@ -1,4 +1,4 @@
-"""Tracks the expiry of each session by the leader's clock. Pure: the caller passes the time.
+"""Tracks the expiry of each session by the leader's clock. Does no I/O: the caller passes the time.
 
 For the client, a session lease of ``lease_ms`` begins when it *sent* its request. The leader waits
 longer by the maximum drift between the two clocks, so the client always stops first.

@@ -1,4 +1,4 @@
-"""Decides which requests wait until the open tail of another session is closed. Pure.
+"""Decides which requests wait until the open tail of another session is closed. Does no I/O.
 
 The logged size of such a file may be too small. A request waits for one attempt at the recovery.
 If that fails, the tail is *stuck*: the requests that need the size are refused until the replicas

@@ -1,4 +1,5 @@
-"""Decides whether an inode is below a directory, by walking from the inode towards the root. Pure.
+"""Decides whether an inode is below a directory, by walking from the inode towards the root. Does
+no I/O.
 
 Directories store their parents. Other inodes need back references. All work is bounded, so the
 result can be UNDECIDED.

@@ -1,4 +1,5 @@
-"""A key-value store whose writes stay in memory, above another store that it only reads. Pure."""
+"""A key-value store whose writes stay in memory, above another store that it only reads. Does no
+I/O."""
 
 from collections.abc import Iterator
 from heapq import merge

@@ -1,8 +1,8 @@
 """The replicated state machine: applies entries, and returns replies and effects.
 
-Pure and deterministic: members that have applied the same entries have identical states. The state
-is stored in a key-value store. Memory holds only the totals and data derived from the records, so a
-State can be opened on any store, such as a checkpoint.
+Deterministic, and without I/O: members that have applied the same entries have identical states.
+The state is stored in a key-value store. Memory holds only the totals and data derived from the
+records, so a State can be opened on any store, such as a checkpoint.
 """
 
 from typing import Any

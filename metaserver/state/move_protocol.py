@@ -1,4 +1,5 @@
-"""The decisions of the two-phase commit that moves a volume (`docs/design/referrals.md`). Pure.
+"""The decisions of the two-phase commit that moves a volume (`docs/design/referrals.md`). Does no
+I/O.
 
 Each party logs the result of a function before it acts on it. `tests/move_check/` runs these
 functions in all interleavings.

@@ -1,4 +1,5 @@
-"""Turns a state that may lack the end of its history into the first state of a new group. Pure.
+"""Turns a state that may lack the end of its history into the first state of a new group. Does no
+I/O.
 
 The lost part of the history has issued numbers that chunkservers and clients still know, so all
 counters jump forward. Their new values are derived from the wall clock, because nothing else orders

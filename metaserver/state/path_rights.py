@@ -1,4 +1,4 @@
-"""Decides whether a machine with limited access has a path to an inode. Pure.
+"""Decides whether a machine with limited access has a path to an inode. Does no I/O.
 
 The leader checks this when a request arrives, as a local kernel resolves a path before it acts.
 ``apply`` does not check it, because open files need no path, and only the leader knows which files

@@ -1,4 +1,4 @@
-"""The paths of inodes, for messages. Pure.
+"""The paths of inodes, for messages. Does no I/O.
 
 A path may name a private directory, so a machine with limited access is shown none.
 """

@@ -93,11 +93,11 @@ class Queries:
         return found.volume != ROOT or bool(tables.quotas.kinds_in(ROOT))
 
     def attributes(self, inode: int) -> Attributes:
-        """The attributes of an inode, also of an orphan. STALE_HANDLE if it was deleted."""
+        """The attributes of an inode, also of an orphan. Raises STALE_HANDLE if it was deleted."""
         return self.tables.inodes.require(inode).attributes()
 
     def read_link(self, inode: int) -> bytes:
-        """The target of a symbolic link. INVALID for any other inode."""
+        """The target of a symbolic link. Raises INVALID for any other inode."""
         found = self.tables.inodes.require(inode)
         if found.kind is not Kind.SYMLINK:
             raise TideError(Code.INVALID, f"inode {inode} is not a symbolic link")
@@ -131,7 +131,7 @@ class Queries:
         return [name for name, _ in self.tables.xattrs.of(inode)]
 
     def xattr(self, inode: int, name: bytes) -> bytes:
-        """One extended attribute; NO_ATTRIBUTE when there is none of that name."""
+        """One extended attribute; raises NO_ATTRIBUTE when there is none of that name."""
         check_xattr_name(name)
         self.tables.inodes.require(inode)
         value = self.tables.xattrs.get(inode, name)
@@ -360,7 +360,7 @@ class Queries:
         return 0 if root is None else root.mounted_in
 
     def volume_of(self, inode: int) -> VolumeRecord:
-        """The volume that an inode belongs to; STALE_HANDLE if the inode was deleted."""
+        """The volume that an inode belongs to; raises STALE_HANDLE if the inode was deleted."""
         return self.tables.volumes.get(self.tables.inodes.require(inode).volume)
 
     def sessions(self) -> list[SessionRecord]:
@@ -413,7 +413,7 @@ class Queries:
         return self.tables.servers.draining()
 
     def _parent_of(self, directory: Inode) -> Inode:
-        """The parent of a directory. NO_ENTRY if the directory was removed and its parent
+        """The parent of a directory. Raises NO_ENTRY if the directory was removed and its parent
         deleted."""
         parent = self.tables.inodes.get(directory.parent)
         if parent is None:

@@ -1,4 +1,4 @@
-"""Read requests about quotas. Pure."""
+"""Read requests about quotas. Does no I/O."""
 
 from collections.abc import Callable, Iterator
 from itertools import islice

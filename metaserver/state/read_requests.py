@@ -1,4 +1,4 @@
-"""Read requests, each of which is answered immediately from the current state. Pure."""
+"""Read requests, each of which is answered immediately from the current state. Does no I/O."""
 
 from collections.abc import Callable
 from typing import Any, NamedTuple

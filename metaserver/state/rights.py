@@ -1,4 +1,4 @@
-"""Permission checks for a machine whose access is limited to one volume or one user. Pure.
+"""Permission checks for a machine whose access is limited to one volume or one user. Does no I/O.
 
 A change is checked when it is applied, against the permissions then in force. These include
 permissions set by an earlier change in the same batch, or by a change that another client had not

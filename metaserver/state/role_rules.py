@@ -1,4 +1,4 @@
-"""Which requests a volume refuses because of its role. Pure.
+"""Which requests a volume refuses because of its role. Does no I/O.
 
 | role    | changes, exclusive locks | new snapshots    | machines that are limited to a user |
 |---------|--------------------------|------------------|-------------------------------------|

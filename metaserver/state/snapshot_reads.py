@@ -1,4 +1,4 @@
-"""Reads of the contents of snapshots, and of the ``.snapshots`` directories. Pure.
+"""Reads of the contents of snapshots, and of the ``.snapshots`` directories. Does no I/O.
 
 An inode in a snapshot has a number of its own (`fs/snapshot_inodes.py`). The functions that answer
 live reads also answer these, from the state at the snapshot. A snapshot ends where another volume
@@ -61,7 +61,7 @@ _LIST_BYTES_MAX = FRAME_HEADER_MAX_BYTES * 3 // 4
 
 
 def list_snapshots(state: State, request: ListSnapshots) -> Snapshots:
-    """Answer ``ListSnapshots``. NO_BUFFER_ROOM if the reply would not fit into a frame."""
+    """Answer ``ListSnapshots``. Raises NO_BUFFER_ROOM if the reply would not fit into a frame."""
     snapshots = state.tables.history.list
     records = [*map(snapshots.at, _epochs(state, request.directory))]
     if sum(len(record.name) + _LISTED_BYTES for record in records) > _LIST_BYTES_MAX:
@@ -98,7 +98,7 @@ def _page(epochs: Sequence[int], after: int, most: int) -> tuple[Sequence[int], 
 
 
 def snapshot_with(state: State, number: int) -> SnapshotRecord:
-    """The snapshot with this number; STALE_HANDLE when it was removed."""
+    """The snapshot with this number; raises STALE_HANDLE when it was removed."""
     found = state.tables.history.list.numbered(number)
     if found is None:
         raise TideError(Code.STALE_HANDLE, "this snapshot was removed")
@@ -106,7 +106,8 @@ def snapshot_with(state: State, number: int) -> SnapshotRecord:
 
 
 def _reached(state: State, record: SnapshotRecord, number: int) -> Inode:
-    """An inode as it is in a snapshot; STALE_HANDLE when the snapshot does not contain it."""
+    """An inode as it is in a snapshot; raises STALE_HANDLE when the snapshot does not contain
+    it."""
     reach = state.tables.history.reach
     inode = reach.inode_at(number, record.epoch)
     if inode is None or not reach.reaches(record, inode):

@@ -1,4 +1,4 @@
-"""Reads of the attributes and the contents of inodes in the trash. Pure."""
+"""Reads of the attributes and the contents of inodes in the trash. Does no I/O."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""Reads of the trash. Pure.
+"""Reads of the trash. Does no I/O.
 
 ``.trash`` in the root of a volume has a directory for each hour in which something was deleted.
 """

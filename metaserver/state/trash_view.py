@@ -1,4 +1,4 @@
-"""Inodes in the trash as clients and permission checks see them. Pure."""
+"""Inodes in the trash as clients and permission checks see them. Does no I/O."""
 
 from collections.abc import Callable
 from itertools import islice

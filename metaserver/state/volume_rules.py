@@ -1,4 +1,4 @@
-"""Which requests a volume refuses because of its state. Pure.
+"""Which requests a volume refuses because of its state. Does no I/O.
 
 | state            | reads                      | changes       |
 |------------------|----------------------------|---------------|

@@ -1,4 +1,5 @@
-"""Tracks the keys that were written since a checkpoint, for incremental checkpoints. Pure."""
+"""Tracks the keys that were written since a checkpoint, for incremental checkpoints. Does no
+I/O."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple

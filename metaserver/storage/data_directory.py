@@ -36,8 +36,8 @@ async def format_directory(
 
     The result is durable when this returns; an earlier crash leaves a directory that can be
     formatted again. Returns False if the directory was already formatted in the same way.
-    FOREIGN_FOLDER if it was formatted differently, or contains other files. ``directory`` is its
-    name in messages.
+    Raises FOREIGN_FOLDER if it was formatted differently, or contains other files. ``directory`` is
+    its name in messages.
     """
     found = await read_identity(disk, identity, directory)
     if found is not None:
@@ -117,7 +117,7 @@ def _founders_in(
     found: dict[str, Any], directory: str, own: ServerAddress
 ) -> Sequence[ServerAddress] | None:
     """Return the founders in an identity file; None: the directory was formatted to join a group.
-    CORRUPT if the file is damaged."""
+    Raises CORRUPT if the file is damaged."""
     if _JOINING in found:
         return None
     if _is_old(found):

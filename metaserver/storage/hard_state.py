@@ -132,7 +132,7 @@ class HardStateFile:
 
 
 def _current(slots: Sequence[bytes]) -> _Slot:
-    """Return the current slot. CORRUPT if the slots are damaged."""
+    """Return the current slot. Raises CORRUPT if the slots are damaged."""
     found = [_unpack(data) for data in slots]
     whole = sorted(slot for slot in found if slot is not None)
     if not whole:

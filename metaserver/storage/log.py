@@ -196,7 +196,7 @@ class Log:
         """Read records ``first`` to ``last``, or as many as fit in ``bytes_max``, at least one.
 
         All are from one segment: call again for the rest. The list is empty if they were removed
-        meanwhile. CORRUPT if the disk returns bytes other than those written.
+        meanwhile. Raises CORRUPT if the disk returns bytes other than those written.
         """
         assert self.first_index <= first <= last <= self.last_index, (first, last)
         at = bisect_right(self._segments, first, key=lambda segment: segment.first_index)

@@ -83,7 +83,7 @@ class Segment:
         return found
 
     async def scan_deferred(self) -> None:
-        """Scan a segment whose scan was deferred. CORRUPT if it lacks records."""
+        """Scan a segment whose scan was deferred. Raises CORRUPT if it lacks records."""
         wanted = self.next_index
         with self._open():
             data = await self.file.read(0, self.file.size())
@@ -98,7 +98,7 @@ class Segment:
     async def read(self, first: int, last: int, bytes_max: int) -> list[Record]:
         """Read records ``first`` to ``last``, or as many as fit, at least one.
 
-        CORRUPT if the disk returns bytes other than those written.
+        Raises CORRUPT if the disk returns bytes other than those written.
         """
         with self._open():
             if not self.scanned:

@@ -1,4 +1,4 @@
-"""Enumerates the pairs of histories, and their faults. Pure.
+"""Enumerates the pairs of histories, and their faults. Does no I/O.
 
 Two reductions keep the number small:
 

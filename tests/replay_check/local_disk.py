@@ -1,4 +1,4 @@
-"""The calls of the check, and their results on a local disk. Pure.
+"""The calls of the check, and their results on a local disk. Does no I/O.
 
 A tree is a dict: the inode under each ``Name``, and the ``Mode`` and the ``Data`` of each inode. An
 inode of the initial tree is identified by its path, and a new one by its call. The data of a file

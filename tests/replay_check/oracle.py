@@ -1,4 +1,4 @@
-"""Judges a run by the rules of "Buffered changes" in `docs/design/outages.md`. Pure.
+"""Judges a run by the rules of "Buffered changes" in `docs/design/outages.md`. Does no I/O.
 
 The oracle knows what each local call does on a local disk, and what the servers have shown after
 each change. It knows nothing of the write-back log.

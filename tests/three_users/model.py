@@ -1,4 +1,4 @@
-"""A model of the tree, its snapshots and its trash, according to POSIX and docs/spec/. Pure.
+"""A model of the tree, its snapshots and its trash, according to POSIX and docs/spec/. Does no I/O.
 
 The trash is a flat list of deletions. Hourly directories and numbered versions are omitted, because
 they depend on the clock; ``comparison.py`` assigns each deletion its path in ``.trash``.

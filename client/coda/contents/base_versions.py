@@ -71,8 +71,8 @@ class BaseVersions:
         return cached is not None and cached.attributes.data_version == container.version
 
     async def current(self, container: Container) -> int:
-        """The data version that the container may replace; LAYOUT_CHANGED if another client has
-        changed the file."""
+        """The data version that the container may replace; raises LAYOUT_CHANGED if another client
+        has changed the file."""
         inode, attributes = container.inode, self._metadata.attributes
         if attributes.get_valid(inode) is None:
             await self._metadata.fetch(inode)

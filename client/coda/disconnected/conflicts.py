@@ -1,4 +1,4 @@
-"""The conflict list: offline changes that could not be applied as they were made. Pure.
+"""The conflict list: offline changes that could not be applied as they were made. Does no I/O.
 
 A conflict loses no data. The remote version stays in place, and the local version is stored beside
 it under a descriptive name, or described in the list. An entry remains until the user resolves it.

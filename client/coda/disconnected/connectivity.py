@@ -1,4 +1,4 @@
-"""Judges the link of a mount from the replies to its probes, for `phases.py`. Pure.
+"""Judges the link of a mount from the replies to its probes, for `phases.py`. Does no I/O.
 
 The user can force the link to count as slow or down (``Order``), until the user cancels that, even
 across a remount.

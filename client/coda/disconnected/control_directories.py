@@ -1,4 +1,4 @@
-"""Finds the *control directories* of repositories in the local tree. Pure.
+"""Finds the *control directories* of repositories in the local tree. Does no I/O.
 
 This module has all that a mount knows about version control systems.
 """

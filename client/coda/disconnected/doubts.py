@@ -1,4 +1,5 @@
-"""Records the identities of a connected mount's requests, for changes that end up in doubt. Pure.
+"""Records the identities of a connected mount's requests, for changes that end up in doubt. Does no
+I/O.
 
 A request is identified by its session, slot and sequence number. If its change enters the offline
 log, the identity is stored with it, and `reintegration/in_doubt.py` asks the servers for the reply.

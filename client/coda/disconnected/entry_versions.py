@@ -1,5 +1,5 @@
 """The version of each entry of the local tree: that of its directory in the last reply that has
-stated the entry, or its absence. Pure.
+stated the entry, or its absence. Does no I/O.
 
 Replies arrive in any order, and an entry takes its value from the newest one. No reply outlives the
 process, so the versions are not stored.

@@ -1,4 +1,4 @@
-"""File sets: a main file and the companion files that are valid only together with it. Pure.
+"""File sets: a main file and the companion files that are valid only together with it. Does no I/O.
 
 A companion is in the directory of the main file, and its name is the main file's name with a
 suffix. A program that locks a file and then creates such a name has made a companion. SQLite's

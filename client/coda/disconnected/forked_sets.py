@@ -1,4 +1,4 @@
-"""Keeps the two versions of a file set apart while their conflict is listed. Pure.
+"""Keeps the two versions of a file set apart while their conflict is listed. Does no I/O.
 
 A program that had the main file open at the conflict continues on the conflict copy, but finds the
 companions by the original name, which now belongs to the remote set. SQLite would roll that journal

@@ -1,4 +1,4 @@
-"""Records in the journal which cached copies the hoard relies on. Pure.
+"""Records in the journal which cached copies the hoard relies on. Does no I/O.
 
 The file cache keeps such a copy intact until a synced journal has stopped naming it
 (`client/wholefile/named_copies.py`). The record has the size and the checksum, so a restart finds

@@ -1,4 +1,4 @@
-"""Translates between local and remote inode numbers. Pure.
+"""Translates between local and remote inode numbers. Does no I/O.
 
 An inode that is created offline gets a local number, and the servers assign another at
 reintegration. The kernel and programs (stat(2)) know the local number, so it stays valid on this

@@ -1,4 +1,4 @@
-"""Arbitrates locks among local processes while the mount is offline. Pure.
+"""Arbitrates locks among local processes while the mount is offline. Does no I/O.
 
 The locks are in an in-memory instance of the metaservers' lock table: they end with this process,
 as do all open files of the mount. The table starts with the locks that were held when the mount

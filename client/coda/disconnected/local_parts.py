@@ -1,4 +1,4 @@
-"""Builds the local tree and the offline log on one key-value store. Pure.
+"""Builds the local tree and the offline log on one key-value store. Does no I/O.
 
 Each part uses only parts of earlier rows.
 

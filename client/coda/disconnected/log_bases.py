@@ -1,4 +1,4 @@
-"""The *bases* of the offline log. Pure.
+"""The *bases* of the offline log. Does no I/O.
 
 The base of an inode is its remote state at the first local change. Reintegration compares the base
 with the servers' inode to detect remote changes.

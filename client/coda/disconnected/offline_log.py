@@ -1,4 +1,4 @@
-"""The offline log: changes that were made while no server was reachable. Pure.
+"""The offline log: changes that were made while no server was reachable. Does no I/O.
 
 This is Coda's client modify log (Kistler and Satyanarayanan 1992, section 4.4). It is optimised as
 it grows (`optimise.py`). `log_bases.py` has the remote states on which the changes were made, and

@@ -1,4 +1,4 @@
-"""Keeps the offline log short by merging and cancelling changes. Pure.
+"""Keeps the offline log short by merging and cancelling changes. Does no I/O.
 
 These are the optimisations of Coda's client modify log (Kistler and Satyanarayanan 1992, section
 4.4.2). A new change is compared with only a few earlier changes of the same inode, so the cost does

@@ -1,4 +1,4 @@
-"""Tracks the open files without a name that the servers do not have. Pure.
+"""Tracks the open files without a name that the servers do not have. Does no I/O.
 
 Such a file was created or removed offline, or the servers have deleted it at the end of a session.
 No other machine can reach it, so the emulator serves it even while the mount is connected.

@@ -1,4 +1,4 @@
-"""The connection states of a mount, and all their transitions. Pure.
+"""The connection states of a mount, and all their transitions. Does no I/O.
 
 A ``ConnectionPhase`` is a state as the mount sees it. Users see four of the phases as
 ``reintegrating``.

@@ -1,4 +1,4 @@
-"""Defines the records that are stored for disconnected operation, apart from the tree. Pure.
+"""Defines the records that are stored for disconnected operation, apart from the tree. Does no I/O.
 
 They share one key-value store (`journal.py`) with the tables of the state machine
 (`metaserver/state/keys.py`). Only the prefixes ``A``, ``C`` and ``V`` overlap, and those tables are

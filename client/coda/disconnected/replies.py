@@ -1,4 +1,4 @@
-"""Updates the local tree (`tree.py`) from the replies of the metaservers. Pure.
+"""Updates the local tree (`tree.py`) from the replies of the metaservers. Does no I/O.
 
 Replies may arrive out of order, so each fact is recorded at the inode version that came with it.
 """

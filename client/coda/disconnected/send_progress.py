@@ -1,4 +1,4 @@
-"""How far the sending of the offline log has come, as a restart must know it. Pure."""
+"""How far the sending of the offline log has come, as a restart must know it. Does no I/O."""
 
 from collections.abc import Iterable
 from typing import Any

@@ -71,8 +71,8 @@ class _Unsent:
         return self._unsent.precedes(self._numbers.from_servers(request))
 
     async def flush_before(self, request: Request[Any]) -> None:
-        """Flush the changes. NOT_CACHED if the emulator has taken them over meanwhile: it must then
-        also serve the requests that wait for them."""
+        """Flush the changes. Raises NOT_CACHED if the emulator has taken them over meanwhile: it
+        must then also serve the requests that wait for them."""
         await self._unsent.flush_before(self._numbers.from_servers(request))
         if self._servers.emulates:
             raise TideError(Code.NOT_CACHED, "the servers do not have the latest changes")

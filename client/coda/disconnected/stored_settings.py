@@ -1,4 +1,4 @@
-"""The one ``Settings`` record of the journal, which the log and its sender share. Pure."""
+"""The one ``Settings`` record of the journal, which the log and its sender share. Does no I/O."""
 
 from msgspec.structs import replace
 

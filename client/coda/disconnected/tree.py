@@ -1,4 +1,4 @@
-"""The local tree: the cached part of the namespace, in the metaservers' state tables. Pure.
+"""The local tree: the cached part of the namespace, in the metaservers' state tables. Does no I/O.
 
 While the servers are reachable, their replies update the tree (`replies.py`). Offline, the mount
 executes requests on the tree by the servers' own rules (`emulator.py`). ``Tree`` answers queries;

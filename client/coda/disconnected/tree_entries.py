@@ -1,4 +1,4 @@
-"""Changes the directory entries of the local tree. Pure."""
+"""Changes the directory entries of the local tree. Does no I/O."""
 
 from __future__ import annotations
 

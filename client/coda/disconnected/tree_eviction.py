@@ -1,4 +1,5 @@
-"""Decides which inodes without a name the local tree retains, and deletes the others. Pure."""
+"""Decides which inodes without a name the local tree retains, and deletes the others. Does no
+I/O."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Merges what the servers report into the local tree. Pure.
+"""Merges what the servers report into the local tree. Does no I/O.
 
 Replies arrive in any order, and a reply about an inode with unsent changes is stale. So an inode
 takes only attributes with a higher ``change``, and none while it has such changes.

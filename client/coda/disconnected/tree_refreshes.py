@@ -1,4 +1,5 @@
-"""The inodes of the local tree that `client/coda/hoard/refresh.py` must fetch again. Pure."""
+"""The inodes of the local tree that `client/coda/hoard/refresh.py` must fetch again. Does no
+I/O."""
 
 from __future__ import annotations
 

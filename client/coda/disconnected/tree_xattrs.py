@@ -1,4 +1,4 @@
-"""Changes the cached extended attributes of the local tree. Pure."""
+"""Changes the cached extended attributes of the local tree. Does no I/O."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Records how the local tree differs from the last complete state of the hoard. Pure.
+"""Records how the local tree differs from the last complete state of the hoard. Does no I/O.
 
 See `docs/design/hoard.md`. The tree reports each change of an entry or an inode before it makes it.
 The first change by another client to a *covered* one leaves an undo record. A change by this mount

@@ -1,4 +1,4 @@
-"""Tracks the versions that have entered the local tree behind the backs of programs. Pure.
+"""Tracks the versions that have entered the local tree behind the backs of programs. Does no I/O.
 
 An editor reads a file, closes it, and saves much later, by a rename or with O_TRUNC. If
 revalidation adopts another client's version in between, that version must not become the base of

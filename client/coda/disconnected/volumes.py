@@ -1,4 +1,4 @@
-"""The boundaries of volumes in the local tree, so that offline changes respect them. Pure.
+"""The boundaries of volumes in the local tree, so that offline changes respect them. Does no I/O.
 
 Attributes do not name their volume. So the mount stores the roots of all volumes, and the volume of
 an inode is the nearest root above it. A root that is not known yet counts as an ordinary directory:
@@ -42,8 +42,9 @@ class VolumeBoundaries:
         self._tree = tree
 
     def check(self, request: Change[Any]) -> None:
-        """IN_USE if the root of a volume would lose its name; CROSS_DEVICE if an inode would get a
-        name in another volume. Errors that the servers report first are left to the state machine.
+        """Raise IN_USE if the root of a volume would lose its name; raises CROSS_DEVICE if an inode
+        would get a name in another volume. Errors that the servers report first are left to the
+        state machine.
         """
         if not isinstance(request, Rename | Link | RemoveDirectory):
             return

@@ -1,4 +1,4 @@
-"""Describes logged changes for the user. Pure."""
+"""Describes logged changes for the user. Does no I/O."""
 
 from typing import Any, NamedTuple
 

@@ -176,8 +176,8 @@ class Hoard:
     # --- walks
 
     async def walk(self, on_progress: Callable[[Walked], None] = _ignore) -> Walked:
-        """Fetch what is missing or stale, reporting progress to ``on_progress``. DISCONNECTED
-        unless the mount is connected, or has only blocked changes."""
+        """Fetch what is missing or stale, reporting progress to ``on_progress``. Raises
+        DISCONNECTED unless the mount is connected, or has only blocked changes."""
         fetched = fetched_bytes = 0
         for _ in range(ATTEMPTS):
             walked, behind = await self._fetch(on_progress, hurries=True)

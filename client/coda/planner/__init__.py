@@ -1,4 +1,4 @@
-"""Decides what the offline log changes on the servers, and what conflicts. Pure.
+"""Decides what the offline log changes on the servers, and what conflicts. Does no I/O.
 
 Other clients may have changed the same files while the mount was offline. So each logged change is
 replayed on a working copy of the remote state. It becomes the same request if it commutes with what

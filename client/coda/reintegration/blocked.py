@@ -1,4 +1,4 @@
-"""Decides which logged changes are *blocked*, while the others are sent. Pure.
+"""Decides which logged changes are *blocked*, while the others are sent. Does no I/O.
 
 A blocked change stays in the log until its obstacle ends (`docs/spec/offline.md`).
 A change is blocked if it has an obstacle of its own (`causes.py`). These are blocked too:

@@ -114,8 +114,8 @@ class Reintegration:
         return self._sent, len(self._log)
 
     async def plan(self, after: int, count: int) -> list[Planned]:
-        """Predict the outcome of ``count`` changes, skipping the first ``after``. DISCONNECTED if
-        no server is reachable to check for conflicts."""
+        """Predict the outcome of ``count`` changes, skipping the first ``after``. Raises
+        DISCONNECTED if no server is reachable to check for conflicts."""
         round_trips = 2 * LINK_ROUND_TRIPS  # half of them for the queries
         with trio.move_on_after(self._servers.round_trip().timeout_s(PLAN_TIMEOUT_MS, round_trips)):
             async with self._open_session() as core:

@@ -1,4 +1,4 @@
-"""Finds what each side has changed in a control directory. Pure.
+"""Finds what each side has changed in a control directory. Does no I/O.
 
 The cached subtree without its logged changes is the base. It includes the changes that this mount
 has sent, so any difference from the servers is another client's.

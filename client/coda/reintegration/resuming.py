@@ -348,7 +348,7 @@ class ResumingUploader:
 
     @asynccontextmanager
     async def frozen(self, container: Container) -> AsyncIterator[Frozen]:
-        """A frozen view of a file's newest container; STALE_HANDLE if it is no longer the
+        """A frozen view of a file's newest container; raises STALE_HANDLE if it is no longer the
         newest."""
         while container.write_lock.locked():
             async with container.write_lock:
@@ -360,9 +360,9 @@ class ResumingUploader:
 
     @asynccontextmanager
     async def frozen_together(self, originals: Sequence[Container]) -> AsyncIterator[list[Frozen]]:
-        """Frozen views of one instant; LAYOUT_CHANGED if a task holds one of the containers. After
-        a spoiled view the next is a full local copy, so that even a constantly rewritten file is
-        sent."""
+        """Frozen views of one instant; raises LAYOUT_CHANGED if a task holds one of the containers.
+        After a spoiled view the next is a full local copy, so that even a constantly rewritten file
+        is sent."""
         if any(original.write_lock.locked() for original in originals):
             raise TideError(Code.LAYOUT_CHANGED, "a file is busy")
         with ExitStack() as stack:
@@ -437,7 +437,7 @@ class ResumingTransfers(Transfers):
             return source
 
     async def read(self, remote: Attributes, start: int, end: int) -> bytes:
-        """Read a range of a remote file; LAYOUT_CHANGED if it changes meanwhile."""
+        """Read a range of a remote file; raises LAYOUT_CHANGED if it changes meanwhile."""
         file = self._files.get(remote)
         found = b"".join(await self._reader.fetch(file, start, end)) if end > start else b""
         if file.version != remote.data_version:
@@ -570,9 +570,9 @@ class ResumingTransfers(Transfers):
         progress.source_size = source.server_size
 
     def _check_wanted(self, inode: int, dentry: tuple[int, bytes] | None) -> None:
-        """STALE_HANDLE if the file was removed. If another file has taken its name, the upload
-        continues: otherwise a file that is saved often would never arrive. In the background, it
-        continues only while the newest version is large too."""
+        """Raise STALE_HANDLE if the file was removed. If another file has taken its name, the
+        upload continues: otherwise a file that is saved often would never arrive. In the
+        background, it continues only while the newest version is large too."""
         newest = self._containers.newest
         successor = (dentry and self._tree.find(*dentry)) or 0
         container = newest(inode) or newest(successor)

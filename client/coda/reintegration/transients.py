@@ -1,4 +1,4 @@
-"""Finds the removals that may be sent before blocked changes (`blocked.py`). Pure.
+"""Finds the removals that may be sent before blocked changes (`blocked.py`). Does no I/O.
 
 A file or directory that was created after the last blocked change is *transient*: it is neither the
 source of the blocked data, nor the lock under which that was written. Lock files and swap files

@@ -192,7 +192,7 @@ class Uploads:
         )
 
     async def read_remote(self, remote: Attributes, start: int) -> bytes:
-        """A remote file from an offset on; LAYOUT_CHANGED if it has another version."""
+        """A remote file from an offset on; raises LAYOUT_CHANGED if it has another version."""
         return await self._transfers.read(remote, start, remote.size)
 
     async def read_local(self, inode: int, start: int, end: int) -> bytes:

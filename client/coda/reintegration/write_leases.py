@@ -52,8 +52,8 @@ class ReintegrationLeases:
 
     @asynccontextmanager
     async def on(self, inodes: Collection[int]) -> AsyncIterator[None]:
-        """Hold write leases on inodes while the caller checks them and calls ``send``. STALE_HANDLE
-        if an inode does not exist."""
+        """Hold write leases on inodes while the caller checks them and calls ``send``. Raises
+        STALE_HANDLE if an inode does not exist."""
         while missing := sorted(set(inodes) - self._held):
             for start in range(0, len(missing), LEASE_BATCH_MAX):
                 await self._acquire_free(missing[start : start + LEASE_BATCH_MAX])

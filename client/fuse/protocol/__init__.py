@@ -1,4 +1,4 @@
-"""The messages of the kernel's FUSE protocol, without their transport. Pure.
+"""The messages of the kernel's FUSE protocol, without their transport. Does no I/O.
 
     opcodes.py       numbers of requests and notifications, flags
     structures.py    the layouts in <linux/fuse.h>, each compiled once

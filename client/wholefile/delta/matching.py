@@ -113,7 +113,7 @@ class RemoteFile:
 
 
 async def find_remote(backend: Backend, inode: int) -> RemoteFile:
-    """The current version of a file; LAYOUT_CHANGED if it changes meanwhile."""
+    """The current version of a file; raises LAYOUT_CHANGED if it changes meanwhile."""
     layout = await fetch_layout(backend, inode, 0, LAYOUT_CHUNKS_MAX)
     size, version = layout.attributes.size, layout.attributes.data_version
     chunks = list(layout.chunks)
@@ -152,7 +152,7 @@ async def starts_alike(
 
 
 async def find_version(backend: Backend, wanted: Attributes) -> RemoteFile:
-    """One version of a file; LAYOUT_CHANGED if it is not the current one."""
+    """One version of a file; raises LAYOUT_CHANGED if it is not the current one."""
     found = await find_remote(backend, wanted.inode)
     if found.version != wanted.data_version:
         raise TideError(Code.LAYOUT_CHANGED, f"inode {wanted.inode} was changed")

@@ -103,7 +103,7 @@ def with_leader(target: Target, work: Callable[[Session], Awaitable[T]]) -> T:
 
 
 def check_secured(target: Target) -> None:
-    """Failure if the cluster is unsecured, or if this user has no identity for it."""
+    """Raise Failure if the cluster is unsecured, or if this user has no identity for it."""
     if authority_of(target):
         return
     if target.cluster is None:
@@ -119,8 +119,14 @@ def check_secured(target: Target) -> None:
     )
 
 
+def check_has_ports(target: Target) -> None:
+    """Raise Failure if other machines cannot be enrolled, before anything is changed."""
+    public_source(target)
+
+
 def public_source(target: Target) -> str:
-    """Return the SOURCE at which other machines reach the cluster. Failure if there is none."""
+    """Return the SOURCE at which other machines reach the cluster. Raises Failure if there is
+    none."""
     check_secured(target)
     found = [address for address in target.metaserver_addresses() if address.startswith(_TCP)]
     if not found:

@@ -57,8 +57,8 @@ def issue_identities(directory: Path, paths: Sequence[str]) -> dict[str, Path]:
 
 
 def _check_not_replaced(directory: Path, cluster: str) -> None:
-    """Failure if this user's identity shows that the authority in ``directory`` was, or is being,
-    replaced."""
+    """Raise Failure if this user's identity shows that the authority in ``directory`` was, or is
+    being, replaced."""
     own = keyring_directory() / cluster
     if not local_paths.exists(own / PINS):
         return

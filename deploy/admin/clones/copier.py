@@ -139,8 +139,8 @@ def private_steps(directory: int) -> list[CloneStep]:
 
 
 def check_quota(tree: SourceTree, volume: Volume, target: object) -> None:
-    """Failure if the quota of the volume cannot hold the entries of a tree. The free space of the
-    disks does not matter. The quotas of users and groups are checked by the batches."""
+    """Raise Failure if the quota of the volume cannot hold the entries of a tree. The free space of
+    the disks does not matter. The quotas of users and groups are checked by the batches."""
     inodes = tree.inodes()[1:]
     needed_bytes = sum(attributes.stored_bytes for attributes in inodes)
     if volume.bytes_max and needed_bytes > (left := max(0, volume.bytes_max - volume.stored_bytes)):

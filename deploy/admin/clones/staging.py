@@ -54,7 +54,7 @@ class Staging:
         self._live_source = 0
 
     async def begin(self, live_source: int, say: Callable[[str], None]) -> None:
-        """Create and lock the directory, once no other clone has it. Failure if the target
+        """Create and lock the directory, once no other clone has it. Raises Failure if the target
         exists."""
         self._live_source = live_source
         while True:

@@ -20,8 +20,8 @@ class RequestSender(Protocol):
 
 
 async def call_each(leader_client: RequestSender, requests: Sequence[Request[R]]) -> list[R | None]:
-    """Return the reply to each read request, or None where its inode does not exist. TideError for
-    any other error."""
+    """Return the reply to each read request, or None where its inode does not exist. Raises
+    TideError for any other error."""
     replies: list[R | None] = []
     while part := requests[len(replies) : len(replies) + COMPOUND_STEPS_MAX]:
         steps = [Step(request.METHOD, list(to_wire(request))) for request in part]

@@ -59,8 +59,9 @@ class LeaderClient:
         timeout_ms: int = REQUEST_TIMEOUT_MS,
         patience: Patience | None = None,
     ) -> R:
-        """Send a request and return the reply. TideError if the leader refuses, or if no leader
-        answers for ``leader_timeout_ms``. With ``patience``, a long attempt counts as progress."""
+        """Send a request and return the reply. Raises TideError if the leader refuses, or if no
+        leader answers for ``leader_timeout_ms``. With ``patience``, a long attempt counts as
+        progress."""
         began = failed = trio.current_time()
         reported = ""
         while True:

@@ -1,4 +1,4 @@
-"""Assigns servers names that are unique across the machines of a cluster. Pure.
+"""Assigns servers names that are unique across the machines of a cluster. Does no I/O.
 
 A server in the command's cluster directory has its plain name, ``chunk-1``. Any other server is
 ``HOST:chunk-1``, where the plain name is taken from its Unix socket. A server whose name is unknown

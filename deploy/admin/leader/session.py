@@ -35,8 +35,8 @@ class Session:
         return self.meta.cluster
 
     async def call(self, request: Request[R]) -> R:
-        """Send a request and return the reply. TideError if the leader refuses, or if no leader
-        answers in time."""
+        """Send a request and return the reply. Raises TideError if the leader refuses, or if no
+        leader answers in time."""
         return await self.meta.call(request)
 
 

@@ -67,7 +67,8 @@ def is_offline(path: Path) -> bool:
 
 
 def check_connected(path: Path) -> None:
-    """Failure if the mount above a path is disconnected: it shows no trash and no snapshots."""
+    """Raise Failure if the mount above a path is disconnected: it shows no trash and no
+    snapshots."""
     if is_offline(path):
         point, _ = mount_of(str(path))
         raise Failure(
@@ -78,8 +79,9 @@ def check_connected(path: Path) -> None:
 
 
 def call_mount(path: Path, request: Request[R], timeout_ms: int = CALL_TIMEOUT_MS) -> R:
-    """Send a request to the process behind the socket ``path``, and return the reply. TideError if
-    it refuses; DISCONNECTED if it is unreachable or does not reply within ``timeout_ms``."""
+    """Send a request to the process behind the socket ``path``, and return the reply. Raises
+    TideError if it refuses; raises DISCONNECTED if it is unreachable or does not reply within
+    ``timeout_ms``."""
     hello = Identity(ANY_CLUSTER, CLIENT, 0).hello()
     connection = Connection(f"unix:{path}", hello=hello, expected_role=CLIENT)
     reader = FrameReader()

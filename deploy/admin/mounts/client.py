@@ -73,7 +73,7 @@ def with_mount(point: str, work: Callable[[MountClient], Awaitable[T]]) -> T:
     """Run ``work`` with a connection to the process of the mount on ``point``, and return its
     result.
 
-    Failure if nothing is mounted there, or if the mount belongs to another user.
+    Raises Failure if nothing is mounted there, or if the mount belongs to another user.
     """
     point, mount = mountinfo.find(point)
     if mount is None or not mount.is_tidefs:

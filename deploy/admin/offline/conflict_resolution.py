@@ -416,7 +416,7 @@ class Resolution:
         return None
 
     def two_files(self) -> tuple[Path, Path]:
-        """Return the paths of the local and remote versions. Failure unless both are regular
+        """Return the paths of the local and remote versions. Raises Failure unless both are regular
         files."""
         entry = self._entry
         try:

@@ -86,7 +86,8 @@ class _Progress:
         self._answered_at = self._advanced_at = self._unblocked_at = trio.current_time()
 
     def check(self, point: str, status: ConnectionStatus) -> None:
-        """Report progress. Failure if no server answers, or an obstacle persists, for too long."""
+        """Report progress. Raises Failure if no server answers, or an obstacle persists, for too
+        long."""
         now = trio.current_time()
         if status.state != State.DISCONNECTED.value:
             self._answered_at = now
@@ -137,8 +138,8 @@ class _Progress:
 
 
 async def send_for_snapshot(mount: MountClient, directory: int) -> None:
-    """Reintegrate the offline log of a connected mount before a snapshot; Failure if that fails.
-    Warns about synced but unpublished writes below ``directory``."""
+    """Reintegrate the offline log of a connected mount before a snapshot; raises Failure if that
+    fails. Warns about synced but unpublished writes below ``directory``."""
     if paths := (await mount.call(ListSyncedOpen(directory))).paths:
         names = on_one_line(first_names([mount.point + path for path in paths]))
         echo(

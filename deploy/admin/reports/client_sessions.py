@@ -52,7 +52,7 @@ def _session(session: clients.ClientSession) -> ClientSession:
 
 def sessions_named(sessions: Sequence[ClientSession], selector: str) -> list[ClientSession]:
     """Return the session with this id, or all sessions of this access name, address or host.
-    Failure if none matches.
+    Raises Failure if none matches.
 
     A client reports its own host name, so the other forms take precedence.
     """

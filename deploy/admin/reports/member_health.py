@@ -48,7 +48,7 @@ async def examine(
     home: Target, leader: RequestSender, referrals: list[FoundReferral]
 ) -> list[MemberCluster]:
     """Ask all member clusters at once. One that is linked at different addresses appears for each,
-    because some may be out of date. TideError if the home cluster fails."""
+    because some may be out of date. Raises TideError if the home cluster fails."""
     groups: dict[bytes, list[FoundReferral]] = {}
     for referral in referrals:
         groups.setdefault(pack(referral.location.contact), []).append(referral)

@@ -1,4 +1,4 @@
-"""Finds what remains of an upgrade. Pure.
+"""Finds what remains of an upgrade. Does no I/O.
 
 The command decides this, and not the leader, because the leader may be the one that lags.
 """

@@ -204,7 +204,8 @@ def name_for_state(taken: Collection[str]) -> str:
 def checked_differences(
     work: SnapshotRestorer, only: Path = _WHOLE, *, replace: bool = True
 ) -> list[DifferingEntry]:
-    """The entries to restore. Failure if the restore cannot succeed, or needs ``replace``."""
+    """The entries to restore. Raises Failure if the restore cannot succeed, or needs
+    ``replace``."""
     try:
         found = work.differences(only)
         if not replace and replaces(found):

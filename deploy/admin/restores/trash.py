@@ -63,7 +63,7 @@ def search(
     *,
     trees: bool = False,
 ) -> FoundDeletions:
-    """Find all trash entries at and below a resolved path. Failure if the path is not in a
+    """Find all trash entries at and below a resolved path. Raises Failure if the path is not in a
     mount. ``trees``: omit the entries of deleted directories below the path."""
     found = FoundDeletions([], [], [])
     top = _top_above(files, path)

@@ -44,7 +44,8 @@ def plan(
     target: Path,
     selection: TrashSelection,
 ) -> "TreeRestore":
-    """Prepare the restore of ``path`` as ``target``. Failure if there is nothing to restore."""
+    """Prepare the restore of ``path`` as ``target``. Raises Failure if there is nothing to
+    restore."""
     found = search(path)
     last = _last_entry(found.items, path, selection.in_trash)
     chosen = _select(files, _until(found.items, path, last), path, selection.within_s)
@@ -244,7 +245,7 @@ class TreeRestore:
                     self._files.rmdir(source.path)
 
     def check_complete(self) -> None:
-        """Failure if names that should have been restored stay in the trash."""
+        """Raise Failure if names that should have been restored stay in the trash."""
         if self.conflicts:
             cause = (
                 f"{count(len(self.conflicts), 'name exists', 'names exist')}, and the deleted"

@@ -140,8 +140,8 @@ class DiskCommands:
         return not progress
 
     def _progress(self, disks: list[DiskStatus]) -> str:
-        """Describe the remaining work; empty if the drain is complete. Failure if the disk has
-        failed or the drain was cancelled."""
+        """Describe the remaining work; empty if the drain is complete. Raises Failure if the disk
+        has failed or the drain was cancelled."""
         for disk in disks:
             if disk.state == FAILED:
                 raise Failure(

@@ -45,7 +45,7 @@ PROGRESS_EVERY_MS = 2_000
 
 
 def wait_leader(target: Target) -> GroupView:
-    """Wait for a leader and return the group view. TideError if none is elected in time."""
+    """Wait for a leader and return the group view. Raises TideError if none is elected in time."""
     return target.run(GroupObserver.wait_leader)
 
 
@@ -149,7 +149,7 @@ def check_growth(now: Configuration, more: int, what: str) -> None:
 def check_removal(
     target: Target, view: GroupView, leaving: Sequence[int], *, replaced: bool
 ) -> None:
-    """Failure when the remaining members have no majority, or their number is not allowed.
+    """Raise Failure when the remaining members have no majority, or their number is not allowed.
 
     ``replaced``: the same number of new members replaces them.
     """
@@ -492,7 +492,7 @@ def _end_orphan(cluster: Cluster, member: Member) -> None:
 
 
 def _start(cluster: Cluster, members: Sequence[Member]) -> None:
-    """Start new members; Failure when one does not start."""
+    """Start new members; raises Failure when one does not start."""
     started = cluster.start(echo, only=[member.name for member in members])
     for failure in started.failures.values():
         raise failure

@@ -75,7 +75,7 @@ class SnapshotDirectory(NamedTuple):
         return self.path / os.fsdecode(NAME) / name
 
     def snapshot(self, name: str) -> Path:
-        """Like ``within``. Failure if there is no snapshot of this name."""
+        """Like ``within``. Raises Failure if there is no snapshot of this name."""
         path = self.within(name)
         if name in ("", ".", "..") or "/" in name or not local_paths.is_directory(path):
             message = f"{self.path} has no snapshot {name}: `tidefs snapshot list` shows them"
@@ -88,7 +88,7 @@ class SnapshotDirectory(NamedTuple):
 
 
 def directory_at(path: Path) -> SnapshotDirectory:
-    """Resolve a path. Failure unless it is a live directory in a mount."""
+    """Resolve a path. Raises Failure unless it is a live directory in a mount."""
     point, _ = mount_of(str(path))
     mount = mountinfo.mount_at(point)
     try:
@@ -208,7 +208,8 @@ def remove(subject: SnapshotDirectory, names: list[str]) -> None:
 
 
 def check_owner(subject: SnapshotDirectory) -> None:
-    """Failure if the leader would refuse changes by this user. Lets long commands fail early."""
+    """Raise Failure if the leader would refuse changes by this user. Lets long commands fail
+    early."""
     if subject.is_relayed and subject.path.stat().st_uid != os.geteuid():
         raise requests.not_owner(subject.path)
 

@@ -66,7 +66,8 @@ class BenchDirectory:
             raise Failure(Exit.FAILURE, message) from None
 
     def check(self, sizes: Sizes) -> int:
-        """Failure unless the benchmark can work here. Returns the MiB that the stream may use."""
+        """Raise Failure unless the benchmark can work here. Returns the MiB that the stream may
+        use."""
         if self._is_offline():
             echo(
                 f"warning: {self.name} is offline, so all rows, including those with fsync, measure"

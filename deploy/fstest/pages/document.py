@@ -1,4 +1,4 @@
-"""A self-contained HTML page, and its look: light and dark, for screens and paper. Pure."""
+"""A self-contained HTML page, and its look: light and dark, for screens and paper. Does no I/O."""
 
 from collections.abc import Iterable
 from html import escape

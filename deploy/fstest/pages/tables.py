@@ -1,4 +1,4 @@
-"""Tables as text and as HTML. Pure."""
+"""Tables as text and as HTML. Does no I/O."""
 
 import re
 import textwrap

@@ -1,4 +1,4 @@
-"""Converts litmus test results to JSON. Pure."""
+"""Converts litmus test results to JSON. Does no I/O."""
 
 from collections.abc import Sequence
 from typing import Any

@@ -1,4 +1,4 @@
-"""Reads the lines of an experiment that name and expect outcomes. Pure."""
+"""Reads the lines of an experiment that name and expect outcomes. Does no I/O."""
 
 import re
 

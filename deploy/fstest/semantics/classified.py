@@ -1,4 +1,4 @@
-"""The outcomes of the built-in experiments that have too many observations to list. Pure."""
+"""The outcomes of the built-in experiments that have too many observations to list. Does no I/O."""
 
 from .contents import words_of
 from .guarantees import MODES, guaranteed

@@ -1,4 +1,4 @@
-"""The comparison with which the report and the dashboard begin. Pure."""
+"""The comparison with which the report and the dashboard begin. Does no I/O."""
 
 from collections.abc import Iterable
 

@@ -1,4 +1,4 @@
-"""The result of the conformance suite on one screen. Pure."""
+"""The result of the conformance suite on one screen. Does no I/O."""
 
 import textwrap
 from collections import Counter

@@ -1,4 +1,4 @@
-"""The content of the test files: blocks that repeat a word, records, numbers. Pure."""
+"""The content of the test files: blocks that repeat a word, records, numbers. Does no I/O."""
 
 import re
 from itertools import groupby

@@ -1,4 +1,4 @@
-"""Says which step has refuted a prediction, and why. Pure.
+"""Says which step has refuted a prediction, and why. Does no I/O.
 
 The reason consists of facts of the run, and of the rule of the mode for that kind of step.
 """

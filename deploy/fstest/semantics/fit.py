@@ -1,4 +1,4 @@
-"""Which semantics the outcomes on an unknown file system fit. Pure."""
+"""Which semantics the outcomes on an unknown file system fit. Does no I/O."""
 
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -1,4 +1,4 @@
-"""Times, counts and verdicts as text. Pure."""
+"""Times, counts and verdicts as text. Does no I/O."""
 
 from html import escape
 

@@ -1,4 +1,4 @@
-"""The guarantees of each mode by topic, from which the expected outcomes follow. Pure.
+"""The guarantees of each mode by topic, from which the expected outcomes follow. Does no I/O.
 
 The sentences appear verbatim in docs/spec/, which a test checks. ``afs`` provides session
 semantics (Howard et al. 1988), as does ``coda`` while connected (Kistler & Satyanarayanan 1992).

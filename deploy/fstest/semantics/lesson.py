@@ -1,4 +1,4 @@
-"""The lesson: the experiments that show how the three classic semantics differ. Pure."""
+"""The lesson: the experiments that show how the three classic semantics differ. Does no I/O."""
 
 from typing import NamedTuple
 

@@ -1,4 +1,4 @@
-"""Decides whether a step would wait for a lock, after the steps before it. Pure."""
+"""Decides whether a step would wait for a lock, after the steps before it. Does no I/O."""
 
 from collections.abc import Iterable
 

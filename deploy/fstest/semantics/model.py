@@ -1,4 +1,4 @@
-"""A litmus test as data, the results of its runs, and the verdict. Pure."""
+"""A litmus test as data, the results of its runs, and the verdict. Does no I/O."""
 
 import errno
 from collections import Counter

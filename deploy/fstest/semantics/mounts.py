@@ -106,8 +106,8 @@ class Fleet:
         subdirectory for each share.
 
         The root and the new directory do not change until the end. A change would recall the leases
-        of all clients, and add round trips to their steps. Failure if a client does not start, or
-        if a directory cannot be created.
+        of all clients, and add round trips to their steps. Raises Failure if a client does not
+        start, or if a directory cannot be created.
         """
         starts_max = STARTS_PER_CPU * len(os.sched_getaffinity(0))
         everyone = [self._server, *self.clients]

@@ -1,4 +1,5 @@
-"""The interleavings of an experiment, in which each mount keeps the order of its steps. Pure."""
+"""The interleavings of an experiment, in which each mount keeps the order of its steps. Does no
+I/O."""
 
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice

@@ -1,4 +1,4 @@
-"""Renders the report as a self-contained HTML page. Pure."""
+"""Renders the report as a self-contained HTML page. Does no I/O."""
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -40,8 +40,8 @@ def obstacle(test: Litmus, paths: int) -> str:
 
 @asynccontextmanager
 async def entered(paths: Sequence[Path], plan: ModePlan, echo: Echo) -> AsyncIterator[LitmusSite]:
-    """Yield the paths with a new directory, which is removed afterwards. Failure unless they are
-    views of one writable directory."""
+    """Yield the paths with a new directory, which is removed afterwards. Raises Failure unless they
+    are views of one writable directory."""
     name = DIRECTORY_PREFIX + RealRandomness().bytes(4).hex()
     shares = [share.directory for share in plan.shares]
     used: list[Path] = []

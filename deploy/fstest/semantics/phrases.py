@@ -1,4 +1,4 @@
-"""The phrases in which an experiment file states its files and actions. Pure."""
+"""The phrases in which an experiment file states its files and actions. Does no I/O."""
 
 import re
 from collections.abc import Callable, Iterable, Mapping

@@ -1,4 +1,4 @@
-"""Distributes the tests of one mode among its mounts, so that their waits overlap. Pure.
+"""Distributes the tests of one mode among its mounts, so that their waits overlap. Does no I/O.
 
 A mount serves one test at a time. Its round trips are counted per mount, and in mode ``nfs`` any
 change that it detects makes it revalidate its negative entries. Two tests on one mount would

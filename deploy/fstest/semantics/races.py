@@ -1,4 +1,4 @@
-"""Varies the timing of a race, and decides whether its runs have exercised it. Pure."""
+"""Varies the timing of a race, and decides whether its runs have exercised it. Does no I/O."""
 
 from collections.abc import Mapping, Sequence
 from itertools import combinations, groupby

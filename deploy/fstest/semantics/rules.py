@@ -1,4 +1,4 @@
-"""The rules of each mode, as an explanation states them. Pure.
+"""The rules of each mode, as an explanation states them. Does no I/O.
 
 tests/deploy/semantics/test_rules.py checks them against the built-in experiments.
 """

@@ -56,7 +56,7 @@ class RoundTripMeter:
 
 
 def between(before: Trips | None, after: Trips | None) -> Trips | None:
-    """Return the increase of each count; None if either sample is unknown. Pure."""
+    """Return the increase of each count; None if either sample is unknown. Does no I/O."""
     if before is None or after is None:
         return None
     return {

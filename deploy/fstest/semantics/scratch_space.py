@@ -18,7 +18,8 @@ _REMEDY = "set TMPDIR to a directory with more space"
 
 
 def check_space(servers: int, rings: int, echo: Echo) -> bool:
-    """Return whether the ``rings`` of flight recorders fit too. Failure if the rest does not."""
+    """Return whether the ``rings`` of flight recorders fit too. Raises Failure if the rest does
+    not."""
     work_bytes = CLIENTS_BYTES + servers * SERVER_BYTES
     with os_failures(Path("the temporary directory")):
         directory = Path(tempfile.gettempdir()).resolve()

@@ -1,4 +1,5 @@
-"""The lesson, single experiments, their orders and an unknown file system, for a terminal. Pure."""
+"""The lesson, single experiments, their orders and an unknown file system, for a terminal. Does no
+I/O."""
 
 import textwrap
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,4 +1,4 @@
-"""The actions of mounts in a litmus test, as data. Pure.
+"""The actions of mounts in a litmus test, as data. Does no I/O.
 
 An action may *see* something: a short text, such as ``new``, ``absent`` or ``2``. The outcome of a
 run follows from these observations.

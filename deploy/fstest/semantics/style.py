@@ -1,4 +1,19 @@
-"""The style sheet of the report. Pure."""
+"""The style sheet of the HTML report of `tidefs semantics`.
+
+``_RULES`` styles the page (`page.py`), which sets ``--width`` and ``--columns`` inline.
+``TIMELINE`` styles the sequence diagrams (`svg.py`). The colour ``--old`` marks old values, and
+also warnings.
+
+| class | element |
+|---|---|
+| ``cells`` | a table of tests and modes; ``sign`` is the mark of a verdict in it |
+| ``number`` | the staleness or the round trips below a verdict |
+| ``fit`` | a sentence on which semantics another file system fits; the last is the conclusion |
+| ``life``, ``away`` | the line of a participant, and the time for which it is cut off |
+| ``race`` | the borders of concurrent steps |
+| ``measured``, ``stuck`` | a step that was repeated to measure a delay, and one that blocked |
+| ``death`` | the cross at a killed participant |
+"""
 
 from ..pages.document import sheet
 
@@ -65,6 +80,6 @@ svg .recall .shaft { stroke-width: 2 }
 svg .answer .shaft { stroke-dasharray: 3 3 }
 svg .death { stroke: var(--bad); stroke-width: 2.5 }
 """
-"""The rules for the drawings of svg.py, which the dashboard also shows."""
+"""The dashboard uses these rules too."""
 
 SHEET = sheet(_RULES + TIMELINE)

@@ -1,4 +1,4 @@
-"""A timeline as an SVG element; colours and fonts come from the page (style.py). Pure."""
+"""A timeline as an SVG element; colours and fonts come from the page (style.py). Does no I/O."""
 
 from collections.abc import Iterator
 

@@ -1,4 +1,4 @@
-"""Reads the text of an experiment (docs/reference/experiments.md). Pure."""
+"""Reads the text of an experiment (docs/reference/experiments.md). Does no I/O."""
 
 import codecs
 import re

@@ -1,5 +1,5 @@
 """The results for a terminal: an overview that fits 80 columns and 24 lines, a table of at most
-100 columns, and the steps of a run. Pure."""
+100 columns, and the steps of a run. Does no I/O."""
 
 import textwrap
 from collections.abc import Iterator, Mapping, Sequence

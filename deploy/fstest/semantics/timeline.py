@@ -1,4 +1,4 @@
-"""Lays out the diagram of one run: time runs downwards, and each mount has a line. Pure.
+"""Lays out the diagram of one run: time runs downwards, and each mount has a line. Does no I/O.
 
 It is a space-time diagram (Lamport 1978). The order of all starts and ends is exact, but distances
 are not to scale, because a step may take microseconds or seconds. Two steps overlap in the diagram

@@ -1,4 +1,4 @@
-"""Checks that the steps of an experiment use only files that exist and are open. Pure."""
+"""Checks that the steps of an experiment use only files that exist and are open. Does no I/O."""
 
 from collections.abc import Iterable
 

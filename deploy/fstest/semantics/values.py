@@ -1,4 +1,5 @@
-"""Reads the values of an outcome as a user writes them, and spells them as steps see them. Pure."""
+"""Reads the values of an outcome as a user writes them, and spells them as steps see them. Does no
+I/O."""
 
 import re
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""Operation counts and latencies over time, in bounded memory. Pure."""
+"""Operation counts and latencies over time, in bounded memory. Does no I/O."""
 
 import math
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""The records that the processes of a stress test exchange. Pure.
+"""The records that the processes of a stress test exchange. Does no I/O.
 
 All times are seconds of the monotonic clock, which the processes of one machine share.
 """

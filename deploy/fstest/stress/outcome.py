@@ -1,4 +1,4 @@
-"""Everything that a stress test has found so far. Pure."""
+"""Everything that a stress test has found so far. Does no I/O."""
 
 from collections.abc import Iterable
 

@@ -72,8 +72,8 @@ WORKER_BYTES, WORKER_INODES = 10 * MIB, 1_000
 
 
 async def check_file_system(plan: StressPlan, mounts: list[StressMount], janitor: Janitor) -> None:
-    """OSError if the first mount refuses a new directory. Failure if the mounts show different
-    directories, or if a round could cause an early purge of the trash of TideFS."""
+    """Raise OSError if the first mount refuses a new directory. Raises Failure if the mounts show
+    different directories, or if a round could cause an early purge of the trash of TideFS."""
     name = DIRECTORY_PREFIX + RealRandomness().bytes(4).hex()
     probes = [os.path.join(mount.point, name) for mount in mounts]
     await trio.to_thread.run_sync(_check_space, plan, Path(mounts[0].point), abandon_on_cancel=True)
@@ -215,7 +215,7 @@ class Testbed:
         self._schedule = self._new_schedule()
 
     async def _check_paths(self) -> None:
-        """Failure unless all paths show the same, writable directory, with enough space."""
+        """Raise Failure unless all paths show the same, writable directory, with enough space."""
         try:
             await check_file_system(self._plan, self.mounts, self._janitor)
         except OSError as error:

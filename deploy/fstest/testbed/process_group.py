@@ -123,7 +123,7 @@ class Reaper:
         self, line: Sequence[str], directory: Path, variables: Mapping[str, str], decisive: str = ""
     ) -> Iterator[Program]:
         """Start the program in ``directory``, without input, and with additional ``variables``.
-        OSError if the reaper has been killed."""
+        Raises OSError if the reaper has been killed."""
         words = [*_IN_DIRECTORY, str(directory), *line]
         reader, writer = os.pipe()
         program = Program(self._socket, reader, decisive)

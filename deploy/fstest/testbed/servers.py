@@ -83,7 +83,7 @@ class Servers:
         return [server for server in self.all if server.member.role == role]
 
     async def start(self, servers: Sequence[ScratchServer]) -> None:
-        """Start servers, and wait until they listen. Failure if one of them does not."""
+        """Start servers, and wait until they listen. Raises Failure if one of them does not."""
         await together(partial(self._start, server) for server in servers)
 
     async def _start(self, server: ScratchServer) -> None:

@@ -15,7 +15,7 @@ COMMAND_MAX_S = 40
 
 
 def run_user_command(command: str, environment: Mapping[str, str]) -> None:
-    """Run a shell command. Failure unless it exits with 0 in time.
+    """Run a shell command. Raises Failure unless it exits with 0 in time.
 
     A server that the command starts must outlive the test. The command therefore has a session of
     its own, writes to a file instead of a pipe, and needs an ``environment`` without the janitor's

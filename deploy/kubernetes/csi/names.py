@@ -1,4 +1,4 @@
-"""The names of the driver's volumes and snapshots. Pure.
+"""The names of the driver's volumes and snapshots. Does no I/O.
 
 The driver stores nothing, so a name records what later calls must know::
 

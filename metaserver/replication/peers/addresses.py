@@ -1,4 +1,4 @@
-"""The addresses of the members, from the configuration file and from the log. Pure."""
+"""The addresses of the members, from the configuration file and from the log. Does no I/O."""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,4 @@
-"""Encodes and decodes Appends, whose records travel in the payload. Pure.
+"""Encodes and decodes Appends, whose records travel in the payload. Does no I/O.
 
 Only the format is checked; the Raft core validates the content.
 """

@@ -100,7 +100,7 @@ class MoveParticipant:
     async def find_writers(self, request: FindWriters) -> Blockers:
         """Answer a ``FindWriters``."""
         self._tables.volumes.require(request.root)
-        found = await self._writers.blockers(request.root, is_recalled=True)
+        found = await self._writers.blockers(request.root, leases_recalled=True)
         found = [blocker for blocker in found if blocker.use in (Use.WRITING, Use.LOCKED)]
         return Blockers(found[:BLOCKERS_NAMED], len(found))
 
@@ -134,12 +134,12 @@ class MoveParticipant:
         end_s = trio.current_time() + MOVE_DRAIN_MS / 1000
         search = partial(self._writers.blockers, entry.root, counts_all_uses=counts_all_uses)
         if counts_all_uses:
-            await search(is_recalled=False)  # from now on, the clients announce their opens
+            await search(leases_recalled=False)  # from now on, the clients announce their opens
             await trio.sleep_until(min(end_s, trio.current_time() + MOVE_QUIET_MS / 1000))
         while True:
             is_last = trio.current_time() >= end_s
-            if is_last or not await search(is_recalled=False):
-                recalled = partial(search, is_recalled=True)
+            if is_last or not await search(leases_recalled=False):
+                recalled = partial(search, leases_recalled=True)
                 force = is_last and entry.force
                 found = await self._try_freeze(entry, timeout, recalled, force=force)
                 if found is None or (found and is_last):

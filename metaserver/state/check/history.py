@@ -1,4 +1,4 @@
-"""Checks the records of earlier states: snapshots, the trash and change feeds. Pure."""
+"""Checks the records of earlier states: snapshots, the trash and change feeds. Does no I/O."""
 
 from collections import Counter
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Checks sessions, with their budgets, write-back logs and locks. Pure.
+"""Checks sessions, with their budgets, write-back logs and locks. Does no I/O.
 
 No ended session holds a lock, no two held locks conflict, and no waiting lock could be granted.
 """

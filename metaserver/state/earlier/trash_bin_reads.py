@@ -1,4 +1,4 @@
-"""Reads of *bins*, the hourly trash directories that cluster version 2 has written. Pure.
+"""Reads of *bins*, the hourly trash directories that cluster version 2 has written. Does no I/O.
 
 A bin does not record the permissions at each deletion, so only the owner of the volume's root may
 enter it.

@@ -51,7 +51,7 @@ def cursor_text(tables: Tables, feed: FeedRecord, position: Position) -> str:
 
 
 def parse_cursor(tables: Tables, text: str) -> Cursor:
-    """Decode a cursor. INVALID if it is malformed, or from another cluster or history."""
+    """Decode a cursor. Raises INVALID if it is malformed, or from another cluster or history."""
     match = _FORM.fullmatch(text)
     if match is None or match[2] != _check_digits(match[1]):
         raise TideError(Code.INVALID, f"{text[:_SHOWN_MAX]!r} is not a cursor of a change feed")

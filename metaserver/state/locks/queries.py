@@ -15,7 +15,7 @@ from .wait_queue import LockArbiter, resource_of
 
 
 def session_locks(tables: Tables, session: int) -> SessionLocks:
-    """The locks and waits of a session. SESSION_EXPIRED when it has ended."""
+    """The locks and waits of a session. Raises SESSION_EXPIRED when it has ended."""
     if tables.sessions.get(session) is None:
         raise TideError(Code.SESSION_EXPIRED, f"session {session}")
     tokens = [
@@ -51,7 +51,7 @@ def _tested(tables: Tables, request: TestLock) -> LockRecord:
 
 def blocking_lock(tables: Tables, request: TestLock) -> LockList:
     """Return the first held lock that conflicts with the request, merged with its neighbours of the
-    same mode. STALE_HANDLE if the inode was deleted.
+    same mode. Raises STALE_HANDLE if the inode was deleted.
 
     A lock is reported as exclusive if only protection keeps it in the way. With F_GETLK, SQLite
     asks whether another process maintains the mapped index of a write-ahead log

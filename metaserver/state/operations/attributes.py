@@ -199,7 +199,7 @@ def set_xattr(tables: Tables, request: SetXattr, payload: Buffer) -> Perform:
 
 @operation(RemoveXattr)
 def remove_xattr(tables: Tables, request: RemoveXattr, payload: Buffer) -> Perform:
-    """Remove an attribute. NO_ATTRIBUTE if it does not exist, except for ACLs.
+    """Remove an attribute. Raises NO_ATTRIBUTE if it does not exist, except for ACLs.
 
     The mode does not change when an ACL is removed: its group bits remain those of the mask.
     """
@@ -246,7 +246,7 @@ def _missing(inode: int, name: bytes) -> TideError:
 
 
 def _check_space(tables: Tables, inode: int, name: bytes, value: bytes) -> None:
-    """NO_SPACE when an inode's values, or its names as listxattr(2) counts them, become too
+    """Raise NO_SPACE when an inode's values, or its names as listxattr(2) counts them, become too
     large."""
     values, names = len(value), len(name) + 1
     for other, other_value in tables.xattrs.of(inode):

@@ -145,7 +145,7 @@ def set_windows(tables: Tables, request: SetWindows, payload: Buffer) -> Perform
 
 @operation(DrainServers)
 def drain_servers(tables: Tables, request: DrainServers, payload: Buffer) -> Perform:
-    """Apply ``DrainServers``. NO_ENTRY if one of the servers is not a chunkserver."""
+    """Apply ``DrainServers``. Raises NO_ENTRY if one of the servers is not a chunkserver."""
     known = {record.server for record in tables.servers.all() if record.role == CHUNKSERVER}
     for server in request.servers:
         if server not in known:

@@ -17,7 +17,8 @@ from .resize import check_growth, resize
 
 @operation(Commit)
 def commit(tables: Tables, request: Commit, payload: Buffer) -> Perform:
-    """Apply ``Commit``. LAYOUT_CHANGED if the file has changed without the writer's knowledge."""
+    """Apply ``Commit``. Raises LAYOUT_CHANGED if the file has changed without the writer's
+    knowledge."""
     check_size(request.size)
     check_time(request.mtime_ns)
     if request.patches and request.chunks:
@@ -136,7 +137,8 @@ def _new_among(tables: Tables, inode: Inode, chunks: list[NewChunk], size: int) 
 
 
 def _is_in_file(tables: Tables, inode: Inode, written: NewChunk, size: int) -> bool:
-    """Whether a written chunk is already part of the file. LAYOUT_CHANGED if it cannot be added."""
+    """Whether a written chunk is already part of the file. Raises LAYOUT_CHANGED if it cannot be
+    added."""
     index, handle = written.index, written.handle
     if not (0 <= index < INDEX_END and written.version > 0):
         raise TideError(Code.INVALID, f"chunk {index} at version {written.version}")

@@ -27,8 +27,8 @@ _DEVICES = (Kind.CHARACTER_DEVICE, Kind.BLOCK_DEVICE)
 
 @operation(Create)
 def create(tables: Tables, request: Create, payload: Buffer) -> Perform:
-    """Create an inode. EXISTS if the name exists, except that a non-exclusive request returns an
-    existing regular file."""
+    """Create an inode. Raises EXISTS if the name exists, except that a non-exclusive request
+    returns an existing regular file."""
     check_name(request.name)
     check_mode(request.mode)
     check_owner(request.uid, request.gid)

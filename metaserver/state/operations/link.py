@@ -16,8 +16,8 @@ from .registry import Perform, operation
 
 @operation(Link)
 def link(tables: Tables, request: Link, payload: Buffer) -> Perform:
-    """Add a hard link. NOT_PERMITTED for a directory, NO_ENTRY for an inode that has lost its last
-    name, CROSS_DEVICE for an inode of another volume."""
+    """Add a hard link. Raises NOT_PERMITTED for a directory, NO_ENTRY for an inode that has lost
+    its last name, CROSS_DEVICE for an inode of another volume."""
     check_name(request.name)
     inode = tables.inodes.require(request.inode)
     if inode.kind is Kind.DIRECTORY:

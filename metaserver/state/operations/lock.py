@@ -104,7 +104,7 @@ def _decide(tables: Tables, inode: Inode, wanted: LockRecord, *, wait: bool) -> 
 
 @session_operation(Unlock)
 def unlock(tables: Tables, request: Unlock, session: int) -> Perform:
-    """Release a range. NO_LOCKS if that would split a lock in two and exceed the limit."""
+    """Release a range. Raises NO_LOCKS if that would split a lock in two and exceed the limit."""
     check_lock(request, session)
     if tables.inodes.get(request.inode) is None:
         return lambda context: Done()
@@ -129,7 +129,7 @@ def _decide_unlock(tables: Tables, given: LockRecord) -> Perform:
 
 @session_operation(Withdraw)
 def withdraw(tables: Tables, request: Withdraw, session: int) -> Perform:
-    """Cancel a waiting lock. STALE_HANDLE if the inode was deleted."""
+    """Cancel a waiting lock. Raises STALE_HANDLE if the inode was deleted."""
     inode = tables.inodes.require(request.inode)
     arbiter = LockArbiter(tables.locks)
     lock = tables.locks.wait_of(request.inode, request.ticket)

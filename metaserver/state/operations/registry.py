@@ -105,7 +105,7 @@ def unconditional(
 def logged_request(method: int, fields: list[object]) -> Request[Any]:
     """The request of an entry in the log.
 
-    UNKNOWN_METHOD when no operation has this number, MALFORMED when ``fields`` do not match.
+    Raises UNKNOWN_METHOD when no operation has this number, MALFORMED when ``fields`` do not match.
     """
     row = OPERATIONS.get(method)
     if row is None:

@@ -35,7 +35,7 @@ class _Entry:
         self.inode = None if self.dentry is None else tables.inodes.require(self.dentry.inode)
 
     def required(self) -> tuple[Dentry, Inode]:
-        """Return the entry and the inode; NO_ENTRY if the name does not exist."""
+        """Return the entry and the inode; raises NO_ENTRY if the name does not exist."""
         if self.dentry is None or self.inode is None:
             raise TideError(Code.NO_ENTRY, str(self))
         return self.dentry, self.inode
@@ -188,7 +188,7 @@ def _check_parent_link_limit(old: _Entry, new: _Entry, moved: Inode, leaving: In
 
 
 def _refuse_own_descendant(tables: Tables, moved: Inode, new_directory: Inode) -> None:
-    """INVALID when ``new_directory``, of the same volume, is ``moved`` or lies below it."""
+    """Raise INVALID when ``new_directory``, of the same volume, is ``moved`` or lies below it."""
     if moved.kind is not Kind.DIRECTORY:
         return
     number = new_directory.number

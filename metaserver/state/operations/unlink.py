@@ -19,7 +19,7 @@ from .trash import discard
 
 @operation(Unlink)
 def unlink(tables: Tables, request: Unlink, payload: Buffer) -> Perform:
-    """Remove a name. IS_A_DIRECTORY for a directory, as on Linux."""
+    """Remove a name. Raises IS_A_DIRECTORY for a directory, as on Linux."""
     if is_in_trash(request.parent):
         return discard(tables, request.parent, request.name, is_directory=False)
     check_name(request.name)

@@ -190,7 +190,7 @@ def mount_directory(tables: Tables, parent: int, entry: bytes) -> Inode | None:
 
 
 def _refuse_below_itself(tables: Tables, volume: VolumeRecord, directory: Inode) -> None:
-    """INVALID when ``directory`` is in the volume, or in one that is mounted in it."""
+    """Raise INVALID when ``directory`` is in the volume, or in one that is mounted in it."""
     at = directory
     while at.volume != volume.root:
         top = tables.inodes.require(at.volume)

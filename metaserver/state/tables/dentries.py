@@ -74,7 +74,7 @@ class Names:
         return 0 if packed is None else int(unpack_stored(packed)[0])
 
     def require(self, directory: Inode, name: bytes) -> Dentry:
-        """The entry of a name; NO_ENTRY when there is none."""
+        """The entry of a name; raises NO_ENTRY when there is none."""
         dentry = self.find(directory, name)
         if dentry is None:
             raise TideError(Code.NO_ENTRY, f"{printable(name)} in directory {directory.number}")

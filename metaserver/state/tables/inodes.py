@@ -40,7 +40,7 @@ class Inodes:
         return None if packed is None else decoded(packed)
 
     def require(self, number: int) -> Inode:
-        """The inode; STALE_HANDLE if it was deleted, READ_ONLY if it is in a snapshot."""
+        """The inode; raises STALE_HANDLE if it was deleted, READ_ONLY if it is in a snapshot."""
         if is_in_snapshot(number) and (number >= FIRST or self._totals.rules.extended_views):
             raise TideError(Code.READ_ONLY, "nothing in a snapshot can be changed")
         inode = self.get(number)
@@ -49,7 +49,7 @@ class Inodes:
         return inode
 
     def attributes_of(self, numbers: Iterable[int]) -> list[Attributes]:
-        """The attributes of inodes that have names. STALE_HANDLE if one is missing."""
+        """The attributes of inodes that have names. Raises STALE_HANDLE if one is missing."""
         found = []
         for number in numbers:
             packed = self._kv.get(keys.numbered(keys.INODE, number))
@@ -64,7 +64,7 @@ class Inodes:
         return inode
 
     def linked_directory(self, number: int) -> Inode:
-        """A directory that has a name; NO_ENTRY when it was removed and is only open."""
+        """A directory that has a name; raises NO_ENTRY when it was removed and is only open."""
         inode = self.directory(number)
         if inode.links == 0:
             raise TideError(Code.NO_ENTRY, f"directory {number} was removed")

@@ -1,4 +1,5 @@
-"""Quotas: the limits of users and groups, and the check of every change that adds usage. Pure.
+"""Quotas: the limits of users and groups, and the check of every change that adds usage. Does no
+I/O.
 
 For each owner, the usage and the budgets of all sessions together stay within the limit. A budget
 is granted only from what is free, other changes must fit beside the budgets, and a limit changes
@@ -231,9 +232,9 @@ class Quotas:
     ) -> None:
         """Check that the volume, the user and the group may use these additional amounts.
 
-        A QuotaError, or a ReservedError if sessions have budgets for that owner. NO_ENTRY for new
-        inodes in a removed volume. A change that adds nothing is never refused, even if the usage
-        exceeds a quota.
+        A QuotaError, or a ReservedError if sessions have budgets for that owner. Raises NO_ENTRY
+        for new inodes in a removed volume. A change that adds nothing is never refused, even if the
+        usage exceeds a quota.
         """
         credited = () if credit is None else charged_owners(volume, credit.uid, credit.gid)
         needs = {}

@@ -82,8 +82,8 @@ class Volumes:
         return number == ROOT or self._is_known(number)
 
     def require(self, number: int, *, removed: bool = False) -> VolumeRecord:
-        """The volume; NO_ENTRY when there is none. A removed one counts only if ``removed`` is
-        set."""
+        """The volume; raises NO_ENTRY when there is none. A removed one counts only if ``removed``
+        is set."""
         if not self.exists(number):
             raise TideError(Code.NO_ENTRY, f"volume {number}")
         volume = self.get(number)

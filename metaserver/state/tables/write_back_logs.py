@@ -1,4 +1,4 @@
-"""The write-back logs of clients: their inode numbers, and the last batch of each. Pure.
+"""The write-back logs of clients: their inode numbers, and the last batch of each. Does no I/O.
 
 A log outlives an expired session, so that a batch whose reply was lost with the session is not
 applied again in the next session. The logs of a session that is closed cleanly are deleted with it.
@@ -102,7 +102,7 @@ class WriteBackLogs:
         return None if packed is None else WriteBackLogRecord(number, *unpack_stored(packed))
 
     def require(self, number: int) -> WriteBackLogRecord:
-        """The log; INVALID when it has ended."""
+        """The log; raises INVALID when it has ended."""
         found = self.get(number)
         if found is None:
             raise TideError(Code.INVALID, f"there is no modification log {number}")

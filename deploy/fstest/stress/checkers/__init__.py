@@ -1,4 +1,4 @@
-"""Decides whether a recorded history of operations keeps the guarantees of a mode. Pure.
+"""Decides whether a recorded history of operations keeps the guarantees of a mode. Does no I/O.
 
 `tidefs stress` and the simulator share these checkers. A checker accepts a result that a local disk
 would not give only for a named reason, an *excuse*, which applies to one file, on one mount, in one

@@ -1,4 +1,4 @@
-"""Checks a file to which several mounts have appended records. Pure."""
+"""Checks a file to which several mounts have appended records. Does no I/O."""
 
 import re
 import zlib

@@ -1,4 +1,4 @@
-"""Which errors of calls a fault explains (docs/spec/guarantees.md, "Errors"). Pure."""
+"""Which errors of calls a fault explains (docs/spec/guarantees.md, "Errors"). Does no I/O."""
 
 import errno
 from collections.abc import Sequence

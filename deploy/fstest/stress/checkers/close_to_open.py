@@ -1,4 +1,4 @@
-"""Checks that mounts of a caching mode provide close-to-open consistency. Pure.
+"""Checks that mounts of a caching mode provide close-to-open consistency. Does no I/O.
 
 Changes by other mounts need not be visible at once, but: an open after a close reads the closed
 data or newer data; names and attributes are no older than the mode allows; and a mount sees its own

@@ -1,4 +1,4 @@
-"""What an outage has cost single files ("Lost changes" in docs/spec/outages.md). Pure."""
+"""What an outage has cost single files ("Lost changes" in docs/spec/outages.md). Does no I/O."""
 
 from enum import IntEnum
 from pathlib import PurePath

@@ -1,4 +1,4 @@
-"""Reduces a history that is not linearizable to the few operations that prove it. Pure.
+"""Reduces a history that is not linearizable to the few operations that prove it. Does no I/O.
 
 A result is omitted by weakening the history, as if the operation had never returned. (Omitting the
 operation would strengthen the history: it would assert that the operation had no effect.)

@@ -1,5 +1,5 @@
 """When changes reached the servers, and what a snapshot must therefore hold of a file that only
-one mount changes. Pure."""
+one mount changes. Does no I/O."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field

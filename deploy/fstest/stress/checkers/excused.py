@@ -1,4 +1,4 @@
-"""All excuses of the stress test. ``docs/reference/stress-results.md`` lists them. Pure."""
+"""All excuses of the stress test. ``docs/reference/stress-results.md`` lists them. Does no I/O."""
 
 from .excuses import Excuse
 

@@ -1,7 +1,7 @@
 """Excuses: the named reasons for which a checker accepts a result that a local disk would not give.
 
 A checker decides whether an excuse applies to one file, on one mount, in one period. It records a
-use only if the result would otherwise have been a violation. Pure.
+use only if the result would otherwise have been a violation. Does no I/O.
 """
 
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""Which faults can lose a change that its caller believes to have made. Pure.
+"""Which faults can lose a change that its caller believes to have made. Does no I/O.
 
 The rules are those of "File data" and "Write-back" in ``docs/spec/guarantees.md``.
 """

@@ -1,4 +1,4 @@
-"""Decides whether a history of operations is linearizable (Herlihy and Wing, 1990). Pure.
+"""Decides whether a history of operations is linearizable (Herlihy and Wing, 1990). Does no I/O.
 
 A history is linearizable if each operation can be assigned one instant between its call and its
 return, such that executing the operations in the order of these instants gives every observed

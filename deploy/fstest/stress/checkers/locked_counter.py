@@ -1,4 +1,4 @@
-"""Checks the increments of a counter under an exclusive lock. Pure.
+"""Checks the increments of a counter under an exclusive lock. Does no I/O.
 
 A holder can lose its lock without noticing, so only the periods without a fault on the holder's
 mount count as held (docs/spec/locks.md).

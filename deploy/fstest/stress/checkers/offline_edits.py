@@ -1,4 +1,4 @@
-"""The required outcome of edits by a connected mount and an offline mount. Pure.
+"""The required outcome of edits by a connected mount and an offline mount. Does no I/O.
 
 A *document* is a file that one ordinary mount edits at any time, and the laptop only while it is
 disconnected. An edit reads a version, and then replaces, removes or renames it. The laptop's edits

@@ -1,4 +1,4 @@
-"""Checks the enforcement of one quota against bounds of the usage over time. Pure."""
+"""Checks the enforcement of one quota against bounds of the usage over time. Does no I/O."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""The sequential specification of a register, which holds one value or none. Pure."""
+"""The sequential specification of a register, which holds one value or none. Does no I/O."""
 
 from collections.abc import Hashable
 from typing import NamedTuple, TypeAlias

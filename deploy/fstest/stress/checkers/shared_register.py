@@ -1,4 +1,4 @@
-"""Checks the reads and writes of one register against the guarantees of a mode. Pure.
+"""Checks the reads and writes of one register against the guarantees of a mode. Does no I/O.
 
 The modes differ in the period in which an operation may take effect. With these periods, the
 history must be linearizable (``close_to_open.py``):

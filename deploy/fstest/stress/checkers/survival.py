@@ -1,4 +1,4 @@
-"""The rule that every saved version survives, or has an excuse. Pure."""
+"""The rule that every saved version survives, or has an excuse. Does no I/O."""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass

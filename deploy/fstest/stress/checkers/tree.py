@@ -1,4 +1,4 @@
-"""The rules of POSIX for the names in a directory tree. Pure.
+"""The rules of POSIX for the names in a directory tree. Does no I/O.
 
 Every model of a tree derives its nodes from ``ModelInode``, and adds the attributes that it
 predicts.

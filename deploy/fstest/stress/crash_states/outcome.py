@@ -1,4 +1,4 @@
-"""What a test of crash states has found. Pure."""
+"""What a test of crash states has found. Does no I/O."""
 
 from dataclasses import dataclass, field
 from typing import NamedTuple

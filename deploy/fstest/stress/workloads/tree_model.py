@@ -1,4 +1,4 @@
-"""A directory tree that predicts the result of each call on names and attributes. Pure.
+"""A directory tree that predicts the result of each call on names and attributes. Does no I/O.
 
 Symbolic links point into a missing directory, so a call that follows one fails with ENOENT.
 """

@@ -1,4 +1,4 @@
-"""What a file may contain after a fault has lost some of its changes. Pure.
+"""What a file may contain after a fault has lost some of its changes. Does no I/O.
 
 Overwrites are lost individually, as on a local disk (docs/spec/guarantees.md, "Write-back"), so
 each byte can come from a different version. A version has no bytes beyond its end, not even zeros,

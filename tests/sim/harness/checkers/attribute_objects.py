@@ -1,4 +1,4 @@
-"""The sequential specification of a file's mode and modification time. Pure.
+"""The sequential specification of a file's mode and modification time. Does no I/O.
 
 Both form one object: a single call may set both, and stat(2) returns both at once.
 """

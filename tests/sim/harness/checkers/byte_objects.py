@@ -1,4 +1,4 @@
-"""The sequential specification of file data. Pure.
+"""The sequential specification of file data. Does no I/O.
 
 A file is a sequence of *units* of equal length. Each write(2) fills some units with a unique tag,
 so that a read identifies the write. Unwritten units are zeros and have the tag 0.

@@ -1,5 +1,5 @@
 """The excuses that only the simulator has. ``docs/design/simulator.md`` lists them. The others are
-in ``deploy/fstest/stress/checkers/excused.py``. Pure."""
+in ``deploy/fstest/stress/checkers/excused.py``. Does no I/O."""
 
 from tidefs.deploy.fstest.stress.checkers.excuses import Excuse
 

@@ -1,4 +1,5 @@
-"""A model of the possible contents of a file, given the guarantees and the faults so far. Pure.
+"""A model of the possible contents of a file, given the guarantees and the faults so far. Does no
+I/O.
 
 Each write is a *layer* above the *stable* data. A layer is
 

@@ -1,4 +1,4 @@
-"""Checks that a client that died has lost only a suffix of its changes. Pure.
+"""Checks that a client that died has lost only a suffix of its changes. Does no I/O.
 
 A write-back mount sends its changes to the servers in order, soon after it makes them. When it
 dies, its synced changes survive, and a prefix of the others (``docs/spec/guarantees.md``). Its

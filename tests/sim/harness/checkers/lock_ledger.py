@@ -1,4 +1,4 @@
-"""The specification of a lock table: it receives the grants and reports violations. Pure.
+"""The specification of a lock table: it receives the grants and reports violations. Does no I/O.
 
 It makes no decisions. Each lock-related log entry is reported to it as it was applied, and these
 invariants must then hold:

@@ -1,4 +1,4 @@
-"""The sequential specification of a lock: its holders and its newest token. Pure.
+"""The sequential specification of a lock: its holders and its newest token. Does no I/O.
 
 Requests never block: a conflicting request is refused. The end of a session releases its locks. It
 is an operation of its own that no caller requests, and all later requests of that session fail.

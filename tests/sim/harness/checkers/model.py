@@ -1,4 +1,4 @@
-"""The model tree: the result that a correct file system gives for each operation. Pure.
+"""The model tree: the result that a correct file system gives for each operation. Does no I/O.
 
 One client (or one of its tasks) owns a tree, so the results are exact. Paths are tuples of names
 below the tree's root. Failures are TideErrors with the code that the real file system must return.

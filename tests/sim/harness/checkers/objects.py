@@ -1,4 +1,4 @@
-"""The sequential specifications of the objects in a history. Pure.
+"""The sequential specifications of the objects in a history. Does no I/O.
 
 This module has directory entries. ``lock_objects.py``, ``byte_objects.py`` and
 ``attribute_objects.py`` have the locks, data and attributes of files. Extended attributes are the

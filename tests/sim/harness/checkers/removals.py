@@ -1,4 +1,4 @@
-"""Checks which changes of ``movers.py`` may be missing at the end of a run. Pure.
+"""Checks which changes of ``movers.py`` may be missing at the end of a run. Does no I/O.
 
 The rules are those of "Buffered changes" in ``docs/design/outages.md``:
 

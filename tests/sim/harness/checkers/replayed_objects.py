@@ -1,4 +1,4 @@
-"""The effects of a change that a mount applies after an outage. Pure.
+"""The effects of a change that a mount applies after an outage. Does no I/O.
 
 They are those of "Lost changes" in ``docs/spec/outages.md``. A change has its usual effect
 unless the mount has reported its file or name, or another mount has changed that meanwhile.

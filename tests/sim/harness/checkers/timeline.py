@@ -1,4 +1,5 @@
-"""The connectivity of each client over time, and when its changes can reach the servers. Pure."""
+"""The connectivity of each client over time, and when its changes can reach the servers. Does no
+I/O."""
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field

@@ -1,4 +1,4 @@
-"""Checks that all updates of files survive, although they were made offline. Pure.
+"""Checks that all updates of files survive, although they were made offline. Does no I/O.
 
 Each update has a number. It reads the numbers in a file, and writes them back with its own. A file
 therefore shows which updates it contains, and an update which ones it was based on. At the end,

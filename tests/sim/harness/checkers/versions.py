@@ -1,4 +1,5 @@
-"""The required outcome of offline edits, computed from the results that applications got. Pure.
+"""The required outcome of offline edits, computed from the results that applications got. Does no
+I/O.
 
 A *document* is a file, or a database: a main file with its companion ``NAME-wal``. An *edit* reads
 a document and writes *versions*. A version lists its own number and those of all its ancestors. The

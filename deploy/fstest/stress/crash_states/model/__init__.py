@@ -1,4 +1,4 @@
-"""The states that a crash could leave, computed from a trace. Pure.
+"""The states that a crash could leave, computed from a trace. Does no I/O.
 
     calls.py         the program's calls, each with its *edits* of names, data and attributes
     persistence.py   the rules of a file system, which group the edits into *changes*

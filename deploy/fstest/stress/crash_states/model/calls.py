@@ -1,4 +1,5 @@
-"""Turns the trace of a mount into the calls of the program, with their edits and their paths. Pure.
+"""Turns the trace of a mount into the calls of the program, with their edits and their paths. Does
+no I/O.
 
 The test creates one directory on the mount. It contains FILES, in which the program runs, and
 OUTPUT, the program's standard output. The trace therefore has the output in order with the changes.

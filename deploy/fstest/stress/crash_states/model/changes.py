@@ -1,6 +1,6 @@
 """Changes: the units in which edits survive a crash, and the orders among the writes to a file.
 
-Pure. Changes are numbered in the order in which they can first survive.
+Does no I/O. Changes are numbered in the order in which they can first survive.
 """
 
 import sys

@@ -1,4 +1,4 @@
-"""Finds the crashes that leave distinct states: all of them, or else a sample. Pure.
+"""Finds the crashes that leave distinct states: all of them, or else a sample. Does no I/O.
 
 A crash is described by the last change that survives, and by the earlier changes that are lost.
 That covers a crash at any later time too, because it differs only by changes that are lost.

@@ -1,4 +1,4 @@
-"""What one call does to names, data and attributes. Pure.
+"""What one call does to names, data and attributes. Does no I/O.
 
 ``call`` is the index of the call. An edit applies to any state, whichever edits are lost before it.
 """

@@ -1,4 +1,4 @@
-"""Describes a crash: the call, what is lost, and the usual remedy. Pure."""
+"""Describes a crash: the call, what is lost, and the usual remedy. Does no I/O."""
 
 from bisect import bisect_right
 from collections import Counter

@@ -1,4 +1,4 @@
-"""The rules by which the edits of a run survive a crash. Pure.
+"""The rules by which the edits of a run survive a crash. Does no I/O.
 
 The rules of a mode are those of `docs/spec/guarantees.md` for a crash of the client. Time is
 not modelled: a change stays uncertain until a call makes it certain. In no mode does a size survive

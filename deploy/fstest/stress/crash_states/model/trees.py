@@ -1,4 +1,4 @@
-"""The files that a set of changes leaves. Pure."""
+"""The files that a set of changes leaves. Does no I/O."""
 
 from array import array
 from collections import defaultdict
