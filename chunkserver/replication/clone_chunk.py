@@ -48,7 +48,7 @@ async def clone_chunk(
     """Create the chunk durably on this ``server``, and return its digest.
 
     If all sources fail, raises the error of the last source. Also raises INVALID; NO_SPACE; raises
-    BUSY while the same chunk is being created; raises STALE_VERSION if the local replica has
+    BUSY while the same chunk is being created; STALE_VERSION if the local replica has
     another version.
     """
     _check(store, request)

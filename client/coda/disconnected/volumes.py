@@ -42,7 +42,7 @@ class VolumeBoundaries:
         self._tree = tree
 
     def check(self, request: Change[Any]) -> None:
-        """Raise IN_USE if the root of a volume would lose its name; raises CROSS_DEVICE if an inode
+        """Raise IN_USE if the root of a volume would lose its name; CROSS_DEVICE if an inode
         would get a name in another volume. Errors that the servers report first are left to the
         state machine.
         """

@@ -80,7 +80,7 @@ def check_connected(path: Path) -> None:
 
 def call_mount(path: Path, request: Request[R], timeout_ms: int = CALL_TIMEOUT_MS) -> R:
     """Send a request to the process behind the socket ``path``, and return the reply. Raises
-    TideError if it refuses; raises DISCONNECTED if it is unreachable or does not reply within
+    TideError if it refuses; DISCONNECTED if it is unreachable or does not reply within
     ``timeout_ms``."""
     hello = Identity(ANY_CLUSTER, CLIENT, 0).hello()
     connection = Connection(f"unix:{path}", hello=hello, expected_role=CLIENT)
