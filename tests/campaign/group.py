@@ -11,6 +11,7 @@ Both campaigns check that no program of ``load.py`` fails, and that the members 
 """
 
 import argparse
+import os
 import shutil
 import time
 from pathlib import Path
@@ -25,16 +26,23 @@ from tidefs.deploy.fstest.testbed.effects import leader_killed
 from tidefs.deploy.fstest.testbed.health import Health
 from tidefs.deploy.fstest.testbed.janitor import employed
 from tidefs.fs.errors import TideError
-from tidefs.fs.limits import CHECKPOINT_ENTRIES
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.storage.kv_lmdb import LmdbKeyValue
 from tidefs.tests.bench.group import CALLERS, leader_address, open_creator
 from tidefs.tests.campaign.steps import CampaignError, say, wait_until
-from tidefs.tests.live_cluster import LiveCluster, kill_and_wait, temporary_cluster
+from tidefs.tests.live_cluster import (
+    SCRIPT_TIMEOUT_S,
+    LiveCluster,
+    kill_and_wait,
+    temporary_cluster,
+    temporary_stage,
+)
 
 STEP_S = 5.0
 KILLS = 10
+CHECKPOINT_ENTRIES = 1_000
+FILES = 100_000
 LATE_MAX_S, POLL_S = 0.5, 0.02
 
 
@@ -55,7 +63,9 @@ def failover(options: argparse.Namespace) -> None:
 @campaign
 def members(options: argparse.Namespace) -> None:
     """Under load: replace a wiped disk, grow from 3 members to 5 and back, transfer leadership."""
-    with temporary_cluster(3, 3, metaservers=3, mode=options.mode) as cluster:
+    with temporary_stage() as stage:
+        cluster = LiveCluster(stage / "cluster", mode=options.mode, timeout_s=SCRIPT_TIMEOUT_S)
+        cluster.start(3, 3, 3, background=True, checkpoint_entries=CHECKPOINT_ENTRIES)
         _outgrow_the_log(cluster)
         with under_load(cluster, options.tarball) as load:
             _wait(STEP_S, load)
@@ -115,23 +125,29 @@ async def _is_whole(observer: GroupObserver) -> bool:
 
 
 def _outgrow_the_log(cluster: LiveCluster) -> None:
-    """Create files until every member has truncated its log at a checkpoint."""
+    """Create a large state, and change it until every member has truncated its log. That needs
+    full checkpoints, which are due only if the log grows faster than the state."""
 
     async def fill() -> None:
         async with trio.open_nursery() as nursery:
             address = leader_address(cluster)
             creator = await open_creator(address, nursery, b"filling")
             creator.suffix = b"-" * 230
-            await creator.work_until(CALLERS[-1], CHECKPOINT_ENTRIES + 1_000)
+            await creator.work_until(CALLERS[-1], FILES)
             nursery.cancel_scope.cancel()
 
     trio.run(fill)
 
+    point = cluster.mount("filler", "--mode", "uncached")
+
     def cut() -> bool:
+        for _ in range(CHECKPOINT_ENTRIES):
+            os.setxattr(point / "filling", "user.filler", os.urandom(32 * 1024))
         return all(int(str(member["first_index"])) > 1 for member in cluster.members())
 
-    wait_until(cut, "every member has truncated its log")
-    say(f"{CHECKPOINT_ENTRIES + 1_000:,} files created; the log is truncated at a checkpoint")
+    wait_until(cut, "every member has truncated its log", timeout_s=600)
+    cluster.umount(point)
+    say(f"{FILES:,} files created; the log is truncated at a checkpoint")
 
 
 def _came_by_snapshot(cluster: LiveCluster, name: str) -> None:
