@@ -119,6 +119,9 @@ class _Mappings:
 class CallRecorder:
     """Implements ``FileSystem``. The calls that it does not record go directly to ``vfs``."""
 
+    cached_opens = None
+    """The driver would answer such opens itself, so the trace would lack them."""
+
     def __init__(self, vfs: Vfs, file: TraceFile) -> None:
         self._vfs = vfs
         self._file = file
