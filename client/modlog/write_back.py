@@ -61,7 +61,6 @@ from ...fs.messages.meta import (
 )
 from ...fs.ports.clock import Clock
 from ..leases import LeaseTable
-from ..servers.future import Future
 from ..servers.interface import LockOwner, MetaServers
 from ..servers.write_window import WriteWindow
 from .budgets import Budgets, Charges, charges_of
@@ -112,6 +111,7 @@ class WriteBack:
         self._closes = closes
         self._transmission = transmission
         self._flusher = flusher
+        self.start_flush = flusher.start_flush  # a method would add a call to each fsync(2)
         self._schedule = schedule
         self._order = order
         self._tails = tails
@@ -406,9 +406,6 @@ class WriteBack:
 
     def flush(self) -> Coroutine[Any, Any, None]:
         return self._flusher.flush()
-
-    def start_flush(self) -> Future[bool]:
-        return self._flusher.start_flush()
 
     def precedes(self, request: Request[Any]) -> bool:
         return self._order.precedes(request)

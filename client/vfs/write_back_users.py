@@ -34,7 +34,7 @@ class CoreWriteBackUsers:
         self._core = core
         self.host, self.salvage = core.host, core.salvage
 
-    @property
+    @cached_property
     def stage(self) -> Stage:
         return self._core.deferred_writes.stage
 

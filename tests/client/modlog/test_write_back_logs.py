@@ -222,14 +222,14 @@ async def test_a_file_is_retained_until_the_whole_log_is_sent(autojump_clock, cl
     async with on_alone() as mount:
         inode, handle = await make_large(mount, cluster, LARGE)
         mount.known_to_answer("write", handle, 5, b"first")
-        stage = mount.vfs.core.deferred_writes.stage
+        stage = mount.vfs.core.write_back._transmission._users.stage
 
         async def stage_late(*arguments, **named):
-            mount.vfs.core.deferred_writes.stage = stage
+            mount.vfs.core.write_back._transmission._users.stage = stage
             mount.known_to_answer("write", handle, 5, b"later")
             return await stage(*arguments, **named)
 
-        mount.vfs.core.deferred_writes.stage = stage_late
+        mount.vfs.core.write_back._transmission._users.stage = stage_late
         await mount.vfs.core.write_back.flush()
         assert cluster.content(inode) == LARGE[:5] + b"later" + LARGE[10:]
         mount.known_to_answer("release", handle)
