@@ -234,6 +234,7 @@ def test_each_metaserver_checks_its_own_state(make_cluster, wait_until):
         for one in cluster.healthy()["servers"]
         if one["role"] == "metaserver" and one["state"] == "follower"
     )
+    assert fsck(cluster)[0] == Exit.OK  # each member commits its working copy for the check
     kill_and_wait(cluster.pids()[follower])
     code, report = fsck(cluster)
     assert (code, report["findings"]) == (Exit.PARTIAL, [])

@@ -420,7 +420,8 @@ def test_a_users_clone_through_coda_shares_data_and_lacks_no_change(live, top, m
         call("disconnect", coda, "--weak")
         assert through_the_mount(coda / "source", coda / "weak")[0] == Exit.OK
         assert look(top / "weak") == look(top / "source")
-        wait_until(lambda: os.listdir(coda / "weak") == ["sub"])  # it revalidates in the background
+        # It revalidates in the background (docs/spec/offline.md, "Staleness").
+        wait_until(lambda: (coda / "weak").is_dir() and os.listdir(coda / "weak") == ["sub"])
         (coda / "source/unsent").touch()
         monkeypatch.setattr(clone_command, "REINTEGRATION_WAIT_S", 0)
         assert "ask user 0 to run" in through_the_mount(coda / "source", coda / "other")[1]
