@@ -25,7 +25,7 @@ from .disconnected.in_flight import InFlight, LeftBatch, last_writes
 from .disconnected.inode_numbers import InodeNumbers
 from .disconnected.local import Local
 from .disconnected.log_writer import take_over
-from .disconnected.records import Doubt
+from .disconnected.records import Doubt, Origin
 
 log = logging.getLogger(__name__)
 
@@ -153,11 +153,25 @@ class FilesOnDisk:
 
 
 async def restore_hoard(disk: Disk, local: Local) -> None:
-    """Undo the unsynced appends to hoarded files."""
+    """Undo the unfinished uploads of hoarded files, and the unsynced appends to them."""
     named = HoardedCopies(local.journal, local.tree)
     copies = copies_in(local.journal.scan(records.HOARDED_COPY))
+    recorded = {copy.inode: Origin(copy.version, copy.size) for copy in copies}
+    for inode, upload in left_uploads(local.journal):
+        if named.is_hoarded(inode):
+            _undo_upload(local, inode, upload, recorded.get(inode))
     needed = (copy for copy in copies if named.names(copy.inode, copy.version))
     await FilesOnDisk(disk).restore(needed)
+
+
+def _undo_upload(local: Local, inode: int, upload: Doubt, recorded: Origin | None) -> None:
+    """The tree gets the reply to an upload before the journal records the new copy, which may thus
+    be torn or missing. Show the ``recorded`` copy; an empty file needs none."""
+    empty = upload.origin if upload.origin and not upload.origin.size else None
+    earlier, known = recorded or empty, local.tree.inode(inode)
+    if earlier and known and 0 < earlier.data_version < known.data_version:
+        local.parts.merger.show_version(inode, *earlier, None, is_stated=False)
+        local.tree.undo.rewritten(inode)
 
 
 async def drop_torn_copies(local: Local, containers: Containers) -> None:

@@ -235,15 +235,16 @@ async def hoarding_trip(stage: Stage, case: Case) -> Trip:
     return trip
 
 
-def kill_at(case: Case, moment: int) -> bool:
-    """Run one case. Return whether it has that many moments."""
+def kill_at(case: Case, moment: int, losses: str = "") -> bool:
+    """Run one case. Return whether it has that many moments. ``losses``: varies what the disk
+    loses with the power."""
     results = []
 
     async def scene(stage: Stage) -> None:
         trip = await hoarding_trip(stage, case)
         editor = Editor(trip.laptop, case)
         results.append(await _save_until(trip, editor, case, moment))
-        await _check(trip, editor, case, f"{case} {moment}")
+        await _check(trip, editor, case, f"{case} {moment}{losses}")
 
     play(scene)
     return results[0]

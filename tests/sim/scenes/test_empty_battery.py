@@ -53,6 +53,14 @@ def test_each_moment_on_a_connected_mount(case):
     assert kill_everywhere(case) > 10
 
 
+@pytest.mark.parametrize("seed", seeds(8, quick=1))
+@pytest.mark.parametrize("save", ["by_rename", "overwrite"])
+def test_a_power_loss_at_the_end_of_an_upload_leaves_the_file_readable(save, seed):
+    """The journal can retain the new data version without the record of its copy."""
+    for moment in range(7, 11):
+        kill_at(Case((save,), loses_power=True, lines=IN_CHUNKS), moment, str(seed))
+
+
 PARTS = list(product(SAVES, LINKS))
 
 
