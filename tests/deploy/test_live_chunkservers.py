@@ -1,6 +1,7 @@
 """``tidefs chunkserver`` on clusters of real processes, while files are used."""
 
 import json
+import os
 import signal
 import subprocess
 import sys
@@ -35,13 +36,15 @@ def test_servers_are_added_and_removed_while_files_are_used(
     point = cluster.mount()
     bytes_of = {name: name.encode() * MIB for name in ("a", "b", "c")}
     for name, content in bytes_of.items():
-        (point / name).write_bytes(content)
+        with (point / name).open("wb", 0) as file:
+            file.write(content)
+            os.fsync(file.fileno())
     refused = chunkserver("drain", cluster.directory, "chunk-1", check=False)
     assert refused.returncode == Exit.FAILURE
     assert "chunk-1 cannot be drained: 1 chunkservers that are up would be left" in refused.stderr
-    assert "chunk-3 stores" in chunkserver("add", cluster.directory, "--label", "rack=b").stdout
     refused = chunkserver("remove", cluster.directory, "chunk-1", check=False)
     assert "chunk-1 has 3 chunks: drain it first" in refused.stderr
+    assert "chunk-3 stores" in chunkserver("add", cluster.directory, "--label", "rack=b").stdout
     assert "chunk-1: empty" in chunkserver("drain", cluster.directory, "chunk-1").stdout
     servers = listed(chunkserver, cluster)
     assert (servers["chunk-1"]["state"], servers["chunk-1"]["chunks"]) == ("empty", 0)

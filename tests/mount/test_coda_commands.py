@@ -325,6 +325,7 @@ def test_hoarded_files_are_available_offline(laptop, office):
     office.write_text("a long journey")
     assert laptop.file.stat().st_size == 14
     assert "lacks its data" in laptop.cluster.call("why", laptop.file).stdout
+    laptop.call("disconnect")  # a connected mount would fetch the file within a second
     said = laptop.cluster.call("hoard", "add", laptop.file, "--priority", "7").stdout
     assert f"tidefs hoard walk {laptop.point}" in said
     (line,) = json.loads(laptop.cluster.call("hoard", "list", laptop.point, "--json").stdout)[
@@ -334,7 +335,10 @@ def test_hoarded_files_are_available_offline(laptop, office):
     done = laptop.cluster.call("hoard", "status", laptop.point, check=False)
     assert done.returncode == Exit.FAILURE
     assert f"/{laptop.file.name}" in done.stdout
-    assert "1 file fetched (14 B)" in laptop.cluster.call("hoard", "walk", laptop.point).stdout
+    laptop.call("reconnect")
+    fetched, found, _ = laptop.cluster.call("hoard", "walk", laptop.point).stdout.splitlines()
+    assert fetched in ("1 file fetched (14 B)", "0 files fetched (0 B)")  # an automatic walk races
+    assert found == "1 file or directory in the hoard (14 B): all are available offline"
     status = ("hoard", "status", laptop.point)
     assert "compared with the servers just now" in laptop.cluster.call(*status).stdout
     laptop.call("disconnect")

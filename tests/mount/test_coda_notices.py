@@ -81,7 +81,8 @@ def test_a_pause_is_reported_everywhere_and_loses_nothing(embedded, office, stag
         call("conflicts", "list", point).stdout,
         call("snapshot", "create", point / "small", "early", check=False).stderr,
     ):
-        assert (said.count("/small/thesis"), said.count("raise the quota")) == (1, 1), said
+        # While a retry occupies the quota, `status` also has a note that the volume is nearly full.
+        assert (said.count("/small/thesis"), said.count("you raise the quota")) == (1, 1), said
     wait_until(lambda: seen.exists() and seen.read_text() == f"1 0 {point}/small/thesis\n")
     embedded.mount("laptop", "--takeover")
     wait_until(lambda: "volume small" in connection(point)["paused"])
