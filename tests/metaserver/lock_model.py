@@ -219,7 +219,7 @@ class LockModel:
         own = self.held.setdefault((wish.place, wish.owner), {})
         own.update(dict.fromkeys(wish.cells, cell))
         self.unite(own)
-        return own[wish.cells[0]]
+        return cell  # an earlier grant has reported the loss of a lock that it merges with
 
     @staticmethod
     def unite(own):

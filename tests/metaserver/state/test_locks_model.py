@@ -278,6 +278,17 @@ def test_any_owners(new_cluster):
     run(LocksMachine, new_cluster)
 
 
+def test_a_holder_extends_the_lock_that_it_took_after_a_loss(new_cluster):
+    LocksMachine.new_cluster = new_cluster
+    machine = LocksMachine()
+    same = {"owner": 0, "inode": 0, "kind": LockKind.RANGE, "exclusive": True, "wait": True}
+    machine.set_lock(session=0, start=0, length=2, **same)
+    machine.fall_silent(at=0, protects=False)
+    for start in 0, 2:
+        machine.set_lock(session=1, start=start, length=2, **same)
+        machine.same()
+
+
 @pytest.mark.timeout(600)
 def test_processes_with_one_thread_each(new_cluster):
     run(ProcessesMachine, new_cluster)
