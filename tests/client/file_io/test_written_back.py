@@ -6,7 +6,7 @@ from contextlib import nullcontext, suppress
 import pytest
 import trio
 import trio.testing
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 from tidefs.client.conflict_names import is_conflict_name
@@ -686,6 +686,7 @@ class Tree:
     def __init__(self, cluster, mount, other):
         self.cluster, self.mount, self.other = cluster, mount, other
         self.directories = [ROOT]
+        self.may_replay = False
 
     def directory(self, place):
         return self.directories[place % len(self.directories)]
@@ -769,7 +770,10 @@ class Tree:
             await self.mount.release(opened.handle)
 
     async def look(self, place):
-        """Assert that both mounts list the directory identically."""
+        """Assert that both mounts list the directory identically. That holds after an expiry only
+        once the changes are replayed: see "What other clients see" in docs/spec/outages.md."""
+        if self.may_replay:
+            await self.flush()
         listings = []
         for mount in (self.other, self.mount):
             opened = await mount.opendir(self.directory(place))
@@ -781,11 +785,13 @@ class Tree:
 
     async def flush(self):
         await self.mount.vfs.core.write_back.flush()
+        self.may_replay = False
         compare(self.cluster, self.mount)
 
     async def lose(self):
         """Lose the session. No other client has changed anything, so there must be no effect."""
         self.mount.meta.lose_session()
+        self.may_replay = True
 
     async def sleep(self, seconds):
         await trio.sleep(seconds)
@@ -797,6 +803,7 @@ class Tree:
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(st.lists(STEPS, max_size=25), st.integers(0, 1000))
+@example([("make", 0, b"a", 1), ("set", 0, b"b", 0o600), ("lose",), ("look", 0)], 0)
 def test_the_servers_converge_to_the_state_of_the_client(
     new_cluster, mount_on, caplog, script, seed
 ):
