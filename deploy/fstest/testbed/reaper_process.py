@@ -16,6 +16,7 @@ import os
 import select
 import signal
 import socket
+import subprocess
 from contextlib import suppress
 
 START, TERMINATE, KILL = b"S", b"T", b"K"
@@ -29,22 +30,20 @@ _NOT_EXECUTABLE = 126
 
 def _start(request: int, output: int) -> int:
     """The program gets a session of its own, so that no signal to its group or its session hits the
-    reaper. Python ignores two signals, which a program would inherit."""
+    reaper. ``os.posix_spawn`` cannot start a session in a Python that was built for glibc before
+    2.26 (posix_spawn(3)), such as that of conda-forge."""
     with open(request, "rb") as file:
         line, environment = marshal.load(file)
-    return os.posix_spawn(
-        line[0],
+    process = subprocess.Popen(
         line,
-        environment,
-        file_actions=[
-            (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
-            (os.POSIX_SPAWN_DUP2, output, 1),
-            (os.POSIX_SPAWN_DUP2, output, 2),
-            (os.POSIX_SPAWN_CLOSE, output),
-        ],
-        setsid=True,
-        setsigdef=(signal.SIGPIPE, signal.SIGXFSZ),
+        env=environment,
+        stdin=subprocess.DEVNULL,
+        stdout=output,
+        stderr=output,
+        start_new_session=True,
     )
+    process.returncode = 0  # otherwise the finalizer of Popen could take the exit status
+    return process.pid
 
 
 def _supervise(program: int, caller: socket.socket, signals: socket.socket) -> int:
