@@ -194,7 +194,7 @@ class _Moments:
             self.passed()
 
 
-async def _save_until(trip: Trip, editor: Editor, case: Case, moment: int) -> bool:
+async def save_until(trip: Trip, editor: Editor, case: Case, moment: int) -> bool:
     """Return whether the moment has come."""
 
     async def after_step() -> None:
@@ -243,7 +243,7 @@ def kill_at(case: Case, moment: int, losses: str = "") -> bool:
     async def scene(stage: Stage) -> None:
         trip = await hoarding_trip(stage, case)
         editor = Editor(trip.laptop, case)
-        results.append(await _save_until(trip, editor, case, moment))
+        results.append(await save_until(trip, editor, case, moment))
         await _check(trip, editor, case, f"{case} {moment}{losses}")
 
     play(scene)

@@ -2,18 +2,33 @@
 
 import os
 import random
+from contextlib import suppress
 from itertools import product
 
 import pytest
+import trio
 from tidefs.client.coda.disconnected.conflicts import Kind
 from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.wholefile import named_copies
+from tidefs.fs.errors import TideError
 from tidefs.tests.tiers import full, seeds
 
 from ..harness.checkers.disconnection import met_servers
+from ..harness.client_host import RESTART_AFTER_S
 from ..harness.stage import play
-from .empty_battery import LINKS, PATH, SAVES, Case, hoarding_trip, kill_at, kill_everywhere
-from .trips import at, read
+from .empty_battery import (
+    LINKS,
+    PATH,
+    SAVES,
+    Case,
+    Editor,
+    hoarding_trip,
+    kill_at,
+    kill_everywhere,
+    save_until,
+    text,
+)
+from .trips import at, files, read, shell, write
 
 INLINE, SEVERAL_PAGES, IN_CHUNKS = 2, 700, 20_000
 """Numbers of lines."""
@@ -59,6 +74,32 @@ def test_a_power_loss_at_the_end_of_an_upload_leaves_the_file_readable(save, see
     """The journal can retain the new data version without the record of its copy."""
     for moment in range(7, 11):
         kill_at(Case((save,), loses_power=True, lines=IN_CHUNKS), moment, str(seed))
+
+
+@pytest.mark.parametrize("seed", seeds(8, quick=1))
+@pytest.mark.parametrize("moment", range(6, 9))
+def test_a_power_loss_in_the_rewrite_of_an_unfetched_file_loses_no_version(moment, seed):
+    """The journal records no copy, so the file can return to the empty state after O_TRUNC."""
+    case = Case(("in_place",), loses_power=True, lines=IN_CHUNKS)
+
+    async def scene(stage):
+        trip = await hoarding_trip(stage, case)
+        await shell(trip.office, f"save {PATH} unfetched")
+        await save_until(trip, Editor(trip.laptop, case), case, moment)
+        stage.kill("laptop")
+        await trio.sleep(1)  # the messages that the laptop has sent still arrive
+        await trip.restart_offline(power_loss=f"{moment} {seed}")
+        shown = None
+        with suppress(TideError):  # the laptop has no copy of the version that it knows
+            shown = await read(trip.laptop, PATH)
+        assert shown in (None, b"", text(0, case), text(1, case))
+        await trio.sleep(RESTART_AFTER_S)
+        sent = await read(trip.office, PATH)
+        await write(trip.laptop, PATH, b"on the train")
+        await trip.come_back()
+        assert {b"on the train", sent} - {shown} <= set((await files(trip.office)).values())
+
+    play(scene)
 
 
 PARTS = list(product(SAVES, LINKS))
