@@ -194,13 +194,13 @@ class Emulator:
         if isinstance(request, Lookup) and request.name not in (b".", b".."):
             self._refuse_referral(inode)
             found = self.tree.find(inode, request.name)
-            if found is None:
+            if found is None or (not found and self.tree.is_unknown(inode, request.name)):
                 raise _not_cached(f"{request.name!r} in {self.tree.path(inode)}")
         elif isinstance(request, GetXattr | ListXattrs):
             self._require_xattrs(inode)
         elif isinstance(request, ReadDirectory):
             self._refuse_referral(inode)  # release 0.4 stores it as complete
-            if not self.tree.is_complete(inode):
+            if not self.tree.can_list(inode):
                 raise _not_cached(f"the listing of {self.tree.path(inode)}")
         if isinstance(request, Lookup | ReadDirectory) and not self.tree.was_listed(
             inode, attributes.data_version

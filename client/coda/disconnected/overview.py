@@ -80,7 +80,7 @@ class Overview:
         known = self._tree.inode(inode)
         if known is None:
             return "its attributes"
-        if known.kind is Kind.DIRECTORY and not self._tree.is_complete(inode):
+        if known.kind is Kind.DIRECTORY and not self._tree.can_list(inode):
             return "some of its entries"
         if known.kind is Kind.FILE and known.size and not cached_version:
             return "its data"

@@ -42,6 +42,7 @@ empty in a client:
 | 0xf5                   | the header of the batch of the write-back log that is in flight   |
 | 0xf6 inode             | (version, size, checksum) of a copy: see `hoarded_copies.py`      |
 | 0xf7 inode             | empty: a program has opened the file with O_TRUNC, and is writing |
+| 0xf8 directory, name   | empty: the entry may have been replaced: see `tree.py`            |
 
 A later release may add fields at the end of a record, each with a default.
 """
@@ -108,6 +109,7 @@ REQUEST_IN_FLIGHT = b"\xf4"
 BATCH_IN_FLIGHT = b"\xf5"
 HOARDED_COPY = b"\xf6"
 REWRITE = b"\xf7"
+UNKNOWN_ENTRY = b"\xf8"
 
 STATE_VERSION = 2
 """The cluster version whose rules apply to the local tree. A journal is not migrated, and the tree

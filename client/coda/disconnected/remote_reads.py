@@ -134,6 +134,7 @@ class RemoteReads:
         for entry in filter(remains, found):
             self._merger.add_remote_entry(directory, entry.name, entry.attributes)
         self._entries.mark_complete(directory)
+        self._entries.mark_all_known(directory)
         return self._emulator.answer(request)
 
     def _learner_of_name(self, request: Any) -> Callable[[Any], Any]:

@@ -338,8 +338,12 @@ class Revalidation:
             await each(look_up, list(remote), AT_ONCE)
         elif (listing := await self._list(directory, remote)) is None:
             return
-        if self._is_active and self._merge(now, remote, listing):
+        if not self._is_active:
+            return
+        if self._merge(now, remote, listing):
             changed.append(directory)
+        if listing is not None:
+            self._entries.mark_all_known(directory)
 
     async def _list(
         self, directory: int, remote: dict[bytes, Attributes | None]

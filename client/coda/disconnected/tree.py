@@ -51,7 +51,9 @@ class Tree:
     - ``FORMER_ENTRY`` gives an inode a path if it has no ``ENTRY``.
     - ``COMPLETE``: with this record, a name that is not cached does not exist. The directory is
       also *listed* if the version in the record is that of its inode.
-    - ``XATTRS`` says the same of the extended attributes, by the inode's ``change``.
+    - ``UNKNOWN_ENTRY`` is the exception: a reply has shown that the inode of this entry has left,
+      but not whether another inode has replaced it.
+    - ``XATTRS`` is like ``COMPLETE``, for the extended attributes, by the inode's ``change``.
     - ``WANTED`` and ``ORPHAN`` are lists of candidates, for a refresh and for eviction. Their
       readers check each candidate again, so a needless record does no harm.
     - ``SENT`` maps the last local data version of an adopted inode to the remote one.
@@ -174,6 +176,15 @@ class Tree:
         if found:
             return found
         return 0 if self.is_complete(directory) else None
+
+    def is_unknown(self, directory: int, name: bytes) -> bool:
+        """Whether an entry may exist although its directory is complete without the entry."""
+        return self.kv.get(keys.named(records.UNKNOWN_ENTRY, directory, name)) is not None
+
+    def can_list(self, directory: int) -> bool:
+        """Whether a directory is complete, and none of its entries ``is_unknown``."""
+        unknown = self.kv.scan(keys.numbered(records.UNKNOWN_ENTRY, directory))
+        return self.is_complete(directory) and not any(unknown)
 
     def names(self, directory: int) -> list[tuple[bytes, int]]:
         """The cached names of a directory with their inodes, in listing order."""

@@ -26,6 +26,7 @@ class EntryEditor:
     def set_entry(self, inode: int, directory: int, name: bytes) -> None:
         """Record an entry of an inode. For a directory, remove any other entry."""
         self._kv.put(_entry_key(inode, directory, name), b"")
+        self.mark_known(directory, name)
         known = self._tree.inode(inode)
         if known is None or known.kind is not Kind.DIRECTORY:
             return
@@ -142,7 +143,9 @@ class EntryEditor:
             self.set_former_entry(inode, directory, name)
 
     def _lost_name(self, directory: int, name: bytes, inode: int) -> None:
-        """Remove an entry that was deleted at an unknown version of its directory."""
+        """Remove an entry that was deleted or replaced at an unknown version of its directory."""
+        if self._names.resolve(directory, name) == inode:
+            self.mark_unknown(directory, name)
         self._retain_path(directory, name, inode)
         self._leave(directory, name, inode)
         if self._tree.is_complete(directory):
@@ -155,7 +158,22 @@ class EntryEditor:
             self._lost_name(*entry_key, inode)
         self._kv.put(keys.numbered(keys.ORPHAN, inode), b"")
 
+    def mark_unknown(self, directory: int, name: bytes) -> None:
+        """Record that an entry may refer to an uncached inode. An entry of the hoard needs no
+        record, because a disconnection returns it to its earlier inode."""
+        if self._tree.is_complete(directory) and self._undo.group_at((directory, name)) is None:
+            self._kv.put(keys.named(records.UNKNOWN_ENTRY, directory, name), b"")
+
+    def mark_known(self, directory: int, name: bytes) -> None:
+        """Record that the tree is right about an entry, or about its absence."""
+        self._kv.delete(keys.named(records.UNKNOWN_ENTRY, directory, name))
+
     # --- whole directories
+
+    def mark_all_known(self, directory: int) -> None:
+        """Like ``mark_known``, for all entries of a directory."""
+        for key, _ in list(self._kv.scan(keys.numbered(records.UNKNOWN_ENTRY, directory))):
+            self._kv.delete(key)
 
     def mark_listed(self, directory: int, version: int) -> None:
         """Mark a directory as complete at a data version."""
@@ -187,6 +205,7 @@ class EntryEditor:
         for listed in list(self._names.listing(directory, 0)):
             self._leave(directory, listed.name, listed.inode)
         self._kv.delete(keys.numbered(records.COMPLETE, directory))
+        self.mark_all_known(directory)
         self._entry_versions.forget(directory)
 
 

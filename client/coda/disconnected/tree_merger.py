@@ -235,11 +235,16 @@ class TreeMerger:
         inode = self._tree.inode(directory.inode)
         if inode is None or self._tree.has_local_changes(inode.number):
             return {}
+        stated = names
         if inode.data_version != directory.data_version:  # a newer reply arrived first
             names = self._still_newest(inode, directory.data_version, names)
         self._entry_versions.stated(inode.number, names, directory.data_version)
         differences = {}
         for name, now in names.items():
+            if now == stated[name]:
+                self._entries.mark_known(inode.number, name)
+            else:  # the inode in the reply has since lost its names
+                self._entries.mark_unknown(inode.number, name)
             before = self._names.find(inode, name)
             if (before and before.inode) != (now and now.inode):
                 differences[name] = before, now
@@ -297,6 +302,7 @@ class TreeMerger:
             inode.next_cookie = last + 1
             self._tree.put(inode)
         self._entries.mark_listed(number, directory.data_version)
+        self._entries.mark_all_known(number)
         if directory.data_version != inode.data_version:
             self._refreshes.want(number, names=True)
 

@@ -1,9 +1,20 @@
 """Directory listings during disconnection, requested as the kernel requests them."""
 
+import os
+
 import pytest
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.messages.meta import Create, Lookup, MakeDirectory, ReadDirectory, RenameFlags
+from tidefs.fs.messages.meta import (
+    Create,
+    GetAttributes,
+    Lookup,
+    MakeDirectory,
+    ReadDirectory,
+    Rename,
+    RenameFlags,
+    Unlink,
+)
 from tidefs.tests.client.conftest import FakeMeta
 from tidefs.tests.client.disconnected.cut_link import ROOT, Order, State, on_a_link
 
@@ -96,3 +107,58 @@ async def test_a_name_that_was_exchanged_and_removed_stays_absent(autojump_clock
         mount.local.parts.entries.mark_incomplete(ROOT)
         listing = await mount.servers.call(ReadDirectory(ROOT, 0, 9))
         assert {one.name for one in listing.entries} == {b"a", b"b"} - {removed}
+
+
+async def refusal(call):
+    with pytest.raises(TideError) as caught:
+        await call
+    return caught.value.code
+
+
+async def after_a_replacement(mount, other):
+    """Return a listed directory in which the mount has only seen that "saved" has no links."""
+    directory = (await other.call(MakeDirectory(ROOT, b"directory", 0o777, 0, 0))).attributes.inode
+    for name in (b"saved", b"new", b"other"):
+        create = Create(directory, name, Kind.FILE, 0o666, 0, 0, 0, exclusive=True, open=False)
+        await other.call(create)
+    await mount.lookup(ROOT, b"directory")
+    await names_in(mount, directory)
+    replaced = (await mount.lookup(directory, b"saved")).attributes.inode
+    await mount.open(replaced, os.O_RDONLY)
+    await other.call(Rename(directory, b"new", directory, b"saved", 0))
+    assert not (await mount.servers.call(GetAttributes(replaced))).attributes.links
+    return directory
+
+
+async def test_a_replaced_name_does_not_seem_absent_offline(autojump_clock, cluster):
+    """The name has existed at all times, so a program must not conclude that it is free."""
+    async with on_a_link(cluster) as mount:
+        directory = await after_a_replacement(mount, FakeMeta(cluster))
+        await mount.leave()
+        assert await refusal(mount.lookup(directory, b"saved")) is Code.NOT_CACHED
+        assert await refusal(names_in(mount, directory)) is Code.NOT_CACHED
+        assert await refusal(mount.lookup(directory, b"absent")) is Code.NO_ENTRY
+        await mount.lookup(directory, b"other")
+        await mount.write_file(directory, b"absent", b"ours")
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+@pytest.mark.parametrize("news", ["listing", "merged listing", "comparison"])
+async def test_a_listing_settles_a_replaced_name(autojump_clock, cluster, news, is_removed):
+    other = FakeMeta(cluster)
+    async with on_a_link(cluster) as mount:
+        directory = await after_a_replacement(mount, other)
+        if is_removed:
+            await other.call(Unlink(directory, b"saved"))
+        if news != "listing":
+            mount.servers.connectivity.order = Order.WEAK
+            await mount.reaches(State.WEAK)
+            await mount.unlink(directory, b"other")
+        if news == "comparison":
+            await mount.servers.revalidation.refresh([directory])
+        else:
+            await mount.servers.call(ReadDirectory(directory, 0, 100))
+        await mount.leave()
+        assert (b"saved" in await names_in(mount, directory)) != is_removed
+        if is_removed:
+            assert await refusal(mount.lookup(directory, b"saved")) is Code.NO_ENTRY

@@ -267,6 +267,34 @@ def test_an_own_change_shows_although_a_newer_reply_overtakes_it(own, others, ne
     assert differences(client.tree, servers.state) == []
 
 
+def test_an_own_removal_settles_a_name_whose_inode_was_seen_without_links():
+    servers = Servers()
+    client = Client(servers)
+    inode = client.ask(create(b"a")).attributes.inode
+    client.ask(create(b"b"))
+    client.list(ROOT)
+    reply = servers.change(removal := meta.Unlink(ROOT, b"a"))
+    client.replies.learn(meta.GetAttributes(inode), meta.Node(reply.attributes))
+    assert client.tree.is_unknown(ROOT, b"a")
+    client.replies.learn(removal, reply)
+    assert client.tree.can_list(ROOT)
+
+
+def test_a_delayed_reply_about_a_replaced_inode_leaves_its_name_unknown():
+    servers = Servers()
+    client = Client(servers)
+    client.list(ROOT)
+    reply = servers.change(own := create(b"a"))
+    servers.change(create(b"b"))
+    renamed = servers.change(meta.Rename(ROOT, b"b", ROOT, b"a", 0))
+    client.ask(meta.GetAttributes(ROOT))
+    client.replies.learn(meta.GetAttributes(reply.attributes.inode), meta.Node(renamed.displaced))
+    client.replies.learn(own, reply)
+    assert client.tree.is_unknown(ROOT, b"a")
+    client.ask(meta.Lookup(ROOT, b"a"))
+    assert client.tree.can_list(ROOT)
+
+
 def test_an_outdated_reply_removes_no_name():
     """A directory may adopt attributes that the servers sent before an entry was created in it."""
     servers = Servers()
