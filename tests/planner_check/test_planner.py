@@ -165,6 +165,69 @@ async def test_a_late_move_of_a_new_remote_parent_exposes_nothing(autojump_clock
     await check(Case(("write d/c",), remote.split("; ")))
 
 
+@pytest.mark.parametrize(
+    "local",
+    [
+        "chmod d 755; mv d/c d/e/c",
+        "mv d/c d/e/c; chmod d 755",
+        "chmod d 755; ln d/c d/e/n",
+        "mv d/c d/c~; chmod d 755; swap d/c~ d/e/c",
+    ],
+)
+@pytest.mark.parametrize("remote", ["append d/c; mv d/e e/e", "mv d/e e/e; append d/c"])
+@pytest.mark.parametrize("is_stepwise", [False, True])
+async def test_a_move_exposes_no_write_in_a_directory_that_stays_private(
+    autojump_clock, local, remote, is_stepwise
+):
+    more = "mkdir d/e 755", "write d/e/c"
+    await check(Case(local.split("; "), remote.split("; "), is_stepwise=is_stepwise, base=more))
+
+
+@pytest.mark.parametrize(
+    ("local", "remote"),
+    [
+        ("write e/c", "chmod d 755"),
+        ("write e/c", "chmod e 755"),
+        ("write d/n; ln d/n e/n", "chmod e 755"),
+        ("ln d/c d/e/n", "append d/c; mv d/e n"),
+        ("write d/c", "mv e/c n"),
+        ("rm d; write e/c", "mv d/c b"),
+        ("write d/c; chmod e 755", "write a"),
+        ("ln d/c n; chmod d 755", "append d/c; rm d"),
+        ("swap b d/c; ln b n", "append d/c"),
+        ("append e/c; rm d/c", "chmod d 755"),
+        ("write d/c; chmod e 755", "write d/c"),
+        ("write d/c; rm d", "write d/c; chmod d 755"),
+    ],
+)
+async def test_each_name_of_a_private_file_is_protected(autojump_clock, local, remote):
+    more = "chmod e 700", "mkdir d/e 755", "ln d/c e/c"
+    await check(Case(local.split("; "), remote.split("; "), base=more))
+
+
+@pytest.mark.parametrize(
+    ("local", "remote"),
+    [
+        ("mv d/e e/e; mv d e/d", "chmod e 755"),
+        ("mv d/e/c d/c", "chmod d 755; mv d/e e/e"),
+        ("write d/c; mv d/c e/n", "chmod d 755"),
+        ("append d/n; mv d/n e/n", "chmod d 755"),
+        ("append d/e/c; mv d/e e/e", "chmod d 755"),
+        ("write d/e/c; mv d/e e/e; chmod d 755", "chmod d 755"),
+    ],
+)
+async def test_a_move_between_private_directories_exposes_nothing(autojump_clock, local, remote):
+    more = "chmod e 700", "mkdir d/e 755", "write d/e/c"
+    await check(Case(local.split("; "), remote.split("; "), is_stepwise=True, base=more))
+
+
+async def test_a_conflict_copy_stays_while_the_cache_shows_another_name_of_it(autojump_clock):
+    local = "write d/c", "chmod a 600", "rm d/c"
+    case = Case(local, ("write d/c",), "late local", 2, is_stepwise=True, base=("ln d/c e/c",))
+    (tree, _), _ = await run(case)
+    assert ["local0"] in [tokens for tokens, *_ in tree.values()]
+
+
 @pytest.mark.parametrize("remote", ["chmod e 700", "mv e d/e", "mv e/e d/e"])
 async def test_a_move_exposes_no_write_below_a_new_private_ancestor(autojump_clock, remote):
     """Both remote calls come before the plan, or both between the plan and its sending."""
@@ -208,6 +271,43 @@ async def test_only_calls_that_commute_are_merged(autojump_clock, local, remote,
     (tree, listed), *_ = await run(Case(local.split("; "), remote.split("; ")))
     assert listed == kinds.split()
     assert {path: " ".join(tree.get(path, [[]])[0]) for path in contents} == contents
+
+
+@pytest.mark.parametrize(
+    ("local", "remote", "backup"),
+    [
+        ("mv a n; write n; write a", "write a", "n"),
+        ("mv a a~; write a~; write a", "rm a", "a~"),
+        ("mv a a~; write a~; mv a~ n; write a", "write a", "n"),
+        ("mv d/c d/c~; write d/c~; chmod d 755; write d/c", "write d/c", "d/c~"),
+        ("mv a a~; write a~; write a", "mv a n", "a~"),
+        ("mv a a~; append a~; write a", "append a", "a~"),
+        ("mv d/c n; write n; chmod d 755; write d/c", "write d/c", "n"),
+    ],
+)
+async def test_a_write_to_a_backup_arrives_once(autojump_clock, local, remote, backup):
+    case = Case(local.split("; "), [remote])
+    (tree, _), _ = await run(case)
+    assert [path for path, (tokens, *_) in tree.items() if "local1" in (tokens or ())] == [backup]
+    await check(case)
+
+
+@pytest.mark.parametrize(
+    ("local", "remote"),
+    [
+        ("mv a d/c; chmod d 755", "mv a n"),
+        ("mv a d/c; chmod d 755", "append d/c; mv a e/n"),
+        ("mv a d/c; chmod d 755", "write d/c"),
+        ("write d/c; mv d/c a; chmod d 755", "append d/c"),
+        ("mv d/c e/n; write n; mv n d/c; chmod d 755", "write d/c"),
+        ("mv d/c d/n; mv d/n e/n; chmod e 700", "write d/c"),
+    ],
+)
+async def test_a_directory_stays_private_if_a_file_in_it_is_not_replaced(
+    autojump_clock, local, remote
+):
+    """The move that would have replaced or removed the file conflicts, or is refused."""
+    await check(Case(local.split("; "), remote.split("; ")))
 
 
 @pytest.mark.full

@@ -33,7 +33,8 @@ class ContentRules:
     def publish(self, item: Item) -> None:
         """Publish."""
         draft, inode = self._draft, item.subject
-        entry, now = entry_of(draft, inode), draft.remote(inode)
+        lasting = (entry for entry in draft.entries(inode) if entry in self._tree.names_of(inode))
+        entry, now = next(lasting, None) or entry_of(draft, inode), draft.remote(inode)
         if not self._local.is_linked(inode):
             return
         if draft.contents(inode) is None:

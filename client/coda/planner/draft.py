@@ -25,7 +25,7 @@ from ...permissions import Permissions
 from ..disconnected.conflicts import Conflict, RemoteEntry
 from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.records import Base, EntryKey, entries_of
-from ..disconnected.tree import DEPTH_MAX, decoded
+from ..disconnected.tree import DEPTH_MAX, NO_VERSION, decoded
 from .units import Item, LocalState
 
 
@@ -336,6 +336,14 @@ class Draft:
         base = self.base(inode)
         self.progress.bases[inode] = replace(base, attributes=replace(base.attributes, **values))
         self._rebased[inode] = None
+
+    def diverge(self, *directories: int) -> None:
+        """Note that directories retain remote entries which the log has removed or replaced. No
+        conflict need be listed there, so they count as changed, and get no more readers."""
+        self.effects.diverged += directories
+        for directory in directories:
+            if self.tree.inode(directory) and self.remote(directory):
+                self.rebase(directory, data_version=NO_VERSION)
 
     def bind(self, inode: int, now: Attributes | None) -> None:
         """Let a local inode stand for another remote inode, or for none."""

@@ -33,6 +33,7 @@ from .privacy import (
     UNVERIFIED,
     Risk,
     conceal_superseded,
+    enters_opened,
     leaves_private,
     may_receive,
     opened_ancestor,
@@ -151,9 +152,10 @@ class NameRules:
     def _link(self, inode: int, entry: EntryKey) -> None:
         draft = self._draft
         self._placement.make_writable(entry[0])
+        present = (name for name in draft.entries(inode) if draft.is_at(inode, name))
         if draft.is_at(inode, entry):
             draft.rebase(inode, links=draft.base(inode).attributes.links + 1)
-        elif not self._exposes(inode, draft.entry(inode) or entry, entry):
+        elif not self._exposes(inode, next(present, None) or draft.entry(inode) or entry, entry):
             is_taken = self._placement.make_free(entry)
             draft.step(Link(draft.number(inode), *self._remote(entry)))
             draft.set_entry(entry, inode)
@@ -321,7 +323,7 @@ class NameRules:
         elif is_leaving and (risk := risk_of_opening(draft, inode)):
             is_changed = risk is Risk.REMOTE_WORK
             cause = "another client changed it in a private directory" if is_changed else UNVERIFIED
-        elif is_readable and opened_ancestor(draft, inode) not in (0, *self._local.upwards(old[0])):
+        elif is_readable and enters_opened(draft, inode, old[0]):
             cause = "another client gave more users access to that directory"
         else:
             if is_moved:
@@ -353,9 +355,15 @@ class NameRules:
         elif former.fate is Fate.REMOVED and former.now is not None:
             draft.rebase(inode, links=former.base.links - 1)
         if self._is_reused(entry):
-            self._former[entry] = former._replace(was_deleted=True)
+            self._await_successor(entry, former._replace(was_deleted=True))
         else:
             self._report_kept(entry, former)
+
+    def _await_successor(self, entry: EntryKey, former: Former) -> None:
+        """Leave the verdict to the change that gives the name again."""
+        self._former[entry] = former
+        if former.fate is Fate.CHANGED:
+            self._draft.diverge(entry[0])
 
     def _unlink(self, inode: int, entry: EntryKey) -> None:
         draft, now = self._draft, self._draft.existing(inode)
@@ -446,12 +454,8 @@ class NameRules:
         elif self._lacks_successor(inode, old):
             self._displace(displaced, new)
         elif self._begins_save(source, old, new):
-            self._former[old] = source._replace(fate=Fate.NOTHING) if is_intact else source
-            if is_intact or source.fate is Fate.NOTHING:
-                self._move(inode, old, displaced, new)
-            else:
-                self._backups.add(inode)
-                self._displace(displaced, new)
+            former = source._replace(fate=Fate.NOTHING) if is_intact else source
+            self._make_way(former, old, displaced, new)
         elif is_intact or (is_here and is_linked):
             self._move(inode, old, displaced, new)
         elif not is_linked and source.base.kind is not Kind.DIRECTORY:
@@ -484,6 +488,29 @@ class NameRules:
             return False
         is_backup = new[1].startswith(old[1]) or not self._local.is_linked(source.inode)
         return is_backup or (source.fate is Fate.CHANGED and self._placement.can_copy(source.inode))
+
+    def _make_way(self, former: Former, old: EntryKey, displaced: int, new: EntryKey) -> None:
+        """Rename the former file of a save. If others have used it, its backup is a copy."""
+        draft, inode = self._draft, former.inode
+        self._await_successor(old, former)
+        if former.fate is Fate.NOTHING:
+            self._move(inode, old, displaced, new)
+        elif self._local.is_linked(inode) and self._will_be_written(inode):
+            # The copy cannot wait for the successor: the write would reach the remote file.
+            self._displace(displaced, new)
+            if former.now is not None:
+                draft.bind(inode, None)
+            self._placement.revive(inode, new)
+        else:
+            self._backups.add(inode)
+            self._displace(displaced, new)
+
+    def _will_be_written(self, inode: int) -> bool:
+        """Whether a later change writes a file that has one name, and whose data is cached."""
+        later = (pending.request for pending in self._draft.pending(inode))
+        is_written = any(isinstance(request, Publish) for request in later)
+        has_one_name = len(self._draft.entries(inode)) == 1
+        return is_written and has_one_name and self._placement.can_copy(inode)
 
     def _displace(self, inode: int, entry: EntryKey) -> None:
         """Remove the inode that a rename has replaced, if nobody else has changed it."""
@@ -554,4 +581,4 @@ class NameRules:
         )
         detail = f"it was {verb} {path_of(self._tree, new)} locally, and {cause}"
         report(draft, ConflictKind.MOVED, old, detail, their_version=draft.remote(inode))
-        draft.effects.diverged.append(new[0])
+        draft.diverge(new[0])

@@ -253,14 +253,14 @@ class Placement:
             for attributes, xattrs in ((base.attributes, base.xattrs), (now, draft.xattrs(now)))
         ]
         is_other = inherited[0] != inherited[1] and not draft.last_permissions(inode).is_public
-        return is_other or draft.change in self._owners or bool(self._opened(inode))
+        return is_other or draft.change in self._owners or bool(self._opened(inode, parent))
 
-    def _opened(self, inode: int) -> int:
+    def _opened(self, inode: int, parent: int) -> int:
         draft = self._draft
         is_readable = (
             self._local.is_kind(inode, Kind.FILE) and draft.last_permissions(inode).readers
         )
-        return opened_ancestor(draft, inode) if is_readable else 0
+        return opened_ancestor(draft, inode, new_in=parent) if is_readable else 0
 
     def copy(self, inode: int, entry: EntryKey) -> None:
         """Create a remote inode at a free entry, with the last local contents and attributes."""
@@ -277,10 +277,11 @@ class Placement:
                 for name, value in xattrs.items()
                 if name.startswith(b"user.") or name in acl.NAMES
             }
-        if opened := self._opened(inode):
+        if opened := self._opened(inode, entry[0]):
             ours = replace(ours, mode=ours.mode & OWNER_ONLY)
             report(draft, ConflictKind.UPDATE_UPDATE, entry_of(draft, opened), OPENED)
         draft.create(inode, entry, creation_of(self._tree, ours))
+        draft.diverge(*(other[0] for other in names if other != entry))  # the copy has one name
         draft.consume(pending for pending in draft.pending(inode) if pending.sets_attributes)
         if ours.kind is not Kind.DIRECTORY:
             draft.rebase(inode, links=max(1, len(names)))

@@ -6,6 +6,7 @@ transaction, leases take their place (`reintegration/watch.py`), or the merge is
 
 from collections.abc import Iterable
 from enum import Enum, auto
+from itertools import chain
 
 from ....fs.attributes import Attributes, Kind
 from ....fs.messages.meta import SetAttributes
@@ -34,10 +35,43 @@ class Risk(Enum):
     """The transaction could not detect such work that is done before it arrives."""
 
 
-def opened_ancestor(draft: Draft, inode: int) -> int:
+def opened_ancestor(draft: Draft, inode: int, *, new_in: int = 0) -> int:
     """A directory above a local inode that another client has opened to more readers, or has moved
-    out of a private directory; 0: none."""
-    above = draft.local.above(inode)
+    out of a private directory; 0: none. Each hard link counts. If the inode ends private, so do its
+    present names, because the changes that end them may arrive later, or never. ``new_in``: the
+    directory in which the inode is about to be created."""
+    last = _last_paths(draft, inode)
+    ends_private = all(_private(draft, above) for above in last)
+    parents = [new_in] if new_in else dict(draft.entries(inode))
+    present = [*map(draft.upwards, parents)] if ends_private else []
+    left = sorted(set().union(*present).difference(*last))
+    opened = (_opened_among(draft, above) for above in last + present)
+    early = (directory for directory in left if _is_opened_early(draft, directory))
+    return next(filter(None, chain(opened, early)), 0)
+
+
+def _is_opened_early(draft: Draft, directory: int) -> bool:
+    """Whether another client has opened a directory that the log will open only later."""
+    is_pending = any(pending.sets_permissions for pending in draft.pending(directory))
+    if not is_pending or (now := draft.remote(directory)) is None:
+        return False
+    draft.guard(now)
+    return draft.permissions(now).exceeds(draft.base_permissions(directory))
+
+
+def enters_opened(draft: Draft, inode: int, parent: int) -> bool:
+    """Whether an inode in ``parent`` ends below an ``opened_ancestor`` that is new to it."""
+    opened = {_opened_among(draft, above) for above in _last_paths(draft, inode)} - {0}
+    present = _until_moved(draft, draft.upwards(parent)) if opened else []
+    return not opened <= {*present} & {*draft.local.upwards(parent)}
+
+
+def _last_paths(draft: Draft, inode: int) -> list[list[int]]:
+    parents = dict(draft.tree.names_of(inode))
+    return [*map(draft.local.upwards, parents)] or [draft.local.above(inode)]
+
+
+def _opened_among(draft: Draft, above: list[int]) -> int:
     protecting: list[int] = []
     for at, private in _private(draft, above):
         for directory in (private, *above[:at]):
@@ -84,11 +118,12 @@ def leaves_private(draft: Draft, inode: int, parent: int, new_parent: int) -> bo
 
 
 def _leaves(draft: Draft, inode: int, above: list[int], new_above: list[int]) -> bool:
+    new_above = _still_enclosing(draft, new_above)
     left, own = (
         [directory for directory in above if directory not in new_above],
         draft.permissions(draft.existing(inode)),
     )
-    new = [own, *map(draft.last_permissions, new_above)] if left else []
+    new = [own, *(_widest(draft, directory) for directory in new_above)] if left else []
     before = [
         draft.permissions(now)
         if (now := draft.remote(directory))
@@ -97,12 +132,42 @@ def _leaves(draft: Draft, inode: int, above: list[int], new_above: list[int]) ->
     ]
     _guard(draft, left)
     # A directory that another client has moved may be below a private one now.
-    return loses_protection(before, new) or any(
-        draft.remote(directory)
-        and (entry := draft.entry(directory))
-        and not draft.is_at(directory, entry)
-        for directory in left
-    )
+    return loses_protection(before, new) or any(_was_moved(draft, directory) for directory in left)
+
+
+def _widest(draft: Draft, directory: int) -> Permissions:
+    """The permissions on which a move can rely. A later change that restricts them may fail."""
+    last = draft.last_permissions(directory)
+    is_pending = any(pending.sets_permissions for pending in draft.pending(directory))
+    now = draft.remote(directory) if is_pending else None
+    return draft.permissions(now) if now and draft.permissions(now).exceeds(last) else last
+
+
+def _still_enclosing(draft: Draft, above: list[int]) -> list[int]:
+    """Like ``_until_moved``, but only below a directory that has more readers locally.
+    ``enters_opened`` covers the others."""
+    opened = [
+        at
+        for at, directory in enumerate(above)
+        if draft.log.touches(directory)
+        and (now := draft.remote(directory))
+        and draft.last_permissions(directory).exceeds(draft.permissions(now))
+    ]
+    path = above[: max(opened, default=0) + 1]
+    unmoved = _until_moved(draft, path)
+    return above if unmoved == path else unmoved
+
+
+def _until_moved(draft: Draft, above: list[int]) -> list[int]:
+    """A directory and its ancestors, up to one that another client has moved."""
+    _guard(draft, above[:-1])
+    moved = (at + 1 for at, directory in enumerate(above[:-1]) if _was_moved(draft, directory))
+    return above[: next(moved, len(above))]
+
+
+def _was_moved(draft: Draft, directory: int) -> bool:
+    entry = draft.entry(directory) if draft.remote(directory) else None
+    return entry is not None and not draft.is_at(directory, entry)
 
 
 def risk_of_opening(draft: Draft, top: int) -> Risk | None:
@@ -214,9 +279,12 @@ def _private(draft: Draft, directories: list[int]) -> list[tuple[int, int]]:
 def _has_left(draft: Draft, inode: int, now: Attributes, private: int) -> bool:
     """Whether another client has given an inode a name outside a private directory."""
     entry = draft.entry(inode)
-    is_linked = now.kind is not Kind.DIRECTORY and now.links > draft.base(inode).attributes.links
+    entries = draft.entries(inode) or [*filter(None, [entry])]
+    # A name that the log has removed remains if another client has moved it.
+    known = min(draft.base(inode).attributes.links, max(draft.last(inode)[0].links, len(entries)))
+    is_linked = now.kind is not Kind.DIRECTORY and now.links > known
     if now.inode in draft.progress.created or (
-        entry and not is_linked and draft.is_at(inode, entry)
+        entry and not is_linked and all(draft.is_at(inode, name) for name in entries)
     ):
         return False
     parent = entry[0] if entry and private in draft.local.upwards(entry[0]) else 0

@@ -27,7 +27,7 @@ from ....fs.messages.meta import (
 from ....fs.process.quantities import format_size
 from ..disconnected.conflicts import Action, Redo
 from ..disconnected.conflicts import Kind as ConflictKind
-from ..disconnected.records import EntryKey, entries_of, entry_freed_by
+from ..disconnected.records import EntryKey, directories_of, entries_of, entry_freed_by
 from ..disconnected.tree import path_of
 from .attribute_rules import is_directory_time
 from .draft import Draft
@@ -118,7 +118,7 @@ class Refusals:
         """List a refused change."""
         draft, inode, request = self._draft, item.subject, item.request
         detail, entries = f"{_MESSAGES[type(request)]}: {error}", entries_of(request)
-        draft.effects.diverged += [directory for directory, _ in entries]
+        draft.diverge(*directories_of(request))
         if item.change.made or isinstance(request, Publish):
             self._retain(item, detail)
         elif item.sets_attributes:
@@ -150,7 +150,13 @@ class Refusals:
                     redo=self._redo(item),
                 )
             if not self._local.is_linked(inode) and not self._local.is_kind(inode, Kind.DIRECTORY):
-                draft.consume(draft.pending(inode))
+                self._abandon(draft.pending(inode))
+
+    def _abandon(self, items: list[Item]) -> None:
+        """Let changes leave the log without effect."""
+        self._draft.consume(items)
+        for item in items:
+            self._draft.diverge(*directories_of(item.request))
 
     def _needs_no_entry(self, item: Item, refused: Mapping[int, TideError]) -> bool:
         """Whether a change of names is in effect, or is part of a save whose file is listed."""
@@ -182,10 +188,11 @@ class Refusals:
         """List a new inode or written data once, under its last name."""
         draft, inode = self._draft, item.subject
         entry = entry_of(draft, inode)
+        draft.diverge(*(other[0] for other in draft.entries(inode) if other != entry))
         pending = [other for other in draft.pending(inode) if not other.is_exchange]
         if item.change.made or any(other.change.displaced for other in pending):
             entry, *others = self._tree.names_of(inode) or [entry]
-            draft.consume(pending)
+            self._abandon(pending)
             draft.effects.refused_entries.append((inode, *entry))
             for other in others:
                 cause = f"it could not be created as another name of {path_of(self._tree, entry)}"

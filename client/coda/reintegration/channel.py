@@ -214,6 +214,10 @@ class Ledger:
             attributes = replace(base.attributes, inode=inode)
             if attributes.links and not known.links:  # a lookup finds it again if it was kept
                 attributes = replace(attributes, links=0, change=attributes.change - 1)
+            elif inode in copied and 0 < attributes.links < len(self._tree.names_of(inode)):
+                # A conflict copy has one name, but the tree shows the others until it lists them
+                # again. The removal of that one name must not count as the last.
+                attributes = replace(attributes, links=known.links, change=attributes.change - 1)
             self._merger.adopt(attributes)
             self._conflicts.sent(replace(attributes, inode=remote))
             container = self._containers.newest(inode)
