@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 
 from ...fs.attributes import Attributes
 from ..private_directories import is_private
-from .log import Record
+from .log import EntryKey, Record
 from .readers import protection_of
 
 LastSeen = Callable[[int], tuple[Attributes, int] | None]
@@ -28,10 +28,13 @@ class Enclosures:
         """Of the name that a change removes, or else of its inode."""
         self.after: defaultdict[Record, Enclosure] = defaultdict(tuple)
         """Of the name that a change gives, or else of its inode."""
+        self.linked: defaultdict[Record, Enclosure] = defaultdict(tuple)
+        """The directories of both enclosures of each earlier hard link to its inode."""
         self._last_seen = last_seen
         self._attributes: dict[int, Attributes] = {}
         self._parents: dict[int, int] = {}
-        for record in reversed(list(records)):  # each change is undone in turn
+        records = list(records)
+        for record in reversed(records):  # each change is undone in turn
             inode = record.after[0].inode
             self._attributes.update(
                 (directory.inode, directory) for directory in record.directories
@@ -45,6 +48,27 @@ class Enclosures:
             own = self.before[record] = self._enclosure(self._parent_of(inode))
             self.after[record] = own if record.target is None else self._enclosure(record.target[0])
             self._attributes.update((subject.inode, subject) for subject in record.subjects)
+        self._follow_links(records)
+
+    def _follow_links(self, records: Iterable[Record]) -> None:
+        """The cache has one directory for a file: that of its last link, even of a removed one."""
+        known: defaultdict[int, dict[int, Attributes]] = defaultdict(dict)
+        links: dict[EntryKey | None, Record] = {}
+        remaining: dict[int, Enclosure] = {}
+        for record in records:
+            inode = record.after[0].inode
+            if record.deletes_in and (link := links.pop(record.target or record.source, None)):
+                remaining.setdefault(link.after[0].inode, self.before[link])
+            if record.linked_from:
+                links[record.target] = record
+                both = *self.before[record], *self.after[record]
+                known[inode].update((directory.inode, directory) for directory in both)
+            elif record.source in links:
+                links[record.target] = links.pop(record.source)
+            elif record.changes_contents and inode in known:
+                self.linked[record] = tuple(known[inode].values())
+                own = self.after[record] or remaining.get(inode, ())
+                self.before[record] = self.after[record] = own
 
     def _parent_of(self, inode: int) -> int:
         seen = self._last_seen(inode)

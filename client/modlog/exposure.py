@@ -66,7 +66,7 @@ class Exposure:
 
     def moves_their_data(self, record: Record) -> bool:
         """Whether a change would show the data of another client in another directory."""
-        if record.before is None or not record.crosses_directories:
+        if record.before is None or not (record.crosses_directories or record.linked_from):
             return False
         return self._versions.number(record.before) in self._versions.rewritten
 
@@ -80,7 +80,13 @@ class Exposure:
         is_moved = any(
             self._versions.number(attributes) in self._versions.revised for attributes in movable
         )
-        return is_moved or self._versions.has_gained_readers(enclosure[-1])
+        is_opened = self._versions.has_gained_readers(enclosure[-1])
+        return is_moved or is_opened or self._has_revised_link(record)
+
+    def _has_revised_link(self, record: Record) -> bool:
+        """Whether another client has changed a directory above another name of a written file."""
+        linked = map(self._versions.number, self._enclosures.linked[record])
+        return not self._versions.revised.isdisjoint(linked)
 
     def has_escaped(self, record: Record, file: Attributes, facts: DecisionFacts) -> bool:
         """Whether the inode of a change, with the permissions of ``file``, has readers whom its
@@ -90,10 +96,12 @@ class Exposure:
         enclosure, inode = self._enclosures.after[record], self._versions.number(record.after[0])
         home = self._entries.directory(enclosure[0].inode)
         directories: list[int] | None = [home]
-        if record.target is None and inode in self._versions.revised:
+        if self._has_revised_link(record):
+            directories = facts.directories_of(inode)
+        elif record.target is None and inode in self._versions.revised:
             entry = self._entries.entry_of(record, facts)
             found = None if entry is None else facts.entry(*self._entries.on_servers(entry))
-            if found is None or found.inode != inode or found.links > record.after[0].links:
+            if found is None or found.inode != inode or found.links > 1:
                 directories = facts.directories_of(inode)
         return directories is None or any(
             self.escapes_in(directory, record, file, facts) for directory in directories
@@ -114,10 +122,18 @@ class Exposure:
             return False
         if not record.old_directory:  # it is unknown
             return True
-        old_path = protections_above(record.old_directory, facts)
+        # A link can seem to come from the directory of an earlier link, which may be lost.
+        sources = facts.directories_of(now.inode) if record.linked_from else None
         new_path = protections_above(record.directories[-1].inode, facts)
-        left = (above for inode, above in old_path.items() if inode not in new_path)
-        return loses_protection(left, [protection_of(now), *new_path.values()])
+
+        def leaves(source: int) -> bool:
+            old_path = protections_above(source, facts)
+            left = (above for inode, above in old_path.items() if inode not in new_path)
+            return loses_protection(left, [protection_of(now), *new_path.values()])
+
+        if sources is None:
+            return leaves(record.old_directory) or (bool(record.linked_from) and now.links > 1)
+        return all(map(leaves, sources))
 
     def protected(self, record: Record, send: Send, facts: DecisionFacts) -> Send:
         """Restrict a creation, a link or a rename whose new name has unforeseen readers."""
@@ -180,6 +196,11 @@ class Exposure:
         told = notice(inode, Outcome.RESTRICTED, f"{cause} owner has access", None)
         private = SetAttributes(inode, mode=now.mode & ~OTHERS)
         return Send((private,), notices=(told._replace(arguments=record.arguments),))
+
+    def retains_theirs(self, record: Record) -> None:
+        """Record that a change has become a conflict copy. The other version stays in the private
+        directories even if the log removes the copy, so a later chmod must not open them."""
+        self._limited.update(directory.inode for directory in self._enclosures.after[record])
 
     def lost(self, record: Record) -> None:
         """Record a lost change. Data that it was to replace, move or delete stays in its private

@@ -228,6 +228,7 @@ class Rule:
                 cause = "another client has created this directory too; it has the entries of both"
                 return Merge(found, (notice(found.inode, Outcome.MERGED, cause, target),))
             name = self._entries.free_name(record, target, facts)
+            self._exposure.retains_theirs(record)
         if isinstance(request, Rename):
             flags = RenameFlags.NONE if replaces else RenameFlags.NOREPLACE
             request = replace(request, new_name=name, flags=flags)
@@ -352,6 +353,7 @@ class Rule:
         self._versions.copied(ours.inode, copy)
         self._entries.named(record, decision.entry, decision.request.name, copy.inode, ours.inode)
         self._dependencies.copied(ours)
+        self._exposure.retains_theirs(record)
         if copy.mode != ours.mode:
             self._exposure.limit(copy.inode)
 
@@ -375,4 +377,5 @@ class Rule:
 
 def seen_by(record: Record, enclosures: Enclosures) -> list[Attributes]:
     """The versions of the inodes that the author of a change has relied on."""
-    return [*record.subjects, *record.directories, *enclosures.after[record], *record.opened]
+    above = *enclosures.after[record], *enclosures.linked[record]
+    return [*record.subjects, *record.directories, *above, *record.opened]

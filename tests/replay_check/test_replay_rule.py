@@ -50,6 +50,23 @@ async def test_random_cases(autojump_clock, seed):
     assert sum([await check(random_case(random)) for _ in range(SAMPLE)])
 
 
+@pytest.mark.parametrize(
+    ("local", "remote"),
+    [
+        ("mv a d/c; chmod d 755", "write d/c"),
+        ("write d/c; rm d/c; chmod d 755", "write d/c"),
+        ("write d/c; mv a d/c; chmod d 755", "write d/c"),
+        ("chmod e 700; ln d/c e/n; write e/n", "chmod d 755"),
+        ("chmod e 700; ln d/c e/n; write e/n", "mv d/c n"),
+        ("ln d/c e/n; ln d/c n", "write d/c"),
+        ("ln d/c n; rm n; write d/c", "chmod d 755"),
+        ("ln d/c e/n; rm e/n; ln d/c e/n", "write d/c"),
+    ],
+)
+async def test_no_conflict_copy_or_hard_link_hides_an_exposure(autojump_clock, local, remote):
+    assert await check(case_of(local, remote))
+
+
 @pytest.mark.full
 async def test_each_call_is_buffered(autojump_clock):
     """The enumeration skips a history whose calls wait for the servers."""
