@@ -36,13 +36,6 @@ def table(rows: list[list[str]]) -> list[str]:
     ]
 
 
-def on_one_line(text: str) -> str:
-    """Escape the characters that a terminal would interpret, so that text prints on one line."""
-    return "".join(
-        character if character.isprintable() else ascii(character)[1:-1] for character in text
-    )
-
-
 def confirm(consequences: Sequence[str], *, yes: bool, question: str = "Continue?") -> None:
     """Print the consequences, and raise Failure unless the user agrees. Call this before any
     change, because the error says that nothing was changed."""

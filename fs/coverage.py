@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from typing import NamedTuple, Protocol, TypeVar
 
 from .errors import Code, TideError
+from .escapes import on_one_line
 from .ids import ROOT
 from .messages.base import Message, Request
 from .messages.meta import GetAttributes, Lookup
@@ -58,9 +59,7 @@ class NotCovered(NamedTuple):
             f" {self.member_volume} of the member cluster {self.member_cluster}: run"
             f" `{self.command}`"
         )
-        return "".join(
-            character if character.isprintable() else ascii(character)[1:-1] for character in text
-        )
+        return on_one_line(text)
 
 
 def not_covered(found: Iterable[FoundReferral], command: str, top: str = "") -> list[NotCovered]:

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from ...fs.attributes import Kind
 from ...fs.errors import Code, TideError
+from ...fs.escapes import on_one_line
 from ...fs.messages.access import ANY_USER, Access, ListAccess, RemoveAccess
 from ...fs.messages.authority import KEY_ID_BYTES, Readmit, Replacement
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
@@ -39,7 +40,7 @@ from ..admin.leader.rpc_client import run_with_client
 from ..admin.leader.session import Session
 from ..admin.leader.target import Target, connection_settings_of, observer_of
 from ..admin.volumes import named
-from ..console import confirm, count, echo, on_one_line, shell_word, table
+from ..console import confirm, count, echo, shell_word, table
 from ..exits import Exit, Failure
 from ..local_cluster import access as files
 from ..local_cluster.cluster import Cluster, free_ports, open_cluster

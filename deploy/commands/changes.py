@@ -6,6 +6,7 @@ import sys
 import click
 
 from ...fs.coverage import FoundReferral, json_keys, not_covered, referrals_in
+from ...fs.escapes import on_one_line
 from ...fs.messages.snapshots import Snapshot
 from ...fs.messages.volumes import ListVolumes
 from ..admin.leader.paths import shown
@@ -13,7 +14,7 @@ from ..admin.leader.session import Session
 from ..admin.snapshots import mounted
 from ..admin.snapshots.changes import ChangeKind, PathChange, find_changes, to_copy
 from ..admin.snapshots.requests import new_name
-from ..console import echo, on_one_line
+from ..console import echo
 from ..exits import Exit, Failure
 from .common import json_option, print_json, print_lines, source_argument
 

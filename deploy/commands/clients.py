@@ -5,13 +5,14 @@ from collections.abc import Sequence
 
 import click
 
+from ...fs.escapes import on_one_line
 from ...fs.process.quantities import format_size, in_largest_unit
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.reports.client_sessions import LOSS
 from ..admin.results import ClientSession
 from ..api.admin.commands import without_session
-from ..console import confirm, count, echo, on_one_line, table
+from ..console import confirm, count, echo, table
 from .common import as_json_fields, json_option, print_json, source_argument
 
 HEADING = "SESSION HOST PID ACCESS ADDRESS STATE AGE IDLE LEASES LOCKS OPEN HELD RELEASE"

@@ -12,6 +12,7 @@ from ...client.fuse.mountinfo import Mount
 from ...client.servers.interface import SessionCalls
 from ...fs import local_paths
 from ...fs.access.keyring import limits_in
+from ...fs.escapes import on_one_line
 from ...fs.log import set_up
 from ...fs.messages.meta import GetAttributes
 from ...fs.permissions import User
@@ -33,7 +34,7 @@ from ..admin.tasks import interruptible
 from ..api.admin.arguments import plain_path
 from ..api.admin.restores import directory_below
 from ..api.files.permissions import current_user
-from ..console import count, echo, on_one_line, shell_word
+from ..console import count, echo, shell_word
 from ..exits import Exit, Failure
 
 REINTEGRATION_WAIT_S = 10

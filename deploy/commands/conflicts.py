@@ -15,6 +15,7 @@ from msgspec.structs import asdict
 
 from ...client.coda.disconnected.conflicts import Kind
 from ...fs.errors import TideError
+from ...fs.escapes import on_one_line
 from ...fs.messages.mount import ConflictEntry, ConflictState, GetConnection, Located
 from ..admin.leader.paths import shown
 from ..admin.mounts.client import MountClient, ask_mount, with_mount
@@ -23,7 +24,7 @@ from ..admin.offline.conflict_list import all_conflicts, changed_at, conflict_li
 from ..admin.offline.conflict_resolution import BOTH, CHOICES, LOCAL, REMOTE, Resolution
 from ..admin.offline.connection_format import describe_pause
 from ..admin.offline.reintegration import retry_paused, send_unpaused
-from ..console import on_one_line, shell_word
+from ..console import shell_word
 from ..exits import Exit, Failure
 from .common import json_option, print_json, print_lines
 from .mount_argument import mount_argument

@@ -11,6 +11,7 @@ from ...client.coda.disconnected.salvage import is_refusal
 from ...client.fuse import mountinfo
 from ...client.mount.caches import Cache
 from ...client.salvage_record import first_names
+from ...fs.escapes import on_one_line
 from ...fs.ids import ROOT
 from ...fs.messages.mount import (
     ConflictEntry,
@@ -27,7 +28,7 @@ from ..admin.offline.conflict_list import all_conflicts, conflict_lines
 from ..admin.offline.conflict_resolution import CHOICES
 from ..admin.offline.connection_format import describe_backlog, describe_connection, describe_pause
 from ..admin.offline.reintegration import send_unpaused
-from ..console import count, echo, on_one_line, shell_word
+from ..console import count, echo, shell_word
 from ..exits import Exit, Failure
 from .common import json_option, print_json
 from .mount_argument import mount_argument

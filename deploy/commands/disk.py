@@ -3,12 +3,13 @@
 import click
 import msgspec
 
+from ...fs.escapes import on_one_line
 from ...fs.messages.disks import ADOPT
 from ...fs.process.quantities import format_size
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.servers.disks import DiskCommands, DiskReport, reports
-from ..console import confirm, on_one_line, table
+from ..console import confirm, table
 from .common import json_option, print_json, print_lines, source_argument
 
 HEADING = ["CHUNKSERVER", "HOST", "PATH", "STATE", "USED", "SPACE", "CHUNKS", "CAUSE"]

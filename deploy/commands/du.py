@@ -10,11 +10,12 @@ import click
 
 from ...fs.attributes import SECTOR_BYTES
 from ...fs.coverage import NotCovered, json_keys
+from ...fs.escapes import on_one_line
 from ...fs.process.quantities import format_size
 from ..admin.leader.paths import shown
 from ..admin.mounts.call import mount_of
 from ..admin.snapshots.uncovered import referrals_below
-from ..console import echo, on_one_line, table
+from ..console import echo, table
 from ..exits import Exit, Failure
 from .common import json_option, print_json, print_lines
 

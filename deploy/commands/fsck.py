@@ -6,13 +6,14 @@ import click
 import msgspec
 
 from ...fs.coverage import json_keys
+from ...fs.escapes import on_one_line
 from ...fs.imports import on_demand
 from ...fs.process.quantities import format_size
 from ..admin.leader.group_view import GroupObserver
 from ..admin.leader.leader_client import LeaderClient
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
-from ..console import count, echo, on_one_line
+from ..console import count, echo
 from ..fsck.report import FsckReport
 from ..fsck.run import FsckOptions, FsckRun
 from .common import json_option, print_json, print_lines, source_argument

@@ -5,6 +5,7 @@ import trio
 from msgspec.structs import asdict
 
 from ...fs.errors import Code, TideError
+from ...fs.escapes import on_one_line
 from ...fs.limits import HOARD_PRIORITY_MAX
 from ...fs.messages.mount import (
     AddToHoard,
@@ -21,7 +22,7 @@ from ...fs.process.quantities import format_size
 from ..admin.mounts.call import mount_of
 from ..admin.mounts.client import MountClient, ask_mount, with_mount
 from ..admin.offline.connection_format import duration
-from ..console import count, echo, on_one_line, shell_word, table
+from ..console import count, echo, shell_word, table
 from ..exits import Exit, Failure
 from .common import json_option, print_json, print_lines
 from .mount_argument import mount_argument

@@ -2,13 +2,14 @@
 
 import click
 
+from ...fs.escapes import on_one_line
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.maintenance import DURATION_MAX_MS, DURATION_MIN_MS, ServerWindow
 from ...fs.process.quantities import format_clock
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.servers import maintenance as admin
-from ..console import on_one_line, shell_word, table
+from ..console import shell_word, table
 from .common import as_duration, json_option, print_json, source_argument
 
 HEADING = ["ROLE", "NAME", "ID", "HOST", "STATE", "REMAINING"]

@@ -16,12 +16,13 @@ from ...client.salvage import Outcome
 from ...client.salvage_record import by_outcome
 from ...client.wholefile.cache_dir import all_directories, directories_in, is_cache
 from ...fs import local_paths
+from ...fs.escapes import on_one_line
 from ...fs.ports.disk_real import RealDisk
 from ...fs.process.quantities import format_size
 from ..admin.offline import unsent_work
 from ..admin.offline.cache_export import FILES, FRAGMENTS, LIST, Export
 from ..admin.progress import ProgressLines
-from ..console import confirm, count, on_one_line, table
+from ..console import confirm, count, table
 from ..exits import Exit, Failure
 from .common import json_option, print_json, print_lines
 

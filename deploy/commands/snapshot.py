@@ -5,6 +5,7 @@ from pathlib import Path
 
 import click
 
+from ...fs.escapes import on_one_line
 from ...fs.process.quantities import format_size
 from ...fs.replicated_limits import SCHEDULED_MAX
 from ..admin.mounts.call import check_connected, sync
@@ -17,7 +18,7 @@ from ..admin.snapshots import mounted
 from ..admin.snapshots.lists import schedule_of, snapshot_of
 from ..admin.snapshots.requests import new_name
 from ..admin.snapshots.uncovered import warn_of_omissions
-from ..console import count, echo, on_one_line, shell_word, table
+from ..console import count, echo, shell_word, table
 from ..exits import Exit, Failure
 from .common import json_option, print_json, print_lines
 

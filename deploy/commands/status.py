@@ -7,6 +7,7 @@ from typing import Any
 import click
 
 from ...client.coda.disconnected.phases import State
+from ...fs.escapes import on_one_line
 from ...fs.messages.health import ERROR, NOTICE
 from ...fs.process.quantities import format_size, in_largest_unit
 from ..admin.leader.sources import HELP
@@ -16,7 +17,7 @@ from ..admin.offline.connection_format import describe_backlog, describe_connect
 from ..admin.reports import metrics
 from ..admin.reports.cluster_report import observe_status
 from ..admin.results import Mount, Repair, Scrub, Server, Status
-from ..console import count, on_one_line, shell_word, table
+from ..console import count, shell_word, table
 from ..exits import Exit, failure_of
 from .common import as_json_fields, json_option, print_json, print_lines, source_argument
 

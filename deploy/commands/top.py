@@ -11,6 +11,7 @@ import click
 import trio
 
 from ...fs.errors import TideError
+from ...fs.escapes import on_one_line
 from ...fs.messages.monitoring import Activity, GetActivity
 from ...fs.process.quantities import format_size, parse_duration
 from ..admin.leader.group_view import RETRYABLE
@@ -18,7 +19,7 @@ from ..admin.leader.leader_client import LeaderClient
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.reports.activity import ActivityWatch, Interval
-from ..console import echo, on_one_line, shell_word, table
+from ..console import echo, shell_word, table
 from ..exits import Exit, Failure
 from .common import print_lines, source_argument
 

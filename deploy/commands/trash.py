@@ -8,6 +8,7 @@ from pathlib import Path
 
 import click
 
+from ...fs.escapes import on_one_line
 from ...fs.process.quantities import format_size
 from ..admin.leader.paths import shown
 from ..admin.progress import ProgressLines
@@ -15,7 +16,7 @@ from ..admin.restores.mount_files import MOUNT
 from ..admin.restores.trash import FoundDeletions, listing, purge, resolved, search
 from ..admin.restores.trash_restore import TrashSelection, plan, some
 from ..admin.results import TrashEntry
-from ..console import count, echo, on_one_line, shell_word, table
+from ..console import count, echo, shell_word, table
 from ..exits import Exit, Failure
 from .common import as_duration, print_json, print_lines
 

@@ -12,12 +12,13 @@ import trio
 
 from ...fs.attributes import Kind
 from ...fs.errors import Code, TideError
+from ...fs.escapes import on_one_line
 from ...fs.messages.feed import Event, EventKind
 from ..admin.leader.paths import shown
 from ..admin.mounts.watching import EstablishedWatch, Wanted, watch_mounted, watch_source
 from ..admin.tasks import background
 from ..api.connect.urls import is_url
-from ..console import echo, on_one_line
+from ..console import echo
 from ..exits import Exit, Failure
 from ..files.file_command import cluster_option, parse_url
 

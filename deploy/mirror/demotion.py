@@ -2,11 +2,12 @@
 
 from collections.abc import Sequence
 
+from ...fs.escapes import on_one_line
 from ...fs.messages.roles import ROLES_VERSION, FindWriters, SetRole
 from ...fs.messages.volumes import OtherCluster, Role, Volume
 from ..admin.leader.paths import Directories, shown
 from ..admin.snapshots.requests import some
-from ..console import echo, on_one_line, shell_word
+from ..console import echo, shell_word
 from ..exits import Exit, Failure
 from .contact import meet, report_rivals
 from .failures import WrongDirection

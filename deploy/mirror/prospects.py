@@ -8,13 +8,14 @@ from urllib.parse import unquote_to_bytes
 from ...fs.attributes import MIRROR_NEEDED_XATTR, MIRROR_OBSTACLES_XATTR, MIRROR_XATTR, Kind
 from ...fs.coverage import has_files
 from ...fs.errors import TideError
+from ...fs.escapes import on_one_line
 from ...fs.ids import ROOT
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.meta import GetStatus, Lookup, SetXattr
 from ...fs.messages.snapshots import Snapshot
 from ...fs.messages.volumes import Role, Volume
 from ..admin.leader.paths import NO_SUCH_PATH, attributes_of, shown
-from ..console import count, on_one_line, shell_word
+from ..console import count, shell_word
 from ..exits import Exit, Failure
 from ..recovery.file_backup import xattr_of
 from ..recovery.manifest import VolumePath

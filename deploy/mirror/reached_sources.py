@@ -7,9 +7,10 @@ from copy import copy
 import trio
 
 from ...fs.errors import TideError
+from ...fs.escapes import on_one_line
 from ...fs.messages.volumes import Role, VolumeState
 from ..admin.tasks import background
-from ..console import echo, on_one_line
+from ..console import echo
 from ..exits import Failure
 from .contact import report_rivals
 from .intent import Intent

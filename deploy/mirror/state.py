@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from ...fs.attributes import MIRROR_STATE_XATTR, Kind
 from ...fs.coverage import has_files
 from ...fs.errors import Code, TideError
+from ...fs.escapes import on_one_line
 from ...fs.limits import INLINE_MAX_BYTES
 from ...fs.messages import meta
 from ...fs.messages.locks import ListLocks
@@ -31,7 +32,7 @@ from ...fs.messages.volumes import (
 from ..admin.leader.paths import attributes_of, entries_of
 from ..api.files.async_file import AsyncFile, open_inode
 from ..api.files.locks import lock_open_file
-from ..console import echo, on_one_line
+from ..console import echo
 from ..exits import Exit, Failure
 from ..recovery.file_backup import WAIT_S, living_volumes, xattr_of
 from ..recovery.manifest import SavedVolume

@@ -9,6 +9,7 @@ from typing import TypeGuard
 
 from ...fs.attributes import Attributes, Kind
 from ...fs.errors import TideError
+from ...fs.escapes import on_one_line
 from ...fs.limits import CHUNK_BYTES
 from ...fs.messages.meta import GetXattr, ListXattrs, ReadLink
 from ...fs.snapshot_inodes import is_hidden
@@ -17,7 +18,6 @@ from ..admin.snapshots.changes import stream_changes
 from ..admin.tasks import JOBS_AT_ONCE, run_all
 from ..api.admin.server_files import TOP, ServerPaths
 from ..api.files.errors import os_errors
-from ..console import on_one_line
 from ..exits import Exit, Failure
 from .contents import ContentCopier, CopyMeter
 from .sites import MirrorSite, VolumeView

@@ -20,6 +20,7 @@ from ...fs.attributes import (
 )
 from ...fs.coverage import has_files, omissions
 from ...fs.errors import Code, TideError
+from ...fs.escapes import on_one_line
 from ...fs.ids import ROOT
 from ...fs.limits import SESSION_LEASE_MS
 from ...fs.messages import meta
@@ -37,7 +38,7 @@ from ..admin.leader.batching import RequestSender
 from ..admin.leader.session import Session
 from ..admin.snapshots import requests as snapshot_requests
 from ..admin.tasks import interruptible
-from ..console import count, echo, on_one_line
+from ..console import count, echo
 from ..exits import Exit, Failure
 from .backup_program import (
     BackupProgram,

@@ -17,6 +17,7 @@ from ...fs.attributes import (
     Kind,
 )
 from ...fs.errors import TideError
+from ...fs.escapes import on_one_line
 from ...fs.ids import ROOT
 from ...fs.messages import meta
 from ...fs.messages.meta import ListXattrs
@@ -31,7 +32,7 @@ from ..admin.leader.paths import attributes_of
 from ..admin.snapshots import requests as snapshot_requests
 from ..admin.snapshots.requests import some
 from ..admin.tasks import run_all
-from ..console import count, echo, on_one_line
+from ..console import count, echo
 from ..exits import Exit, Failure
 from .backup_program import (
     BackupProgram,

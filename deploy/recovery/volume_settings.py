@@ -10,6 +10,7 @@ from urllib.parse import quote, unquote_to_bytes
 from ...fs.attributes import UNLISTED_XATTRS
 from ...fs.coverage import location_of
 from ...fs.errors import Code, TideError
+from ...fs.escapes import on_one_line
 from ...fs.ids import ROOT
 from ...fs.messages import meta
 from ...fs.messages.meta import GetAttributes, GetXattr, ListXattrs
@@ -40,7 +41,7 @@ from ..admin.leader.paths import (
 )
 from ..admin.results import Schedule
 from ..admin.snapshots.lists import all_schedules
-from ..console import echo, on_one_line
+from ..console import echo
 from .manifest import (
     ManifestRoot,
     SavedQuota,

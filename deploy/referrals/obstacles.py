@@ -3,6 +3,7 @@
 from typing import NamedTuple
 
 from ...fs.errors import Code, TideError
+from ...fs.escapes import on_one_line
 from ...fs.ids import ROOT
 from ...fs.messages.access import ListAccess
 from ...fs.messages.hello import CHUNKSERVER
@@ -14,7 +15,7 @@ from ..admin.leader.paths import Directories, directory_path, entries_of, shown
 from ..admin.results import Snapshot
 from ..admin.snapshots.lists import all_snapshots
 from ..admin.snapshots.requests import some
-from ..console import count, echo, on_one_line, shell_word
+from ..console import count, echo, shell_word
 from ..exits import Exit, Failure
 from ..mirror.gates import gates_above
 from ..mirror.life_cycle import Phase

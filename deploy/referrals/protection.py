@@ -4,10 +4,11 @@ marks for which the target's health check warns."""
 from typing import NamedTuple
 
 from ...fs.attributes import BACKUP_XATTR, LACKS_BACKUP_XATTR, LACKS_MIRROR_XATTR
+from ...fs.escapes import on_one_line
 from ...fs.ids import ROOT
 from ...fs.messages.meta import SetXattr
 from ...fs.messages.volumes import Volume
-from ..console import on_one_line, shell_word
+from ..console import shell_word
 from ..mirror.sites import MirrorSite, VolumeView, open_site
 from ..recovery.file_backup import remove_xattr, xattr_of
 from .linking import check_active, volume_named

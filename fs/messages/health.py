@@ -1,5 +1,6 @@
 """The results of health checks, as the leader reports them."""
 
+from ..escapes import on_one_line
 from .base import Message
 
 ERROR, WARNING, NOTICE = "error", "warning", "notice"
@@ -59,7 +60,7 @@ class InternalErrors(Message):
 
 def _shown(text: str) -> str:
     """Make a text from another machine safe for a terminal."""
-    return (text if text.isprintable() else ascii(text))[:SHOWN_MAX]
+    return on_one_line(text)[:SHOWN_MAX]
 
 
 def from_sentence(name: str, severity: str, sentence: str, *, separator: str = ": ") -> Alert:

@@ -3,6 +3,7 @@
 A path may name a private directory, so a machine with limited access is shown none.
 """
 
+from ...fs.escapes import on_one_line
 from ...fs.ids import ROOT
 from .tables.catalog import Tables
 
@@ -19,8 +20,7 @@ def shown_path(tables: Tables, inode: int) -> str | None:
             return None
         names.append(link.name)
         inode = link.directory
-    path = (b"/" + b"/".join(reversed(names))).decode(errors="backslashreplace")
-    return path if path.isprintable() else ascii(path)
+    return on_one_line((b"/" + b"/".join(reversed(names))).decode(errors="backslashreplace"))
 
 
 def shown_file(tables: Tables, inode: int) -> str:

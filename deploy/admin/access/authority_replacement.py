@@ -9,9 +9,10 @@ from ....fs import local_paths
 from ....fs.access.identity_files import IdentityFiles
 from ....fs.access.keyring import Keyring, keyring_directory
 from ....fs.errors import Code, TideError
+from ....fs.escapes import on_one_line
 from ....fs.messages.access import OWNER
 from ....fs.messages.authority import GetReplacement, Holder, Phase, ReplaceAuthority, Replacement
-from ...console import echo, on_one_line
+from ...console import echo
 from ...exits import Exit, Failure, failure_of
 from ..leader.session import Session
 from ..leader.target import Target

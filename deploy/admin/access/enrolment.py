@@ -18,12 +18,13 @@ from msgspec.structs import replace
 
 from ....fs.access.tokens import SECRET_BYTES, new_token
 from ....fs.errors import Code, TideError
+from ....fs.escapes import on_one_line
 from ....fs.messages.access import ANY_USER, Access, AddAccess, ListAccess
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
 from ....fs.messages.raft import ChangeMembers, GetMember, MemberStatus
 from ....fs.messages.volumes import ListVolumes
 from ....fs.ports.randomness import RealRandomness
-from ...console import echo, on_one_line, shell_word
+from ...console import echo, shell_word
 from ...exits import Exit, Failure
 from ...local_cluster import access
 from ...local_cluster.cluster_file import Member

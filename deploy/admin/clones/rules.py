@@ -6,10 +6,11 @@ from hashlib import sha256
 from typing import NamedTuple
 
 from ....fs.errors import Code
+from ....fs.escapes import on_one_line
 from ....fs.messages.clones import UNFINISHED
 from ....fs.permissions import SUPERUSER, User
 from ....fs.snapshot_inodes import NAME
-from ...console import on_one_line, shell_word
+from ...console import shell_word
 from ...exits import Exit, Failure
 from ..snapshots.requests import some
 

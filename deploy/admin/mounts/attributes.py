@@ -9,8 +9,8 @@ from typing import Any
 
 from ....client.mount.probe import read_xattr
 from ....fs import local_paths
+from ....fs.escapes import on_one_line
 from ....fs.messages.own_snapshots import OMITTED_XATTR
-from ...console import on_one_line
 from ...exits import Exit, Failure
 
 STATS = "user.tidefs.stats"

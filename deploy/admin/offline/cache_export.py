@@ -21,11 +21,11 @@ from ....client.coda.disconnected.wording import in_full
 from ....client.mount.cache_contents import CacheContents, UnsentFile, UnsentReason
 from ....client.mount.remembered import remembered_in
 from ....client.salvage_format import SavedChange
+from ....fs.escapes import on_one_line
 from ....fs.ids import ROOT
 from ....fs.messages.meta import MakeDirectory
 from ....fs.replicated_limits import NAME_MAX_BYTES
 from ...api.files.pieces import sparse_pieces, write_pieces
-from ...console import on_one_line
 from .lost_files import LostFile, lost_files
 from .unsent_work import local_time, record_lines
 

@@ -3,8 +3,9 @@
 from collections.abc import Sequence
 from datetime import datetime
 
+from ....fs.escapes import on_one_line
 from ....fs.messages.mount import ConflictEntry, ListConflicts
-from ...console import on_one_line, table
+from ...console import table
 from ..mounts.client import MountClient
 
 NS_PER_S = 10**9

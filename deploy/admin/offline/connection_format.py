@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from ....fs.escapes import on_one_line
 from ....fs.messages.mount import ConnectionStatus
 from ....fs.process.quantities import UNIT_WORDS, format_size, in_largest_unit
-from ...console import count, on_one_line
+from ...console import count
 
 if TYPE_CHECKING:
     from ..results import MountConnection

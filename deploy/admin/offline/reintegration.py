@@ -6,6 +6,7 @@ import trio
 
 from ....client.coda.disconnected.phases import State
 from ....client.salvage_record import first_names
+from ....fs.escapes import on_one_line
 from ....fs.limits import ROUND_TRIP_MAX_MS
 from ....fs.messages.mount import (
     ConnectionStatus,
@@ -17,7 +18,7 @@ from ....fs.messages.mount import (
 )
 from ....fs.process.quantities import format_size
 from ....fs.round_trip import LINK_ROUND_TRIPS
-from ...console import count, echo, on_one_line, shell_word
+from ...console import count, echo, shell_word
 from ...exits import Exit, Failure
 from ..mounts.client import MountClient
 from ..progress import ProgressLines

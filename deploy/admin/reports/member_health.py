@@ -8,12 +8,13 @@ import trio
 from ....fs.codec import pack
 from ....fs.coverage import FoundReferral, has_files, location_of, referrals_in
 from ....fs.errors import Code, TideError
+from ....fs.escapes import on_one_line
 from ....fs.ids import ROOT
 from ....fs.messages.health import NOTICE, WARNING, Alert, from_sentence
 from ....fs.messages.locks import ListLocks
 from ....fs.messages.referrals import Location
 from ....fs.messages.volumes import ListVolumes, VolumeState
-from ...console import on_one_line, shell_word
+from ...console import shell_word
 from ...exits import Failure, failure_of
 from ..leader.batching import RequestSender
 from ..leader.group_view import ACCESS_REFUSALS, GroupObserver, GroupView, leader_status

@@ -12,10 +12,11 @@ from typing import NamedTuple
 
 from ....fs.attributes import SECTOR_BYTES
 from ....fs.errors import Code, TideError
+from ....fs.escapes import on_one_line
 from ....fs.permissions import READ, SEARCH, SUPERUSER, WRITE
 from ....fs.process.quantities import format_size
 from ....fs.snapshot_inodes import NAME
-from ...console import count, on_one_line, shell_word
+from ...console import count, shell_word
 from ...exits import Exit, Failure
 from ..snapshots.requests import new_name, some
 from .file_operations import Status

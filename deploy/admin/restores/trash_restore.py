@@ -14,9 +14,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ....fs.errors import Code
+from ....fs.escapes import on_one_line
 from ....fs.messages.trash import IndexEntry
 from ....fs.snapshot_inodes import TRASH_ALIAS, TRASH_NAME
-from ...console import count, on_one_line
+from ...console import count
 from ...exits import Exit, Failure
 from .file_operations import Files, copy_attributes, copy_directory, copy_file, exists, is_directory
 from .trash import FoundDeletions, Item, is_trash

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from ....fs.errors import Code, TideError
+from ....fs.escapes import on_one_line
 from ....fs.ids import ServerId, server_name
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
 from ....fs.messages.locations import ServerAddress
@@ -12,7 +13,7 @@ from ....fs.messages.maintenance import (
     StartMaintenance,
     StopMaintenance,
 )
-from ...console import echo, on_one_line
+from ...console import echo
 from ...exits import Exit, Failure
 from ..leader.leader_client import call_leader
 from ..leader.target import Target

@@ -9,8 +9,9 @@ import trio
 
 from ....client.mount.sd_notify import notify
 from ....fs.errors import TideError
+from ....fs.escapes import on_one_line
 from ....fs.ports.clock import RealClock
-from ...console import echo, on_one_line
+from ...console import echo
 from ...exits import Failure
 from ...local_cluster.cluster import Cluster
 from ...local_cluster.processes import wait_for_end

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from typing import TypeVar
 
 from ....fs.errors import Code, TideError
+from ....fs.escapes import on_one_line
 from ....fs.limits import NAME_MAX_BYTES
 from ....fs.messages.base import Message, Request
 from ....fs.messages.own_snapshots import (
@@ -23,7 +24,6 @@ from ....fs.messages.snapshots import (
 )
 from ....fs.permissions import SUPERUSER
 from ....fs.ports.randomness import RealRandomness
-from ...console import on_one_line
 from ...exits import Exit, Failure
 from ..leader.batching import RequestSender
 from ..leader.paths import shown

@@ -4,7 +4,8 @@ import os
 
 from ....fs.coverage import UNCOVERED_XATTR, NotCovered, Uncovered, not_covered
 from ....fs.errors import TideError
-from ...console import echo, on_one_line
+from ....fs.escapes import on_one_line
+from ...console import echo
 from .relay import reply_in
 
 

@@ -9,8 +9,8 @@ from contextlib import contextmanager, suppress
 from typing import BinaryIO, NamedTuple, TypeAlias
 
 from ....fs.acl import ACCESS
+from ....fs.escapes import on_one_line
 from ....fs.ports.randomness import RealRandomness
-from ...console import on_one_line
 from .file_system import FileSystem
 from .permissions import inherited_mode
 from .results import Stat

@@ -7,8 +7,9 @@ from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
 
+from ....fs.escapes import on_one_line
 from ....fs.linux import syncfs
-from ...console import echo, on_one_line
+from ...console import echo
 from ...probes import DROP_CACHES
 from .remount import remount
 

@@ -10,11 +10,12 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from ....client.fuse import mountinfo
+from ....fs.escapes import on_one_line
 from ....fs.limits import MIB
 from ....fs.ports.randomness import RealRandomness
 from ...admin.mounts.call import is_offline
 from ...admin.restores.trash import purge_below
-from ...console import echo, on_one_line
+from ...console import echo
 from ...exits import Exit, Failure
 from ..testbed.spare_space import spare_space
 from .caches import Caches

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from ....fs import local_paths
-from ...console import on_one_line
+from ....fs.escapes import on_one_line
 from ...exits import Exit, Failure
 
 REMOUNT_TIMEOUT_S = 300

@@ -4,9 +4,10 @@ import textwrap
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
+from ....fs.escapes import on_one_line
 from ...console import count
 from ..pages.tables import aligned
-from .formatting import ALLOWED, FORBIDDEN, complaint, printable, verdict
+from .formatting import ALLOWED, FORBIDDEN, complaint, verdict
 from .guarantees import STRICT
 from .model import LitmusResult
 from .screens import WIDTH
@@ -57,7 +58,7 @@ def _undecided(results: Sequence[LitmusResult]) -> Iterator[str]:
             for name, modes in tests.items()
         ]
         more = f", and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
-        yield printable(f"{', '.join(names[:NAMED_MAX])}{more}: {reason}.")
+        yield on_one_line(f"{', '.join(names[:NAMED_MAX])}{more}: {reason}.")
 
 
 def _verdict(results: Sequence[LitmusResult], is_complete: bool) -> str:

@@ -2,6 +2,7 @@
 
 from html import escape
 
+from ....fs.escapes import on_one_line
 from .model import BLOCKED, FAILED, UNFORESEEN, UNSUPPORTED, ExecutedStep, LitmusResult
 
 UNKNOWN = "-"
@@ -12,16 +13,9 @@ TIMES = "\N{MULTIPLICATION SIGN}"
 _MS, _S = 1_000, 1_000_000
 
 
-def printable(text: str) -> str:
-    """Text with escapes for the characters that a terminal would obey, or that XML excludes."""
-    return "".join(
-        character if character.isprintable() else ascii(character)[1:-1] for character in text
-    )
-
-
 def escaped(text: str) -> str:
     """Text for HTML or SVG."""
-    return escape(printable(text))
+    return escape(on_one_line(text))
 
 
 def time_of(us: int) -> str:
@@ -55,7 +49,7 @@ def trips_of(event: ExecutedStep) -> str:
 
 def observed(result: LitmusResult, times: str = "x") -> str:
     """``new x3, old x1``."""
-    return printable(", ".join(f"{name} {times}{count}" for name, count in result.counts.items()))
+    return on_one_line(", ".join(f"{name} {times}{count}" for name, count in result.counts.items()))
 
 
 def allowed_outcomes(result: LitmusResult) -> list[str]:
@@ -85,7 +79,7 @@ def complaint(result: LitmusResult) -> str:
     run = result.representative
     if run is not None and run.outcome in (UNFORESEEN, FAILED):
         seen += f" ({', '.join(f'{name}: {value}' for name, value in run.seen.items())})"
-    return printable(
+    return on_one_line(
         f"{result.mode}, {result.test.name}: {seen}. Guaranteed by {result.judge}:"
         f' "{result.guarantee.because}"'
     )

@@ -12,7 +12,8 @@ from collections.abc import Iterator, Sequence
 from itertools import groupby
 from typing import NamedTuple
 
-from .formatting import TIMES, printable, time_of
+from ....fs.escapes import on_one_line
+from .formatting import TIMES, time_of
 from .guarantees import AFS, CODA
 from .model import BLOCKED, RECALL, ExecutedStep, LitmusRun, Message, value_of
 from .steps import NAMES, disconnects, goes_down, is_cut_off, reconnects, restarts
@@ -137,7 +138,7 @@ def lay_out(run: LitmusRun, mounts: int, mode: str = "") -> Timeline:
         if event.who is None:
             y = bottom - LINE // 2 if event.seen else (top + bottom) // 2
             marks.append(
-                Mark(lanes.servers_x, y, event.description, printable(value_of(event.seen)))
+                Mark(lanes.servers_x, y, event.description, on_one_line(value_of(event.seen)))
             )
         else:
             bars.append(_bar(event, top, bottom, lanes))
@@ -237,8 +238,8 @@ def _rows(
 
 def _texts(event: ExecutedStep) -> tuple[Text, ...]:
     """The action, the observation, and the duration."""
-    seen = printable(value_of(event.seen))
-    words = printable(event.description) + (f": {seen}" if seen else "")
+    seen = on_one_line(value_of(event.seen))
+    words = on_one_line(event.description) + (f": {seen}" if seen else "")
     lines = textwrap.wrap(words, LABEL_CHARACTERS) or [""]
     texts = [Text(line) for line in lines]
     if seen and lines[-1].endswith(seen):

@@ -11,13 +11,13 @@ from msgspec.structs import replace
 
 from ....fs import local_paths
 from ....fs.errors import TideError
+from ....fs.escapes import on_one_line
 from ....fs.limits import TRASH_MS
 from ....fs.messages.snapshots import SetTrash
 from ....fs.snapshot_inodes import NAME as SNAPSHOTS
 from ...admin.leader.session import in_session
 from ...admin.leader.target import Target
 from ...admin.restores import mount_files, trash
-from ...console import on_one_line
 from ...exits import Failure
 from . import channel
 from .channel import JANITOR, Done

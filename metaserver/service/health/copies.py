@@ -11,6 +11,7 @@ from ....fs.attributes import (
     MIRROR_STATE_XATTR,
     MIRROR_XATTR,
 )
+from ....fs.escapes import on_one_line
 from ....fs.messages.health import NOTICE, WARNING, Alert
 from ....fs.messages.volumes import MIRROR_STATE_VOLUME, Role
 from ....fs.process.quantities import format_clock
@@ -122,4 +123,4 @@ def _listed(volumes: list[str]) -> str:
 
 def _printable(text: str) -> str:
     """A client has written the text."""
-    return "".join(character if character.isprintable() else "?" for character in text[:_TEXT_MAX])
+    return on_one_line(text[:_TEXT_MAX])

@@ -4,7 +4,8 @@ import textwrap
 from collections import defaultdict
 from typing import Any
 
-from ....console import count, on_one_line
+from .....fs.escapes import on_one_line
+from ....console import count
 from ...testbed.process_group import with_output
 from ..model import Verdict
 from ..report.layout import INDENT, command_lines, indented_text, tabulated, wrapped

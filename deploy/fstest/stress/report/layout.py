@@ -3,7 +3,7 @@
 import textwrap
 from collections.abc import Iterable
 
-from ....console import on_one_line
+from .....fs.escapes import on_one_line
 from ...pages.tables import aligned, folded
 from .summary import Table
 

@@ -3,7 +3,7 @@
 import zlib
 from html import escape
 
-from ....console import on_one_line
+from .....fs.escapes import on_one_line
 from ...pages.document import BAD, GOOD, sheet, sign
 from ...pages.tables import as_html
 from ..model import Verdict

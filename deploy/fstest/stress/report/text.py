@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 
-from ....console import on_one_line
+from .....fs.escapes import on_one_line
 from ..model import Check
 from ..outcome import StressOutcome
 from . import summary
