@@ -5,9 +5,6 @@ Each name is imported at its first use, because every command and server imports
 """
 
 import importlib
-import sys
-
-from .fs.moved_modules import MovedModules as _MovedModules
 
 __version__ = "0.7.0"
 
@@ -58,8 +55,6 @@ _EXPORTS = {
     "deploy.api.files.watching": ("AsyncWatch", "Event"),
     "deploy.api.connect.connecting": ("connect", "connect_async"),
 }
-
-sys.meta_path.append(_MovedModules())
 
 if not TYPE_CHECKING:  # otherwise type checkers would accept any misspelt name
 
