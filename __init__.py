@@ -10,16 +10,16 @@ __version__ = "0.7.0"
 
 TYPE_CHECKING = False  # type checkers take this name for true; importing `typing` takes time
 if TYPE_CHECKING:
+    from .client.api.async_file import AsyncFile
+    from .client.api.async_file_system import AsyncFileSystem
+    from .client.api.blocking_files import Lock, StagedFile, Watch
+    from .client.api.errors import ConflictError, CursorExpiredError
+    from .client.api.file_system import FileSystem
+    from .client.api.locks import AsyncLock
+    from .client.api.results import DirEntry, Location, Replica, Snapshot, Stat
+    from .client.api.staging import AsyncStagedFile
+    from .client.api.watching import AsyncWatch, Event
     from .deploy.api.connect.connecting import connect, connect_async
-    from .deploy.api.files.async_file import AsyncFile
-    from .deploy.api.files.async_file_system import AsyncFileSystem
-    from .deploy.api.files.blocking_files import Lock, StagedFile, Watch
-    from .deploy.api.files.errors import ConflictError, CursorExpiredError
-    from .deploy.api.files.file_system import FileSystem
-    from .deploy.api.files.locks import AsyncLock
-    from .deploy.api.files.results import DirEntry, Location, Replica, Snapshot, Stat
-    from .deploy.api.files.staging import AsyncStagedFile
-    from .deploy.api.files.watching import AsyncWatch, Event
 
 __all__ = [
     "AsyncFile",
@@ -44,15 +44,15 @@ __all__ = [
 ]
 
 _EXPORTS = {
-    "deploy.api.files.async_file": ("AsyncFile",),
-    "deploy.api.files.async_file_system": ("AsyncFileSystem",),
-    "deploy.api.files.blocking_files": ("Lock", "StagedFile", "Watch"),
-    "deploy.api.files.errors": ("ConflictError", "CursorExpiredError"),
-    "deploy.api.files.file_system": ("FileSystem",),
-    "deploy.api.files.locks": ("AsyncLock",),
-    "deploy.api.files.results": ("DirEntry", "Location", "Replica", "Snapshot", "Stat"),
-    "deploy.api.files.staging": ("AsyncStagedFile",),
-    "deploy.api.files.watching": ("AsyncWatch", "Event"),
+    "client.api.async_file": ("AsyncFile",),
+    "client.api.async_file_system": ("AsyncFileSystem",),
+    "client.api.blocking_files": ("Lock", "StagedFile", "Watch"),
+    "client.api.errors": ("ConflictError", "CursorExpiredError"),
+    "client.api.file_system": ("FileSystem",),
+    "client.api.locks": ("AsyncLock",),
+    "client.api.results": ("DirEntry", "Location", "Replica", "Snapshot", "Stat"),
+    "client.api.staging": ("AsyncStagedFile",),
+    "client.api.watching": ("AsyncWatch", "Event"),
     "deploy.api.connect.connecting": ("connect", "connect_async"),
 }
 
@@ -60,7 +60,7 @@ if not TYPE_CHECKING:  # otherwise type checkers would accept any misspelt name
 
     def __getattr__(name: str) -> object:
         if name == "admin" or name in __all__:
-            importlib.import_module(".deploy.api.files", __name__)  # checks before trio's import
+            importlib.import_module(".client.api", __name__)  # checks before trio's import
         if name == "admin":
             return importlib.import_module(".admin", __name__)
         for module, names in _EXPORTS.items():

@@ -4,8 +4,8 @@ import errno
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from ...client.api.errors import os_error
 from ...fs.errors import Code, TideError
-from ..api.files.errors import os_error
 from ..exits import Exit, Failure, failure_of
 
 _BAD_ARGUMENT = frozenset({Code.INVALID, Code.NAME_TOO_LONG})

@@ -5,7 +5,7 @@ import stat
 
 import click
 
-from ..api.files.pieces import read_pieces
+from ...client.api.pieces import read_pieces
 from ..files.file_command import (
     URL_HELP,
     cluster_options,

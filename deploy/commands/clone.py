@@ -8,6 +8,7 @@ from pathlib import Path
 import click
 import trio
 
+from ...client.api.permissions import current_user
 from ...client.fuse.mountinfo import Mount
 from ...client.servers.interface import SessionCalls
 from ...fs import local_paths
@@ -33,7 +34,6 @@ from ..admin.snapshots.mounted import SnapshotDirectory
 from ..admin.tasks import interruptible
 from ..api.admin.arguments import plain_path
 from ..api.admin.restores import directory_below
-from ..api.files.permissions import current_user
 from ..console import count, echo, shell_word
 from ..exits import Exit, Failure
 

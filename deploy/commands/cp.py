@@ -4,9 +4,9 @@ import re
 
 import click
 
+from ...client.api.stores import STANDARD_INPUT, LocalStore, StorePath
 from ...fs.process.quantities import format_size
 from ..api.connect.urls import is_url
-from ..api.files.stores import STANDARD_INPUT, LocalStore, StorePath
 from ..console import count, echo
 from ..exits import Exit, Failure
 from ..files.copying import Copier

@@ -10,13 +10,13 @@ from typing import Any, NamedTuple
 
 import click
 
+from ...client.api.errors import repeated_after_moves
+from ...client.api.file_system import FileSystem
+from ...client.api.results import NS_PER_S, Stat
+from ...client.api.stores import StorePath
 from ...fs.escapes import on_one_line
 from ..admin.leader.paths import shown
 from ..admin.owners import owner_names
-from ..api.files.errors import repeated_after_moves
-from ..api.files.file_system import FileSystem
-from ..api.files.results import NS_PER_S, Stat
-from ..api.files.stores import StorePath
 from ..console import table
 from ..files.file_command import (
     URL_HELP,

@@ -1,6 +1,6 @@
 """Lists, reads and copies the files of a cluster without a mount: `tidefs ls`, `cat` and `cp`.
 
-The commands use the Python API (`deploy/api/files/`), and resolve each path as it does. Of all
+The commands use the Python API (`client/api/`), and resolve each path as it does. Of all
 symbolic links at the destination of a copy, only the argument is followed, so that a link from an
 earlier copy cannot redirect a write.
 

@@ -6,12 +6,12 @@ import sys
 from collections.abc import Callable, Iterator
 from functools import partial
 
+from ...client.api.file_system import FileSystem
+from ...client.api.permissions import current_caller
+from ...client.api.pieces import read_pieces, sparse_pieces, write_pieces
+from ...client.api.results import Stat, identity_of
+from ...client.api.stores import STANDARD_INPUT, Status, StorePath, replacing
 from ...client.fuse.st_ino import member_inode_of, st_ino_of
-from ..api.files.file_system import FileSystem
-from ..api.files.permissions import current_caller
-from ..api.files.pieces import read_pieces, sparse_pieces, write_pieces
-from ..api.files.results import Stat, identity_of
-from ..api.files.stores import STANDARD_INPUT, Status, StorePath, replacing
 from ..exits import Exit, Failure
 from .file_command import FileCommand
 

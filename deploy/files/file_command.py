@@ -11,6 +11,8 @@ from typing import TypeVar
 
 import click
 
+from ...client.api.file_system import FileSystem
+from ...client.api.stores import StorePath
 from ...fs.log import set_up
 from ...fs.ports.clock import RealClock
 from ...fs.process.quantities import format_size
@@ -18,8 +20,6 @@ from ..admin.leader.sources import HELP
 from ..admin.library_errors import command_errors
 from ..api.connect.connecting import connect
 from ..api.connect.urls import SCHEME, is_url, split_file_url
-from ..api.files.file_system import FileSystem
-from ..api.files.stores import StorePath
 from ..console import ERASE_LINE, count
 from ..exits import Exit, Failure
 from ..interruption import interruption

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 import trio
 
+from ...client.api.async_file import copy_contents, open_inode, punch_hole
 from ...client.cache.intervals import IntervalSet, Range
 from ...client.file_io.backend import fetch_layout
 from ...client.wholefile.delta.matching import RemoteFile, find_remote
@@ -20,7 +21,6 @@ from ...fs.snapshot_inodes import split
 from ..admin.leader.paths import attributes_of
 from ..admin.progress import ProgressLines
 from ..admin.restores.sharing import can_share, share
-from ..api.files.async_file import copy_contents, open_inode, punch_hole
 from ..console import count
 from .sites import MirrorSite
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from ..api.files.errors import os_errors
+from ...client.api.errors import os_errors
 from ..console import echo
 from ..exits import Exit, Failure
 from .sites import MirrorSite

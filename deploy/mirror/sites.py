@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import NamedTuple, TypeVar
 
+from ...client.api.tree import ConnectedTree
 from ...fs.attributes import RESTORE_XATTR
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
@@ -21,7 +22,6 @@ from ..admin.leader.member_clusters import contact_of
 from ..admin.leader.target import Target, authority_of
 from ..admin.library_errors import command_errors
 from ..api.admin.connecting import open_connection
-from ..api.files.tree import ConnectedTree
 from ..exits import Exit, Failure
 from ..recovery.file_backup import xattr_of
 

@@ -12,6 +12,8 @@ import trio
 from msgspec import Struct, field
 from msgspec.structs import replace
 
+from ...client.api.async_file import AsyncFile, open_inode
+from ...client.api.locks import lock_open_file
 from ...fs.attributes import MIRROR_STATE_XATTR, Kind
 from ...fs.coverage import has_files
 from ...fs.errors import Code, TideError
@@ -30,8 +32,6 @@ from ...fs.messages.volumes import (
     Volume,
 )
 from ..admin.leader.paths import attributes_of, entries_of
-from ..api.files.async_file import AsyncFile, open_inode
-from ..api.files.locks import lock_open_file
 from ..console import echo
 from ..exits import Exit, Failure
 from ..recovery.file_backup import WAIT_S, living_volumes, xattr_of

@@ -10,13 +10,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
 
+from ...client.api.results import stat_of
 from ...fs.attributes import Attributes, Kind
 from ...fs.messages.meta import RemoveDirectory, SetAttributes, Unlink
 from ...fs.snapshot_inodes import split
 from ..admin.leader.paths import Directories, attributes_of
 from ..admin.restores.snapshot_restore import DifferingEntry, SnapshotRestorer
 from ..api.admin.server_files import TOP, ServerFiles, ServerPaths, in_thread
-from ..api.files.results import stat_of
 from .contents import Basis, CopyMeter
 from .gates import access_list
 from .sites import VolumeView

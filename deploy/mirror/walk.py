@@ -7,6 +7,7 @@ from functools import partial
 from pathlib import Path
 from typing import TypeGuard
 
+from ...client.api.errors import os_errors
 from ...fs.attributes import Attributes, Kind
 from ...fs.errors import TideError
 from ...fs.escapes import on_one_line
@@ -17,7 +18,6 @@ from ..admin.leader.paths import NO_SUCH_PATH, attributes_of, inode_at, read_pag
 from ..admin.snapshots.changes import stream_changes
 from ..admin.tasks import JOBS_AT_ONCE, run_all
 from ..api.admin.server_files import TOP, ServerPaths
-from ..api.files.errors import os_errors
 from ..exits import Exit, Failure
 from .contents import ContentCopier, CopyMeter
 from .sites import MirrorSite, VolumeView

@@ -310,7 +310,7 @@ def test_files_in_garbage_cycles_are_flushed_by_any_thread(fs):
 
 
 def test_closing_or_dropping_a_connection_ends_its_thread(fs, connect, monkeypatch):
-    monkeypatch.setattr("tidefs.deploy.api.files.connection.API_LINGER_MS", 1)
+    monkeypatch.setattr("tidefs.client.api.connection.API_LINGER_MS", 1)
     other = connect()
     file, lock, staged = other.open("file", "w"), other.lock("file"), other.stage("staged")
     file.write("text")

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 import trio
-from tidefs.deploy.api.files.loop import Loop, RunningClock
+from tidefs.client.api.loop import Loop, RunningClock
 
 
 @asynccontextmanager
@@ -19,7 +19,7 @@ async def nursery():
 def test_a_pause_of_the_process_counts_as_one_tick(monkeypatch):
     readings = iter([100, 101, 103, 500, 501])
     monkeypatch.setattr(
-        "tidefs.deploy.api.files.loop.time", SimpleNamespace(monotonic=lambda: next(readings))
+        "tidefs.client.api.loop.time", SimpleNamespace(monotonic=lambda: next(readings))
     )
     clock = RunningClock()
     assert [clock.current_time() for _ in range(4)] == [101, 103, 104, 105]

@@ -12,8 +12,8 @@ import fsspec
 import pytest
 import tidefs
 import trio
+from tidefs.client.api.async_file import AsyncFile
 from tidefs.deploy.api.connect.connecting import connect_to_browse
-from tidefs.deploy.api.files.async_file import AsyncFile
 from tidefs.fs import acl
 from tidefs.fs.codec import decode
 from tidefs.fs.messages.meta import GetStatus
@@ -331,7 +331,7 @@ def test_calls_by_path_follow_a_move(live, other, root, name, fs, move, fsspec_i
 
 
 def test_what_is_open_during_a_move_is_stale_not_empty(live, other, root, fs, move, monkeypatch):
-    monkeypatch.setattr("tidefs.deploy.api.files.listings.READDIR_ENTRIES_MAX", 1)
+    monkeypatch.setattr("tidefs.client.api.listings.READDIR_ENTRIES_MAX", 1)
     version = fs.put("far/file", LARGE).version
     fs.mkdir("far/d")
     begun, unread, watch = fs.scandir("far"), fs.scandir("far"), fs.watch("far")

@@ -18,8 +18,8 @@ OF_PATH = {
 NOT_PATHS = {
     "deploy/admin/clones/staging.py": {"self._order"},
     "deploy/api/admin/asynchronous.py": {"order"},
-    "deploy/api/files/results.py": {"self.stat()"},
-    "deploy/api/files/stores.py": {"found"},
+    "client/api/results.py": {"self.stat()"},
+    "client/api/stores.py": {"found"},
     "deploy/api/fsspec/file_system.py": {
         "found",
         "own",

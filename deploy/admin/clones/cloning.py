@@ -9,6 +9,8 @@ from typing import NamedTuple
 import trio
 from msgspec.structs import replace
 
+from ....client.api.permissions import Permissions, current_user, is_superuser
+from ....client.api.results import stat_of
 from ....client.servers.interface import SessionCalls
 from ....fs import acl
 from ....fs.access.keyring import Limits
@@ -20,8 +22,6 @@ from ....fs.messages.meta import SHARING_VERSION, GetXattr, ListXattrs, Lookup, 
 from ....fs.messages.volumes import ListVolumes, Volume
 from ....fs.permissions import SEARCH, SUPERUSER, WRITE, User
 from ....fs.snapshot_inodes import DIRECTORY, inode_in, split
-from ...api.files.permissions import Permissions, current_user, is_superuser
-from ...api.files.results import stat_of
 from ...console import count
 from ...exits import Exit, Failure
 from ..leader.paths import attributes_of

@@ -12,6 +12,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from itertools import count
 from pathlib import Path
 
+from ....client.api.pieces import sparse_pieces, write_pieces
 from ....client.cache_format import QUARANTINE
 from ....client.coda.disconnected.conflicts import Action, Conflict
 from ....client.coda.disconnected.inode_numbers import InodeNumbers
@@ -25,7 +26,6 @@ from ....fs.escapes import on_one_line
 from ....fs.ids import ROOT
 from ....fs.messages.meta import MakeDirectory
 from ....fs.replicated_limits import NAME_MAX_BYTES
-from ...api.files.pieces import sparse_pieces, write_pieces
 from .lost_files import LostFile, lost_files
 from .unsent_work import local_time, record_lines
 

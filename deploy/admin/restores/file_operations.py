@@ -20,7 +20,7 @@ from ....fs.ports.randomness import RealRandomness
 from ....fs.snapshot_inodes import HIDDEN, is_hidden
 
 if TYPE_CHECKING:
-    from ...api.files.results import Stat
+    from ....client.api.results import Stat
 
 Status: TypeAlias = "os.stat_result | Stat"
 

@@ -6,7 +6,7 @@ import weakref
 from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
-from ..files.loop import Loop
+from ....client.api.loop import Loop
 from .asynchronous import AsyncAdmin
 from .connecting import TIMEOUT_S, Source, connect_async
 

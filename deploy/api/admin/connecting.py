@@ -5,6 +5,7 @@ import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+from ....client.api.loop import check_trio
 from ....fs.ports import reactor
 from ...admin.leader.group_view import LEADER_TIMEOUT_MS
 from ...admin.leader.opening import open_target
@@ -12,7 +13,6 @@ from ...admin.leader.rpc_client import RpcClient
 from ...admin.leader.target import Target
 from ...admin.library_errors import library_errors
 from ...admin.tasks import background
-from ..files.loop import check_trio
 from . import arguments
 from .asynchronous import AsyncAdmin
 from .connection import AdminConnection

@@ -28,12 +28,12 @@ from ...admin.leader.target import Target
 
 if TYPE_CHECKING:
     from ....client import client as file_client
-    from ..files import clients
-    from ..files import tree as trees
+    from ....client.api import clients
+    from ....client.api import tree as trees
 else:
     file_client = on_demand("....client.client", __package__)
-    clients = on_demand("..files.clients", __package__)
-    trees = on_demand("..files.tree", __package__)
+    clients = on_demand("....client.api.clients", __package__)
+    trees = on_demand("....client.api.tree", __package__)
 
 
 class AdminConnection:

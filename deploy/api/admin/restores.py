@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 import trio
 from msgspec.structs import replace as replaced
 
+from ....client.api.errors import os_errors
 from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
 from ....fs.imports import on_demand
@@ -28,12 +29,11 @@ from ...admin.restores.trash import search
 from ...admin.restores.trash_restore import TrashSelection, plan
 from ...admin.snapshots import requests
 from ...exits import Exit, Failure
-from ..files.errors import os_errors
 from .server_files import TOP, ServerFiles, ServerPaths, in_thread
 
 if TYPE_CHECKING:
+    from ....client.api.tree import ConnectedTree
     from ...admin.clones import cloning
-    from ..files.tree import ConnectedTree
 else:
     cloning = on_demand("...admin.clones.cloning", __package__)
 

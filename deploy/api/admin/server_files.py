@@ -18,6 +18,10 @@ from typing import TYPE_CHECKING, Concatenate, ParamSpec, TypeVar
 
 import trio
 
+from ....client.api import permissions as rules
+from ....client.api.errors import os_error
+from ....client.api.permissions import Permissions, is_superuser
+from ....client.api.results import stat_of
 from ....client.servers.trash_fill import fill_directory
 from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
@@ -33,19 +37,15 @@ from ...admin.leader.paths import attributes_of, entries_of, shown
 from ...admin.restores.file_operations import FreeSpace, Status
 from ...admin.snapshots import requests
 from ...admin.tasks import run_all
-from ..files import permissions as rules
-from ..files.errors import os_error
-from ..files.permissions import Permissions, is_superuser
-from ..files.results import stat_of
 
 if TYPE_CHECKING:
+    from ....client.api import async_file, staging
+    from ....client.api.tree import ConnectedTree
     from ...admin.restores import sharing
-    from ..files import async_file, staging
-    from ..files.tree import ConnectedTree
 else:
     sharing = on_demand("...admin.restores.sharing", __package__)
-    async_file = on_demand("..files.async_file", __package__)
-    staging = on_demand("..files.staging", __package__)
+    async_file = on_demand("....client.api.async_file", __package__)
+    staging = on_demand("....client.api.staging", __package__)
 
 
 R = TypeVar("R", meta.Node, meta.EntryReply)

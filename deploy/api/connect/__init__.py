@@ -1,4 +1,4 @@
-"""Connects the Python API (`deploy/api/files/`) to the cluster that a SOURCE names.
+"""Connects the Python API (`client/api/`) to the cluster that a SOURCE names.
 
 A program names a cluster by a SOURCE or a ``tidefs://`` URL, but the file operations need a
 connected client. This package checks the arguments, finds the identity, and chooses the root of the

@@ -20,6 +20,15 @@ from typing import TYPE_CHECKING, NamedTuple, Self
 
 import trio
 
+from ....client.api.async_file_system import AsyncFileSystem
+from ....client.api.clients import CLOSE_TO_OPEN, Clients, options_for
+from ....client.api.clusters import ConnectedCluster, ConnectedMember
+from ....client.api.connection import BlockingConnection
+from ....client.api.errors import connection_errors, os_error, os_errors
+from ....client.api.fence import Fence
+from ....client.api.file_system import FileSystem
+from ....client.api.loop import check_trio
+from ....client.api.tree import ConnectedTree, View, open_tree
 from ....client.cache_format import QUARANTINE
 from ....client.client import Client, Identity, hold_tasks, open_client
 from ....client.modes import MODE_NAMES, Mode, canonical_name
@@ -46,15 +55,6 @@ from ...admin.leader.opening import open_target
 from ...admin.leader.target import Target, readdressed
 from ...admin.library_errors import library_errors
 from ...exits import Failure
-from ..files.async_file_system import AsyncFileSystem
-from ..files.clients import CLOSE_TO_OPEN, Clients, options_for
-from ..files.clusters import ConnectedCluster, ConnectedMember
-from ..files.connection import BlockingConnection
-from ..files.errors import connection_errors, os_error, os_errors
-from ..files.fence import Fence
-from ..files.file_system import FileSystem
-from ..files.loop import check_trio
-from ..files.tree import ConnectedTree, View, open_tree
 from .urls import is_url, split_url
 
 if TYPE_CHECKING:

@@ -8,10 +8,10 @@ import os
 import weakref
 from typing import Any, NamedTuple
 
+from ....client.api.connection import sharing_lock
+from ....client.api.errors import connection_errors
+from ....client.api.file_system import FileSystem
 from ..connect.connecting import connect
-from ..files.connection import sharing_lock
-from ..files.errors import connection_errors
-from ..files.file_system import FileSystem
 
 _OF_OTHER_FILE_SYSTEMS = frozenset(
     {"use_listings_cache", "listings_expiry_time", "max_paths", "asynchronous", "loop"}

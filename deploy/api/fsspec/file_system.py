@@ -19,16 +19,16 @@ from fsspec.mapping import FSMap
 from fsspec.spec import make_instance
 from fsspec.utils import check_contained
 
+from ....client.api.errors import MemberAccessError, repeated_after_moves
+from ....client.api.file_system import FileSystem
+from ....client.api.opening import flags_of
+from ....client.api.pieces import read_pieces, sparse_pieces, write_pieces
+from ....client.api.results import Stat
+from ....client.api.stores import move_between_volumes
 from ....fs import local_paths
 from ....fs.access.keyring import Keyring, keyring_directory
 from ....fs.ids import ROOT
 from ..connect.connecting import CONNECT_TIMEOUT_S, TIMEOUT_S, check_top, disk_cache_path
-from ..files.errors import MemberAccessError, repeated_after_moves
-from ..files.file_system import FileSystem
-from ..files.opening import flags_of
-from ..files.pieces import read_pieces, sparse_pieces, write_pieces
-from ..files.results import Stat
-from ..files.stores import move_between_volumes
 from . import patterns, urls
 from .caches import adapt_caches
 from .connections import (

@@ -29,12 +29,12 @@ from typing import IO, TYPE_CHECKING, Any, BinaryIO, Self
 from fsspec.spec import AbstractBufferedFile
 from fsspec.transaction import Transaction
 
+from ....client.api.blocking_files import StagedFile
+from ....client.api.connection import before_exit, uncaught_error
+from ....client.api.errors import is_error
+from ....client.api.file_system import FileSystem
+from ....client.api.pieces import view_of
 from ....fs.limits import API_READ_BUFFER_BYTES
-from ..files.blocking_files import StagedFile
-from ..files.connection import before_exit, uncaught_error
-from ..files.errors import is_error
-from ..files.file_system import FileSystem
-from ..files.pieces import view_of
 
 _WRAPPERS = {
     "fsspec.core": "OpenFile",

@@ -5,7 +5,7 @@ from typing import Any
 
 from fsspec import AbstractFileSystem, filesystem
 
-from ..files.pieces import sparse_pieces, write_pieces
+from ....client.api.pieces import sparse_pieces, write_pieces
 from . import urls
 from .patterns import is_list
 

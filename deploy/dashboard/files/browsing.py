@@ -10,12 +10,12 @@ from typing import Any
 
 from starlette.requests import Request
 
+from ....client.api.async_file_system import AsyncFileSystem
+from ....client.api.results import DirEntry, Stat
 from ....fs.limits import CHUNK_BYTES
 from ...admin.owners import owner_names
 from ...admin.results import Volume
 from ...admin.tasks import run_all
-from ...api.files.async_file_system import AsyncFileSystem
-from ...api.files.results import DirEntry, Stat
 from ..context import Context
 from ..web import message_of
 from .places import BrowsedPath, connected, number, origin_of, tree_of

@@ -14,11 +14,11 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
+from ....client.api.async_file import AsyncFile
+from ....client.api.results import Stat
 from ....fs.limits import API_REQUEST_MAX_BYTES
 from ...admin.tasks import background
 from ...api.connect.connecting import TIMEOUT_S
-from ...api.files.async_file import AsyncFile
-from ...api.files.results import Stat
 from ..context import Context
 from ..web import message_of, refusal, status_of
 from .places import BrowsedPath, connected

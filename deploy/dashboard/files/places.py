@@ -12,12 +12,12 @@ from typing import NamedTuple, Self
 
 from starlette.requests import Request
 
+from ....client.api.async_file_system import AsyncFileSystem
+from ....client.api.results import Stat
 from ....client.fuse.st_ino import inode_of
 from ....fs.snapshot_inodes import FIRST, NAME, is_hidden, is_in_snapshot, is_in_trash
 from ...api.admin import arguments
 from ...api.connect.connecting import connect_to_browse
-from ...api.files.async_file_system import AsyncFileSystem
-from ...api.files.results import Stat
 from ..context import Context
 from ..web import parameters
 

@@ -7,10 +7,10 @@ from typing import NamedTuple
 
 from starlette.requests import Request
 
+from ....client.api.async_file_system import AsyncFileSystem
+from ....client.api.results import Snapshot, Stat
 from ....fs.snapshot_inodes import is_in_snapshot, split
 from ...admin.tasks import run_all
-from ...api.files.async_file_system import AsyncFileSystem
-from ...api.files.results import Snapshot, Stat
 from ..context import Context
 from .browsing import Fields, described
 from .places import BrowsedPath, connected, inode_number, number

@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 import trio
 
+from ....client.api.permissions import current_user
 from ....client.modes import MODES
 from ....fs import acl
 from ....fs.errors import TideError
@@ -26,7 +27,6 @@ from ...admin.leader.paths import attributes_of
 from ...admin.leader.session import open_session
 from ...admin.leader.target import Target
 from ...admin.mounts.client import with_mount
-from ...api.files.permissions import current_user
 from ...local_cluster.cluster_directory import Echo
 from ...local_cluster.processes import last_log_line
 from ..testbed.clients import STARTS_PER_CPU, Client, unwritable_root

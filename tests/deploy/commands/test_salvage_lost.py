@@ -8,6 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 import trio
+from tidefs.client.api.errors import os_error
 from tidefs.client.cache.dentries import DentryCache
 from tidefs.client.file_io.writeback_errors import WritebackErrors
 from tidefs.client.modlog.log import Record
@@ -17,7 +18,6 @@ from tidefs.client.salvage_record import REMEDIES, record_of
 from tidefs.client.salvage_store import SalvageStore, StoredSalvage
 from tidefs.client.wholefile.cache_dir import default_directory, directory_of, salvage_directory
 from tidefs.deploy.admin.offline.unsent_work import caches, notices
-from tidefs.deploy.api.files.errors import os_error
 from tidefs.deploy.exits import Exit
 from tidefs.fs.attributes import Attributes, Kind
 from tidefs.fs.codec import checksum

@@ -18,13 +18,13 @@ from tidefs.chunkserver.config import ChunkserverConfig
 from tidefs.chunkserver.node import run_node as run_chunkserver
 from tidefs.chunkserver.storage.chunk_format import DATA_START
 from tidefs.chunkserver.storage.journal_format import RECORD_MAX_BYTES
+from tidefs.client.api.clients import CLOSE_TO_OPEN, options_for
 from tidefs.client.client import Identity, open_client
 from tidefs.client.options import AccessTimes
 from tidefs.client.servers.future import settled
 from tidefs.deploy.admin.leader import rpc_client, session
 from tidefs.deploy.admin.leader.target import Target
 from tidefs.deploy.api.admin import connection
-from tidefs.deploy.api.files.clients import CLOSE_TO_OPEN, options_for
 from tidefs.deploy.commands.mirror import mirror
 from tidefs.deploy.commands.volume import volume
 from tidefs.deploy.exits import Exit, Failure, failure_of

@@ -11,13 +11,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from ....client.servers.future import settled
-from ....client.servers.maybe_awaitable import MaybeAwaitable
-from ....client.vfs.interface import Caller
-from ....fs import acl
-from ....fs.attributes import Attributes, Kind
-from ....fs.errors import Code, TideError
-from ....fs.permissions import READ, SEARCH, SUPERUSER, WRITE, User, permits
+from ...fs import acl
+from ...fs.attributes import Attributes, Kind
+from ...fs.errors import Code, TideError
+from ...fs.permissions import READ, SEARCH, SUPERUSER, WRITE, User, permits
+from ..servers.future import settled
+from ..servers.maybe_awaitable import MaybeAwaitable
+from ..vfs.interface import Caller
 
 UNCHANGED = -1
 """In place of a user or group id."""

@@ -12,11 +12,11 @@ from typing import Any, Protocol, cast
 
 import trio
 
-from ....client.file_io.file import File
-from ....client.servers.interface import SessionEvents
-from ....client.vfs.open_files import OpenFile
-from ....client.vfs.vfs import Vfs
-from ....fs.errors import Code, TideError
+from ...fs.errors import Code, TideError
+from ..file_io.file import File
+from ..servers.interface import SessionEvents
+from ..vfs.open_files import OpenFile
+from ..vfs.vfs import Vfs
 
 POLL_S = 0.05
 

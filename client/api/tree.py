@@ -9,14 +9,14 @@ from typing import NamedTuple
 
 import trio
 
-from ....client.client import Client
-from ....client.modes import Mode
-from ....client.salvage import quoted
-from ....client.salvage_record import first_names
-from ....fs.attributes import referral_epoch
-from ....fs.errors import Code, TideError
-from ....fs.ids import ROOT
-from ....fs.ports.randomness import Randomness
+from ...fs.attributes import referral_epoch
+from ...fs.errors import Code, TideError
+from ...fs.ids import ROOT
+from ...fs.ports.randomness import Randomness
+from ..client import Client
+from ..modes import Mode
+from ..salvage import quoted
+from ..salvage_record import first_names
 from .clients import CLOSE_TO_OPEN, Clients
 from .clusters import Clusters, ConnectedCluster, MemberOpener
 from .errors import os_error

@@ -9,11 +9,11 @@ from collections import deque
 from contextlib import suppress
 from typing import NamedTuple
 
-from ....fs.attributes import Attributes, Kind
-from ....fs.errors import Code, TideError
-from ....fs.limits import READDIR_ENTRIES_MAX
-from ....fs.messages.meta import DirectoryEntry, ReadDirectory
-from ....fs.permissions import READ, SEARCH
+from ...fs.attributes import Attributes, Kind
+from ...fs.errors import Code, TideError
+from ...fs.limits import READDIR_ENTRIES_MAX
+from ...fs.messages.meta import DirectoryEntry, ReadDirectory
+from ...fs.permissions import READ, SEARCH
 from .errors import MovedError, os_errors
 from .names import removable_place, remove_entry
 from .paths import AnyPath, PathDirectory, cross

@@ -4,14 +4,14 @@ import operator
 import os
 import stat as bits
 
-from ....client.fuse.translation import STATFS_UNIT_BYTES, statfs_figures
-from ....client.servers.future import settled
-from ....client.vfs.interface import NewAttributes
-from ....fs import acl
-from ....fs.attributes import MODE_XATTR, Kind
-from ....fs.errors import Code, TideError
-from ....fs.limits import NAME_MAX_BYTES, XATTR_NAME_MAX_BYTES
-from ....fs.permissions import READ, WRITE
+from ...fs import acl
+from ...fs.attributes import MODE_XATTR, Kind
+from ...fs.errors import Code, TideError
+from ...fs.limits import NAME_MAX_BYTES, XATTR_NAME_MAX_BYTES
+from ...fs.permissions import READ, WRITE
+from ..fuse.translation import STATFS_UNIT_BYTES, statfs_figures
+from ..servers.future import settled
+from ..vfs.interface import NewAttributes
 from .paths import MISSING, AnyPath, ResolvedPath
 from .permissions import (
     UNCHANGED,

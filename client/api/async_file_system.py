@@ -9,7 +9,7 @@ from contextlib import nullcontext
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
-from ....fs.errors import Code, TideError
+from ...fs.errors import Code, TideError
 from . import attributes, listings, locks, names, opening, staging, watching
 from . import locations as _locations
 from . import snapshots as _snapshots

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, TypeVar
 
-from ....client.salvage import RecordedLossError
-from ....fs.errors import CHECK_CLUSTER, Code, TideError
+from ...fs.errors import CHECK_CLUSTER, Code, TideError
+from ..salvage import RecordedLossError
 
 T = TypeVar("T")
 

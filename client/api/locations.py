@@ -2,8 +2,8 @@
 
 import os
 
-from ....fs.limits import CHUNK_BYTES, LAYOUT_CHUNKS_MAX
-from ....fs.messages.meta import GetLayout
+from ...fs.limits import CHUNK_BYTES, LAYOUT_CHUNKS_MAX
+from ...fs.messages.meta import GetLayout
 from .async_file import checked_offset
 from .opening import checked_file
 from .paths import AnyPath

@@ -3,11 +3,11 @@
 import os
 from contextlib import nullcontext
 
-from ....client.servers.future import settled
-from ....fs.attributes import Attributes, Kind
-from ....fs.errors import Code, TideError
-from ....fs.permissions import READ, WRITE
-from ....fs.snapshot_inodes import is_in_snapshot, is_in_trash
+from ...fs.attributes import Attributes, Kind
+from ...fs.errors import Code, TideError
+from ...fs.permissions import READ, WRITE
+from ...fs.snapshot_inodes import is_in_snapshot, is_in_trash
+from ..servers.future import settled
 from .async_file import AsyncFile, checked_offset
 from .paths import AnyPath, Follow, ResolvedPath
 from .permissions import creation_mode, current_caller, is_superuser

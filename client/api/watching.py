@@ -8,11 +8,11 @@ from typing import NamedTuple, Self
 
 import trio
 
-from ....client.feed.reader import FeedReader, open_feed, vacates_path
-from ....fs.attributes import Kind
-from ....fs.errors import Code, TideError
-from ....fs.messages import feed
-from ....fs.permissions import READ
+from ...fs.attributes import Kind
+from ...fs.errors import Code, TideError
+from ...fs.messages import feed
+from ...fs.permissions import READ
+from ..feed.reader import FeedReader, open_feed, vacates_path
 from .clusters import ConnectedCluster
 from .errors import closed_error, os_errors
 from .paths import AnyPath

@@ -15,15 +15,15 @@ from enum import Enum, auto
 from itertools import islice, takewhile
 from typing import Any, NamedTuple, TypeAlias
 
-from ....client.servers.future import settled
-from ....client.vfs.names import DOTS
-from ....client.vfs.vfs import Vfs
-from ....fs.attributes import Attributes, Kind
-from ....fs.errors import Code, TideError
-from ....fs.limits import COMPOUND_STEPS_MAX, NAME_MAX_BYTES, PATH_MAX_BYTES, SYMLINKS_FOLLOWED_MAX
-from ....fs.messages.base import Request, from_wire, to_wire
-from ....fs.messages.meta import CURRENT, Compound, EntryReply, GetAttributes, Lookup, Node, Step
-from ....fs.permissions import SEARCH
+from ...fs.attributes import Attributes, Kind
+from ...fs.errors import Code, TideError
+from ...fs.limits import COMPOUND_STEPS_MAX, NAME_MAX_BYTES, PATH_MAX_BYTES, SYMLINKS_FOLLOWED_MAX
+from ...fs.messages.base import Request, from_wire, to_wire
+from ...fs.messages.meta import CURRENT, Compound, EntryReply, GetAttributes, Lookup, Node, Step
+from ...fs.permissions import SEARCH
+from ..servers.future import settled
+from ..vfs.names import DOTS
+from ..vfs.vfs import Vfs
 from .clusters import Clusters, ConnectedCluster
 from .permissions import Permissions
 

@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeAlias
 
 import trio
 
-from ....fs.errors import Code, TideError
-from ....fs.imports import on_demand
-from ....fs.limits import API_LINGER_MS
+from ...fs.errors import Code, TideError
+from ...fs.imports import on_demand
+from ...fs.limits import API_LINGER_MS
 from .async_file_system import AsyncFileSystem, wait_unreachable
 from .errors import is_error, os_error
 from .loop import Loop

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import groupby
 from typing import IO, Any
 
-from ....fs.limits import API_REQUEST_MAX_BYTES
+from ...fs.limits import API_REQUEST_MAX_BYTES
 
 SIGNAL_CHECK_MS = 200
 _ZEROS = bytes(1 << 16)

@@ -11,11 +11,11 @@ from contextlib import suppress
 
 import trio
 
-from ....client.servers.future import settled
-from ....client.vfs.interface import LockRange
-from ....client.vfs.mount_xattrs import FENCE_XATTR
-from ....fs.errors import Code, TideError
-from ....fs.limits import LOCK_END
+from ...fs.errors import Code, TideError
+from ...fs.limits import LOCK_END
+from ..servers.future import settled
+from ..vfs.interface import LockRange
+from ..vfs.mount_xattrs import FENCE_XATTR
 from .async_file import PROCESS, AsyncFile
 from .errors import os_errors
 from .opening import open_path

@@ -9,11 +9,11 @@ from weakref import WeakValueDictionary
 
 import trio
 
-from ....fs.attributes import Attributes, referral_epoch
-from ....fs.errors import Code, TideError
-from ....fs.limits import API_CLOSE_UNREACHABLE_MS
-from ....fs.messages.referrals import GetReferral, Location, Referral
-from ....fs.round_trip import LINK_ROUND_TRIPS
+from ...fs.attributes import Attributes, referral_epoch
+from ...fs.errors import Code, TideError
+from ...fs.limits import API_CLOSE_UNREACHABLE_MS
+from ...fs.messages.referrals import GetReferral, Location, Referral
+from ...fs.round_trip import LINK_ROUND_TRIPS
 from .clients import Clients
 from .fence import Fence
 from .permissions import Permissions

@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import BinaryIO, NamedTuple, TypeAlias
 
-from ....fs.acl import ACCESS
-from ....fs.escapes import on_one_line
-from ....fs.ports.randomness import RealRandomness
+from ...fs.acl import ACCESS
+from ...fs.escapes import on_one_line
+from ...fs.ports.randomness import RealRandomness
 from .file_system import FileSystem
 from .permissions import inherited_mode
 from .results import Stat

@@ -20,8 +20,8 @@ from typing import Any, Generic, TypeVar, cast
 
 import trio
 
-from ....fs.errors import first_error
-from ....fs.ports import reactor
+from ...fs.errors import first_error
+from ...fs.ports import reactor
 from . import check_unpatched
 from .errors import closed_error
 

@@ -4,11 +4,11 @@ them (fs/namei.c)."""
 import os
 import stat
 
-from ....client.servers.future import settled
-from ....fs.attributes import Attributes, Kind
-from ....fs.errors import Code, ErrorData, TideError
-from ....fs.messages.meta import RenameFlags
-from ....fs.permissions import WRITE
+from ...fs.attributes import Attributes, Kind
+from ...fs.errors import Code, ErrorData, TideError
+from ...fs.messages.meta import RenameFlags
+from ...fs.permissions import WRITE
+from ..servers.future import settled
 from .clusters import ConnectedCluster
 from .paths import AnyPath, Follow, ResolvedPath, encoded
 from .permissions import current_caller

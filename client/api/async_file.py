@@ -14,18 +14,18 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from ....client.servers.future import settled
-from ....client.vfs.files import KEEP_SIZE, PUNCH_HOLE
-from ....client.vfs.interface import NewAttributes
-from ....client.vfs.vfs import Vfs
-from ....fs.codec import Buffer
-from ....fs.errors import Code, TideError
-from ....fs.limits import (
+from ...fs.codec import Buffer
+from ...fs.errors import Code, TideError
+from ...fs.limits import (
     API_REQUEST_MAX_BYTES,
     API_STREAM_MIN_BYTES,
     FILE_MAX_BYTES,
     INLINE_MAX_BYTES,
 )
+from ..servers.future import settled
+from ..vfs.files import KEEP_SIZE, PUNCH_HOLE
+from ..vfs.interface import NewAttributes
+from ..vfs.vfs import Vfs
 from .clusters import ConnectedCluster
 from .errors import os_error, os_errors
 from .fence import renew_session

@@ -5,9 +5,9 @@ import os
 import stat
 from typing import NamedTuple
 
-from ....client.fuse.st_ino import folded, st_ino_of
-from ....client.fuse.translation import FORMAT_BITS, blocks_of
-from ....fs.attributes import Attributes
+from ...fs.attributes import Attributes
+from ..fuse.st_ino import folded, st_ino_of
+from ..fuse.translation import FORMAT_BITS, blocks_of
 
 NS_PER_S = 10**9
 _INODE_END = 1 << 64

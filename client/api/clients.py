@@ -8,13 +8,13 @@ from collections.abc import Awaitable, Callable
 
 import trio
 
-from ....client.client import Client
-from ....client.modes import MODES, Mode, Validity, ValidityBasis, mode_named
-from ....client.options import MountOptions
-from ....client.vfs.vfs import Vfs
-from ....fs.errors import TideError
-from ....fs.ids import ROOT
-from ....fs.limits import API_CACHE_BYTES
+from ...fs.errors import TideError
+from ...fs.ids import ROOT
+from ...fs.limits import API_CACHE_BYTES
+from ..client import Client
+from ..modes import MODES, Mode, Validity, ValidityBasis, mode_named
+from ..options import MountOptions
+from ..vfs.vfs import Vfs
 from .fence import Fence
 
 _NEVER = Validity(ValidityBasis.NEVER)

@@ -10,7 +10,7 @@ from collections import deque
 from types import TracebackType
 from typing import IO, TYPE_CHECKING, Any, Self, cast
 
-from ....fs.limits import API_READ_BUFFER_BYTES, API_WRITE_BUFFER_BYTES
+from ...fs.limits import API_READ_BUFFER_BYTES, API_WRITE_BUFFER_BYTES
 from .async_file import AsyncFile, seek_target
 from .connection import BlockingConnection
 from .errors import is_error

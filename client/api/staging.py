@@ -18,14 +18,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeAlias
 
 import trio
 
-from ....client.servers.future import settled
-from ....client.vfs.interface import NewAttributes
-from ....fs import acl
-from ....fs.attributes import Attributes
-from ....fs.errors import Code, ErrorData, TideError
-from ....fs.limits import API_REQUEST_MAX_BYTES
-from ....fs.messages.meta import DiscardUpload, KeepUpload
-from ....fs.messages.replace import Replace
+from ...fs import acl
+from ...fs.attributes import Attributes
+from ...fs.errors import Code, ErrorData, TideError
+from ...fs.limits import API_REQUEST_MAX_BYTES
+from ...fs.messages.meta import DiscardUpload, KeepUpload
+from ...fs.messages.replace import Replace
+from ..servers.future import settled
+from ..vfs.interface import NewAttributes
 from .async_file import AsyncFile, copy_contents
 from .clusters import ConnectedCluster
 from .errors import ConflictError, MovedError, is_error, os_errors

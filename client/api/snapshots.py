@@ -2,16 +2,16 @@
 
 import os
 
-from ....fs.errors import Code, TideError
-from ....fs.messages import snapshots as messages
-from ....fs.messages.own_snapshots import (
+from ...fs.errors import Code, TideError
+from ...fs.messages import snapshots as messages
+from ...fs.messages.own_snapshots import (
     NONCE_BYTES,
     CreateOwnSnapshot,
     ListOwnSnapshots,
     RemoveOwnSnapshot,
 )
-from ....fs.permissions import READ
-from ....fs.snapshot_inodes import NAME
+from ...fs.permissions import READ
+from ...fs.snapshot_inodes import NAME
 from .paths import AnyPath
 from .results import Snapshot
 from .tree import ConnectedTree
