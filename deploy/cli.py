@@ -9,8 +9,8 @@ import click
 from .. import __version__
 from ..client.mount.sd_notify import extend_while_starting
 from ..fs.errors import CHECK_CLUSTER, Code, TideError, first_error
-from .exits import Exit, Failure, failure_of, table
 from .start_up import begin_imports, end_imports
+from .terminal.exits import Exit, Failure, failure_of, table
 
 PACKAGE = __name__.rpartition(".")[0]
 

@@ -19,8 +19,8 @@ import trio
 from ..client.fuse import mountinfo
 from ..client.fuse.attach import uses
 from ..fs.process.local_mounts import sync_mounts
-from .console import echo
 from .local_cluster.processes import elapsed_ms, now_ns
+from .terminal.console import echo
 
 GROUPS = Path("/sys/fs/cgroup")
 PAUSED = "tidefs-paused"

@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 
 from ..fs import local_paths
-from .exits import Exit, Failure
+from .terminal.exits import Exit, Failure
 
 
 def check_writable(report: Path) -> None:

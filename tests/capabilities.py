@@ -13,8 +13,8 @@ from collections import Counter
 from functools import cache
 
 import pytest
-from tidefs.deploy import probes
-from tidefs.deploy.probes import Obstacle
+from tidefs.deploy.machine import probes
+from tidefs.deploy.machine.probes import Obstacle
 
 REQUIRE_ALL = "TIDEFS_TESTS_REQUIRE_ALL"
 

@@ -14,7 +14,7 @@ import tempfile
 from pathlib import Path
 
 from tidefs.client.fuse.attach import detach
-from tidefs.deploy import probes
+from tidefs.deploy.machine import probes
 from tidefs.fs.errors import TideError
 from tidefs.tests.watchdog import cut_off, fuse_mounts
 

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 from ...client.api.errors import os_error
 from ...fs.errors import Code, TideError
-from ..exits import Exit, Failure, failure_of
+from ..terminal.exits import Exit, Failure, failure_of
 
 _BAD_ARGUMENT = frozenset({Code.INVALID, Code.NAME_TOO_LONG})
 _OF_EXIT = {

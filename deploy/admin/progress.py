@@ -3,7 +3,7 @@
 import time
 from collections.abc import Callable
 
-from ..console import echo
+from ..terminal.console import echo
 
 
 class ProgressLines:

@@ -7,7 +7,7 @@ from ...fs.coverage import location_of
 from ...fs.errors import Code, TideError
 from ...fs.messages.quotas import ListQuotas, OwnerKind, Quota, SetQuota
 from ...fs.messages.volumes import VolumeState
-from ..exits import Exit, Failure
+from ..terminal.exits import Exit, Failure
 from . import results
 from .leader.batching import RequestSender
 from .owners import owner_name

@@ -8,8 +8,8 @@ from contextlib import asynccontextmanager
 import trio
 
 from ...fs.concurrent_calls import each
-from ..exits import Exit, Failure
-from ..interruption import SIGNALS
+from ..terminal.exits import Exit, Failure
+from ..terminal.interruption import SIGNALS
 
 JOBS_AT_ONCE = 16
 """Concurrent requests share round trips, and writes to the operation log."""

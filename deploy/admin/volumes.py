@@ -21,8 +21,8 @@ from ...fs.messages.volumes import (
     Volume,
     VolumeState,
 )
-from ..console import count
-from ..exits import Exit, Failure
+from ..terminal.console import count
+from ..terminal.exits import Exit, Failure
 from . import results
 from .leader.batching import RequestSender
 from .leader.paths import NO_SUCH_PATH, Directories, inode_at, shown

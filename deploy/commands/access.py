@@ -40,12 +40,12 @@ from ..admin.leader.rpc_client import run_with_client
 from ..admin.leader.session import Session
 from ..admin.leader.target import Target, connection_settings_of, observer_of
 from ..admin.volumes import named
-from ..console import confirm, count, echo, shell_word, table
-from ..exits import Exit, Failure
 from ..local_cluster import access as files
 from ..local_cluster.cluster import Cluster, free_ports, open_cluster
 from ..local_cluster.cluster_directory import locked
 from ..local_cluster.cluster_file import ClusterFile, new_server_id
+from ..terminal.console import confirm, count, echo, shell_word, table
+from ..terminal.exits import Exit, Failure
 from .common import print_lines, source_argument
 
 _CODE = re.compile(rf"([a-z]+)-([0-9a-f]{{16}})-([0-9a-f]{{{2 * KEY_ID_BYTES}}})")

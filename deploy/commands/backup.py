@@ -9,18 +9,18 @@ from ...client.mount.status_file import log_name, runtime_directory
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.meta import GetStatus
 from ...fs.messages.recovery import RECOVERY_HOLD, AcceptRecovery
-from .. import probes
 from ..admin.leader.leader_client import LeaderClient
 from ..admin.leader.rpc_client import run_with_client
 from ..admin.leader.session import Session, in_session
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
-from ..console import confirm, count
 from ..local_cluster.access import check_own_address
+from ..machine import probes
 from ..recovery import backups, manifest, recovering
 from ..recovery.backup_program import BackupProgram
 from ..recovery.file_backup import BackupLock, FileBackup
 from ..recovery.file_restore import FileRestore
+from ..terminal.console import confirm, count
 from .mount_process import serve_in_background
 from .recover import config_instead_of_directory, directory_or_config, yes_option
 

@@ -11,9 +11,6 @@ import click
 from ...fs.errors import TideError
 from ...fs.ports.clock import RealClock
 from ...fs.process.quantities import parse_duration
-from .. import probes
-from ..console import echo
-from ..exits import Exit, Failure
 from ..fstest.bench import report
 from ..fstest.bench.caches import Caches
 from ..fstest.bench.cases import CASES
@@ -21,7 +18,10 @@ from ..fstest.bench.place import BenchDirectory
 from ..fstest.bench.rounds import BenchPlan, run_rounds
 from ..fstest.bench.sizes import LONG, QUICK, STANDARD
 from ..fstest.command_line import SEVERAL, selected
-from ..interruption import interruption
+from ..machine import probes
+from ..terminal.console import echo
+from ..terminal.exits import Exit, Failure
+from ..terminal.interruption import interruption
 
 DURATION_S = 60
 LONG_ROUNDS = 3

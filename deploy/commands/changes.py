@@ -14,8 +14,8 @@ from ..admin.leader.session import Session
 from ..admin.snapshots import mounted
 from ..admin.snapshots.changes import ChangeKind, PathChange, find_changes, to_copy
 from ..admin.snapshots.requests import new_name
-from ..console import echo
-from ..exits import Exit, Failure
+from ..terminal.console import echo
+from ..terminal.exits import Exit, Failure
 from .common import json_option, print_json, print_lines, source_argument
 
 

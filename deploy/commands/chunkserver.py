@@ -8,8 +8,8 @@ from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.servers import chunkserver_commands as commands
 from ..admin.servers.chunkserver_commands import ChunkserverReport, reports
-from ..console import table
-from ..exits import Exit, Failure
+from ..terminal.console import table
+from ..terminal.exits import Exit, Failure
 from .common import json_option, print_json, print_lines, source_argument
 
 HEADING = ["NAME", "ID", "STATE", "USED", "SPACE", "CHUNKS", "LABELS", "HOST", "RELEASE"]

@@ -12,7 +12,7 @@ from ..admin.leader.target import Target
 from ..admin.reports.client_sessions import LOSS
 from ..admin.results import ClientSession
 from ..api.admin.commands import without_session
-from ..console import confirm, count, echo, table
+from ..terminal.console import confirm, count, echo, table
 from .common import as_json_fields, json_option, print_json, source_argument
 
 HEADING = "SESSION HOST PID ACCESS ADDRESS STATE AGE IDLE LEASES LOCKS OPEN HELD RELEASE"

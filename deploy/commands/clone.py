@@ -34,8 +34,8 @@ from ..admin.snapshots.mounted import SnapshotDirectory
 from ..admin.tasks import interruptible
 from ..api.admin.arguments import plain_path
 from ..api.admin.restores import directory_below
-from ..console import count, echo, shell_word
-from ..exits import Exit, Failure
+from ..terminal.console import count, echo, shell_word
+from ..terminal.exits import Exit, Failure
 
 REINTEGRATION_WAIT_S = 10
 POLL_S = 0.1

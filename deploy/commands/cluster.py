@@ -10,8 +10,8 @@ from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.reports.group_status import GroupReport, MemberReport, fetch_report
 from ..admin.servers import membership, readdressing
-from ..console import confirm, count, echo, shell_word, table
-from ..exits import Exit, Failure
+from ..terminal.console import confirm, count, echo, shell_word, table
+from ..terminal.exits import Exit, Failure
 from .common import as_duration, json_option, print_json, print_lines, source_argument
 from .recover import recover, reinvite, rejoin
 

@@ -24,8 +24,8 @@ from ..admin.offline.conflict_list import all_conflicts, changed_at, conflict_li
 from ..admin.offline.conflict_resolution import BOTH, CHOICES, LOCAL, REMOTE, Resolution
 from ..admin.offline.connection_format import describe_pause
 from ..admin.offline.reintegration import retry_paused, send_unpaused
-from ..console import shell_word
-from ..exits import Exit, Failure
+from ..terminal.console import shell_word
+from ..terminal.exits import Exit, Failure
 from .common import json_option, print_json, print_lines
 from .mount_argument import mount_argument
 

@@ -28,8 +28,8 @@ from ..admin.offline.conflict_list import all_conflicts, conflict_lines
 from ..admin.offline.conflict_resolution import CHOICES
 from ..admin.offline.connection_format import describe_backlog, describe_connection, describe_pause
 from ..admin.offline.reintegration import send_unpaused
-from ..console import count, echo, shell_word
-from ..exits import Exit, Failure
+from ..terminal.console import count, echo, shell_word
+from ..terminal.exits import Exit, Failure
 from .common import json_option, print_json
 from .mount_argument import mount_argument
 

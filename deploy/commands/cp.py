@@ -7,10 +7,10 @@ import click
 from ...client.api.stores import STANDARD_INPUT, LocalStore, StorePath
 from ...fs.process.quantities import format_size
 from ..api.connect.urls import is_url
-from ..console import count, echo
-from ..exits import Exit, Failure
 from ..files.copying import Copier
 from ..files.file_command import URL_HELP, cluster_options, file_command, parse_url
+from ..terminal.console import count, echo
+from ..terminal.exits import Exit, Failure
 
 _LIKE_A_URL = re.compile(r"tidefs:|\w+://", re.IGNORECASE)
 

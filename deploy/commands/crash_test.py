@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from ...client.modes import DEFAULT_MODE
 from ..admin.leader.sources import HELP
-from ..exits import Exit, Failure
 from ..fstest.command_line import show
 from ..fstest.stress.crash_states import report
 from ..fstest.stress.crash_states.checking import FAILURES_MAX
@@ -18,6 +17,7 @@ from ..fstest.stress.crash_states.run import run as run_test
 from ..fstest.stress.crash_states.user_commands import OUTPUT_VARIABLE
 from ..fstest.stress.model import StressPlan, Verdict
 from ..fstest.stress.workloads.catalogue import RUN
+from ..terminal.exits import Exit, Failure
 from .mode_choice import ModeChoice
 from .stress_options import (
     EXITS,

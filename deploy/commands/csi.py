@@ -17,13 +17,13 @@ from ...client.wholefile.cache_dir import default_directory
 from ...fs.errors import TideError
 from ...fs.log import LEVELS, set_up
 from ...fs.process.quantities import parse_duration
-from .. import probes
 from ..admin.leader.sources import HELP
-from ..exits import Exit, Failure
 from ..kubernetes.csi import roster
 from ..kubernetes.csi.init_process import supervise
 from ..kubernetes.csi.settings import DRIVER_NAME, DriverSettings, Role
 from ..local_cluster.cluster_directory import os_failures
+from ..machine import probes
+from ..terminal.exits import Exit, Failure
 
 NODE_ID_MAX_BYTES = 256
 _DRIVER_NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9.-]{0,61}[A-Za-z0-9])?")

@@ -8,8 +8,8 @@ import trio
 
 from ..admin.leader.sources import HELP
 from ..admin.library_errors import command_errors
-from ..console import echo
-from ..exits import Exit, Failure
+from ..terminal.console import echo
+from ..terminal.exits import Exit, Failure
 from .common import source_argument
 
 PORT = 8433

@@ -9,7 +9,7 @@ from ...fs.process.quantities import format_size
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.servers.disks import DiskCommands, DiskReport, reports
-from ..console import confirm, table
+from ..terminal.console import confirm, table
 from .common import json_option, print_json, print_lines, source_argument
 
 HEADING = ["CHUNKSERVER", "HOST", "PATH", "STATE", "USED", "SPACE", "CHUNKS", "CAUSE"]

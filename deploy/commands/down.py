@@ -4,12 +4,12 @@ from pathlib import Path
 
 import click
 
-from ..console import echo, shell_word
-from ..exits import Exit, Failure
 from ..local_cluster.cluster import open_cluster
 from ..local_cluster.cluster_directory import locked
 from ..local_cluster.mount_refs import clear_keep_running, live_refs
 from ..local_cluster.supervisor import supervisor_of
+from ..terminal.console import echo, shell_word
+from ..terminal.exits import Exit, Failure
 
 
 @click.command()

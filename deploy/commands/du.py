@@ -15,8 +15,8 @@ from ...fs.process.quantities import format_size
 from ..admin.leader.paths import shown
 from ..admin.mounts.call import mount_of
 from ..admin.snapshots.uncovered import referrals_below
-from ..console import echo, table
-from ..exits import Exit, Failure
+from ..terminal.console import echo, table
+from ..terminal.exits import Exit, Failure
 from .common import json_option, print_json, print_lines
 
 SUMMARY = "user.tidefs.du"

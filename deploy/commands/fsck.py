@@ -13,9 +13,9 @@ from ..admin.leader.group_view import GroupObserver
 from ..admin.leader.leader_client import LeaderClient
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
-from ..console import count, echo
 from ..fsck.report import FsckReport
 from ..fsck.run import FsckOptions, FsckRun
+from ..terminal.console import count, echo
 from .common import json_option, print_json, print_lines, source_argument
 
 if TYPE_CHECKING:

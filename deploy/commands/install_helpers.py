@@ -8,7 +8,6 @@ from click.core import ParameterSource
 
 from ...fs import local_paths
 from ..admin.leader.target import Target, source_without_cluster
-from ..exits import Exit, Failure
 from ..local_cluster.cluster_directory import os_failures
 from ..local_cluster.systemd_jobs import (
     install_backup_timer,
@@ -24,6 +23,7 @@ from ..local_cluster.systemd_service import (
     remove_sleep_service,
 )
 from ..recovery.backup_program import resolved, warn_without_part
+from ..terminal.exits import Exit, Failure
 from .mirror import service_arguments, service_target
 
 MOUNT, UMOUNT = "mount.tidefs", "umount.tidefs"

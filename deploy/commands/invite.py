@@ -19,13 +19,13 @@ from ..admin.leader.session import Session
 from ..admin.leader.sources import parse_directory, parse_source
 from ..admin.leader.target import Target
 from ..admin.servers.membership import how_to_add
-from ..console import count, echo, shell_word
-from ..exits import Exit, Failure
 from ..local_cluster.access import check_own_address
 from ..local_cluster.cluster import make_directory
 from ..local_cluster.cluster_directory import is_cluster, locked
 from ..local_cluster.cluster_file import new_server_id
 from ..local_cluster.mount_refs import keep_running
+from ..terminal.console import count, echo, shell_word
+from ..terminal.exits import Exit, Failure
 from .common import source_argument
 
 

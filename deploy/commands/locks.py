@@ -12,9 +12,9 @@ from ..admin.mounts.call import is_in_tidefs, mount_of
 from ..admin.mounts.members import member_at
 from ..admin.results import Lock
 from ..api.admin.commands import without_session
-from ..console import table
-from ..exits import Exit, Failure
 from ..local_cluster.cluster_directory import is_cluster
+from ..terminal.console import table
+from ..terminal.exits import Exit, Failure
 from .common import as_json_fields, json_option, print_json, print_lines, source_argument
 
 

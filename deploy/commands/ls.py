@@ -17,7 +17,6 @@ from ...client.api.stores import StorePath
 from ...fs.escapes import on_one_line
 from ..admin.leader.paths import shown
 from ..admin.owners import owner_names
-from ..console import table
 from ..files.file_command import (
     URL_HELP,
     cluster_options,
@@ -26,6 +25,7 @@ from ..files.file_command import (
     parse_url,
     write_output,
 )
+from ..terminal.console import table
 
 TYPES = {
     stat.S_IFREG: "file",

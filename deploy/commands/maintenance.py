@@ -9,7 +9,7 @@ from ...fs.process.quantities import format_clock
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.servers import maintenance as admin
-from ..console import shell_word, table
+from ..terminal.console import shell_word, table
 from .common import as_duration, json_option, print_json, source_argument
 
 HEADING = ["ROLE", "NAME", "ID", "HOST", "STATE", "REMAINING"]

@@ -9,10 +9,10 @@ import click
 from ...fs.process.quantities import format_clock
 from ..admin.access.joining import split_token
 from ..admin.leader.target import Target, source_without_cluster
-from ..console import table
 from ..mirror import demotion, promotion, rounds, verification
 from ..mirror.intent import KEEP
 from ..mirror.status import status as read_status
+from ..terminal.console import table
 from .common import (
     as_duration,
     as_json_fields,

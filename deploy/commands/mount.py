@@ -31,7 +31,6 @@ from ...fs.errors import Code, TideError
 from ...fs.imports import on_demand
 from ...fs.messages.referrals import Location
 from ...fs.process.process import set_up_diagnostics
-from .. import probes
 from ..admin.access.joining import join, split_token
 from ..admin.leader.member_clusters import applicant_with
 from ..admin.leader.sources import HELP, Source, check_exists, parse_source
@@ -48,11 +47,12 @@ from ..admin.mounts.volume import (
 )
 from ..admin.offline.connection_format import describe_backlog, unresolved
 from ..admin.offline.unsent_work import caches, notices
-from ..console import shell_word
-from ..exits import Exit, Failure, failure_of
 from ..local_cluster.cluster import resolved
 from ..local_cluster.cluster_directory import os_failures
 from ..local_cluster.metrics_ports import unusable_warning
+from ..machine import probes
+from ..terminal.console import shell_word
+from ..terminal.exits import Exit, Failure, failure_of
 from .mode_choice import ModeChoice
 from .mount_process import log_of, note, request_for, say, serve_in_background, servers_of, shown
 

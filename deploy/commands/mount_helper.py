@@ -26,15 +26,15 @@ from ...client.mount.unmount import until_unmounted
 from ...client.options import MountOptions, parse_options
 from ...fs import local_paths
 from ...fs.errors import TideError
-from .. import probes
 from ..admin.leader.sources import Source, check_exists, parse_source
 from ..admin.mounts.remount import REMOUNT, remount
 from ..cli import tidefs
-from ..console import echo
-from ..exits import Exit, Failure, failure_of
 from ..local_cluster.processes import elapsed_ms, now_ns
+from ..machine import probes
 from ..start_up import begin_imports
-from ..waits import quiet_for
+from ..terminal.console import echo
+from ..terminal.exits import Exit, Failure, failure_of
+from ..terminal.waits import quiet_for
 from .fstab_options import own_options, retry_time_ms
 
 WRONG_CALL, INTERNAL, INTERRUPTED, FAILED = 1, 4, 8, 32

@@ -18,11 +18,11 @@ from ..admin.leader.member_clusters import applicant_with
 from ..admin.leader.sources import Source
 from ..admin.leader.target import Target, readdressed
 from ..admin.mounts.routes import MountRoutes
-from ..exits import Failure
 from ..local_cluster.cluster_directory import os_failures, other_owner
 from ..local_cluster.mount_refs import REFS_DIRECTORY, use_cluster
 from ..local_cluster.processes import exit_code_of, last_log_line, spawn, stop_processes
-from ..waits import report_wait
+from ..terminal.exits import Failure
+from ..terminal.waits import report_wait
 
 PROGRESS_AFTER_MS = 3_000
 REPORT_MAX_BYTES = 65_536

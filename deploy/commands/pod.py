@@ -12,12 +12,12 @@ from ...fs.access.keyring import keyring_directory
 from ..admin.leader.server_names import ip_host
 from ..admin.leader.sources import parse_addresses
 from ..admin.leader.target import Target
-from ..exits import Exit, Failure
 from ..kubernetes import clients, servers
 from ..kubernetes.api import Secrets
 from ..kubernetes.cluster_secret import ClusterSecret
 from ..local_cluster.access import is_own_address
 from ..local_cluster.cluster_directory import os_failures
+from ..terminal.exits import Exit, Failure
 
 F = TypeVar("F", bound=Callable[..., Any])
 

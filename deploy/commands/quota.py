@@ -9,8 +9,8 @@ from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.results import Quota
 from ..api.admin.commands import with_session
-from ..console import table
-from ..exits import Exit, Failure
+from ..terminal.console import table
+from ..terminal.exits import Exit, Failure
 from .common import as_json_fields, json_option, print_json, print_lines, source_argument
 from .volume import NONE, bytes_or_none, number_or_none
 

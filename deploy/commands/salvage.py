@@ -22,8 +22,8 @@ from ...fs.process.quantities import format_size
 from ..admin.offline import unsent_work
 from ..admin.offline.cache_export import FILES, FRAGMENTS, LIST, Export
 from ..admin.progress import ProgressLines
-from ..console import confirm, count, table
-from ..exits import Exit, Failure
+from ..terminal.console import confirm, count, table
+from ..terminal.exits import Exit, Failure
 from .common import json_option, print_json, print_lines
 
 REPORT_S = 2

@@ -13,11 +13,8 @@ import trio
 from ...client.modes import MODES
 from ...fs import local_paths
 from ...fs.ports.clock import RealClock
-from .. import probes
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
-from ..console import count, echo, shell_word
-from ..exits import Exit, Failure
 from ..fstest.command_line import SEVERAL, names_in, selected, show
 from ..fstest.semantics import conformance, screens, tables
 from ..fstest.semantics.as_json import as_json
@@ -41,10 +38,13 @@ from ..fstest.semantics.selection import LitmusSelection, read_experiment
 from ..fstest.semantics.steps import NAMES
 from ..fstest.semantics.tables import overview
 from ..fstest.testbed.together import until_signal
-from ..interruption import interruption
 from ..local_cluster.cluster_directory import write_safely
 from ..local_cluster.mount_refs import use_cluster
+from ..machine import probes
 from ..report_file import check_writable
+from ..terminal.console import count, echo, shell_word
+from ..terminal.exits import Exit, Failure
+from ..terminal.interruption import interruption
 from .mode_choice import ModeChoice
 
 ROUNDS = 3

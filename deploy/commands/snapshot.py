@@ -18,8 +18,8 @@ from ..admin.snapshots import mounted
 from ..admin.snapshots.lists import schedule_of, snapshot_of
 from ..admin.snapshots.requests import new_name
 from ..admin.snapshots.uncovered import warn_of_omissions
-from ..console import count, echo, shell_word, table
-from ..exits import Exit, Failure
+from ..terminal.console import count, echo, shell_word, table
+from ..terminal.exits import Exit, Failure
 from .common import json_option, print_json, print_lines
 
 _KEPT = click.IntRange(0, SCHEDULED_MAX)

@@ -12,8 +12,8 @@ from ...fs.errors import TideError
 from ...fs.process.quantities import parse_duration
 from ..admin.mounts.statistics_reader import StatisticsReader
 from ..admin.offline.connection_format import connection_lines
-from ..console import table
-from ..exits import Exit, Failure
+from ..terminal.console import table
+from ..terminal.exits import Exit, Failure
 
 MS_PER_S = 1_000
 HEADING = f"{'ASKED':>10}{'FROM MEMORY':>13}{'ROUND TRIPS':>13}{'RECALLS':>9}{'DIRTY':>14}"

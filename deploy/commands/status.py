@@ -17,8 +17,8 @@ from ..admin.offline.connection_format import describe_backlog, describe_connect
 from ..admin.reports import metrics
 from ..admin.reports.cluster_report import observe_status
 from ..admin.results import Mount, Repair, Scrub, Server, Status
-from ..console import count, shell_word, table
-from ..exits import Exit, failure_of
+from ..terminal.console import count, shell_word, table
+from ..terminal.exits import Exit, failure_of
 from .common import as_json_fields, json_option, print_json, print_lines, source_argument
 
 

@@ -12,7 +12,6 @@ from msgspec.structs import replace
 from ...client.modes import DEFAULT_MODE, MODES
 from ...fs import log
 from ..admin.leader.sources import HELP
-from ..exits import Exit, Failure
 from ..fstest.command_line import SEVERAL, names_in, show
 from ..fstest.stress import faults, rounds
 from ..fstest.stress.model import COMMAND, StressPlan, Verdict
@@ -25,6 +24,7 @@ from ..fstest.stress.workloads import catalogue
 from ..fstest.stress.workloads.reference import syntax
 from ..local_cluster.cluster_directory import write_safely
 from ..report_file import check_writable
+from ..terminal.exits import Exit, Failure
 from .crash_test import crash_test
 from .mode_choice import ModeChoice
 from .stress_options import (

@@ -11,13 +11,13 @@ import click
 from ...fs.errors import TideError
 from ...fs.ports.randomness import RealRandomness
 from ...fs.process.quantities import parse_duration
-from .. import probes
 from ..admin.leader.sources import HELP
-from ..exits import Exit, Failure
 from ..fstest.stress.model import Verdict
-from ..interruption import interruption
 from ..local_cluster.cluster import resolved
 from ..local_cluster.cluster_directory import os_failures
+from ..machine import probes
+from ..terminal.exits import Exit, Failure
+from ..terminal.interruption import interruption
 
 DURATION_MIN_S = 1
 SEEDS = 1_000_000

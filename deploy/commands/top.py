@@ -19,8 +19,8 @@ from ..admin.leader.leader_client import LeaderClient
 from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.reports.activity import ActivityWatch, Interval
-from ..console import echo, shell_word, table
-from ..exits import Exit, Failure
+from ..terminal.console import echo, shell_word, table
+from ..terminal.exits import Exit, Failure
 from .common import print_lines, source_argument
 
 INTERVAL_MIN_MS = 100

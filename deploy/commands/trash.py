@@ -16,8 +16,8 @@ from ..admin.restores.mount_files import MOUNT
 from ..admin.restores.trash import FoundDeletions, listing, purge, resolved, search
 from ..admin.restores.trash_restore import TrashSelection, plan, some
 from ..admin.results import TrashEntry
-from ..console import count, echo, shell_word, table
-from ..exits import Exit, Failure
+from ..terminal.console import count, echo, shell_word, table
+from ..terminal.exits import Exit, Failure
 from .common import as_duration, print_json, print_lines
 
 _path = click.argument("path", metavar="PATH", type=click.Path(path_type=Path, readable=False))

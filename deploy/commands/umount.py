@@ -13,13 +13,13 @@ from ...client.mount.unmount import unmount
 from ...fs.errors import Code, TideError
 from ..admin.offline.connection_format import unresolved
 from ..admin.offline.unsent_work import caches, notices
-from ..console import count, echo, shell_word
-from ..exits import Exit, Failure
 from ..local_cluster.cluster import Cluster
 from ..local_cluster.cluster_directory import is_cluster, locked
 from ..local_cluster.cluster_file import read
 from ..local_cluster.mount_refs import stop_if_unused
-from ..waits import report_wait
+from ..terminal.console import count, echo, shell_word
+from ..terminal.exits import Exit, Failure
+from ..terminal.waits import report_wait
 
 
 @click.command()

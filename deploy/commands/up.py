@@ -17,8 +17,6 @@ from ..admin.leader.target import Target, connection_settings_of, observer_of
 from ..admin.reports.overview import summary
 from ..admin.servers.chunkserver_commands import wait_detected
 from ..admin.servers.supervision import supervise, waiting_for
-from ..console import echo, shell_word
-from ..exits import Exit, Failure
 from ..local_cluster.access import check_own_address, secure
 from ..local_cluster.cluster import Cluster, Started, make_directory, open_or_create
 from ..local_cluster.cluster_directory import is_cluster, locked
@@ -26,6 +24,8 @@ from ..local_cluster.cluster_file import Shape, check_shape
 from ..local_cluster.data_directories import is_fenced
 from ..local_cluster.mount_refs import keep_running, keeps_running
 from ..local_cluster.supervisor import sole_supervisor
+from ..terminal.console import echo, shell_word
+from ..terminal.exits import Exit, Failure
 
 CHUNKSERVERS_DEFAULT = 3
 QUIET_WAIT_MS = 2_000

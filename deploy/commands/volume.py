@@ -24,8 +24,8 @@ from ..admin.leader.sources import HELP
 from ..admin.leader.target import Target
 from ..admin.results import Volume
 from ..api.admin.commands import with_session
-from ..console import count, table
-from ..exits import Exit, Failure
+from ..terminal.console import count, table
+from ..terminal.exits import Exit, Failure
 from .common import (
     as_duration,
     as_json_fields,

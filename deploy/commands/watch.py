@@ -18,9 +18,9 @@ from ..admin.leader.paths import shown
 from ..admin.mounts.watching import EstablishedWatch, Wanted, watch_mounted, watch_source
 from ..admin.tasks import background
 from ..api.connect.urls import is_url
-from ..console import echo
-from ..exits import Exit, Failure
 from ..files.file_command import cluster_option, parse_url
+from ..terminal.console import echo
+from ..terminal.exits import Exit, Failure
 
 STDOUT = 1
 PIPE_CHECK_S = 0.5

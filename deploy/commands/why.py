@@ -7,7 +7,7 @@ import click
 
 from ...client.modes import mode_named
 from ..admin.mounts.attributes import WHY, read_json
-from ..console import count, shell_word
+from ..terminal.console import count, shell_word
 from .common import json_option
 
 

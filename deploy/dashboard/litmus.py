@@ -10,8 +10,8 @@ from typing import Any
 
 import trio
 
-from ..exits import Exit, Failure
 from ..local_cluster.processes import command_line
+from ..terminal.exits import Exit, Failure
 
 PREFIX = "tidefs-dashboard-"
 CLEANUP_MAX_S = 90

@@ -23,7 +23,7 @@ from ..admin.reports.member_health import Survey, survey
 from ..admin.results import Status
 from ..admin.servers.chunkserver_commands import state_of
 from ..admin.tasks import background
-from ..exits import failure_of
+from ..terminal.exits import failure_of
 from .context import Context
 from .feeds import REFUSED_RETRY_S, Feed
 

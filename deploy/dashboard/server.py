@@ -18,8 +18,8 @@ from ...fs.ports.randomness import RealRandomness
 from ..admin.tasks import background
 from ..api.admin.asynchronous import AsyncAdmin
 from ..api.admin.connecting import open_connection
-from ..exits import Exit, Failure
-from ..interruption import SIGNALS
+from ..terminal.exits import Exit, Failure
+from ..terminal.interruption import SIGNALS
 from .app import application
 from .context import Context
 from .feeds import Feeds

@@ -10,7 +10,7 @@ from starlette.routing import Route
 from ...client.modes import MODES
 from ...fs.errors import TideError
 from ...fs.process.quantities import parse_duration, parse_size
-from ..exits import Failure
+from ..terminal.exits import Failure
 from .context import Context
 from .feeds import polled
 from .web import body, get, post

@@ -12,7 +12,7 @@ from ...client.api.pieces import read_pieces, sparse_pieces, write_pieces
 from ...client.api.results import Stat, identity_of
 from ...client.api.stores import STANDARD_INPUT, Status, StorePath, replacing
 from ...client.fuse.st_ino import member_inode_of, st_ino_of
-from ..exits import Exit, Failure
+from ..terminal.exits import Exit, Failure
 from .file_command import FileCommand
 
 PERMISSIONS = 0o777

@@ -20,9 +20,9 @@ from ..admin.leader.sources import HELP
 from ..admin.library_errors import command_errors
 from ..api.connect.connecting import connect
 from ..api.connect.urls import SCHEME, is_url, split_file_url
-from ..console import ERASE_LINE, count
-from ..exits import Exit, Failure
-from ..interruption import interruption
+from ..terminal.console import ERASE_LINE, count
+from ..terminal.exits import Exit, Failure
+from ..terminal.interruption import interruption
 
 REDRAW_NS = 100_000_000
 COLUMNS = 80

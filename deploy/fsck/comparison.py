@@ -5,7 +5,7 @@ from collections.abc import Callable
 from ...fs.errors import Code, TideError
 from ...fs.messages.check import CompareCopies, Divergence
 from ..admin.leader.leader_client import LeaderClient
-from ..console import count
+from ..terminal.console import count
 from .progress import PhaseProgress
 from .replica_check import REMEMBERED_MAX
 from .report import FsckReport, Skipped

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.check import ChunkReplicas, Divergence, StateFinding
-from ..console import count
+from ..terminal.console import count
 from .checksum_check import CheckedReplica
 from .replica_check import is_under_replicated
 from .report import BYTES, COPIES, STATE, FsckFinding

@@ -10,7 +10,7 @@ import trio
 
 from ...fs.messages.check import CheckCopies, ChunkReplicas, ReplicasChecked
 from ..admin.leader.leader_client import LeaderClient
-from ..console import count
+from ..terminal.console import count
 from .progress import PhaseProgress
 
 UNDER_REPLICATED_S = 15.0

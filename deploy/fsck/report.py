@@ -3,7 +3,7 @@
 import msgspec
 
 from ...fs.coverage import NotCovered
-from ..exits import Exit
+from ..terminal.exits import Exit
 
 STATE = "state"
 COPIES = "copies"

@@ -12,7 +12,7 @@ from ...fs.messages.meta import GetStatus, ServerStatus
 from ..admin.leader.group_view import GroupObserver, MemberView
 from ..admin.leader.leader_client import LeaderClient
 from ..admin.leader.paths import paths_of
-from ..console import count
+from ..terminal.console import count
 from . import messages
 from .checksum_check import CheckedReplica, ChecksumCheck, why_not_read
 from .chunk_files import files_of, snapshot_paths

@@ -16,7 +16,7 @@ from ..admin.leader.group_view import (
     GroupObserver,
     MemberView,
 )
-from ..console import count
+from ..terminal.console import count
 from .progress import PhaseProgress
 
 BUSY_S = 40.0

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable
 
 import click
 
-from ..exits import Exit, Failure
+from ..terminal.exits import Exit, Failure
 
 SEVERAL = "Repeat the option or use commas for several."
 

@@ -7,7 +7,7 @@ import threading
 
 import click
 
-from ..console import ERASE_LINE
+from ..terminal.console import ERASE_LINE
 from .testbed.time_source import now_s
 
 LOG_FIRST_S = 30.0

@@ -14,8 +14,8 @@ from typing import Any
 
 import msgspec
 
-from ..exits import Exit, Failure
 from ..local_cluster.cluster_directory import os_failures
+from ..terminal.exits import Exit, Failure
 
 ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 TIMEOUT_S = 10

@@ -32,9 +32,9 @@ from ...fs.tls.certificates import (
 from ..admin.access.enrolment import authorise, with_leader
 from ..admin.access.joining import split_token
 from ..admin.leader.target import Target
-from ..exits import Exit, Failure
 from ..local_cluster.access import write_secrets
 from ..local_cluster.cluster_file import new_server_id
+from ..terminal.exits import Exit, Failure
 from .api import Secret, Secrets
 from .cluster_secret import ClusterSecret
 from .patience import not_yet, patiently

@@ -6,8 +6,8 @@ from typing import TypeVar
 import trio
 
 from ...fs.errors import TideError
-from ..console import echo
-from ..exits import Exit, Failure, failure_of
+from ..terminal.console import echo
+from ..terminal.exits import Exit, Failure, failure_of
 
 T = TypeVar("T")
 

@@ -42,8 +42,8 @@ from ...fs.tls.certificates import (
     public_key_of,
 )
 from ...fs.tls.network import Credentials
-from ..console import shell_word
-from ..exits import Exit, Failure
+from ..terminal.console import shell_word
+from ..terminal.exits import Exit, Failure
 from .cluster_file import ClusterFile, Member, write
 
 ACCESS = "access"

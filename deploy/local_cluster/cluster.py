@@ -25,8 +25,8 @@ from ...fs.messages.locations import ServerAddress
 from ...fs.ports import ballast
 from ...fs.ports.network_real import UNIX_PATH_MAX_BYTES
 from ...fs.ports.randomness import RealRandomness
-from ..console import shell_word
-from ..exits import Exit, Failure
+from ..terminal.console import shell_word
+from ..terminal.exits import Exit, Failure
 from . import access, data_directories
 from .cluster_directory import (
     Echo,

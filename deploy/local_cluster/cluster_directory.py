@@ -37,8 +37,8 @@ from ...fs.ports import ballast
 from ...fs.ports.disk_real import RealDisk
 from ...fs.ports.replace_file import replace_file, temporary_path
 from ...fs.process.identity import LOST_FOUND
-from ..exits import Exit, Failure
-from ..waits import report_wait
+from ..terminal.exits import Exit, Failure
+from ..terminal.waits import report_wait
 
 CLUSTER_FILE = "cluster.toml"
 LOCK_FILE = "lock"

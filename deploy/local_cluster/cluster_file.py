@@ -20,7 +20,7 @@ from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.ports.randomness import RealRandomness
 from ...fs.process.config import decode_text
 from ...fs.process.identity import toml_value
-from ..exits import Exit, Failure
+from ..terminal.exits import Exit, Failure
 from .cluster_directory import CLUSTER_FILE, os_failures, write_safely
 
 FORMAT_VERSION = 4

@@ -11,7 +11,7 @@ from pathlib import Path
 import msgspec
 
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
-from ..exits import Exit, Failure
+from ..terminal.exits import Exit, Failure
 from . import data_directories
 from .cluster import Cluster, free_ports
 from .cluster_directory import Echo

@@ -11,7 +11,7 @@ from pathlib import Path
 from ...fs.errors import TideError
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.metrics.address import PORT_MAX, MetricsAddress, parse_metrics_address
-from ..exits import Exit, Failure
+from ..terminal.exits import Exit, Failure
 from .cluster_directory import CLUSTER_FILE
 from .cluster_file import ClusterFile, Member
 

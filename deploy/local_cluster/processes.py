@@ -21,8 +21,8 @@ from ...fs.limits import START_TIMEOUT_MS
 from ...fs.ports import ballast
 from ...fs.ports.clock import RealClock
 from ...fs.process.start_progress import StartProgress
-from ..exits import Exit, Failure
-from ..waits import report_wait
+from ..terminal.exits import Exit, Failure
+from ..terminal.waits import report_wait
 from .cluster_directory import CLUSTER_FILE, Echo, os_failures
 
 if TYPE_CHECKING:

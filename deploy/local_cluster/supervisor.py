@@ -31,8 +31,8 @@ from ...fs.messages.health import WARNING, Alert
 from ...fs.ports.clock import Clock
 from ...fs.process.start_progress import StartProgress
 from ...fs.rpc.backoff import exact_delay
-from ..console import shell_word
-from ..exits import Exit, Failure
+from ..terminal.console import shell_word
+from ..terminal.exits import Exit, Failure
 from . import data_directories
 from .cluster import Cluster, open_cluster
 from .cluster_directory import LOCK_FILE, Echo, locked, locked_if_free, os_failures

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Literal, NamedTuple
 
 from ...fs import local_paths
-from ..exits import Exit, Failure
+from ..terminal.exits import Exit, Failure
 from .cluster_directory import os_failures
 from .systemd_service import (
     BACKUP_TIMER_TEXT,

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from ...fs import local_paths
-from ..exits import Exit, Failure
+from ..terminal.exits import Exit, Failure
 from .cluster import open_cluster, resolved
 from .cluster_directory import CLUSTER_FILE, os_failures, write_safely
 from .data_directories import disks_of

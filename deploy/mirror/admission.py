@@ -8,8 +8,8 @@ from ...fs.coverage import has_files
 from ...fs.messages.meta import CheckHistory, Position
 from ...fs.messages.volumes import Volume
 from ..admin.leader.paths import attributes_of
-from ..console import shell_word
-from ..exits import Exit, Failure
+from ..terminal.console import shell_word
+from ..terminal.exits import Exit, Failure
 from .failures import WrongDirection
 from .life_cycle import Copy, RoundVerdict, kinship_of, round_verdict
 from .sites import MirrorSite

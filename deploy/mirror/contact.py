@@ -3,7 +3,7 @@
 from ...fs.coverage import has_files, location_of
 from ...fs.messages.volumes import OtherCluster, Volume, VolumeState
 from ..admin.snapshots.requests import some
-from ..console import echo, shell_word
+from ..terminal.console import echo, shell_word
 from .failures import WrongDirection
 from .life_cycle import Copy, are_rivals
 from .sites import MirrorSite

@@ -21,7 +21,7 @@ from ...fs.snapshot_inodes import split
 from ..admin.leader.paths import attributes_of
 from ..admin.progress import ProgressLines
 from ..admin.restores.sharing import can_share, share
-from ..console import count
+from ..terminal.console import count
 from .sites import MirrorSite
 
 PROGRESS_S = 5

@@ -7,8 +7,8 @@ from ...fs.messages.roles import ROLES_VERSION, FindWriters, SetRole
 from ...fs.messages.volumes import OtherCluster, Role, Volume
 from ..admin.leader.paths import Directories, shown
 from ..admin.snapshots.requests import some
-from ..console import echo, shell_word
-from ..exits import Exit, Failure
+from ..terminal.console import echo, shell_word
+from ..terminal.exits import Exit, Failure
 from .contact import meet, report_rivals
 from .failures import WrongDirection
 from .life_cycle import Standing

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from ...client.api.errors import os_errors
-from ..console import echo
-from ..exits import Exit, Failure
+from ..terminal.console import echo
+from ..terminal.exits import Exit, Failure
 from .sites import MirrorSite
 from .walk import explained
 

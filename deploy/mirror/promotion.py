@@ -14,11 +14,11 @@ from ...fs.messages.roles import SetRole
 from ...fs.messages.volumes import ROOT_VOLUME, Role, Settings, SetVolume, Volume
 from ...fs.process.quantities import format_clock
 from ..admin.snapshots.requests import some
-from ..console import echo, shell_word
-from ..exits import Exit, Failure
 from ..recovery.file_backup import remove_xattr
 from ..recovery.manifest import SavedReferral
 from ..recovery.volume_settings import SettingsRestore
+from ..terminal.console import echo, shell_word
+from ..terminal.exits import Exit, Failure
 from . import takeover
 from .failures import volume_step
 from .gates import gates_above

@@ -15,10 +15,10 @@ from ...fs.messages.meta import GetStatus, Lookup, SetXattr
 from ...fs.messages.snapshots import Snapshot
 from ...fs.messages.volumes import Role, Volume
 from ..admin.leader.paths import NO_SUCH_PATH, attributes_of, shown
-from ..console import count, shell_word
-from ..exits import Exit, Failure
 from ..recovery.file_backup import xattr_of
 from ..recovery.manifest import VolumePath
+from ..terminal.console import count, shell_word
+from ..terminal.exits import Exit, Failure
 from .gates import gate_of, gates_above
 from .intent import Intent
 from .life_cycle import PROMOTIONS, Finding, Phase, is_promotable

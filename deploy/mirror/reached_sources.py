@@ -10,8 +10,8 @@ from ...fs.errors import TideError
 from ...fs.escapes import on_one_line
 from ...fs.messages.volumes import Role, VolumeState
 from ..admin.tasks import background
-from ..console import echo
-from ..exits import Failure
+from ..terminal.console import echo
+from ..terminal.exits import Failure
 from .contact import report_rivals
 from .intent import Intent
 from .life_cycle import Identity

@@ -10,9 +10,9 @@ from ...fs.errors import TideError
 from ...fs.messages.roles import ROLES_VERSION, SetRole
 from ...fs.messages.volumes import MountVolume, Role, Volume, VolumeState
 from ..admin.snapshots.requests import some
-from ..console import echo, shell_word
-from ..exits import Exit, Failure, failure_of
 from ..recovery.volume_settings import ClusterSettings
+from ..terminal.console import echo, shell_word
+from ..terminal.exits import Exit, Failure, failure_of
 from .admission import admit
 from .contact import meet, report_rivals
 from .failures import WrongDirection, failures, volume_step

@@ -22,8 +22,8 @@ from ..admin.leader.member_clusters import contact_of
 from ..admin.leader.target import Target, authority_of
 from ..admin.library_errors import command_errors
 from ..api.admin.connecting import open_connection
-from ..exits import Exit, Failure
 from ..recovery.file_backup import xattr_of
+from ..terminal.exits import Exit, Failure
 
 R = TypeVar("R", bound=Message)
 

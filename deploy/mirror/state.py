@@ -32,10 +32,10 @@ from ...fs.messages.volumes import (
     Volume,
 )
 from ..admin.leader.paths import attributes_of, entries_of
-from ..console import echo
-from ..exits import Exit, Failure
 from ..recovery.file_backup import WAIT_S, living_volumes, xattr_of
 from ..recovery.manifest import SavedVolume
+from ..terminal.console import echo
+from ..terminal.exits import Exit, Failure
 from .intent import Intent
 from .life_cycle import Copy, Identity, Phase
 from .lineage import Lineage, lineage_of

@@ -15,10 +15,10 @@ from ...fs.snapshot_inodes import split
 from ..admin import quotas
 from ..admin.leader.paths import NO_SUCH_PATH, Directories, inode_at
 from ..admin.snapshots.lists import all_schedules
-from ..console import echo, shell_word
 from ..recovery.file_backup import living_volumes
 from ..recovery.manifest import VolumePath
 from ..recovery.volume_settings import SettingsRestore
+from ..terminal.console import echo, shell_word
 from .gates import gates_above, gates_from
 from .intent import Intent
 from .sites import MirrorSite, VolumeView

@@ -4,8 +4,8 @@ from collections.abc import Callable
 
 from ...fs.coverage import omissions
 from ..admin.snapshots.requests import some
-from ..console import count
-from ..exits import Exit, Failure
+from ..terminal.console import count
+from ..terminal.exits import Exit, Failure
 from .contact import meet
 from .failures import WrongDirection, volume_step
 from .prospects import mirrors_in, not_a_target, publish, record_intent

@@ -21,10 +21,10 @@ from ...fs.messages.snapshots import Snapshot
 from ...fs.messages.volumes import Role, Volume
 from ..admin.leader.paths import attributes_of
 from ..admin.restores.sharing import can_share
-from ..console import echo
-from ..exits import Exit, Failure
 from ..recovery.file_backup import remove_xattr, timestamp
 from ..recovery.volume_settings import ClusterSettings
+from ..terminal.console import echo
+from ..terminal.exits import Exit, Failure
 from . import snapshots, takeover
 from .admission import continues
 from .contents import CopyMeter

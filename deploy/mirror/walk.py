@@ -18,7 +18,7 @@ from ..admin.leader.paths import NO_SUCH_PATH, attributes_of, inode_at, read_pag
 from ..admin.snapshots.changes import stream_changes
 from ..admin.tasks import JOBS_AT_ONCE, run_all
 from ..api.admin.server_files import TOP, ServerPaths
-from ..exits import Exit, Failure
+from ..terminal.exits import Exit, Failure
 from .contents import ContentCopier, CopyMeter
 from .sites import MirrorSite, VolumeView
 from .worklist import TreePass, WorkItem, Worklist

@@ -9,7 +9,7 @@ from typing import NamedTuple
 import msgspec
 
 from ...fs.attributes import Attributes
-from ..exits import Exit, Failure
+from ..terminal.exits import Exit, Failure
 
 BATCH_ENTRIES = 512
 

@@ -18,9 +18,9 @@ from ...client.mount.unmount import unmount
 from ...fs.limits import NAME_MAX_BYTES, SOFT_TIMEOUT_MS
 from ...fs.process.quantities import format_clock, format_size
 from ..admin.tasks import background
-from ..console import count, echo
-from ..exits import Exit, Failure
 from ..local_cluster.cluster_directory import os_failures
+from ..terminal.console import count, echo
+from ..terminal.exits import Exit, Failure
 from . import manifest
 from .manifest import Manifest, SavedVolume
 

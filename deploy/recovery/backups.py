@@ -27,10 +27,10 @@ from ..admin.leader.group_view import RETRYABLE, GroupObserver
 from ..admin.leader.leader_client import LeaderClient
 from ..admin.leader.rpc_client import RpcClient, run_with_client
 from ..admin.leader.target import Target
-from ..console import count, echo
-from ..exits import Exit, Failure, failure_of
 from ..fsck.progress import PhaseProgress
 from ..local_cluster.cluster_directory import os_failures
+from ..terminal.console import count, echo
+from ..terminal.exits import Exit, Failure, failure_of
 
 ATTEMPTS = 5
 RETRY_S = 1

@@ -33,8 +33,8 @@ from ..admin.leader.rpc_client import (
     RpcClient,
     run_with_client,
 )
-from ..exits import Exit, Failure
 from ..local_cluster.access import store_identity, write_secrets
+from ..terminal.exits import Exit, Failure
 
 POLL_S = 0.1
 STEP_DOWN_TIMEOUT_S = 30

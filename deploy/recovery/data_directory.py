@@ -23,7 +23,7 @@ from ...metaserver.storage.fence_mark import check_not_fenced
 from ...metaserver.storage.recovery import Recovered, recover
 from ...metaserver.storage.store import Store
 from ...metaserver.storage.store_lmdb import LmdbStores
-from ..console import echo
+from ..terminal.console import echo
 from .authority import Keys
 from .backups import PROGRESS_EVERY_S, Backup, reading
 from .census import Survivor

@@ -38,8 +38,8 @@ from ..admin.leader.batching import RequestSender
 from ..admin.leader.session import Session
 from ..admin.snapshots import requests as snapshot_requests
 from ..admin.tasks import interruptible
-from ..console import count, echo
-from ..exits import Exit, Failure
+from ..terminal.console import count, echo
+from ..terminal.exits import Exit, Failure
 from .backup_program import (
     BackupProgram,
     reporting_wait,

@@ -32,8 +32,8 @@ from ..admin.leader.paths import attributes_of
 from ..admin.snapshots import requests as snapshot_requests
 from ..admin.snapshots.requests import some
 from ..admin.tasks import run_all
-from ..console import count, echo
-from ..exits import Exit, Failure
+from ..terminal.console import count, echo
+from ..terminal.exits import Exit, Failure
 from .backup_program import (
     BackupProgram,
     names_part,

@@ -10,7 +10,7 @@ from ...fs.attributes import Attributes, Kind
 from ..admin.leader.batching import RequestSender
 from ..admin.leader.paths import entries_of
 from ..admin.tasks import JOBS_AT_ONCE, run_all
-from ..console import count
+from ..terminal.console import count
 
 
 class Inventory(Struct):

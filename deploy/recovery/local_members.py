@@ -19,7 +19,6 @@ from ...fs.messages.locations import ServerAddress
 from ...fs.ports.disk import Disk
 from ...fs.ports.disk_real import RealDisk
 from ...fs.rpc.handshake import Identity
-from ..console import echo
 from ..local_cluster import data_directories
 from ..local_cluster.access import ACCESS, write_secrets
 from ..local_cluster.cluster import Cluster
@@ -27,6 +26,7 @@ from ..local_cluster.cluster_directory import os_failures
 from ..local_cluster.cluster_file import ClusterFile, Member, write
 from ..local_cluster.data_directories import DATA, TABLE_FILE
 from ..local_cluster.mount_refs import keep_running
+from ..terminal.console import echo
 from .authority import Keys
 from .data_directory import DataDirectory
 

@@ -11,8 +11,8 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Struct
 
-from ..exits import Exit, Failure
 from ..local_cluster.cluster_directory import os_failures
+from ..terminal.exits import Exit, Failure
 from .inventory import Inventory
 
 FILE_NAME = "manifest.json"

@@ -18,13 +18,13 @@ from ...metaserver.config import MetaserverConfig
 from ...metaserver.state.new_history import FIRST_TERM
 from ...metaserver.storage import fence_mark
 from ..admin.leader.target import connection_settings_of
-from ..console import confirm, echo, shell_word
-from ..exits import Exit, Failure
 from ..local_cluster import data_directories
 from ..local_cluster.cluster import Cluster, free_ports, make_directory, open_cluster, resolved
 from ..local_cluster.cluster_directory import MEMBERS_LOCK_FILE, find_cluster, locked
 from ..local_cluster.cluster_file import FORMAT_VERSION, ClusterFile, Member, new_server_id, write
 from ..local_cluster.data_directories import DATA, is_fenced
+from ..terminal.console import confirm, echo, shell_word
+from ..terminal.exits import Exit, Failure
 from . import local_members
 from .authority import Decision, Keys
 from .backups import Backup, time_of_day

@@ -22,11 +22,11 @@ from ...metaserver.state.new_history import FIRST_TERM
 from ..admin.leader.group_view import GroupObserver
 from ..admin.leader.rpc_client import ConnectionSettings, RpcClient, run_with_client
 from ..admin.leader.target import connection_settings_of
-from ..console import confirm, count, echo, shell_word
-from ..exits import Exit, Failure
 from ..local_cluster import access
 from ..local_cluster.cluster import Cluster, open_cluster
 from ..local_cluster.cluster_directory import MEMBERS_LOCK_FILE, locked, os_failures
+from ..terminal.console import confirm, count, echo, shell_word
+from ..terminal.exits import Exit, Failure
 from . import local_members
 from .authority import trusted_in
 from .census import answers_anonymously

@@ -41,7 +41,7 @@ from ..admin.leader.paths import (
 )
 from ..admin.results import Schedule
 from ..admin.snapshots.lists import all_schedules
-from ..console import echo
+from ..terminal.console import echo
 from .manifest import (
     ManifestRoot,
     SavedQuota,

@@ -7,8 +7,6 @@ either cluster since the round that was compared last, whose name the state volu
 from ...fs.attributes import COMPARED_ROUND_XATTR
 from ...fs.messages.meta import SetXattr
 from ...fs.messages.volumes import Volume
-from ..console import count, echo
-from ..exits import Exit, Failure
 from ..mirror.contents import CopyMeter
 from ..mirror.sites import VolumeView
 from ..mirror.state import States
@@ -18,6 +16,8 @@ from ..mirror.walk import Walk
 from ..mirror.worklist import open_worklist
 from ..recovery.file_backup import xattr_of
 from ..recovery.volume_settings import read_settings
+from ..terminal.console import count, echo
+from ..terminal.exits import Exit, Failure
 
 DIFFERENCES_NAMED = 10
 

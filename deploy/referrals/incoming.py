@@ -19,8 +19,6 @@ from ...fs.replicated_limits import VOLUME_NAME_MAX
 from ..admin.leader.paths import Directories, attributes_of
 from ..admin.reports.client_sessions import evict_sessions
 from ..admin.snapshots.lists import all_schedules
-from ..console import echo, shell_word
-from ..exits import Exit, Failure
 from ..mirror.lineage import record_lineage
 from ..mirror.sites import MirrorSite, VolumeView
 from ..mirror.snapshots import remove_snapshot
@@ -28,6 +26,8 @@ from ..mirror.state import MirrorOrigin, MirrorSnapshotId, MirrorState, States
 from ..mirror.volume import MirrorOptions, VolumeMirror
 from ..recovery.file_backup import living_volumes
 from ..recovery.volume_settings import SettingsRestore
+from ..terminal.console import echo, shell_word
+from ..terminal.exits import Exit, Failure
 from . import protection
 from .comparison import run_compared_round
 from .linking import check_active

@@ -15,10 +15,10 @@ from ...fs.messages.volumes import Volume, VolumeState
 from ..admin import volumes
 from ..admin.leader.member_clusters import granting, reach_limit
 from ..admin.leader.paths import attributes_of
-from ..console import echo, shell_word
-from ..exits import Exit, Failure
 from ..mirror.sites import MirrorSite, contact_at, open_site
 from ..recovery.file_backup import living_volumes
+from ..terminal.console import echo, shell_word
+from ..terminal.exits import Exit, Failure
 
 
 async def link(

@@ -10,12 +10,12 @@ from ...fs.errors import TideError
 from ...fs.messages.referrals import Contact, Location
 from ...fs.messages.volumes import VolumeState
 from ..admin.leader.member_clusters import member_target, reach_limit
-from ..console import echo, shell_word
-from ..exits import Exit, Failure, failure_of
 from ..mirror.failures import failures
 from ..mirror.sites import MirrorSite, VolumeView, contact_at, open_site
 from ..mirror.state import MirrorSnapshotId, MirrorState, States
 from ..recovery.file_backup import living_volumes
+from ..terminal.console import echo, shell_word
+from ..terminal.exits import Exit, Failure, failure_of
 from . import incoming, obstacles, protection, switch
 from .linking import access_note, check_active, volume_named
 

@@ -15,13 +15,13 @@ from ..admin.leader.paths import Directories, directory_path, entries_of, shown
 from ..admin.results import Snapshot
 from ..admin.snapshots.lists import all_snapshots
 from ..admin.snapshots.requests import some
-from ..console import count, echo, shell_word
-from ..exits import Exit, Failure
 from ..mirror.gates import gates_above
 from ..mirror.life_cycle import Phase
 from ..mirror.sites import MirrorSite, VolumeView, authority_at
 from ..mirror.state import MirrorSnapshotId, States, has_states
 from ..recovery.file_backup import living_volumes
+from ..terminal.console import count, echo, shell_word
+from ..terminal.exits import Exit, Failure
 from .linking import check_active
 
 _USES = {

@@ -8,9 +8,9 @@ from ...fs.escapes import on_one_line
 from ...fs.ids import ROOT
 from ...fs.messages.meta import SetXattr
 from ...fs.messages.volumes import Volume
-from ..console import shell_word
 from ..mirror.sites import MirrorSite, VolumeView, open_site
 from ..recovery.file_backup import remove_xattr, xattr_of
+from ..terminal.console import shell_word
 from .linking import check_active, volume_named
 
 _COMMANDS = {

@@ -11,10 +11,10 @@ from ...fs.messages import referrals
 from ...fs.messages.referrals import Coordinator, Location, Move, Phase, Use
 from ...fs.messages.volumes import VolumeState
 from ..admin.tasks import interruptible
-from ..console import echo
-from ..exits import Exit, Failure, failure_of
 from ..mirror.failures import failures
 from ..mirror.sites import TIMEOUT_S, MirrorSite, VolumeView, authority_at, contact_at
+from ..terminal.console import echo
+from ..terminal.exits import Exit, Failure, failure_of
 from . import obstacles
 from .incoming import IncomingCopy, current
 from .linking import volume_named

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import pytest
 from tidefs.deploy.cli import tidefs
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.live_cluster import TIDEFS
 
 pytestmark = pytest.mark.smoke

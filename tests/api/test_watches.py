@@ -2,7 +2,7 @@
 
 import pytest
 import tidefs
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.live_cluster import call
 
 pytestmark = pytest.mark.smoke

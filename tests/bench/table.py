@@ -6,8 +6,8 @@ tests/bench/table.py DIR [options of tidefs bench]
 import sys
 import tempfile
 
-from tidefs.deploy import probes
 from tidefs.deploy.cli import tidefs
+from tidefs.deploy.machine import probes
 
 if __name__ == "__main__":
     given = sys.argv[1:]

@@ -21,10 +21,10 @@ from load import PROGRAMS, Load, under_load
 from registry import campaign
 from tidefs.deploy.admin.leader.group_view import GroupObserver
 from tidefs.deploy.admin.leader.target import Target
-from tidefs.deploy.exits import Failure
 from tidefs.deploy.fstest.testbed.effects import leader_killed
 from tidefs.deploy.fstest.testbed.health import Health
 from tidefs.deploy.fstest.testbed.janitor import employed
+from tidefs.deploy.terminal.exits import Failure
 from tidefs.fs.errors import TideError
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.machine import State

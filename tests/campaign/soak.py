@@ -22,9 +22,9 @@ from typing import NamedTuple
 import click
 from tidefs.client.modes import MODES
 from tidefs.deploy.commands.mode_choice import ModeChoice
-from tidefs.deploy.console import table
-from tidefs.deploy.exits import Exit
-from tidefs.deploy.interruption import interruption
+from tidefs.deploy.terminal.console import table
+from tidefs.deploy.terminal.exits import Exit
+from tidefs.deploy.terminal.interruption import interruption
 
 ROOT = Path(__file__).parents[2]
 STRESS, SIMULATOR = "stress", "simulator"

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from tidefs.client.modes import MODES
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.campaign import soak
 from tidefs.tests.campaign.soak import SIMULATOR, STRESS, Run
 from tidefs.tests.waiting import wait_until

@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 import trio
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.chunk import ReadChunk, WriteChunk
 from tidefs.fs.messages.hello import CLIENT

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 import tidefs
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.live_cluster import TIDEFS, LiveCluster
 from tidefs.tests.released.source import unpack
 from tidefs.tests.waiting import wait_until

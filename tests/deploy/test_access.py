@@ -8,7 +8,7 @@ import re
 import subprocess
 
 import pytest
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.deploy.machines import Machine, fails
 from tidefs.tests.live_cluster import TIDEFS
 from tidefs.tests.namespaces import Net

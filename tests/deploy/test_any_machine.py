@@ -8,7 +8,7 @@ import subprocess
 from contextlib import contextmanager
 
 import pytest
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.deploy.machines import Machine
 from tidefs.tests.live_cluster import TIDEFS
 from tidefs.tests.namespaces import Net, run

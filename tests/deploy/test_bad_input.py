@@ -7,14 +7,14 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 from tidefs.chunkserver.config import ChunkserverConfig
-from tidefs.deploy import probes
 from tidefs.deploy.admin.access.joining import split_token
 from tidefs.deploy.admin.leader.sources import parse_directory, parse_source
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.commands import mount_helper
-from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED
+from tidefs.deploy.machine import probes
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.errors import TideError
 from tidefs.fs.process.config import parse
 

@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.deploy.manual_servers import servers
 
 __all__ = ["servers"]

@@ -13,10 +13,10 @@ import click
 import pytest
 from click.testing import CliRunner
 from tidefs import __version__
-from tidefs.deploy import probes
 from tidefs.deploy.cli import COMMANDS, tidefs
-from tidefs.deploy.exits import MEANINGS, Exit, failure_of
 from tidefs.deploy.local_cluster.cluster import Cluster
+from tidefs.deploy.machine import probes
+from tidefs.deploy.terminal.exits import MEANINGS, Exit, failure_of
 from tidefs.fs import local_paths
 from tidefs.fs.errors import Code, TideError
 from tidefs.tests.capabilities import require

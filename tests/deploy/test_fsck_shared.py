@@ -4,7 +4,7 @@ import pytest
 import tidefs
 from tidefs import admin
 from tidefs.chunkserver.storage.chunk_format import DATA_START, unpack_header
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.chunk_blocks import BLOCK_BYTES, block_sum
 from tidefs.tests.deploy.fsck_steps import flip, fsck, restart
 from tidefs.tests.deploy.recovery_steps import lose

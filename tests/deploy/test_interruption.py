@@ -4,7 +4,7 @@ import os
 import signal
 
 import pytest
-from tidefs.deploy.interruption import SIGNALS, Interruption
+from tidefs.deploy.terminal.interruption import SIGNALS, Interruption
 
 
 def interrupt_in_a_destructor(number):

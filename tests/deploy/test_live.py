@@ -8,8 +8,8 @@ import sys
 import threading
 
 import pytest
-from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.cluster import open_cluster
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.live_cluster import kill_and_wait
 
 pytestmark = pytest.mark.timeout(400)

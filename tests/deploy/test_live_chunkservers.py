@@ -7,8 +7,8 @@ import subprocess
 import sys
 
 import pytest
-from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.cluster_file import read
+from tidefs.deploy.terminal.exits import Exit
 
 MIB = 1 << 20
 

@@ -5,7 +5,7 @@ import os
 import shutil
 
 import pytest
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.deploy.private_machine import Machine
 from tidefs.tests.deploy.verifying_writer import VerifyingWriter
 from tidefs.tests.waiting import wait_until

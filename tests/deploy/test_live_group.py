@@ -7,10 +7,10 @@ import threading
 from functools import partial
 
 import pytest
-from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster import member_slots
 from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.deploy.local_cluster.processes import wait_for_end
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.live_cluster import LiveCluster, kill_and_wait
 
 pytestmark = pytest.mark.timeout(400)

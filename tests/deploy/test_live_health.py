@@ -8,9 +8,9 @@ import subprocess
 
 import pytest
 import tidefs
-from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.access import secure
 from tidefs.deploy.local_cluster.cluster import open_cluster
+from tidefs.deploy.terminal.exits import Exit
 
 pytestmark = pytest.mark.full
 

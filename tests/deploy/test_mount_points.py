@@ -7,10 +7,10 @@ from itertools import count
 
 import pytest
 import tidefs
-from tidefs.deploy.exits import Failure
 from tidefs.deploy.local_cluster import data_directories, member_slots
 from tidefs.deploy.local_cluster.cluster import open_cluster, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED
+from tidefs.deploy.terminal.exits import Failure
 from tidefs.fs.ports.ballast import BALLAST
 from tidefs.fs.ports.disk_real import RealDisk
 from tidefs.tests.live_cluster import LiveCluster

@@ -8,9 +8,9 @@ import sys
 import threading
 
 import pytest
-from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.mount_refs import live_refs
 from tidefs.deploy.local_cluster.processes import wait_for_end
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.live_cluster import TIDEFS, call
 from tidefs.tests.mount.drivers import both_drivers
 

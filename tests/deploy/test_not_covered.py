@@ -16,7 +16,7 @@ from tidefs import admin
 from tidefs.deploy.admin.leader.session import in_session
 from tidefs.deploy.admin.leader.target import Target
 from tidefs.deploy.admin.restores import steps
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.messages.referrals import GetReferral, LinkVolume
 from tidefs.tests.deploy import several_clusters
 from tidefs.tests.deploy.dashboard.browsing import chromium, expect, tab

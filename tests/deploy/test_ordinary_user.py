@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.deploy.private_machine import USER, Machine
 from tidefs.tests.mount.drivers import NEEDS_PYFUSE3, both_drivers
 

@@ -6,8 +6,8 @@ import sys
 from contextlib import closing
 
 import pytest
-from tidefs.deploy import probes
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.machine import probes
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.deploy.private_machine import USER, Machine
 from tidefs.tests.live_cluster import TIDEFS
 

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 import pytest
 import trio
 from tidefs.deploy.admin.access.enrolment import lost_members
-from tidefs.deploy.exits import Failure
 from tidefs.deploy.recovery import census
+from tidefs.deploy.terminal.exits import Failure
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.access import Access, ListAccess
 from tidefs.fs.messages.hello import METASERVER

@@ -9,9 +9,9 @@ import stat
 import pytest
 from msgspec.structs import replace
 from tidefs.deploy.commands import up
-from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.local_cluster import cluster_file
 from tidefs.deploy.local_cluster.cluster import Started, open_cluster
+from tidefs.deploy.terminal.exits import Exit, Failure
 from tidefs.fs.errors import TideError
 from tidefs.tests.deploy.machines import fails
 from tidefs.tests.deploy.manual_servers import servers  # noqa: F401

@@ -10,9 +10,9 @@ import pytest
 import trio
 from click.testing import CliRunner
 from tidefs.deploy.cli import tidefs
-from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.access import write_secrets
 from tidefs.deploy.local_cluster.cluster import free_ports, open_cluster
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.access.identity_files import IdentityFiles
 from tidefs.fs.access.one_request import request_once
 from tidefs.fs.errors import Code, TideError

@@ -9,12 +9,12 @@ from tidefs.deploy.admin.leader.sources import Source
 from tidefs.deploy.admin.leader.target import Target
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.commands.mount_process import log_of
-from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.local_cluster import access
 from tidefs.deploy.local_cluster import cluster as cluster_module
 from tidefs.deploy.local_cluster.cluster import Cluster, make_directory, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED, read
 from tidefs.deploy.local_cluster.mount_refs import keep_running, live_refs, use_cluster
+from tidefs.deploy.terminal.exits import Exit, Failure
 from tidefs.fs.process.config import Config, load
 from tidefs.tests.capabilities import require
 

@@ -5,9 +5,9 @@ import signal
 import socket
 
 import pytest
-from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.deploy.local_cluster.supervisor import supervisor_of
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.deploy.service_manager import service
 from tidefs.tests.waiting import wait_until
 

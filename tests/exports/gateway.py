@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tidefs.deploy.probes import Obstacle
+from tidefs.deploy.machine.probes import Obstacle
 from tidefs.tests.capabilities import lack, require
 from tidefs.tests.inherited_mounts import without_foreign_mounts
 from tidefs.tests.tidy.packages import ROOT

@@ -6,9 +6,9 @@ import pytest
 from msgspec.structs import replace
 from tidefs.chunkserver.config import ChunkserverConfig
 from tidefs.client.options import parse_options
-from tidefs.deploy.exits import Failure
 from tidefs.deploy.local_cluster.cluster_file import Shape, compose
 from tidefs.deploy.local_cluster.metrics_ports import metrics_addresses
+from tidefs.deploy.terminal.exits import Failure
 from tidefs.fs.errors import TideError
 from tidefs.metaserver.config import MetaserverConfig
 

@@ -6,7 +6,7 @@ from click.testing import CliRunner
 from tidefs.deploy.admin.reports.activity import ActivityWatch, Interval
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.commands.top import lines
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.messages.monitoring import WATCH_MS, Activity, ActivityRow, Load
 
 

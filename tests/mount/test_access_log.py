@@ -10,7 +10,7 @@ import sys
 import threading
 
 import pytest
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.live_cluster import call
 from tidefs.tests.waiting import wait_until
 

@@ -8,7 +8,7 @@ import subprocess
 from unittest.mock import ANY
 
 import pytest
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 
 from .sample_trees import look
 

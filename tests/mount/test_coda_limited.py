@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.live_cluster import LiveCluster
 from tidefs.tests.mount.limited_laptop import LARGE, USER, WORK, as_user, offline_laptop
 from tidefs.tests.released.source import LAST_RELEASE, unpack

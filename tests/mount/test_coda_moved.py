@@ -6,7 +6,7 @@ import signal
 
 import pytest
 import tidefs
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.deploy.several_clusters import migrate, start
 from tidefs.tests.live_cluster import call
 

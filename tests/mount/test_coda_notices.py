@@ -5,7 +5,7 @@ import os
 import signal
 
 import pytest
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.live_cluster import LiveCluster, call
 from tidefs.tests.released.source import unpack
 from tidefs.tests.waiting import wait_until

@@ -6,7 +6,7 @@ import os
 import pwd
 
 import pytest
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 
 pytestmark = pytest.mark.mount
 

@@ -9,7 +9,7 @@ import pytest
 import tidefs
 from tidefs.deploy.admin.leader.session import in_session
 from tidefs.deploy.admin.leader.target import Target
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.messages.roles import SetRole
 from tidefs.fs.messages.volumes import ListVolumes, Role
 from tidefs.tests.live_cluster import LiveCluster, call

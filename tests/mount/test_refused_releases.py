@@ -4,9 +4,9 @@ import os
 import signal
 
 import pytest
-from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.deploy.local_cluster.processes import STOP_TIMEOUT_MS, wait_for_end
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.rpc.handshake import TOO_OLD
 from tidefs.tests.live_cluster import LiveCluster
 from tidefs.tests.released.source import LAST_RELEASE, REFUSED_RELEASE, unpack

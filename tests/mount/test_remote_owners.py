@@ -9,7 +9,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from tidefs.deploy.user_ids import acting_as
+from tidefs.deploy.machine.user_ids import acting_as
 from tidefs.fs import acl, linux
 
 pytestmark = [pytest.mark.mount, pytest.mark.requires("users")]

@@ -6,7 +6,7 @@ import subprocess
 import sys
 
 import pytest
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.mount.colleagues import open_colleagues
 from tidefs.tests.tidy.packages import ROOT
 from tidefs.tests.waiting import wait_until

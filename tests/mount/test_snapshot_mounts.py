@@ -14,7 +14,7 @@ from contextlib import closing
 
 import pytest
 from tidefs.client.fuse.handlers.unopened_files import FILES_MAX
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.mount.drivers import errno_of
 from tidefs.tests.mount.laptop import Laptop
 

@@ -19,8 +19,8 @@ import pytest
 from tidefs.client.fuse import mountinfo
 from tidefs.client.modes import MODES
 from tidefs.client.mount import status_file
-from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.cluster import open_cluster
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.capabilities import require
 from tidefs.tests.inherited_mounts import without_foreign_mounts
 from tidefs.tests.live_cluster import TIDEFS, LiveCluster

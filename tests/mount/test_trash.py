@@ -9,8 +9,8 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.cluster_file import read, write
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.live_cluster import call
 from tidefs.tests.mount.posix import as_user
 

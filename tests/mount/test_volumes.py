@@ -7,7 +7,7 @@ import subprocess
 import time
 
 import pytest
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.metaserver.sessions.orphan_reaper import REAP_TIMEOUT_MS
 
 pytestmark = pytest.mark.mount

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 from tidefs.deploy.commands import watch as command
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.live_cluster import TIDEFS, call
 from tidefs.tests.mount.laptop import AS_ANOTHER
 from tidefs.tests.mount.posix import as_user

@@ -1,6 +1,6 @@
 """A cluster of this release that an absent metaserver holds at an old cluster version."""
 
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.live_cluster import LiveCluster
 from tidefs.tests.released.source import unpack
 

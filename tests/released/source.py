@@ -6,7 +6,7 @@ import tarfile
 import tempfile
 from pathlib import Path
 
-from tidefs.deploy.probes import Obstacle
+from tidefs.deploy.machine.probes import Obstacle
 from tidefs.tests.capabilities import lack, require
 
 REPOSITORY = Path(__file__).parents[2]

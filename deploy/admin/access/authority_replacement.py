@@ -12,8 +12,8 @@ from ....fs.errors import Code, TideError
 from ....fs.escapes import on_one_line
 from ....fs.messages.access import OWNER
 from ....fs.messages.authority import GetReplacement, Holder, Phase, ReplaceAuthority, Replacement
-from ...console import echo
-from ...exits import Exit, Failure, failure_of
+from ...terminal.console import echo
+from ...terminal.exits import Exit, Failure, failure_of
 from ..leader.session import Session
 from ..leader.target import Target
 from ..tasks import background

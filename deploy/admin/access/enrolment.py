@@ -24,11 +24,11 @@ from ....fs.messages.hello import CHUNKSERVER, METASERVER
 from ....fs.messages.raft import ChangeMembers, GetMember, MemberStatus
 from ....fs.messages.volumes import ListVolumes
 from ....fs.ports.randomness import RealRandomness
-from ...console import echo, shell_word
-from ...exits import Exit, Failure
 from ...local_cluster import access
 from ...local_cluster.cluster_file import Member
 from ...local_cluster.mount_refs import started
+from ...terminal.console import echo, shell_word
+from ...terminal.exits import Exit, Failure
 from ..leader.paths import directory_path
 from ..leader.session import Session, in_session
 from ..leader.target import Target, authority_of

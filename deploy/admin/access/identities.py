@@ -20,8 +20,8 @@ from ....fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
 from ....fs.ports.network import Principal
 from ....fs.process.config import load
 from ....metaserver.config import MetaserverConfig
-from ...exits import Exit, Failure
 from ...local_cluster import access
+from ...terminal.exits import Exit, Failure
 
 ServerConfig = MetaserverConfig | ChunkserverConfig
 _KINDS: dict[str, type[ServerConfig]] = {

@@ -13,11 +13,11 @@ from ....fs.errors import TideError
 from ....fs.messages.access import Enrolled
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
 from ....fs.ports.real import real_ports
-from ...console import echo
-from ...exits import Exit, Failure, failure_of
 from ...local_cluster import access, data_directories
 from ...local_cluster.cluster import Cluster, free_ports
 from ...local_cluster.cluster_file import compose_joined, write
+from ...terminal.console import echo
+from ...terminal.exits import Exit, Failure, failure_of
 from ..leader.sources import Source, unwrapped
 
 _WITH_TOKEN = re.compile(r"([A-Za-z2-7]{20,})@(.*)", re.DOTALL)

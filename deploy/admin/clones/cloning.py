@@ -22,8 +22,8 @@ from ....fs.messages.meta import SHARING_VERSION, GetXattr, ListXattrs, Lookup, 
 from ....fs.messages.volumes import ListVolumes, Volume
 from ....fs.permissions import SEARCH, SUPERUSER, WRITE, User
 from ....fs.snapshot_inodes import DIRECTORY, inode_in, split
-from ...console import count
-from ...exits import Exit, Failure
+from ...terminal.console import count
+from ...terminal.exits import Exit, Failure
 from ..leader.paths import attributes_of
 from ..results import Clone, SnapshotCopy
 from ..snapshots import requests

@@ -19,8 +19,8 @@ from ....fs.messages import meta as messages
 from ....fs.messages.meta import RemoveXattr, SetAttributes, SetXattr, ShareData
 from ....fs.messages.volumes import Volume
 from ....fs.process.quantities import format_size
-from ...console import count
-from ...exits import Exit, Failure
+from ...terminal.console import count
+from ...terminal.exits import Exit, Failure
 from ..restores.sharing import request_ranges
 from .batches import Batches, CloneStep
 from .trees import SourceTree, TreeEntry, parts

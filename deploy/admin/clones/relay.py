@@ -19,7 +19,7 @@ from ....fs.messages.base import Message, Request, from_wire, reply_type, to_wir
 from ....fs.messages.clones import PLACE_XATTR, RELAY_XATTR, Place, RelayedSteps
 from ....fs.messages.meta import Compound, CompoundReply, Step
 from ....fs.ports.randomness import RealRandomness
-from ...exits import Exit, Failure
+from ...terminal.exits import Exit, Failure
 from ..snapshots.mounted import SnapshotDirectory
 from ..snapshots.relay import reply_in
 

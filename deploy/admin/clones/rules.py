@@ -10,8 +10,8 @@ from ....fs.escapes import on_one_line
 from ....fs.messages.clones import UNFINISHED
 from ....fs.permissions import SUPERUSER, User
 from ....fs.snapshot_inodes import NAME
-from ...console import shell_word
-from ...exits import Exit, Failure
+from ...terminal.console import shell_word
+from ...terminal.exits import Exit, Failure
 from ..snapshots.requests import some
 
 

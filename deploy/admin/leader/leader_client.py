@@ -9,7 +9,7 @@ import trio
 
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message, Request
-from ...console import echo
+from ...terminal.console import echo
 from ..tasks import background
 from .group_view import (
     LEADER_TIMEOUT_MS,

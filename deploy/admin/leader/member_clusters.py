@@ -16,7 +16,7 @@ from ....fs.messages.hello import METASERVER
 from ....fs.messages.meta import Status
 from ....fs.messages.referrals import Contact
 from ....fs.ports.network_real import is_loopback, parse_address
-from ...exits import Failure
+from ...terminal.exits import Failure
 from .rpc_client import ConnectionSettings
 from .target import Target
 

@@ -14,7 +14,7 @@ from ....fs.access.keyring import Keyring, keyring_directory
 from ....fs.access.tokens import Token, enrol, parse_token
 from ....fs.errors import TideError
 from ....fs.ports.real import real_ports
-from ...exits import Exit, Failure
+from ...terminal.exits import Exit, Failure
 from ..access.joining import check_takes_token, split_token
 from .sources import parse_source
 from .target import Target

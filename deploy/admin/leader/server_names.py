@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from ....fs.ids import ServerId, server_name
 from ....fs.messages.locations import ServerAddress
-from ...exits import Exit, Failure
+from ...terminal.exits import Exit, Failure
 
 ID_PREFIX_MIN = 4
 """A shorter id prefix could easily match the wrong server."""

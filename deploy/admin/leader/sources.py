@@ -8,8 +8,8 @@ from typing import NamedTuple
 
 from ....client.mount.probe import check_answers
 from ....fs import local_paths
-from ...exits import Exit, Failure
 from ...local_cluster.cluster_directory import CLUSTER_FILE, is_cluster
+from ...terminal.exits import Exit, Failure
 
 _HOST_AND_PORT = re.compile(r"(?:\[[0-9A-Fa-f:.]+\]|[^\s:/,@\[\]]+):(?P<port>\d+)")
 _TOKEN_AND_ADDRESSES = re.compile(r"[A-Za-z2-7]{40}@.*")

@@ -19,11 +19,11 @@ from ....fs.messages.known_members import known_members_of
 from ....fs.messages.locations import ServerAddress
 from ....fs.messages.meta import Status
 from ....fs.ports.disk_real import RealDisk
-from ...console import shell_word
-from ...exits import Exit, Failure
 from ...local_cluster import access
 from ...local_cluster.cluster import Cluster, open_cluster, resolved
 from ...local_cluster.cluster_directory import other_owner
+from ...terminal.console import shell_word
+from ...terminal.exits import Exit, Failure
 from .group_view import GroupObserver, GroupView, OnView
 from .rpc_client import ConnectionSettings, RpcClient, run_with_client
 from .server_names import ServerNames

@@ -11,7 +11,7 @@ from ....client.mount.probe import read_xattr
 from ....fs import local_paths
 from ....fs.escapes import on_one_line
 from ....fs.messages.own_snapshots import OMITTED_XATTR
-from ...exits import Exit, Failure
+from ...terminal.exits import Exit, Failure
 
 STATS = "user.tidefs.stats"
 WHY = "user.tidefs.why"

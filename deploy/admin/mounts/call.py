@@ -19,8 +19,8 @@ from ....fs.messages.hello import ANY_CLUSTER, CLIENT
 from ....fs.rpc.connection import Connection, State
 from ....fs.rpc.frames import FrameReader
 from ....fs.rpc.handshake import Identity
-from ...console import shell_word
-from ...exits import Exit, Failure
+from ...terminal.console import shell_word
+from ...terminal.exits import Exit, Failure
 from .attributes import STATS
 
 R = TypeVar("R", bound=Message)

@@ -24,7 +24,7 @@ from ....fs.messages.mount import (
 from ....fs.ports import Ports
 from ....fs.ports.real import real_ports
 from ....fs.rpc.peer import Identity, Peer, connect, no_requests
-from ...exits import Exit, Failure
+from ...terminal.exits import Exit, Failure
 from ..tasks import background
 
 STATUS_TIMEOUT_MS = 2_000

@@ -8,8 +8,8 @@ from ....client.fuse import mountinfo
 from ....client.fuse.attach import set_read_only
 from ....client.mount.snapshot_xattr import snapshot_shown
 from ....fs.access.keyring import Keyring, keyring_directory
-from ...console import echo
-from ...exits import Exit, Failure
+from ...terminal.console import echo
+from ...terminal.exits import Exit, Failure
 
 REMOUNT = "remount"
 _SWITCHES = ("ro", "rw")

@@ -7,7 +7,7 @@ from ....fs import local_paths
 from ....fs.access.keyring import Keyring, keyring_directory, limits_in
 from ....fs.errors import Code, TideError
 from ....fs.messages.referrals import Contact
-from ...exits import Failure
+from ...terminal.exits import Failure
 from ..leader.member_clusters import Applicant, lacks_access, member_target
 
 

@@ -11,7 +11,7 @@ from ....client.mount.probe import StuckMountError, first_mount_on
 from ....fs.errors import TideError
 from ....fs.limits import DIAGNOSIS_TIMEOUT_MS
 from ....fs.messages.mount import GetStatistics
-from ...exits import Exit, Failure
+from ...terminal.exits import Exit, Failure
 from .attributes import STATS, read_json
 from .call import call_mount
 

@@ -16,7 +16,7 @@ from ....fs.messages.referrals import GetReferral, Location
 from ....fs.messages.volumes import ROOT_VOLUME, ListVolumes, Role, Volume, VolumeState
 from ....fs.ports.measuring import measured_timeout
 from ....fs.round_trip import FIRST_CALL_ROUND_TRIPS
-from ...exits import Exit, Failure, failure_of
+from ...terminal.exits import Exit, Failure, failure_of
 from ..leader.group_view import GroupObserver
 from ..leader.leader_client import LeaderClient
 from ..leader.rpc_client import ConnectionSettings, RpcClient, run_with_client

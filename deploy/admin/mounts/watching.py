@@ -29,7 +29,7 @@ from ....fs.messages.meta import Lookup
 from ....fs.messages.referrals import GetReferral, Location
 from ....fs.messages.volumes import ListVolumes, Volume
 from ....fs.permissions import SUPERUSER, User
-from ...exits import Exit, Failure
+from ...terminal.exits import Exit, Failure
 from ..leader.member_clusters import applicant_with, member_target
 from ..leader.opening import open_target
 from ..leader.paths import NO_SUCH_PATH, Directories, shown

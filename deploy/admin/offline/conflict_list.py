@@ -5,7 +5,7 @@ from datetime import datetime
 
 from ....fs.escapes import on_one_line
 from ....fs.messages.mount import ConflictEntry, ListConflicts
-from ...console import table
+from ...terminal.console import table
 from ..mounts.client import MountClient
 
 NS_PER_S = 10**9

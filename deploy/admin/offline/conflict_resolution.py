@@ -28,8 +28,8 @@ from ....fs.messages.mount import (
     RefusedChange,
     SettleConflict,
 )
-from ...console import echo
-from ...exits import Exit, Failure
+from ...terminal.console import echo
+from ...terminal.exits import Exit, Failure
 from ..leader.paths import shown
 from .conflict_files import ConflictFiles
 

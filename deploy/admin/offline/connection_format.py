@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from ....fs.escapes import on_one_line
 from ....fs.messages.mount import ConnectionStatus
 from ....fs.process.quantities import UNIT_WORDS, format_size, in_largest_unit
-from ...console import count
+from ...terminal.console import count
 
 if TYPE_CHECKING:
     from ..results import MountConnection

@@ -18,8 +18,8 @@ from ....fs.messages.mount import (
 )
 from ....fs.process.quantities import format_size
 from ....fs.round_trip import LINK_ROUND_TRIPS
-from ...console import count, echo, shell_word
-from ...exits import Exit, Failure
+from ...terminal.console import count, echo, shell_word
+from ...terminal.exits import Exit, Failure
 from ..mounts.client import MountClient
 from ..progress import ProgressLines
 from .connection_format import describe_backlog, describe_pause

@@ -8,7 +8,7 @@ import trio
 from ....fs.errors import Code
 from ....fs.messages import clients
 from ....fs.messages.clients import CLIENTS_LISTED_MAX, EvictClient, ListClients, ListFileClients
-from ...exits import Exit, Failure
+from ...terminal.exits import Exit, Failure
 from ..leader.batching import RequestSender
 from ..results import ClientSession, FileClient
 

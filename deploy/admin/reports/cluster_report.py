@@ -21,13 +21,13 @@ from ....fs.messages.hello import CHUNKSERVER, METASERVER
 from ....fs.messages.meta import ServerStatus, Status
 from ....fs.messages.mount import GetConnection
 from ....fs.releases import release_of
-from ...console import shell_word
-from ...exits import Failure, failure_of
 from ...local_cluster.cluster import Cluster
 from ...local_cluster.cluster_file import Member
 from ...local_cluster.data_directories import is_fenced, is_lost
 from ...local_cluster.mount_refs import MountRef, live_refs
 from ...local_cluster.supervisor import crash_loops
+from ...terminal.console import shell_word
+from ...terminal.exits import Failure, failure_of
 from .. import results
 from ..leader.group_view import (
     JOINING,

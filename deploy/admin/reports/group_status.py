@@ -8,9 +8,9 @@ from ....fs.errors import Code, TideError
 from ....fs.messages.hello import METASERVER
 from ....fs.messages.meta import GetStatus, Status
 from ....fs.ports.clock import RealClock
-from ...console import shell_word
 from ...local_cluster.cluster_file import Member
 from ...local_cluster.data_directories import is_fenced, is_lost
+from ...terminal.console import shell_word
 from ..leader.group_view import (
     JOINING,
     LEADER,

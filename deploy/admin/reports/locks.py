@@ -3,7 +3,7 @@
 from ....fs.errors import TideError
 from ....fs.limits import LOCK_END
 from ....fs.messages.locks import ListLocks, Lock, LockKind
-from ...exits import Exit, Failure
+from ...terminal.exits import Exit, Failure
 from .. import results
 from ..leader.batching import RequestSender
 from ..leader.paths import NO_SUCH_PATH, inode_at, paths_of

@@ -14,8 +14,8 @@ from ....fs.messages.health import NOTICE, WARNING, Alert, from_sentence
 from ....fs.messages.locks import ListLocks
 from ....fs.messages.referrals import Location
 from ....fs.messages.volumes import ListVolumes, VolumeState
-from ...console import shell_word
-from ...exits import Failure, failure_of
+from ...terminal.console import shell_word
+from ...terminal.exits import Failure, failure_of
 from ..leader.batching import RequestSender
 from ..leader.group_view import ACCESS_REFUSALS, GroupObserver, GroupView, leader_status
 from ..leader.leader_client import LeaderClient

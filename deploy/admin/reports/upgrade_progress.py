@@ -9,7 +9,7 @@ from ....fs.messages.health import NOTICE, Alert
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
 from ....fs.messages.meta import Status
 from ....fs.releases import release_order
-from ...console import count
+from ...terminal.console import count
 from ..results import Server
 
 NAMES_SHOWN = 5

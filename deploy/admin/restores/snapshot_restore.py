@@ -22,7 +22,7 @@ from ....fs.attributes import MODE_XATTR
 from ....fs.errors import Code
 from ....fs.permissions import SEARCH, WRITE
 from ....fs.snapshot_inodes import split
-from ...exits import Exit, Failure
+from ...terminal.exits import Exit, Failure
 from .file_operations import Files, Status, copy_attributes, copy_file, status_of
 
 _WHOLE = Path()

@@ -16,8 +16,8 @@ from ....fs.escapes import on_one_line
 from ....fs.permissions import READ, SEARCH, SUPERUSER, WRITE
 from ....fs.process.quantities import format_size
 from ....fs.snapshot_inodes import NAME
-from ...console import count, shell_word
-from ...exits import Exit, Failure
+from ...terminal.console import count, shell_word
+from ...terminal.exits import Exit, Failure
 from ..snapshots.requests import new_name, some
 from .file_operations import Status
 from .snapshot_restore import DifferingEntry, SnapshotRestorer, replaces

@@ -14,7 +14,7 @@ from ....fs.codec import decode
 from ....fs.errors import TideError
 from ....fs.messages.trash import INDEX_XATTR, IndexEntry, TrashIndex
 from ....fs.snapshot_inodes import TRASH_ALIAS, TRASH_NAME
-from ...exits import Failure
+from ...terminal.exits import Failure
 from ..mounts.call import is_in_tidefs
 from ..results import TrashEntry, TrashListing
 from .file_operations import Files, exists, is_directory

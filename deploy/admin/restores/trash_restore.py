@@ -17,8 +17,8 @@ from ....fs.errors import Code
 from ....fs.escapes import on_one_line
 from ....fs.messages.trash import IndexEntry
 from ....fs.snapshot_inodes import TRASH_ALIAS, TRASH_NAME
-from ...console import count
-from ...exits import Exit, Failure
+from ...terminal.console import count
+from ...terminal.exits import Exit, Failure
 from .file_operations import Files, copy_attributes, copy_directory, copy_file, exists, is_directory
 from .trash import FoundDeletions, Item, is_trash
 

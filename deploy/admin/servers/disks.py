@@ -24,8 +24,8 @@ from ....fs.messages.disks import (
 from ....fs.messages.hello import CHUNKSERVER
 from ....fs.messages.meta import GetStatus
 from ....fs.process.quantities import format_size
-from ...console import count
-from ...exits import Exit, Failure
+from ...terminal.console import count
+from ...terminal.exits import Exit, Failure
 from ..leader.leader_client import call_leader, poll_leader
 from ..leader.target import Target
 from ..progress import ProgressLines

@@ -13,8 +13,8 @@ from ....fs.messages.maintenance import (
     StartMaintenance,
     StopMaintenance,
 )
-from ...console import echo
-from ...exits import Exit, Failure
+from ...terminal.console import echo
+from ...terminal.exits import Exit, Failure
 from ..leader.leader_client import call_leader
 from ..leader.target import Target
 from .membership import transfer_leadership

@@ -15,13 +15,13 @@ from msgspec.structs import replace
 from ....fs.errors import TideError
 from ....fs.messages.known_members import KnownMembers
 from ....fs.messages.locations import ServerAddress
-from ...console import echo
-from ...exits import Exit, Failure
 from ...local_cluster.access import check_own_address
 from ...local_cluster.cluster import Cluster
 from ...local_cluster.cluster_directory import MEMBERS_LOCK_FILE, locked
 from ...local_cluster.cluster_file import write
 from ...local_cluster.mount_refs import keep_running
+from ...terminal.console import echo
+from ...terminal.exits import Exit, Failure
 from ..leader.group_view import LEADER_TIMEOUT_MS, GroupObserver, GroupView
 from ..leader.server_names import ip_host
 from ..leader.target import Target

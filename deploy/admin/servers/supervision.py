@@ -11,11 +11,11 @@ from ....client.mount.sd_notify import notify
 from ....fs.errors import TideError
 from ....fs.escapes import on_one_line
 from ....fs.ports.clock import RealClock
-from ...console import echo
-from ...exits import Failure
 from ...local_cluster.cluster import Cluster
 from ...local_cluster.processes import wait_for_end
 from ...local_cluster.supervisor import Supervisor, SupervisorLock
+from ...terminal.console import echo
+from ...terminal.exits import Failure
 from ..leader.group_view import GroupView, no_leader_error
 from ..leader.rpc_client import RpcClient, run_with_client
 from ..leader.target import connection_settings_of, observer_of

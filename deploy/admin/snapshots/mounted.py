@@ -20,8 +20,8 @@ from ....fs.messages.snapshots import Schedule, Snapshots
 from ....fs.messages.volumes import ListVolumes
 from ....fs.permissions import SUPERUSER
 from ....fs.snapshot_inodes import FIRST, NAME, is_in_snapshot
-from ...console import count, echo, shell_word
-from ...exits import Exit, Failure
+from ...terminal.console import count, echo, shell_word
+from ...terminal.exits import Exit, Failure
 from ..leader.batching import RequestSender
 from ..leader.paths import ROOT
 from ..mounts.call import call_mount, is_in_tidefs, mount_of, stats_of, sync

@@ -22,7 +22,7 @@ from ....fs.messages.own_snapshots import (
     VolumeRoots,
 )
 from ....fs.ports.randomness import RealRandomness
-from ...exits import Exit, Failure
+from ...terminal.exits import Exit, Failure
 
 R = TypeVar("R", bound=Message)
 T = TypeVar("T")

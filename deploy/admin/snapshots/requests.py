@@ -24,7 +24,7 @@ from ....fs.messages.snapshots import (
 )
 from ....fs.permissions import SUPERUSER
 from ....fs.ports.randomness import RealRandomness
-from ...exits import Exit, Failure
+from ...terminal.exits import Exit, Failure
 from ..leader.batching import RequestSender
 from ..leader.paths import shown
 from ..results import ScheduleChange

@@ -5,7 +5,7 @@ import os
 from ....fs.coverage import UNCOVERED_XATTR, NotCovered, Uncovered, not_covered
 from ....fs.errors import TideError
 from ....fs.escapes import on_one_line
-from ...console import echo
+from ...terminal.console import echo
 from .relay import reply_in
 
 

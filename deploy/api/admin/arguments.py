@@ -8,7 +8,7 @@ from ....client.modes import MODE_NAMES, canonical_name
 from ....fs.messages.quotas import OwnerKind
 from ....fs.messages.volumes import Settings
 from ...admin.quotas import ID_END, id_of
-from ...exits import Exit, Failure
+from ...terminal.exits import Exit, Failure
 
 NUMBER_END = 1 << 64
 """Messages have no larger numbers. The leader checks the limit of each setting."""

@@ -28,7 +28,7 @@ from ...admin.restores.snapshot_restore import DifferingEntry, SnapshotRestorer,
 from ...admin.restores.trash import search
 from ...admin.restores.trash_restore import TrashSelection, plan
 from ...admin.snapshots import requests
-from ...exits import Exit, Failure
+from ...terminal.exits import Exit, Failure
 from .server_files import TOP, ServerFiles, ServerPaths, in_thread
 
 if TYPE_CHECKING:

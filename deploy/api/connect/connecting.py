@@ -54,7 +54,7 @@ from ....fs.process.process import locked
 from ...admin.leader.opening import open_target
 from ...admin.leader.target import Target, readdressed
 from ...admin.library_errors import library_errors
-from ...exits import Failure
+from ...terminal.exits import Failure
 from .urls import is_url, split_url
 
 if TYPE_CHECKING:

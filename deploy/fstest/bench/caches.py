@@ -9,8 +9,8 @@ from pathlib import Path
 
 from ....fs.escapes import on_one_line
 from ....fs.linux import syncfs
-from ...console import echo
-from ...probes import DROP_CACHES
+from ...machine.probes import DROP_CACHES
+from ...terminal.console import echo
 from .remount import remount
 
 

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from typing import BinaryIO
 
 from ....fs.limits import KIB
-from ...interruption import interruption
+from ...terminal.interruption import interruption
 from .contents import expect, piece, read_whole, write_new
 from .programs import POLL_S, ProgramError
 from .trial import Trial

@@ -15,8 +15,8 @@ from ....fs.limits import MIB
 from ....fs.ports.randomness import RealRandomness
 from ...admin.mounts.call import is_offline
 from ...admin.restores.trash import purge_below
-from ...console import echo
-from ...exits import Exit, Failure
+from ...terminal.console import echo
+from ...terminal.exits import Exit, Failure
 from ..testbed.spare_space import spare_space
 from .caches import Caches
 from .sizes import Sizes

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import IO
 
-from ...interruption import interruption
+from ...terminal.interruption import interruption
 from ..testbed.process_group import ProcessGroup
 from .timer import Timer
 

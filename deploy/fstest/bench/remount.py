@@ -15,7 +15,7 @@ from pathlib import Path
 
 from ....fs import local_paths
 from ....fs.escapes import on_one_line
-from ...exits import Exit, Failure
+from ...terminal.exits import Exit, Failure
 
 REMOUNT_TIMEOUT_S = 300
 _IN_DELETE_SELF, _IN_UNMOUNT = 0x400, 0x2000

@@ -7,9 +7,9 @@ from itertools import count
 from typing import NamedTuple
 
 from ....fs.ports.clock import Clock
-from ...console import echo
-from ...exits import Exit, Failure
-from ...interruption import interruption
+from ...terminal.console import echo
+from ...terminal.exits import Exit, Failure
+from ...terminal.interruption import interruption
 from .caches import settle
 from .cases import CASES, Case
 from .contents import WrongAnswerError, pool, write_new

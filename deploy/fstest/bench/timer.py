@@ -7,7 +7,7 @@ from itertools import repeat
 from typing import TypeVar
 
 from ....fs.ports.clock import Clock
-from ...interruption import interruption
+from ...terminal.interruption import interruption
 
 T = TypeVar("T")
 

@@ -8,9 +8,9 @@ import trio
 
 from ...admin.leader.group_view import STATUS_TIMEOUT_MS
 from ...admin.leader.target import Target
-from ...console import count
-from ...exits import Exit, Failure
 from ...local_cluster.cluster_file import EMBEDDED
+from ...terminal.console import count
+from ...terminal.exits import Exit, Failure
 from ..status_line import StatusLine
 from ..testbed.health import Health
 from ..testbed.janitor import Janitor, employed

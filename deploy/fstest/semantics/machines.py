@@ -12,8 +12,8 @@ from ....fs.flight_recorder import DIRECTORY_VARIABLE
 from ....fs.messages.mount import OrderConnection
 from ...admin.mounts.client import MountClient
 from ...admin.offline.reintegration import send_all
-from ...console import count
-from ...exits import Exit, Failure
+from ...terminal.console import count
+from ...terminal.exits import Exit, Failure
 from ..testbed.clients import Client
 from ..testbed.janitor import environment
 from ..testbed.network import Network

@@ -10,8 +10,8 @@ from pathlib import Path
 import trio
 
 from ....fs.ports.randomness import RealRandomness
-from ...exits import Exit, Failure
 from ...local_cluster.cluster_directory import Echo
+from ...terminal.exits import Exit, Failure
 from .calls import KernelCalls
 from .lanes import Lane, result_of
 from .machines import Machine

@@ -12,7 +12,7 @@ from functools import partial
 from typing import NamedTuple, TypeVar
 
 from ....fs.errors import Code, TideError
-from ...exits import Exit, Failure
+from ...terminal.exits import Exit, Failure
 from ..testbed.time_source import now_s
 from .actor import Actor, create_files, read_file, seen_of, write_file
 from .calls import MachineCalls

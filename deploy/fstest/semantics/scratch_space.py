@@ -5,8 +5,8 @@ from pathlib import Path
 
 from ....fs.flight_recorder import RING_BYTES
 from ....fs.limits import MIB
-from ...exits import Exit, Failure
 from ...local_cluster.cluster_directory import Echo, os_failures
+from ...terminal.exits import Exit, Failure
 from ..testbed.spare_space import spare_space
 
 CLIENTS_BYTES = 32 * MIB

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ....fs.limits import KIB
-from ...exits import Exit, Failure
+from ...terminal.exits import Exit, Failure
 from .lesson import SEMANTICS, textbook_options
 from .model import BLOCKED, UNSUPPORTED, Litmus, LitmusResult, LitmusRun
 from .paths import PATH, obstacle

@@ -23,9 +23,9 @@ from ....fs.ports.real import real_ports
 from ....fs.rpc.peer import Identity, connect, no_requests
 from ...admin.mounts.client import MountClient
 from ...admin.tasks import background
-from ...exits import Failure
 from ...local_cluster.cluster_directory import os_failures
 from ...local_cluster.processes import exit_code_of, last_log_line
+from ...terminal.exits import Failure
 from ..testbed.layout import ScratchLayout
 from ..testbed.process import STOP_POLL_S, Process
 from ..testbed.recordings import RINGS

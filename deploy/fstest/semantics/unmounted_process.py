@@ -31,7 +31,7 @@ from ....fs.ports.real import real_ports
 from ....fs.process.process import set_up_diagnostics, start_flight_recorder, tune_memory
 from ...admin.leader.target import Target
 from ...admin.tasks import background
-from ...exits import Failure, failure_of
+from ...terminal.exits import Failure, failure_of
 from .unmounted import CALLS_SOCKET, CONTROL_SOCKET, Reply, VfsCall, short_path
 from .vfs_calls import VfsCalls
 

@@ -13,7 +13,7 @@ import trio
 from msgspec.structs import replace
 
 from ....fs.errors import TideError
-from ...exits import Failure
+from ...terminal.exits import Failure
 from ..testbed.time_source import now_s
 from .checkers.costs import Costs
 from .fault_log import FaultLog

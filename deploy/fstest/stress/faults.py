@@ -13,8 +13,8 @@ import trio
 
 from ....fs.limits import FREE_SPACE_RESERVE_BYTES, SESSION_KEEPALIVE_MS, SESSION_LEASE_MS
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
-from ... import probes
 from ...admin.leader.target import Target
+from ...machine import probes
 from ..testbed import bitflips, effects
 from ..testbed.clients import Client
 from ..testbed.health import GROUP_MIN, Health

@@ -18,7 +18,7 @@ from ....fs.snapshot_inodes import NAME as SNAPSHOTS
 from ...admin.leader.session import in_session
 from ...admin.leader.target import Target
 from ...admin.restores import mount_files, trash
-from ...exits import Failure
+from ...terminal.exits import Failure
 from . import channel
 from .channel import JANITOR, Done
 from .chunk_leaks import ALL_VOLUMES

@@ -26,10 +26,10 @@ from ...admin.leader.group_view import STATUS_TIMEOUT_MS
 from ...admin.leader.target import Target
 from ...admin.mounts.call import is_in_tidefs
 from ...admin.restores.trash import purge_below
-from ...console import count
-from ...exits import Exit, Failure
 from ...fsck.run import FsckOptions
 from ...local_cluster.cluster_file import Shape
+from ...terminal.console import count
+from ...terminal.exits import Exit, Failure
 from ..testbed import recordings
 from ..testbed.clients import Client, mount_all, unmount_all, unwritable_root
 from ..testbed.health import Health

@@ -16,8 +16,8 @@ from ....fs.limits import DISK_CACHE_MIN_BYTES
 from ....fs.messages.mount import OrderConnection
 from ...admin.mounts.client import MountClient, with_mount
 from ...admin.offline.reintegration import POLL_S, send_all
-from ...exits import Exit, Failure
 from ...local_cluster.processes import exit_code_of, last_log_line, spawn
+from ...terminal.exits import Exit, Failure
 from .layout import ScratchLayout
 from .process import STOP_POLL_S, Process
 from .recordings import RINGS

@@ -13,8 +13,8 @@ import trio
 
 from ....fs import linux
 from ....fs.limits import GIB
-from ... import probes
-from ...exits import Exit, Failure
+from ...machine import probes
+from ...terminal.exits import Exit, Failure
 
 SIZE_BYTES = 4 * GIB
 """The images are sparse. Mounts buffer no writes below WRITE_BACK_FREE_MIN_BYTES."""

@@ -15,9 +15,9 @@ from ....fs.errors import Code, TideError
 from ....fs.messages.chunkservers import DrainChunkservers
 from ....fs.messages.replica_count import SetReplicaCount
 from ...admin.leader.session import open_session
-from ...exits import Exit, Failure
 from ...local_cluster.cluster import open_cluster
 from ...local_cluster.cluster_directory import check_owner
+from ...terminal.exits import Exit, Failure
 from . import bitflips
 from .clients import Client
 from .health import Health

@@ -12,7 +12,7 @@ import msgspec
 import trio
 
 from ....fs.ports.randomness import RealRandomness
-from ...exits import Exit, Failure
+from ...terminal.exits import Exit, Failure
 from .layout import ScratchLayout
 
 MARKER_PREFIX = "TIDEFS_STRESS_"

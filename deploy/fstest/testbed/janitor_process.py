@@ -23,12 +23,12 @@ from ....client.mount import status_file
 from ....client.mount.watchdog import abort
 from ....fs import linux, local_paths
 from ....fs.errors import TideError
-from ...exits import Failure, failure_of
-from ...interruption import SIGNALS
 from ...local_cluster.cluster import Cluster, open_cluster
 from ...local_cluster.cluster_directory import locked, os_failures
 from ...local_cluster.mount_refs import remove_stale_refs, use_cluster
 from ...local_cluster.processes import is_server_process
+from ...terminal.exits import Failure, failure_of
+from ...terminal.interruption import SIGNALS
 from . import recordings
 from .janitor import Duties, Greeting, as_line
 from .layout import ScratchLayout

@@ -16,9 +16,9 @@ import msgspec
 import trio
 
 from ....fs.messages.hello import CHUNKSERVER
-from ...exits import Exit, Failure
 from ...local_cluster.cluster import Cluster
 from ...local_cluster.cluster_file import Member
+from ...terminal.exits import Exit, Failure
 from .process import Process
 from .relay_process import Delays, RelayRoutes, ReplyLoss
 

@@ -25,7 +25,7 @@ from ...admin.mounts.call import is_in_tidefs, is_offline, mount_of
 from ...admin.restores.mount_files import sync_directory
 from ...admin.restores.trash import is_trash
 from ...admin.snapshots.mounted import directory_at
-from ...exits import Failure
+from ...terminal.exits import Failure
 
 SECTOR_BYTES = 512
 """The unit of st_blocks (stat(2))."""

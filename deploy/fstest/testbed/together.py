@@ -8,8 +8,8 @@ import trio
 
 from ....fs.concurrent_calls import each
 from ....fs.errors import TideError
-from ...exits import Failure
-from ...interruption import SIGNALS
+from ...terminal.exits import Failure
+from ...terminal.interruption import SIGNALS
 
 
 async def together(

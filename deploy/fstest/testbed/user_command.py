@@ -7,7 +7,7 @@ import tempfile
 from collections.abc import Mapping
 from contextlib import suppress
 
-from ...exits import Exit, Failure
+from ...terminal.exits import Exit, Failure
 from .process_group import OUTPUT_END_BYTES, ending, with_output
 
 COMMAND_MAX_S = 40

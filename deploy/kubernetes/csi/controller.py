@@ -13,7 +13,7 @@ from grpc import StatusCode
 
 from ....fs.process.quantities import format_size
 from ...admin.results import Snapshot, Volume
-from ...console import count
+from ...terminal.console import count
 from . import arguments, spec
 from .arguments import Capacity, Parameters
 from .catalog import Catalog, VolumeState, check_served

@@ -6,7 +6,7 @@ import logging
 from grpc import StatusCode
 
 from ....fs.errors import TideError
-from ...exits import Exit, Failure, failure_of
+from ...terminal.exits import Exit, Failure, failure_of
 
 log = logging.getLogger(__name__)
 

@@ -15,7 +15,7 @@ from ....client.fuse.attach import process_ids
 from ....fs import linux
 from ....fs.errors import TideError
 from ....fs.process.proc_stat import stat_fields
-from ...exits import Exit, Failure, failure_of
+from ...terminal.exits import Exit, Failure, failure_of
 
 log = logging.getLogger(__name__)
 

@@ -19,7 +19,7 @@ from urllib.parse import quote
 import grpc
 
 from ....fs import local_paths
-from ...exits import Exit, Failure
+from ...terminal.exits import Exit, Failure
 from . import spec
 from .errors import CallError, call_error
 

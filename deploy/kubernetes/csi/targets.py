@@ -23,7 +23,7 @@ from ....client.options import MountOptions, parse_options
 from ....fs.errors import TideError
 from ...admin.mounts.client import connection_of
 from ...admin.offline.connection_format import describe_backlog, describe_pause, unresolved
-from ...console import shell_word
+from ...terminal.console import shell_word
 from .errors import CallError
 from .jobs import Jobs, RequestJob
 

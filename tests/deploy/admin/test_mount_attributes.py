@@ -9,7 +9,7 @@ import sys
 import pytest
 from tidefs.deploy.commands.stats import line, lines
 from tidefs.deploy.commands.why import lines as why_lines
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.mount.drivers import both_drivers
 
 STATS = {

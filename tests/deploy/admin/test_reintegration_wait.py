@@ -14,7 +14,7 @@ from tidefs.client.coda.reintegration.sender import Sender
 from tidefs.client.mount.control import Control
 from tidefs.client.mount.flush import send_before_exit
 from tidefs.deploy.admin.offline.reintegration import send_all, send_for_snapshot, send_unpaused
-from tidefs.deploy.exits import Exit, Failure
+from tidefs.deploy.terminal.exits import Exit, Failure
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.modlog import TRANSACTIONS_VERSION

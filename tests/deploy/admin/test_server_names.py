@@ -2,7 +2,7 @@
 
 import pytest
 from tidefs.deploy.admin.leader.server_names import ServerNames
-from tidefs.deploy.exits import Failure
+from tidefs.deploy.terminal.exits import Failure
 from tidefs.fs.messages.locations import ServerAddress
 
 SERVERS = [

@@ -6,7 +6,6 @@ import os
 from dataclasses import replace
 
 import pytest
-from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.fstest.bench import contents, of_data, of_names, of_processes, of_tree, report
 from tidefs.deploy.fstest.bench import rounds as bench_rounds
 from tidefs.deploy.fstest.bench.caches import Caches, CacheState
@@ -16,6 +15,7 @@ from tidefs.deploy.fstest.bench.rounds import BenchPlan, run_case, run_rounds
 from tidefs.deploy.fstest.bench.sizes import QUICK, STANDARD
 from tidefs.deploy.fstest.bench.timer import Timer
 from tidefs.deploy.fstest.bench.trial import Missing, Sample
+from tidefs.deploy.terminal.exits import Exit, Failure
 from tidefs.fs.ports.clock import RealClock
 
 TINY = replace(QUICK, files=3, listed=3, tree_files=5, stream_mib=2, fsyncs=3, cycles=2)

@@ -10,8 +10,8 @@ import sys
 import pytest
 from click.testing import CliRunner
 from tidefs.deploy.cli import tidefs
-from tidefs.deploy.exits import Exit
 from tidefs.deploy.fstest.bench.cases import CASES
+from tidefs.deploy.terminal.exits import Exit
 
 TIDEFS = [sys.executable, "-m", "tidefs.deploy"]
 

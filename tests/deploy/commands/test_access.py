@@ -7,9 +7,9 @@ import pytest
 from click.testing import CliRunner
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.commands.access import _user
-from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED, read
+from tidefs.deploy.terminal.exits import Exit
 
 
 @pytest.fixture

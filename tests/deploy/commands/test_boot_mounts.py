@@ -12,10 +12,10 @@ from tidefs.client.fuse import mountinfo
 from tidefs.client.mount.status_file import status_of
 from tidefs.deploy.commands import mount_helper
 from tidefs.deploy.commands.fstab_options import retry_time_ms
-from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED
-from tidefs.deploy.waits import quiet_for, report_wait
+from tidefs.deploy.terminal.exits import Exit, Failure
+from tidefs.deploy.terminal.waits import quiet_for, report_wait
 from tidefs.tests.live_cluster import COMMAND_TIMEOUT_S, TIDEFS
 
 TRIGGER = """

@@ -14,10 +14,10 @@ from tidefs.deploy.admin.leader.group_view import GroupObserver
 from tidefs.deploy.admin.leader.rpc_client import ConnectionSettings, run_with_client
 from tidefs.deploy.admin.servers import membership
 from tidefs.deploy.cli import tidefs
-from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster import member_slots
 from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED, read
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.access.rights import refusal_error
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.base import Done

@@ -9,7 +9,7 @@ import pytest
 import trio
 from tidefs.deploy.admin.leader.rpc_client import ConnectionSettings, run_with_client
 from tidefs.deploy.admin.reports.locks import lock_reports
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import TideError
 from tidefs.fs.limits import LOCK_END, NAMES_SCANNED_MAX

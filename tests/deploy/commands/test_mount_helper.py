@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from tidefs.deploy.commands.fstab_options import own_options
 from tidefs.deploy.commands.install_helpers import LINKS
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.deploy.private_machine import USER, Machine
 
 as_root = pytest.mark.requires("root")

@@ -9,7 +9,7 @@ from click.testing import CliRunner
 from tidefs.deploy.admin.mounts import statistics_reader
 from tidefs.deploy.api.admin import commands
 from tidefs.deploy.cli import tidefs
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.names import GetNames
 from tidefs.fs.messages.volumes import Volume, Volumes

@@ -10,7 +10,7 @@ import trio
 from tidefs.client.wholefile.cache_dir import cache_directory
 from tidefs.deploy.admin.offline import unsent_work
 from tidefs.deploy.admin.offline.cache_export import Export, ExportDirectory
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.ports.disk_real import RealDisk
 from tidefs.tests.client.conftest import FakeCluster
 from tidefs.tests.client.reintegration.conftest import Laptop

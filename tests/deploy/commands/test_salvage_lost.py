@@ -18,7 +18,7 @@ from tidefs.client.salvage_record import REMEDIES, record_of
 from tidefs.client.salvage_store import SalvageStore, StoredSalvage
 from tidefs.client.wholefile.cache_dir import default_directory, directory_of, salvage_directory
 from tidefs.deploy.admin.offline.unsent_work import caches, notices
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.attributes import Attributes, Kind
 from tidefs.fs.codec import checksum
 from tidefs.fs.errors import Code, TideError

@@ -6,7 +6,7 @@ import shlex
 import sys
 
 import pytest
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.deploy.commands.salvaging import files_in
 from tidefs.tests.deploy.private_machine import Machine
 from tidefs.tests.waiting import wait_until

@@ -14,11 +14,11 @@ from click.testing import CliRunner
 from tidefs.client.fuse.mountinfo import mounts
 from tidefs.client.wholefile.cache_dir import ELSEWHERE
 from tidefs.deploy.cli import tidefs
-from tidefs.deploy.exits import Exit
 from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
 from tidefs.deploy.fstest.semantics.mounts import DIRECTORY_PREFIX
 from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.deploy.local_cluster.mount_refs import live_refs
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.deploy.private_machine import Machine
 from tidefs.tests.live_cluster import TIDEFS
 

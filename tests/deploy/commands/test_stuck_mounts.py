@@ -12,7 +12,7 @@ import pytest
 from tidefs.client.fuse.mountinfo import mount_at
 from tidefs.client.mount import unmount
 from tidefs.client.mount.status_file import began, status_of
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.errors import TideError
 from tidefs.fs.process.proc_stat import stat_fields
 from tidefs.tests.live_cluster import TIDEFS

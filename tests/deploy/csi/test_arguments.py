@@ -7,8 +7,8 @@ import pytest
 from click.testing import CliRunner
 from tidefs import __version__
 from tidefs.deploy.cli import tidefs
-from tidefs.deploy.exits import Exit
 from tidefs.deploy.kubernetes.csi.settings import Role
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.deploy.csi.calls import capability, from_snapshot, in_process, sockets, status
 
 BAD_CAPABILITIES = [
@@ -184,7 +184,7 @@ def test_a_bad_command_line(words, message, monkeypatch, tmp_path):
 def test_a_mount_service_does_not_start_with_an_unusable_runtime_directory(monkeypatch, tmp_path):
     tmp_path.chmod(0o1777)
     monkeypatch.setattr("tidefs.client.mount.status_file._runtime_path", lambda: tmp_path)
-    monkeypatch.setattr("tidefs.deploy.probes.fuse_prerequisites", lambda: None)
+    monkeypatch.setattr("tidefs.deploy.machine.probes.fuse_prerequisites", lambda: None)
     monkeypatch.setattr("tidefs.deploy.commands.csi.set_up", lambda level: None)
     monkeypatch.setattr("tidefs.deploy.commands.csi.supervise", lambda *_: 0)
     words = ["csi", "./a", "--role=mounts", f"--mount-service={tmp_path}/csi"]

@@ -13,9 +13,9 @@ from tidefs.deploy.api.admin.connecting import open_connection
 from tidefs.deploy.dashboard import app, guard, server
 from tidefs.deploy.dashboard.context import Context
 from tidefs.deploy.dashboard.feeds import Feeds
-from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED
+from tidefs.deploy.terminal.exits import Exit, Failure
 from tidefs.fs.ports.clock import RealClock
 from tidefs.fs.ports.randomness import RealRandomness
 from tidefs.tests.deploy.dashboard.running import Dashboard

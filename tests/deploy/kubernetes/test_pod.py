@@ -11,10 +11,10 @@ from http.client import HTTPConnection
 import pytest
 from click.testing import CliRunner
 from tidefs.deploy.cli import tidefs
-from tidefs.deploy.exits import Exit
 from tidefs.deploy.kubernetes import api, patience, servers
 from tidefs.deploy.kubernetes.servers import Claim
 from tidefs.deploy.local_cluster.cluster import free_ports
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.access.keyring import credentials_in
 from tidefs.fs.tls.certificates import holder_of, new_authority, new_key
 from tidefs.tests.deploy.kubernetes.secrets_api import secrets_api, self_signed

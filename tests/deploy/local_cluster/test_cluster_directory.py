@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 from tidefs.deploy.admin.leader.sources import parse_source
-from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.local_cluster import cluster as clusters
 from tidefs.deploy.local_cluster.cluster import (
     Cluster,
@@ -18,6 +17,7 @@ from tidefs.deploy.local_cluster.cluster import (
 )
 from tidefs.deploy.local_cluster.cluster_directory import locked, write_safely
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED, Shape, read, toml_lines, write
+from tidefs.deploy.terminal.exits import Exit, Failure
 
 THREE = Shape(metaservers=1, chunkservers=3, replicas=3, tcp=True)
 

@@ -6,10 +6,10 @@ import tomllib
 
 import pytest
 import trio
-from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.local_cluster import data_directories, member_slots
 from tidefs.deploy.local_cluster.cluster import Cluster, open_cluster, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED, Shape, read
+from tidefs.deploy.terminal.exits import Exit, Failure
 from tidefs.fs.messages.hello import METASERVER
 from tidefs.fs.ports.disk_real import RealDisk
 from tidefs.fs.rpc.handshake import Identity

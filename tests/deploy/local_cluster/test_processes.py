@@ -6,7 +6,6 @@ import sys
 from pathlib import Path
 
 import pytest
-from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.local_cluster import processes
 from tidefs.deploy.local_cluster.processes import (
     Spawned,
@@ -16,6 +15,7 @@ from tidefs.deploy.local_cluster.processes import (
     spawn,
     stop_processes,
 )
+from tidefs.deploy.terminal.exits import Exit, Failure
 
 OBEDIENT = "import signal; print('up', flush=True); signal.pause()"
 STUBBORN = f"import signal; signal.signal(signal.SIGTERM, signal.SIG_IGN); {OBEDIENT}"

@@ -10,11 +10,11 @@ import pytest
 from click.testing import CliRunner
 from tidefs.chunkserver.disks.table import DiskRecord, DiskTable
 from tidefs.deploy.cli import tidefs
-from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED
 from tidefs.deploy.local_cluster.data_directories import TABLE_FILE
 from tidefs.deploy.local_cluster.systemd_service import unit_name
+from tidefs.deploy.terminal.exits import Exit
 
 with_systemd = pytest.mark.requires(programs=["systemd-analyze"])
 

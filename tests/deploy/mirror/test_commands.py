@@ -11,8 +11,8 @@ import pytest
 import tidefs
 import trio
 from tidefs import admin
-from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.mirror import contents, rounds, sites, state, worklist
+from tidefs.deploy.terminal.exits import Exit, Failure
 from tidefs.fs.attributes import MODE_XATTR, RESTORE_XATTR
 from tidefs.fs.messages import meta
 from tidefs.tests.deploy.mirror.pairs import (

@@ -27,9 +27,9 @@ from tidefs.deploy.admin.leader.target import Target
 from tidefs.deploy.api.admin import connection
 from tidefs.deploy.commands.mirror import mirror
 from tidefs.deploy.commands.volume import volume
-from tidefs.deploy.exits import Exit, Failure, failure_of
 from tidefs.deploy.mirror.sites import MirrorSite
 from tidefs.deploy.referrals import migration
+from tidefs.deploy.terminal.exits import Exit, Failure, failure_of
 from tidefs.fs.errors import TideError
 from tidefs.fs.limits import CHECKSUM_BLOCK_BYTES, MIB
 from tidefs.fs.messages.access import AddAccess

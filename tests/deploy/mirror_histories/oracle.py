@@ -8,7 +8,7 @@ import re
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.meta import Create

@@ -9,7 +9,7 @@ from itertools import count
 
 import trio
 from tidefs.deploy.admin.snapshots.requests import creation
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.access import Access
 from tidefs.fs.messages.snapshots import RemoveSnapshot

@@ -12,7 +12,7 @@ from contextlib import ExitStack
 import pytest
 import tidefs
 from tidefs import admin
-from tidefs.deploy import probes
+from tidefs.deploy.machine import probes
 from tidefs.deploy.referrals import switch
 from tidefs.fs.attributes import MIRROR_XATTR
 from tidefs.fs.messages.referrals import Contact

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 import pytest
 import tidefs
 from tidefs import admin
-from tidefs.deploy.console import echo
+from tidefs.deploy.terminal.console import echo
 from tidefs.tests import tiers
 from tidefs.tests.deploy.referrals.paused import FORK, PausedMigration, fork
 from tidefs.tests.deploy.several_clusters import migrate, states

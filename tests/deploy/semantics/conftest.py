@@ -4,9 +4,9 @@ import json
 
 import pytest
 from click.testing import CliRunner
-from tidefs.deploy import probes
 from tidefs.deploy.cli import tidefs
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.machine import probes
+from tidefs.deploy.terminal.exits import Exit
 
 
 class Command:

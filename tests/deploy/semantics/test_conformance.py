@@ -2,11 +2,11 @@
 
 import sys
 
-from tidefs.deploy.console import ERASE_LINE
 from tidefs.deploy.fstest import status_line
 from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
 from tidefs.deploy.fstest.semantics.conformance import brief
 from tidefs.deploy.fstest.semantics.model import LitmusResult, LitmusRun
+from tidefs.deploy.terminal.console import ERASE_LINE
 from tidefs.tests.client.litmus.results import ALL
 
 

@@ -3,8 +3,8 @@
 import re
 
 import pytest
-from tidefs.deploy.exits import Exit
 from tidefs.deploy.fstest.semantics.syntax import parse
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.tidy.packages import ROOT
 
 pytestmark = pytest.mark.timeout(400)

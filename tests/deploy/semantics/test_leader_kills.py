@@ -4,9 +4,9 @@ from contextlib import asynccontextmanager
 
 import pytest
 import trio
-from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.fstest.semantics import leader_kills
 from tidefs.deploy.fstest.semantics.leader_kills import KILL_EVERY_S, LeaderKills
+from tidefs.deploy.terminal.exits import Exit, Failure
 
 
 class Leader:

@@ -11,7 +11,6 @@ from concurrent.futures import wait
 import pytest
 from click.testing import CliRunner
 from tidefs.deploy.cli import tidefs
-from tidefs.deploy.exits import Exit
 from tidefs.deploy.fstest.semantics import run
 from tidefs.deploy.fstest.semantics.calls import KernelCalls
 from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
@@ -25,6 +24,7 @@ from tidefs.deploy.fstest.semantics.model import (
     LitmusResult,
     LitmusRun,
 )
+from tidefs.deploy.terminal.exits import Exit
 
 LOCKS = "file x contains old\nA opens x\nB opens x\nA locks x\nB locks x"
 

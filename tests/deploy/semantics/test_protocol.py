@@ -5,12 +5,12 @@ import re
 import tempfile
 
 import pytest
-from tidefs.deploy.exits import Exit
 from tidefs.deploy.fstest.semantics import scratch_space
 from tidefs.deploy.fstest.semantics.catalogue import BUILT_IN, text_of
 from tidefs.deploy.fstest.semantics.lesson import WITHOUT_WRITE_BACK
 from tidefs.deploy.fstest.semantics.steps import Race
 from tidefs.deploy.fstest.testbed.spare_space import SpareCapacity
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.limits import MIB
 
 pytestmark = pytest.mark.timeout(400)

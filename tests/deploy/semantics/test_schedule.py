@@ -5,7 +5,6 @@ from functools import partial
 
 import pytest
 import trio
-from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.fstest.semantics import run
 from tidefs.deploy.fstest.semantics.calls import KernelCalls
 from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
@@ -16,6 +15,7 @@ from tidefs.deploy.fstest.semantics.plan import plan_of
 from tidefs.deploy.fstest.semantics.run import StoppedError
 from tidefs.deploy.fstest.semantics.schedule import PlanExecution
 from tidefs.deploy.fstest.semantics.steps import A, B, Step, Until, looks_up
+from tidefs.deploy.terminal.exits import Exit, Failure
 
 MODES = ("nfs", "afs")
 TESTS = [CATALOGUE[name] for name in ("create-seen", "delete-seen", "iriw")]

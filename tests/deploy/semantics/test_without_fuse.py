@@ -4,9 +4,9 @@ import json
 import re
 
 import pytest
-from tidefs.deploy.exits import Exit
 from tidefs.deploy.fstest.semantics import run
 from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
+from tidefs.deploy.terminal.exits import Exit
 
 pytestmark = pytest.mark.timeout(400)
 

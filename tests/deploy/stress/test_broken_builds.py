@@ -4,7 +4,7 @@ import re
 from typing import NamedTuple
 
 import pytest
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.internal_errors import COPY_VARIABLE
 from tidefs.tests.capabilities import require
 from tidefs.tests.deploy.builds import copy_product

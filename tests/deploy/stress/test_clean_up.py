@@ -6,7 +6,7 @@ import signal
 import sys
 
 import pytest
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.deploy.private_machine import Machine
 from tidefs.tests.waiting import wait_until
 

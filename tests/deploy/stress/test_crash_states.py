@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 from tidefs.deploy.commands.stress import stress as stress_command
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.deploy.private_machine import Machine
 from tidefs.tests.deploy.stress import crash_programs as programs
 from tidefs.tests.deploy.stress.crash_programs import BUGS, OUTPUT, Program, python

@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 from tidefs.deploy.local_cluster.processes import command_line
-from tidefs.deploy.user_ids import MADE_UP, acting_as
+from tidefs.deploy.machine.user_ids import MADE_UP, acting_as
 from tidefs.tests.waiting import wait_until
 
 pytestmark = pytest.mark.mount

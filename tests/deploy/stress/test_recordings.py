@@ -3,7 +3,6 @@
 import re
 
 import pytest
-from tidefs.deploy.exits import Exit
 from tidefs.deploy.fstest.stress.model import StressPlan, Verdict
 from tidefs.deploy.fstest.stress.testbed import NO_INTERNAL_ERROR
 from tidefs.deploy.fstest.stress.testbed import Testbed as Bed
@@ -11,6 +10,7 @@ from tidefs.deploy.fstest.testbed import process
 from tidefs.deploy.fstest.testbed.clients import Client
 from tidefs.deploy.fstest.testbed.janitor import employed
 from tidefs.deploy.fstest.testbed.recordings import OF_FILES_MAX, RINGS, Recorded, around
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.flight_recorder import NAMED, NO_INODE, REQUEST_SENT, RecordedEvent
 from tidefs.tests.deploy.builds import changed_build
 from tidefs.tests.deploy.stress.runs import stress, violations

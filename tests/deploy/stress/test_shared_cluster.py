@@ -8,11 +8,11 @@ import shlex
 import pytest
 import trio
 from tidefs.deploy.admin.leader.target import Target
-from tidefs.deploy.exits import Exit
 from tidefs.deploy.fstest.stress.cluster_checks import METADATA_IS_CLEAN, ClusterChecks
 from tidefs.deploy.fstest.stress.model import Verdict
 from tidefs.deploy.fstest.stress.testbed import RECOVERS, STAYS_UP
 from tidefs.deploy.fstest.testbed.health import Health
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.limits import MIB
 from tidefs.tests.capabilities import require
 from tidefs.tests.deploy.stress.runs import TIDEFS, stress

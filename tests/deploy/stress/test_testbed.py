@@ -16,7 +16,6 @@ from msgspec.structs import replace
 from tidefs.client.fuse.attach import process_ids
 from tidefs.client.fuse.mountinfo import mounts
 from tidefs.client.mount.status_file import began, runtime_directory
-from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.fstest.stress.model import StressPlan, Verdict
 from tidefs.deploy.fstest.stress.testbed import open_testbed
 from tidefs.deploy.fstest.testbed import bitflips, effects
@@ -24,6 +23,7 @@ from tidefs.deploy.fstest.testbed.janitor import employed
 from tidefs.deploy.fstest.testbed.network import CUT
 from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.deploy.local_cluster.processes import command_line
+from tidefs.deploy.terminal.exits import Exit, Failure
 from tidefs.fs.limits import MIB
 from tidefs.fs.messages.hello import CHUNKSERVER
 from tidefs.tests.waiting import wait_until

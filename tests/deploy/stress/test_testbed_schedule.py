@@ -8,7 +8,6 @@ from itertools import combinations, pairwise
 import pytest
 import trio
 from msgspec.structs import replace
-from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.fstest.stress.fault_log import FaultLog
 from tidefs.deploy.fstest.stress.fault_schedule import FaultSchedule
 from tidefs.deploy.fstest.stress.faults import (
@@ -21,6 +20,7 @@ from tidefs.deploy.fstest.stress.faults import (
 from tidefs.deploy.fstest.stress.model import Fault, StressPlan
 from tidefs.deploy.local_cluster.cluster import open_or_create
 from tidefs.deploy.local_cluster.cluster_file import Shape
+from tidefs.deploy.terminal.exits import Exit, Failure
 
 PARTS = {
     "a": DisturbedPart.METASERVERS,

@@ -7,8 +7,8 @@ import signal
 import subprocess
 
 import pytest
-from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.fstest.testbed import user_command
+from tidefs.deploy.terminal.exits import Exit, Failure
 from tidefs.tests.deploy.stress.liveness import is_alive
 from tidefs.tests.deploy.stress.runs import TIDEFS, stress, violations
 from tidefs.tests.waiting import wait_until

@@ -10,7 +10,7 @@ from itertools import count as counting
 from itertools import groupby
 
 from .....fs.process.quantities import format_clock
-from ....console import count
+from ....terminal.console import count
 from ..latencies import SHORTEST_S, Histogram, combined
 from ..model import Fault
 from ..outcome import StressOutcome

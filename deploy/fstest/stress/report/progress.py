@@ -3,7 +3,7 @@
 import trio
 
 from .....fs.process.quantities import format_clock
-from ....console import count
+from ....terminal.console import count
 from ...status_line import StatusLine
 from ...testbed.time_source import now_s
 from ..fault_log import FaultLog

@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from .....fs.process.quantities import in_largest_unit
-from ....console import count
+from ....terminal.console import count
 from ..faults import FAULTS
 from ..latencies import Histogram, combined
 from ..model import Check, Fault, StressPlan, Verdict, WorkloadStep

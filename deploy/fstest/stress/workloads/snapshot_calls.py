@@ -10,7 +10,7 @@ from .....fs.errors import TideError
 from .....fs.messages.base import Request
 from ....admin.snapshots import mounted as snapshots
 from ....admin.snapshots import relay as snapshot_relay
-from ....exits import Failure
+from ....terminal.exits import Failure
 from ...testbed.time_source import now_s
 from ..checkers import excused
 from ..checkers.delivery import faults_near

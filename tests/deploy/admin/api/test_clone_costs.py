@@ -18,7 +18,7 @@ from tidefs.chunkserver.storage.chunk_format import DATA_START
 from tidefs.client.servers.counters import Counters
 from tidefs.deploy.admin.leader.session import in_session
 from tidefs.deploy.admin.leader.target import Target
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.limits import CHUNK_BYTES
 from tidefs.fs.messages.clones import UNFINISHED
 from tidefs.fs.messages.meta import GetStatus

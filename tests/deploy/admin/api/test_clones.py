@@ -17,7 +17,7 @@ from tidefs.deploy.admin.clones.relay import RelayedSession
 from tidefs.deploy.admin.mounts.call import sync
 from tidefs.deploy.commands import clone as clone_command
 from tidefs.deploy.commands.clone import split_source
-from tidefs.deploy.exits import Exit
+from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs import acl
 from tidefs.fs.errors import TideError
 from tidefs.fs.ids import ROOT

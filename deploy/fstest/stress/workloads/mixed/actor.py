@@ -11,7 +11,7 @@ from pathlib import Path
 from ......client.coda.disconnected.connectivity import Order
 from ......fs.limits import INLINE_MAX_BYTES
 from ......fs.messages.mount import FlushLog
-from .....user_ids import acting_as
+from .....machine.user_ids import acting_as
 from ....testbed.time_source import now_s
 from ...checkers import excused
 from ...checkers.call_errors import NO_ERRORS

@@ -14,12 +14,12 @@ from ......fs.messages.mount import FlushLog, RemoveFromHoard, SettleConflict
 from ......fs.messages.quotas import OwnerKind
 from ......fs.messages.snapshots import ListSnapshots, RemoveSnapshot
 from ......fs.messages.volumes import ListVolumes, RemoveVolume, Settings
-from ..... import probes
 from .....admin import quotas, volumes
 from .....admin.leader.session import Session, in_session
 from .....admin.leader.target import Target
-from .....exits import Failure
-from .....user_ids import MADE_UP
+from .....machine import probes
+from .....machine.user_ids import MADE_UP
+from .....terminal.exits import Failure
 from ....testbed.time_source import now_s
 from ...checkers.quota_usage import CheckedQuota
 from ...model import Setting, StressMount, ViolationError

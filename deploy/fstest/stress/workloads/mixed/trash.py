@@ -8,7 +8,7 @@ from math import inf
 from pathlib import Path
 
 from .....admin.restores.trash import search
-from .....exits import Failure
+from .....terminal.exits import Failure
 from ...checkers import excused
 from ...checkers.excuses import Excuse
 from ...checkers.exposure import AFTERMATH_S, overlaps

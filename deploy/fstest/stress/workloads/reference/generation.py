@@ -10,7 +10,7 @@ import string
 from collections.abc import Sequence
 from itertools import count, cycle
 
-from .....user_ids import MADE_UP
+from .....machine.user_ids import MADE_UP
 from .syntax import DISCONNECT, EVENTS, PROCESSES, RECONNECT, Program
 
 CALLS_MIN, CALLS_MAX = 8, 40

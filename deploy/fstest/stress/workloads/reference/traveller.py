@@ -13,7 +13,7 @@ from ......fs.messages.volumes import Settings
 from .....admin import volumes
 from .....admin.leader.session import in_session
 from .....admin.leader.target import Target
-from .....exits import Failure
+from .....terminal.exits import Failure
 from ....testbed.clients import Client
 from ....testbed.layout import ScratchLayout
 from ...model import StressMount

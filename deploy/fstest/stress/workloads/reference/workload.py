@@ -13,9 +13,9 @@ from pathlib import Path, PurePath
 
 from ......fs import acl
 from ......fs.errors import TideError
-from ..... import probes
-from .....exits import Failure
-from .....user_ids import acting_as
+from .....machine import probes
+from .....machine.user_ids import acting_as
+from .....terminal.exits import Failure
 from ....testbed.time_source import now_s
 from ...checkers.costs import Harm
 from ...checkers.exposure import RECOVERY_S, SESSION_EXPIRY_S

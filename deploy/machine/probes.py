@@ -16,10 +16,10 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
-from ..client.fuse import attach, callers, mountinfo
-from ..client.options import MountOptions
-from ..fs.errors import TideError
-from .exits import Exit, Failure
+from ...client.fuse import attach, callers, mountinfo
+from ...client.options import MountOptions
+from ...fs.errors import TideError
+from ..terminal.exits import Exit, Failure
 from .user_ids import MADE_UP, can_act_as
 
 FUSE_DEVICE = attach.DEVICE

@@ -5,7 +5,7 @@ from typing import IO, Any
 
 import click
 
-from ..fs.errors import Code, TideError
+from ...fs.errors import Code, TideError
 
 
 class Exit(IntEnum):
