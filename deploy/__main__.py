@@ -1,5 +1,5 @@
 """``python -m tidefs.deploy``: the ``tidefs`` command, with this interpreter."""
 
-from .cli import main
+from .cli.main import main
 
 main()

@@ -21,7 +21,7 @@ from typing import Any
 
 import msgspec
 from tidefs.deploy.admin.leader.target import Target
-from tidefs.deploy.commands.status import build_report, json_of
+from tidefs.deploy.cli.commands.status import build_report, json_of
 from tidefs.deploy.local_cluster import cluster_file
 from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.deploy.local_cluster.mount_refs import live_refs

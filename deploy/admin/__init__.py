@@ -1,7 +1,7 @@
 """Administration of a running cluster, independent of how it is invoked.
 
 An operator must inspect and change a cluster while it is in use. This package has the queries and
-changes behind the commands (`deploy/commands/`) and the library (`deploy/api/admin/`). It imports
+changes behind the commands (`deploy/cli/commands/`) and the library (`deploy/api/admin/`). It imports
 neither of them. The values that the library returns and the commands print are in `results.py`,
 which is pure.
 

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 import pytest
-from tidefs.deploy.cli import tidefs
+from tidefs.deploy.cli.main import tidefs
 from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.live_cluster import TIDEFS
 

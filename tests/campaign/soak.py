@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 import click
 from tidefs.client.modes import MODES
-from tidefs.deploy.commands.mode_choice import ModeChoice
+from tidefs.deploy.cli.commands.mode_choice import ModeChoice
 from tidefs.deploy.terminal.console import table
 from tidefs.deploy.terminal.exits import Exit
 from tidefs.deploy.terminal.interruption import interruption

@@ -10,7 +10,7 @@ import pytest
 import tidefs
 from click.testing import CliRunner
 from tidefs import admin
-from tidefs.deploy import cli
+from tidefs.deploy.cli import main as cli
 from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.deploy.recovery import backup_program, file_backup, file_restore
 from tidefs.deploy.terminal.exits import Exit, Failure

@@ -9,8 +9,8 @@ from click.testing import CliRunner
 from tidefs.chunkserver.config import ChunkserverConfig
 from tidefs.deploy.admin.access.joining import split_token
 from tidefs.deploy.admin.leader.sources import parse_directory, parse_source
-from tidefs.deploy.cli import tidefs
-from tidefs.deploy.commands import mount_helper
+from tidefs.deploy.cli.commands import mount_helper
+from tidefs.deploy.cli.main import tidefs
 from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED
 from tidefs.deploy.machine import probes

@@ -13,7 +13,7 @@ import click
 import pytest
 from click.testing import CliRunner
 from tidefs import __version__
-from tidefs.deploy.cli import COMMANDS, tidefs
+from tidefs.deploy.cli.main import COMMANDS, tidefs
 from tidefs.deploy.local_cluster.cluster import Cluster
 from tidefs.deploy.machine import probes
 from tidefs.deploy.terminal.exits import MEANINGS, Exit, failure_of
@@ -60,7 +60,7 @@ def test_help_has_short_sections_and_begins_with_the_three_main_uses():
 
 HELP_AND_LOOK = """
 import sys
-import tidefs.deploy.cli as cli
+import tidefs.deploy.cli.main as cli
 try:
     cli.tidefs(["--help"])
 except SystemExit:

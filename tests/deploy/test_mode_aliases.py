@@ -4,7 +4,7 @@ import pytest
 from tidefs.client.options import parse_options, split_words
 from tidefs.deploy.api.admin import arguments
 from tidefs.deploy.api.connect.connecting import Settings
-from tidefs.deploy.commands import mount, stress, volume
+from tidefs.deploy.cli.commands import mount, stress, volume
 from tidefs.deploy.kubernetes.csi.arguments import parameters
 
 pytestmark = pytest.mark.parametrize(

@@ -8,7 +8,7 @@ import stat
 
 import pytest
 from msgspec.structs import replace
-from tidefs.deploy.commands import up
+from tidefs.deploy.cli.commands import up
 from tidefs.deploy.local_cluster import cluster_file
 from tidefs.deploy.local_cluster.cluster import Started, open_cluster
 from tidefs.deploy.terminal.exits import Exit, Failure

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import trio
 from click.testing import CliRunner
-from tidefs.deploy.cli import tidefs
+from tidefs.deploy.cli.main import tidefs
 from tidefs.deploy.local_cluster.access import write_secrets
 from tidefs.deploy.local_cluster.cluster import free_ports, open_cluster
 from tidefs.deploy.terminal.exits import Exit
@@ -260,7 +260,9 @@ def test_an_identity_that_missed_the_last_steps_catches_up(embedded, monkeypatch
 def test_a_list_that_changes_during_the_question_is_shown_again(embedded, monkeypatch):
     embedded.up("--address", "127.0.0.1")
     answers = iter([lambda: call("access", "add", embedded.directory, "late"), lambda: None])
-    monkeypatch.setattr("tidefs.deploy.commands.access.confirm", lambda *_, **__: next(answers)())
+    monkeypatch.setattr(
+        "tidefs.deploy.cli.commands.access.confirm", lambda *_, **__: next(answers)()
+    )
     done = CliRunner().invoke(tidefs, ["access", "replace-authority", str(embedded.directory)])
     assert done.exit_code == 0, done.output
     first, second = done.output.split("have changed meanwhile")

@@ -20,7 +20,7 @@ LINE = re.compile(
     r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{6} \[uid:\d+,gid:\d+,pid:\d+\] [a-z_0-9]+ \(.*\):"
     r" [A-Z]+( \(\S+\))? <\d+\.\d{6}>"
 )
-HELPER = "from tidefs.deploy.commands.mount_helper import main_mount; main_mount()"
+HELPER = "from tidefs.deploy.cli.commands.mount_helper import main_mount; main_mount()"
 
 
 @pytest.fixture

@@ -21,7 +21,7 @@ from urllib.parse import quote
 
 import pytest
 from click.testing import CliRunner
-from tidefs.deploy.cli import tidefs
+from tidefs.deploy.cli.main import tidefs
 from tidefs.tests.live_cluster import LiveCluster
 from tidefs.tests.mount.descriptions import shown
 from tidefs.tests.released.source import AS_DATA, RELEASES

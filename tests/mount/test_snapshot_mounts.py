@@ -21,7 +21,7 @@ from tidefs.tests.mount.laptop import Laptop
 pytestmark = pytest.mark.mount
 
 LARGE = random.Random(1).randbytes(3 << 20)
-HELPER = "from tidefs.deploy.commands.mount_helper import main_mount; main_mount()"
+HELPER = "from tidefs.deploy.cli.commands.mount_helper import main_mount; main_mount()"
 
 
 @pytest.fixture

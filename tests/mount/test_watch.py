@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from tidefs.deploy.commands import watch as command
+from tidefs.deploy.cli.commands import watch as command
 from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.live_cluster import TIDEFS, call
 from tidefs.tests.mount.laptop import AS_ANOTHER

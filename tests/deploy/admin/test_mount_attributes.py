@@ -7,8 +7,8 @@ import subprocess
 import sys
 
 import pytest
-from tidefs.deploy.commands.stats import line, lines
-from tidefs.deploy.commands.why import lines as why_lines
+from tidefs.deploy.cli.commands.stats import line, lines
+from tidefs.deploy.cli.commands.why import lines as why_lines
 from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.mount.drivers import both_drivers
 

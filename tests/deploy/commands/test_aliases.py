@@ -5,8 +5,8 @@ from types import SimpleNamespace
 import click
 import pytest
 from click.testing import CliRunner
-from tidefs.deploy.cli import tidefs
-from tidefs.deploy.commands import conflicts
+from tidefs.deploy.cli.commands import conflicts
+from tidefs.deploy.cli.main import tidefs
 
 
 def parsed(path, arguments):

@@ -10,8 +10,8 @@ from contextlib import nullcontext
 import pytest
 from tidefs.client.fuse import mountinfo
 from tidefs.client.mount.status_file import status_of
-from tidefs.deploy.commands import mount_helper
-from tidefs.deploy.commands.fstab_options import retry_time_ms
+from tidefs.deploy.cli.commands import mount_helper
+from tidefs.deploy.cli.commands.fstab_options import retry_time_ms
 from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED
 from tidefs.deploy.terminal.exits import Exit, Failure
@@ -80,7 +80,7 @@ def test_a_timeout_that_reaches_the_helper(value, time_ms):
 
 
 SLOW_HELPER = """
-from tidefs.deploy.commands import mount_helper, mount_process
+from tidefs.deploy.cli.commands import mount_helper, mount_process
 from tidefs.deploy.local_cluster import processes
 mount_process.PROGRESS_AFTER_MS = processes.PROGRESS_AFTER_MS = 0
 mount_helper.QUIET_MS = 400_000

@@ -7,8 +7,8 @@ import sysconfig
 from pathlib import Path
 
 import pytest
-from tidefs.deploy.commands.fstab_options import own_options
-from tidefs.deploy.commands.install_helpers import LINKS
+from tidefs.deploy.cli.commands.fstab_options import own_options
+from tidefs.deploy.cli.commands.install_helpers import LINKS
 from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.deploy.private_machine import USER, Machine
 

@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 from tidefs.deploy.admin.reports.cluster_report import report_of
-from tidefs.deploy.commands.status import _lines, json_of
+from tidefs.deploy.cli.commands.status import _lines, json_of
 from tidefs.fs.limits import MIB
 from tidefs.fs.messages.health import RepairProgress
 from tidefs.fs.messages.meta import Status

@@ -6,7 +6,7 @@ import sys
 import pytest
 from click.testing import CliRunner
 from tidefs import __version__
-from tidefs.deploy.cli import tidefs
+from tidefs.deploy.cli.main import tidefs
 from tidefs.deploy.kubernetes.csi.settings import Role
 from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.deploy.csi.calls import capability, from_snapshot, in_process, sockets, status
@@ -185,8 +185,8 @@ def test_a_mount_service_does_not_start_with_an_unusable_runtime_directory(monke
     tmp_path.chmod(0o1777)
     monkeypatch.setattr("tidefs.client.mount.status_file._runtime_path", lambda: tmp_path)
     monkeypatch.setattr("tidefs.deploy.machine.probes.fuse_prerequisites", lambda: None)
-    monkeypatch.setattr("tidefs.deploy.commands.csi.set_up", lambda level: None)
-    monkeypatch.setattr("tidefs.deploy.commands.csi.supervise", lambda *_: 0)
+    monkeypatch.setattr("tidefs.deploy.cli.commands.csi.set_up", lambda level: None)
+    monkeypatch.setattr("tidefs.deploy.cli.commands.csi.supervise", lambda *_: 0)
     words = ["csi", "./a", "--role=mounts", f"--mount-service={tmp_path}/csi"]
     done = CliRunner().invoke(tidefs, words)
     assert done.exit_code
@@ -216,7 +216,9 @@ def test_an_unusable_endpoint_is_left_alone(csi):
 
 
 def test_the_command_names_the_missing_extra(tmp_path):
-    program = "import sys; sys.modules['grpc'] = None; from tidefs.deploy.cli import main; main()"
+    program = (
+        "import sys; sys.modules['grpc'] = None; from tidefs.deploy.cli.main import main; main()"
+    )
     words = [sys.executable, "-c", program, "csi", tmp_path, "--endpoint", tmp_path / "a.sock"]
     done = subprocess.run(words, capture_output=True, text=True, check=False)
     assert done.returncode == Exit.MISSING_PREREQUISITE

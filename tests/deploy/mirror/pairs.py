@@ -15,7 +15,7 @@ from tidefs import admin
 from tidefs.client.servers.counters import Counters
 from tidefs.deploy.admin.leader.session import in_session
 from tidefs.deploy.admin.leader.target import Target
-from tidefs.deploy.cli import tidefs as main
+from tidefs.deploy.cli.main import tidefs as main
 from tidefs.deploy.mirror.sites import MirrorSite
 from tidefs.fs.messages.meta import Change
 from tidefs.fs.messages.own_snapshots import CreateOwnSnapshot

@@ -25,8 +25,8 @@ from tidefs.client.servers.future import settled
 from tidefs.deploy.admin.leader import rpc_client, session
 from tidefs.deploy.admin.leader.target import Target
 from tidefs.deploy.api.admin import connection
-from tidefs.deploy.commands.mirror import mirror
-from tidefs.deploy.commands.volume import volume
+from tidefs.deploy.cli.commands.mirror import mirror
+from tidefs.deploy.cli.commands.volume import volume
 from tidefs.deploy.mirror.sites import MirrorSite
 from tidefs.deploy.referrals import migration
 from tidefs.deploy.terminal.exits import Exit, Failure, failure_of

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from tidefs.deploy.commands.stress import stress as stress_command
+from tidefs.deploy.cli.commands.stress import stress as stress_command
 from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.deploy.private_machine import Machine
 from tidefs.tests.deploy.stress import crash_programs as programs

@@ -9,7 +9,7 @@ import pytest
 import tidefs
 from click.testing import CliRunner
 from msgspec.structs import replace
-from tidefs.deploy.commands.stress import stress
+from tidefs.deploy.cli.commands.stress import stress
 from tidefs.deploy.fstest.stress import rounds
 from tidefs.deploy.fstest.stress.checkers.excuses import ExcuseUsage, Scope
 from tidefs.deploy.fstest.stress.model import Check, Verdict

@@ -11,12 +11,12 @@ import tidefs
 import trio
 from click.testing import CliRunner
 from tidefs import admin
-from tidefs.deploy import cli
 from tidefs.deploy.admin.clones import batches, copier, rules
 from tidefs.deploy.admin.clones.relay import RelayedSession
 from tidefs.deploy.admin.mounts.call import sync
-from tidefs.deploy.commands import clone as clone_command
-from tidefs.deploy.commands.clone import split_source
+from tidefs.deploy.cli import main as cli
+from tidefs.deploy.cli.commands import clone as clone_command
+from tidefs.deploy.cli.commands.clone import split_source
 from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs import acl
 from tidefs.fs.errors import TideError

@@ -17,7 +17,7 @@ import pytest
 import trio
 from click.testing import CliRunner
 from tidefs import admin
-from tidefs.deploy.cli import tidefs
+from tidefs.deploy.cli.main import tidefs
 from tidefs.tests.live_cluster import LiveCluster
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 from tidefs.tests.waiting import wait_until

@@ -1,0 +1,234 @@
+"""``tidefs backup``: back up the files or the metadata of a running cluster, and restore them."""
+
+from pathlib import Path
+
+import click
+import trio
+
+from ....client.mount.status_file import log_name, runtime_directory
+from ....fs.messages.hello import CHUNKSERVER
+from ....fs.messages.meta import GetStatus
+from ....fs.messages.recovery import RECOVERY_HOLD, AcceptRecovery
+from ...admin.leader.leader_client import LeaderClient
+from ...admin.leader.rpc_client import run_with_client
+from ...admin.leader.session import Session, in_session
+from ...admin.leader.sources import HELP
+from ...admin.leader.target import Target
+from ...local_cluster.access import check_own_address
+from ...machine import probes
+from ...recovery import backups, manifest, recovering
+from ...recovery.backup_program import BackupProgram
+from ...recovery.file_backup import BackupLock, FileBackup
+from ...recovery.file_restore import FileRestore
+from ...terminal.console import confirm, count
+from .mount_process import serve_in_background
+from .recover import config_instead_of_directory, directory_or_config, yes_option
+
+_source = click.argument("source", metavar="SOURCE")
+_command = click.argument("command", metavar="-- COMMAND...", nargs=-1, required=True)
+_file = click.argument("file", metavar="FILE", type=click.Path(path_type=Path, readable=False))
+
+
+@click.group(
+    help="Back up and restore a cluster.\n\n`run` and `restore-files` save and restore all files"
+    " with a program such as restic or borg.\n\n`create` saves the metadata to one file, for"
+    " `restore` after the loss of all metaservers. That file contains the namespace, attributes,"
+    f" small files and the key of the certificate authority, but no chunks.\n\nSOURCE is {HELP}."
+)
+def backup() -> None:
+    """The command group. Its help text is in the decorator."""
+
+
+@backup.command(short_help="Back up the files of all volumes with a backup program")
+@_source
+@_command
+def run(source: str, command: tuple[str, ...]) -> None:
+    """Create a snapshot of every volume, and run COMMAND in each, then on their manifest.
+
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
+
+    COMMAND must save its working directory, as `restic backup --tag {part},{run} .` does. In its
+    arguments, {part} becomes volume-NAME or manifest, and {run} becomes the name of this run.
+
+    Exit code 8: some volumes have failed. Exit code 4: another backup or restore is running, or a
+    restore is unfinished.
+    """
+    _run_program(Target(source), command, None)
+
+
+@backup.command("restore-files", short_help="Restore a file backup into a new cluster")
+@click.argument("file", metavar="MANIFEST", type=click.Path(path_type=Path, readable=False))
+@_source
+@_command
+@click.option(
+    "--accept",
+    "accepted",
+    metavar="VOLUME",
+    multiple=True,
+    help="Keep VOLUME as an earlier attempt has left it, without running COMMAND there or comparing"
+    " it with MANIFEST. Can be repeated.",
+)
+def restore_files(
+    file: Path, source: str, command: tuple[str, ...], accepted: tuple[str, ...]
+) -> None:
+    """Create the volumes of MANIFEST, run COMMAND in each, and restore their paths and settings.
+
+    MANIFEST is the manifest.json that `tidefs backup run` has saved. SOURCE is the directory of a
+    new, running cluster, or its metaserver addresses (host:port, comma-separated).
+
+    COMMAND must restore the part {part} of the run {run} into its working directory, as
+    `restic restore latest --tag {part},{run} --target .` does. A volume fails unless the names,
+    types, sizes and mtimes of its files then match MANIFEST.
+
+    After a failure, repeat the command. It skips the restored volumes, and empties the others after
+    creating a snapshot of them.
+    """
+    _run_program(Target(source), command, manifest.read(file), accepted)
+
+
+def _run_program(
+    target: Target,
+    command: tuple[str, ...],
+    restored: manifest.Manifest | None,
+    accepted: tuple[str, ...] = (),
+) -> None:
+    def mount(point: str, options: list[str]) -> None:
+        serve_in_background([target.source, point, *options], runtime_directory() / log_name(point))
+
+    async def work(session: Session) -> None:
+        lock, program = BackupLock(session), BackupProgram(command, mount, session.cluster)
+        with program.directory_claimed():
+            if restored is None:
+                await lock.hold_during(FileBackup(lock, program, session.cluster).run)
+            else:
+                await lock.hold_during(
+                    FileRestore(lock, program, session.cluster, restored, accepted).run
+                )
+
+    probes.refuse_mounts(probes.fuse_prerequisites())
+    in_session(target, work)
+
+
+@backup.command(short_help="Save the metadata of a running cluster")
+@_source
+@_file
+def create(source: str, file: Path) -> None:
+    """Save a consistent copy of the metadata of a running cluster to FILE.
+
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
+
+    FILE is created with mode 600. It replaces an existing backup only after it has been written
+    completely and verified.
+    """
+    click.echo(f"{file}: saved {backups.create(Target(source), file).describe()}")
+
+
+@backup.command(short_help="Free the chunks that only the last metadata backup holds")
+@_source
+def release(source: str) -> None:
+    """End the pin by which the last metadata backup keeps its chunks unchanged.
+
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
+
+    A restore of that backup can then lose files over 16 KiB that have changed since the backup.
+    """
+    target = Target(source)
+    click.echo(f"{target.name}: released all pins, which held {backups.release(target)}")
+
+
+@backup.command(short_help="Check that a backup is intact")
+@_file
+def verify(file: Path) -> None:
+    """Check that the backup FILE is intact, by reading all of it and verifying its checksum.
+
+    Exit code 6: FILE is damaged or is not a backup.
+    """
+    click.echo(f"{file}: intact, {trio.run(backups.verify, file).describe()}")
+
+
+@backup.command(short_help="Create a new group from a backup, when all metaservers are lost")
+@_file
+@directory_or_config
+@click.option(
+    "--address",
+    metavar="HOST",
+    default="",
+    help="The host name or IP address at which other machines reach this one. Only for restoring a"
+    " secured cluster into a new DIR.",
+)
+@click.option(
+    "--new-authority",
+    is_flag=True,
+    help="Create a new certificate authority. Use this option if the authority was replaced after"
+    " the backup.",
+)
+@yes_option
+def restore(
+    file: Path,
+    directory: Path | None,
+    config_path: str | None,
+    address: str,
+    new_authority: bool,
+    yes: bool,
+) -> None:
+    """Create a new group of one metaserver from the backup FILE.
+
+    DIR is the cluster directory on a machine whose metaserver data is lost, or a new directory.
+    Give either DIR or --config.
+
+    All files return to their state in the backup, if the backup still pinned its chunks (see
+    docs/recipes/recover.md). The command fails if it reaches a running metaserver of the
+    cluster. If the command is interrupted, run it again.
+    """
+    options = recovering.RestoreOptions(new_authority, yes)
+    if directory is not None and config_path is None:
+        if address:
+            check_own_address(address)
+        found = trio.run(backups.verify, file)
+        lines = recovering.restore_directory(found, directory, address, options)
+    else:
+        if address:
+            raise click.UsageError("--address needs DIR: with --config, set `listen` in the file")
+        config = config_instead_of_directory(directory, config_path)
+        found = trio.run(backups.verify, file)
+        lines = recovering.restore_configured(found, config, str(config_path), options)
+    click.echo("\n".join(lines))
+
+
+@backup.command(short_help="Resume garbage collection after a restore or a recovery")
+@_source
+@yes_option
+def accept(source: str, yes: bool) -> None:
+    """Accept the restored or recovered metadata, and resume garbage collection.
+
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
+
+    Garbage collection deletes the chunks that belong to no file. Until you run this command, these
+    chunks are retained, so that a newer backup can still be restored with all its files.
+    """
+    target = Target(source)
+    status = run_with_client(
+        target.connection_settings,
+        lambda client: LeaderClient(target.observer(client)).call(GetStatus()),
+    )
+    hold = next((alert for alert in status.alerts if alert.name == RECOVERY_HOLD), None)
+    if hold is None:
+        click.echo(f"{target.name}: garbage collection is not held, nothing to do")
+        return
+    lines = [
+        f"{target.name}: {hold.cause}.",
+        "- These chunks are deleted permanently. They contain the data of files that are newer"
+        " than the metadata, which only a newer backup could bring back.",
+    ]
+    if down := sum(
+        server.role == CHUNKSERVER and server.state != "up" for server in status.servers
+    ):
+        lines.append(
+            f"- {count(down, 'chunkserver is', 'chunkservers are')} down, and not counted."
+        )
+    confirm(lines, yes=yes)
+    run_with_client(
+        target.connection_settings,
+        lambda client: LeaderClient(target.observer(client)).call(AcceptRecovery()),
+    )
+    click.echo(f"{target.name}: garbage collection has resumed")

@@ -1,0 +1,37 @@
+"""The parameters and forms of output that many commands have."""
+
+import dataclasses
+import json
+from collections.abc import Iterable
+from typing import Any
+
+import click
+
+from ....fs.errors import TideError
+from ....fs.process.quantities import parse_duration
+
+source_argument = click.argument("source", metavar="SOURCE")
+json_option = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+
+
+def as_duration(context: click.Context, parameter: click.Parameter, text: str | None) -> int | None:
+    """Parse an option into milliseconds."""
+    try:
+        return None if text is None else parse_duration(text)
+    except TideError as error:
+        raise click.BadParameter(error.detail) from None
+
+
+def print_json(value: object) -> None:
+    """Print the result of ``--json``."""
+    click.echo(json.dumps(value, indent=2))
+
+
+def print_lines(lines: Iterable[str]) -> None:
+    """Print a result on standard output."""
+    click.echo("\n".join(lines))
+
+
+def as_json_fields(result: Any, **keys: str) -> dict[str, Any]:
+    """The fields of a result. ``keys``: the JSON key of each field whose name differs."""
+    return {keys.get(name, name): value for name, value in dataclasses.asdict(result).items()}

@@ -1,0 +1,124 @@
+"""``tidefs invite`` and ``tidefs join``: extend a cluster to several machines."""
+
+from pathlib import Path
+
+import click
+
+from ....fs.errors import Code, TideError
+from ....fs.messages.access import Access
+from ....fs.messages.hello import CHUNKSERVER, METASERVER
+from ...admin.access.enrolment import (
+    UPGRADE_FIRST,
+    authorise,
+    check_has_ports,
+    lost_members,
+    with_leader,
+)
+from ...admin.access.joining import join_servers, split_token
+from ...admin.leader.session import Session
+from ...admin.leader.sources import parse_directory, parse_source
+from ...admin.leader.target import Target
+from ...admin.servers.membership import how_to_add
+from ...local_cluster.access import check_own_address
+from ...local_cluster.cluster import make_directory
+from ...local_cluster.cluster_directory import is_cluster, locked
+from ...local_cluster.cluster_file import new_server_id
+from ...local_cluster.mount_refs import keep_running
+from ...terminal.console import count, echo, shell_word
+from ...terminal.exits import Exit, Failure
+from .common import source_argument
+
+
+@click.command()
+@source_argument
+@click.argument("name", metavar="[NAME]", default="")
+@click.option(
+    "--metaserver",
+    "has_metaserver",
+    is_flag=True,
+    help="The invited machine will run a metaserver.",
+)
+@click.option(
+    "--chunkserver",
+    "has_chunkserver",
+    is_flag=True,
+    help="The invited machine will run a chunkserver.",
+)
+def invite(source: str, name: str, has_metaserver: bool, has_chunkserver: bool) -> None:
+    """Invite another machine to run servers of a secured cluster.
+
+    SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). NAME is a
+    name of your choice for the machine (default: a generated name). For a machine that has lost its
+    disks, reuse its NAME. Give --metaserver, --chunkserver, or both.
+
+    The command prints a `tidefs join` command to run on that machine. The machine is trusted: it
+    has access to all files until `tidefs access remove`. With a metaserver, it also receives the
+    key of the certificate authority, which stays valid until `tidefs access replace-authority`.
+    """
+    roles = [METASERVER] * has_metaserver + [CHUNKSERVER] * has_chunkserver
+    if not roles:
+        raise click.UsageError(
+            "give the servers that the machine will run: --metaserver, --chunkserver, or both"
+        )
+    target = Target(source)
+    check_has_ports(target)
+    servers = [(role, new_server_id()) for role in roles]
+    number = new_server_id()
+    name = name or f"server-{number:016x}"
+
+    async def work(session: Session) -> str:
+        lost = await lost_members(session, name) if has_metaserver else []
+        replaced = [(METASERVER, server) for server in lost]
+        try:
+            return await authorise(
+                session, target, Access(number, name, servers=replaced + servers)
+            )
+        except TideError as error:
+            if lost and error.code is Code.IN_USE:
+                raise Failure(Exit.FAILURE, UPGRADE_FIRST) from None
+            raise
+
+    click.echo(f"on {name}, once:  tidefs join {with_leader(target, work)} DIR")
+
+
+@click.command()
+@click.argument("source_text", metavar="SOURCE")
+@click.argument(
+    "directory", metavar="DIR", callback=lambda context, option, text: parse_directory(text)
+)
+@click.option(
+    "--address",
+    metavar="HOST",
+    default="",
+    help="The host name or IP address at which other machines reach this one. Default: the local"
+    " address of the route to SOURCE.",
+)
+def join(source_text: str, directory: Path, address: str) -> None:
+    """Join a cluster with an invitation, and start servers on this machine.
+
+    SOURCE is the invitation that `tidefs invite` printed (TOKEN@host:port). DIR is the new cluster
+    directory of this machine. The servers run until `tidefs down DIR`; `tidefs up DIR` starts them
+    again.
+    """
+    token, source_text = split_token(source_text)
+    source = parse_source(source_text)
+    if token is None or source.directory is not None:
+        raise Failure(Exit.USAGE, "SOURCE must begin with a token: `tidefs invite` prints it")
+    if is_cluster(directory):
+        raise Failure(
+            Exit.USAGE,
+            f"{directory} has servers already: `tidefs up {shell_word(directory)}` starts them",
+        )
+    if address:
+        check_own_address(address)
+    directory = make_directory(directory)
+    with locked(directory, echo):
+        cluster = join_servers(token, source.addresses, directory, address)
+        keep_running(directory)
+        for failure in cluster.start(echo).failures.values():
+            raise failure
+    servers = cluster.file.members
+    click.echo(f"{directory}: {count(len(servers), 'server runs', 'servers run')} for the cluster")
+    for member in cluster.file.of(METASERVER):
+        click.echo(how_to_add(cluster, member))
+    click.echo(f"mount it:  tidefs mount {shell_word(directory)} MOUNTPOINT")

@@ -1,0 +1,224 @@
+"""``tidefs status``: show the servers, space, replication and health of a cluster."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Any
+
+import click
+
+from ....client.coda.disconnected.phases import State
+from ....fs.escapes import on_one_line
+from ....fs.messages.health import ERROR, NOTICE
+from ....fs.process.quantities import format_size, in_largest_unit
+from ...admin.leader.sources import HELP
+from ...admin.leader.target import Target, authority_of
+from ...admin.offline import unsent_work
+from ...admin.offline.connection_format import describe_backlog, describe_connection
+from ...admin.reports import metrics
+from ...admin.reports.cluster_report import observe_status
+from ...admin.results import Mount, Repair, Scrub, Server, Status
+from ...terminal.console import count, shell_word, table
+from ...terminal.exits import Exit, failure_of
+from .common import as_json_fields, json_option, print_json, print_lines, source_argument
+
+
+@click.command(
+    help="Show the servers, free space, replication and health checks of a cluster.\n\nExit code"
+    " 0: the cluster is healthy. 1: there is a problem. 3: there is no leader, or no metaserver"
+    f" answers. 5: this machine has no access.\n\nSOURCE is {HELP}."
+)
+@source_argument
+@json_option
+@click.option(
+    "--metrics",
+    "as_metrics",
+    is_flag=True,
+    help="Print the metrics of the cluster and its metaservers in the Prometheus text format,"
+    " instead of the status. Needs unlimited access.",
+)
+@click.pass_context
+def status(context: click.Context, source: str, as_json: bool, as_metrics: bool) -> None:
+    """Exit code 0: healthy, 1: there is a problem, 3: no metaserver leads or answers."""
+    target = Target(source)
+    if as_metrics:
+        context.exit(_print_metrics(target))
+    report, exit_code = build_report(target)
+    caches = unsent_work.caches()
+    if as_json:
+        fields = {**json_of(report), "caches": unsent_work.as_json(caches)}
+        print_json(fields)
+    else:
+        access = _access(target, answers=exit_code in (Exit.OK, Exit.FAILURE))
+        shown = [mount.mount_point for mount in report.mounts if mount.connection]
+        notices = unsent_work.notices(caches, except_mounted=shown)
+        print_lines([*_offline_lines(report, target.mount_point), *_lines(report, access, notices)])
+    context.exit(exit_code)
+
+
+def _print_metrics(target: Target) -> Exit:
+    """Print the metrics, which also report the members that do not answer."""
+    members = target.run(lambda observer: metrics.collect(target, observer))
+    click.echo(metrics.prometheus_text(members), nl=False)
+    for warning in filter(None, (member.warning for member in members)):
+        click.echo(warning, err=True)
+    answered = any(member.values is not None for member in members)
+    return Exit.OK if answered else Exit.UNREACHABLE
+
+
+def build_report(target: Target) -> tuple[Status, Exit]:
+    """Query a cluster, and return its status and the exit code."""
+    report, error, _ = target.run(lambda observer: observe_status(target, observer))
+    if error is not None:
+        code = Exit(failure_of(error).exit_code)  # FAILURE would claim that a leader has answered
+        return report, Exit.UNREACHABLE if code is Exit.FAILURE else code
+    return report, Exit.OK if report.healthy else Exit.FAILURE
+
+
+def json_of(report: Status) -> dict[str, Any]:
+    """The status with the keys of ``--json``."""
+    fields = as_json_fields(report, under_replicated_chunks="chunks_missing_copies")
+    if not report.member_clusters:
+        del fields["member_clusters"]
+    return fields
+
+
+def _access(target: Target, *, answers: bool) -> str:
+    """Describe who may connect to the ports; empty if there are no ports or that is unknown."""
+    cluster = target.cluster
+    if cluster is None and not (answers and target.addresses[0].startswith("tcp:")):
+        return ""
+    if authority_of(target):
+        return "enrolled machines: `tidefs access list` shows them"
+    if cluster is None:
+        return "anyone who can reach its ports; to secure them: see `tidefs access --help`"
+    if not any(member.port for member in cluster.file.members):
+        return ""
+    return (
+        "anyone who can reach its ports, which are on this machine only; to secure them: `tidefs"
+        f" access enable {cluster.directory}`"
+    )
+
+
+def _offline_lines(report: Status, mount_point: str) -> Iterator[str]:
+    """The line that precedes the report if SOURCE is the mount point of a disconnected mount."""
+    for mount in report.mounts:
+        connection = mount.connection if mount.mount_point == mount_point else None
+        if connection and connection.state == State.DISCONNECTED.value:
+            yield f"{mount_point}: disconnected, and works offline; {describe_backlog(connection)}"
+
+
+def _lines(report: Status, access: str, notices: list[str]) -> list[str]:
+    """Format the report as text."""
+    state = "healthy" if report.healthy else "not healthy"
+    lines = [f"{report.source}: {state if report.reachable else 'cannot be reached'}"]
+    lines += [f"  {line}" for line in _findings(report)]
+    if report.cluster:
+        lines += ["", f"cluster  {report.cluster}"]
+    if report.reachable:
+        missing = report.under_replicated_chunks
+        replication = f"{missing:,} under-replicated" if missing else "all fully replicated"
+        each = f", at {count(report.replicas, 'replica')} of each chunk"
+        space = f"{format_size(report.free_bytes)} free of {format_size(report.total_bytes)}"
+        lines += [
+            f"space    {space}{each if report.replicas > 1 else ''}",
+            f"files    {count(report.inodes, 'inode')}, {format_size(report.stored_bytes)} stored",
+            f"held     {format_size(report.snapshot_bytes)} in snapshots,"
+            f" {format_size(report.trash_bytes)} in the trash"
+            + (
+                f", {format_size(pinned)} for the backup" if (pinned := report.backup_bytes) else ""
+            ),
+            f"chunks   {count(report.chunks, 'chunk')}"
+            + (f", {replication}" if report.chunks else ""),
+            *([_repair_line(report.repair)] if report.repair else []),
+            *_scrub_lines(report.servers),
+            f"users    {count(report.sessions, 'session')}",
+            *([f"access   {access}"] if access else []),
+        ]
+    lines += [_mount_line(mount, is_reachable=report.reachable) for mount in report.mounts]
+    lines += [f"cache    {notice}" for notice in notices]
+    if report.servers:
+        heading = ["ROLE", "NAME", "ID", "PID", "STATE", "FREE", "CHUNKS", "ADDRESS", "HOST"]
+        heading += ["RELEASE"]
+        lines += ["", *table([heading, *(_row(server) for server in report.servers)])]
+    if report.member_clusters:
+        rows = [
+            [
+                cluster.source,
+                cluster.state,
+                referral.path or "-",
+                referral.member_volume,
+                referral.state,
+            ]
+            for cluster in report.member_clusters
+            for referral in cluster.referrals
+        ]
+        heading = ["MEMBER CLUSTER", "HEALTH", "REFERRAL", "VOLUME", "STATE"]
+        lines += ["", *table([heading, *([*map(on_one_line, row)] for row in rows)])]
+    return lines
+
+
+def _findings(report: Status) -> list[str]:
+    """The alerts, the most severe first, then the other notes."""
+    order = {ERROR: 0, NOTICE: 2}
+    alerts = sorted(report.alerts, key=lambda alert: order.get(alert.severity, 1))
+    named = {alert.sentence() for alert in alerts}
+    return [
+        *(f"{alert.severity} {alert.name}: {alert.sentence()}" for alert in alerts),
+        *(note for note in report.notes if note not in named),
+    ]
+
+
+def _repair_line(repair: Repair) -> str:
+    if repair.remaining_s is None:
+        return "repair   running, no chunk copied recently"
+    amount, unit = in_largest_unit(repair.remaining_s * 1000, "h min s", at_least=2)
+    chunks = (
+        f"{repair.chunks_per_s:,.0f}" if repair.chunks_per_s >= 10 else f"{repair.chunks_per_s:.2g}"
+    )
+    rate = f"{chunks} chunks/s, {format_size(repair.bytes_per_s)}/s"
+    return f"repair   {rate}, about {amount:,.0f} {unit} left"
+
+
+def _scrub_lines(servers: Sequence[Server]) -> Iterator[str]:
+    """One line for each chunkserver, with its disks in the order of `tidefs disk list`."""
+    for server in servers:
+        if server.scrubs:
+            passes = ", ".join(map(_last_pass, server.scrubs))
+            yield f"scrub    {server.name or server.id}: last complete pass {passes}"
+
+
+def _last_pass(scrub: Scrub) -> str:
+    if scrub.age_ms is None:
+        return f"none ({scrub.percent} % of the first)"
+    amount, unit = in_largest_unit(scrub.age_ms, "d h min", at_least=2)
+    return f"{amount:,.0f} {unit} ago"
+
+
+def _mount_line(mount: Mount, *, is_reachable: bool) -> str:
+    if mount.connection and not is_reachable:  # the first alert says why no server answers
+        mount = replace(mount, connection=replace(mount.connection, trouble=""))
+    release = f", release {mount.release}" if mount.release else ""
+    driver = f", {mount.driver} driver" if mount.driver else ""
+    connection = f": {describe_connection(mount.connection)}" if mount.connection else ""
+    if mount.connection and mount.connection.refused:
+        point = shell_word(mount.mount_point)
+        connection += (
+            f". See `tidefs conflicts list {point}`; `tidefs salvage {point} DESTINATION` exports"
+            " the refused files"
+        )
+    return f"mount    {mount.mount_point} (pid {mount.pid}{release}{driver}){connection}"
+
+
+def _row(server: Server) -> list[str]:
+    return [
+        server.role,
+        server.name or "-",
+        server.id,
+        str(server.pid or "-"),
+        server.state,
+        format_size(server.free_bytes) if server.total_bytes else "-",
+        str(server.chunks),
+        " ".join(server.addresses),
+        server.host or "-",
+        server.release or "-",
+    ]

@@ -1,0 +1,48 @@
+"""What the commands share that work on two clusters: `mirror`, `volume link` and `migrate`."""
+
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, TypeVar
+
+import click
+import trio
+
+from ....fs.errors import TideError
+from ....fs.imports import on_demand
+from ....fs.log import set_up
+from ....fs.process.quantities import parse_size
+from ...admin.tasks import interruptible
+
+if TYPE_CHECKING:
+    from ...mirror import failures
+else:
+    failures = on_demand("...mirror.failures", __package__)
+
+T = TypeVar("T")
+
+
+def _as_rate(context: click.Context, parameter: click.Parameter, text: str | None) -> int:
+    try:
+        return 0 if text is None else parse_size(text.removesuffix("/s"))
+    except TideError as error:
+        raise click.BadParameter(error.detail) from None
+
+
+bandwidth_option = click.option(
+    "--bandwidth",
+    "bytes_per_s",
+    metavar="SIZE",
+    callback=_as_rate,
+    help="Transfer at most this much file data per second on average, such as 10MiB.",
+)
+
+
+def run_with_sites(work: Callable[[], Awaitable[T]]) -> T:
+    """Run ``work`` until it ends or a signal arrives. Errors of the clients become Failures."""
+
+    async def main() -> T:
+        async with interruptible():
+            with failures.failures():
+                return await work()
+
+    set_up("error")
+    return trio.run(main)
