@@ -64,7 +64,7 @@ def test_import_is_lazy_and_connect_changes_no_setting(live):
     program = """
         import gc, logging, os, resource, signal, sys, tidefs
         loaded = {name for name in sys.modules if name.startswith(("tidefs.", "trio"))}
-        assert loaded == {"tidefs.fs", "tidefs.fs.moved_modules"}, loaded
+        assert not loaded, loaded
         def settings():
             handlers = [signal.getsignal(one) for one in signal.valid_signals()]
             loggers = [(at.level, at.handlers[:]) for at in map(logging.getLogger, ("", "tidefs"))]

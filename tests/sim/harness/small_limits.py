@@ -49,7 +49,6 @@ def shrink() -> None:
 _KNOWN = {
     "tidefs.fs",
     "tidefs.fs.limits",
-    "tidefs.fs.moved_modules",
     "tidefs.fs.replicated_limits",
     "tidefs.tests",
     "tidefs.tests.sim",
