@@ -4,8 +4,8 @@ from dataclasses import dataclass
 
 import trio
 
+from ..admin.connection import AdminConnection
 from ..api.admin.asynchronous import AsyncAdmin
-from ..api.admin.connection import AdminConnection
 from .feeds import Feeds
 
 

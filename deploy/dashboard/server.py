@@ -15,9 +15,9 @@ from hypercorn.trio import serve
 
 from ...fs.ports.clock import RealClock
 from ...fs.ports.randomness import RealRandomness
+from ..admin.connection import open_connection
 from ..admin.tasks import background
 from ..api.admin.asynchronous import AsyncAdmin
-from ..api.admin.connecting import open_connection
 from ..terminal.exits import Exit, Failure
 from ..terminal.interruption import SIGNALS
 from .app import application

@@ -45,10 +45,10 @@ from ...fs.tls.certificates import (
 )
 from ...metaserver.config import MetaserverConfig
 from ...metaserver.storage.data_directory import format_directory
+from ..admin.recovery.authority import trusted_in
+from ..admin.recovery.census import answers_anonymously
 from ..local_cluster.access import write_secrets
 from ..local_cluster.cluster_file import new_server_id, toml_lines
-from ..recovery.authority import trusted_in
-from ..recovery.census import answers_anonymously
 from ..terminal.console import echo
 from ..terminal.exits import Exit, Failure
 from .cluster_secret import ClusterSecret, Founder, SecretRecord, pod_of

@@ -4,7 +4,7 @@ import os
 import re
 
 from tidefs.client.mount.status_file import runtime_directory
-from tidefs.deploy.recovery.file_backup import PREFIX
+from tidefs.deploy.admin.recovery.file_backup import PREFIX
 from tidefs.tests.docs.shell import assert_all_succeeded, run_in_shell
 from tidefs.tests.tidy.packages import ROOT
 

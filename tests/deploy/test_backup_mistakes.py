@@ -10,9 +10,9 @@ import pytest
 import tidefs
 from click.testing import CliRunner
 from tidefs import admin
+from tidefs.deploy.admin.recovery import backup_program, file_backup, file_restore
 from tidefs.deploy.cli import main as cli
 from tidefs.deploy.local_cluster.cluster import open_cluster
-from tidefs.deploy.recovery import backup_program, file_backup, file_restore
 from tidefs.deploy.terminal.exits import Exit, Failure
 from tidefs.tests.deploy.file_backups import back_up, follow, has_failed, leftovers, of_manual
 from tidefs.tests.deploy.recovery_steps import kill

@@ -20,8 +20,8 @@ import pytest
 from tidefs import admin
 from tidefs.deploy.admin.leader.session import in_session
 from tidefs.deploy.admin.leader.target import Target
-from tidefs.deploy.recovery import file_backup, manifest
-from tidefs.deploy.recovery.file_backup import PREFIX, living_volumes
+from tidefs.deploy.admin.recovery import file_backup, manifest
+from tidefs.deploy.admin.recovery.file_backup import PREFIX, living_volumes
 from tidefs.deploy.terminal.exits import Exit, Failure
 from tidefs.tests.capabilities import require
 from tidefs.tests.deploy.file_backups import back_up, follow, has_failed, leftovers, of_manual

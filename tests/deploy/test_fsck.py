@@ -9,10 +9,10 @@ from hashlib import sha256
 
 import pytest
 import tidefs
+from tidefs.deploy.admin.fsck.report import FsckReport
+from tidefs.deploy.admin.fsck.run import FsckOptions, FsckRun
 from tidefs.deploy.admin.leader.rpc_client import run_with_client
 from tidefs.deploy.admin.leader.target import Target
-from tidefs.deploy.fsck.report import FsckReport
-from tidefs.deploy.fsck.run import FsckOptions, FsckRun
 from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.chunk_blocks import BLOCK_BYTES
 from tidefs.fs.limits import MIB

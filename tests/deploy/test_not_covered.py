@@ -19,9 +19,9 @@ from tidefs.deploy.admin.restores import steps
 from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.messages.referrals import GetReferral, LinkVolume
 from tidefs.tests.deploy import several_clusters
+from tidefs.tests.deploy.admin.mirror.pairs import command
 from tidefs.tests.deploy.dashboard.browsing import chromium, expect, tab
 from tidefs.tests.deploy.dashboard.running import Dashboard
-from tidefs.tests.deploy.mirror.pairs import command
 from tidefs.tests.deploy.several_clusters import link, migrate, unlink
 from tidefs.tests.live_cluster import TIDEFS, Stage, call
 from tidefs.tests.waiting import wait_until

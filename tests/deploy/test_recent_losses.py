@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 from tidefs.deploy.admin.access.enrolment import lost_members
-from tidefs.deploy.recovery import census
+from tidefs.deploy.admin.recovery import census
 from tidefs.deploy.terminal.exits import Failure
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.access import Access, ListAccess

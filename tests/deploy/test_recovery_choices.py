@@ -2,11 +2,11 @@
 
 import pytest
 from tidefs.chunkserver.disks.table import FIRST_ID, DiskRecord, DiskTable
+from tidefs.deploy.admin.recovery.authority import Keys
+from tidefs.deploy.admin.recovery.local_members import chunkserver_term
 from tidefs.deploy.local_cluster.access import write_secrets
 from tidefs.deploy.local_cluster.cluster import Cluster, free_ports
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED, compose
-from tidefs.deploy.recovery.authority import Keys
-from tidefs.deploy.recovery.local_members import chunkserver_term
 from tidefs.fs.access.trust import succession_statement
 from tidefs.fs.messages.access import Access
 from tidefs.fs.messages.authority import KeyRecord, Phase, Succession

@@ -14,10 +14,10 @@ from tidefs.deploy.admin.access.joining import join_servers, split_token
 from tidefs.deploy.admin.leader.rpc_client import RpcClient
 from tidefs.deploy.admin.leader.sources import parse_source
 from tidefs.deploy.admin.leader.target import connection_settings_of
+from tidefs.deploy.admin.recovery import backups
+from tidefs.deploy.admin.recovery.census import find_running
 from tidefs.deploy.local_cluster import access
 from tidefs.deploy.local_cluster.cluster import free_ports, open_cluster
-from tidefs.deploy.recovery import backups
-from tidefs.deploy.recovery.census import find_running
 from tidefs.deploy.terminal.exits import Exit, Failure
 from tidefs.fs.access.trust import readmission_code
 from tidefs.fs.errors import Code, TideError

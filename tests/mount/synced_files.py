@@ -9,7 +9,7 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import trio
-from tidefs.deploy.recovery.backups import reading
+from tidefs.deploy.admin.recovery.backups import reading
 from tidefs.fs.codec import unpack
 from tidefs.fs.limits import INLINE_MAX_BYTES
 from tidefs.metaserver.state import keys

@@ -1,7 +1,7 @@
 """The file operations of restores, and the copying that restores build from them.
 
 A command performs the operations on a mount (`mount_files.py`), and the library sends them to the
-servers (`deploy/api/admin/server_files.py`).
+servers (`deploy/admin/restores/server_files.py`).
 """
 
 from __future__ import annotations

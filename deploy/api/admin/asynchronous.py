@@ -16,6 +16,7 @@ from ....fs.messages.own_snapshots import ListedSnapshot
 from ....fs.messages.volumes import Settings
 from ....fs.replicated_limits import SCHEDULED_MAX
 from ...admin import quotas, volumes
+from ...admin.connection import AdminConnection
 from ...admin.leader.batching import RequestSender
 from ...admin.leader.paths import ROOT, inode_at
 from ...admin.leader.target import Target
@@ -23,6 +24,7 @@ from ...admin.library_errors import library_errors
 from ...admin.reports import client_sessions, locks
 from ...admin.reports.cluster_report import observe_status
 from ...admin.restores import trash
+from ...admin.restores.server_files import TOP, ServerFiles, ServerPaths, in_thread
 from ...admin.restores.trash_restore import TrashSelection
 from ...admin.results import (
     ClientSession,
@@ -44,9 +46,7 @@ from ...admin.snapshots import lists, requests
 from ...admin.snapshots.lists import Listing
 from . import arguments as check
 from .arguments import PathArgument
-from .connection import AdminConnection
 from .restores import Progress, RestoreSource, SnapshotRestores, directory_below, restore_deleted
-from .server_files import TOP, ServerFiles, ServerPaths, in_thread
 
 if TYPE_CHECKING:
     from ...admin.clones import cloning, rules

@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
+from ...admin.connection import AdminConnection
 from ...admin.leader.group_view import LEADER_TIMEOUT_MS, GroupObserver
 from ...admin.leader.leader_client import LeaderClient
 from ...admin.leader.rpc_client import RpcClient
@@ -11,7 +12,6 @@ from ...admin.leader.target import Target
 from ...admin.library_errors import command_errors
 from ...admin.tasks import background
 from .asynchronous import AsyncAdmin
-from .connection import AdminConnection
 
 T = TypeVar("T")
 

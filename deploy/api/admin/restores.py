@@ -24,12 +24,12 @@ from ...admin import results
 from ...admin.leader.batching import RequestSender
 from ...admin.restores import steps
 from ...admin.restores.file_operations import is_directory
+from ...admin.restores.server_files import TOP, ServerFiles, ServerPaths, in_thread
 from ...admin.restores.snapshot_restore import DifferingEntry, SnapshotRestorer, emptied, replaces
 from ...admin.restores.trash import search
 from ...admin.restores.trash_restore import TrashSelection, plan
 from ...admin.snapshots import requests
 from ...terminal.exits import Exit, Failure
-from .server_files import TOP, ServerFiles, ServerPaths, in_thread
 
 if TYPE_CHECKING:
     from ....client.api.tree import ConnectedTree

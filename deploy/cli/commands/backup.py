@@ -14,12 +14,12 @@ from ...admin.leader.rpc_client import run_with_client
 from ...admin.leader.session import Session, in_session
 from ...admin.leader.sources import HELP
 from ...admin.leader.target import Target
+from ...admin.recovery import backups, manifest, recovering
+from ...admin.recovery.backup_program import BackupProgram
+from ...admin.recovery.file_backup import BackupLock, FileBackup
+from ...admin.recovery.file_restore import FileRestore
 from ...local_cluster.access import check_own_address
 from ...machine import probes
-from ...recovery import backups, manifest, recovering
-from ...recovery.backup_program import BackupProgram
-from ...recovery.file_backup import BackupLock, FileBackup
-from ...recovery.file_restore import FileRestore
 from ...terminal.console import confirm, count
 from .mount_process import serve_in_background
 from .recover import config_instead_of_directory, directory_or_config, yes_option

@@ -9,19 +9,19 @@ from ....fs.coverage import json_keys
 from ....fs.escapes import on_one_line
 from ....fs.imports import on_demand
 from ....fs.process.quantities import format_size
+from ...admin.fsck.report import FsckReport
+from ...admin.fsck.run import FsckOptions, FsckRun
 from ...admin.leader.group_view import GroupObserver
 from ...admin.leader.leader_client import LeaderClient
 from ...admin.leader.sources import HELP
 from ...admin.leader.target import Target
-from ...fsck.report import FsckReport
-from ...fsck.run import FsckOptions, FsckRun
 from ...terminal.console import count, echo
 from .common import json_option, print_json, print_lines, source_argument
 
 if TYPE_CHECKING:
-    from ...fsck import referral_check
+    from ...admin.fsck import referral_check
 else:
-    referral_check = on_demand("...fsck.referral_check", __package__)
+    referral_check = on_demand("...admin.fsck.referral_check", __package__)
 
 SHOWN_MAX = 100
 """Further findings appear only with ``--json``."""

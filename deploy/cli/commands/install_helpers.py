@@ -8,6 +8,7 @@ from click.core import ParameterSource
 
 from ....fs import local_paths
 from ...admin.leader.target import Target, source_without_cluster
+from ...admin.recovery.backup_program import resolved, warn_without_part
 from ...local_cluster.cluster_directory import os_failures
 from ...local_cluster.systemd_jobs import (
     install_backup_timer,
@@ -22,7 +23,6 @@ from ...local_cluster.systemd_service import (
     remove_service,
     remove_sleep_service,
 )
-from ...recovery.backup_program import resolved, warn_without_part
 from ...terminal.exits import Exit, Failure
 from .mirror import service_arguments, service_target
 

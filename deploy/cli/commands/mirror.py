@@ -9,9 +9,9 @@ import click
 from ....fs.process.quantities import format_clock
 from ...admin.access.joining import split_token
 from ...admin.leader.target import Target, source_without_cluster
-from ...mirror import demotion, promotion, rounds, verification
-from ...mirror.intent import KEEP
-from ...mirror.status import status as read_status
+from ...admin.mirror import demotion, promotion, rounds, verification
+from ...admin.mirror.intent import KEEP
+from ...admin.mirror.status import status as read_status
 from ...terminal.console import table
 from .common import (
     as_duration,

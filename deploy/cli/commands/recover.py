@@ -15,8 +15,8 @@ from ...admin.access.enrolment import authorise, check_has_ports, with_leader
 from ...admin.access.joining import split_token
 from ...admin.leader.sources import parse_addresses
 from ...admin.leader.target import Target
+from ...admin.recovery import recovering, rejoining
 from ...local_cluster.cluster_file import new_server_id
-from ...recovery import recovering, rejoining
 
 F = TypeVar("F", bound=Callable[..., Any])
 

@@ -13,9 +13,9 @@ from ....fs.process.quantities import parse_size
 from ...admin.tasks import interruptible
 
 if TYPE_CHECKING:
-    from ...mirror import failures
+    from ...admin.mirror import failures
 else:
-    failures = on_demand("...mirror.failures", __package__)
+    failures = on_demand("...admin.mirror.failures", __package__)
 
 T = TypeVar("T")
 

@@ -38,12 +38,12 @@ from .mode_choice import ModeChoice
 from .two_clusters import bandwidth_option, run_with_sites
 
 if TYPE_CHECKING:
-    from ...referrals import linking, migration, obstacles, protection
+    from ...admin.referrals import linking, migration, obstacles, protection
 else:
-    linking = on_demand("...referrals.linking", __package__)
-    migration = on_demand("...referrals.migration", __package__)
-    obstacles = on_demand("...referrals.obstacles", __package__)
-    protection = on_demand("...referrals.protection", __package__)
+    linking = on_demand("...admin.referrals.linking", __package__)
+    migration = on_demand("...admin.referrals.migration", __package__)
+    obstacles = on_demand("...admin.referrals.obstacles", __package__)
+    protection = on_demand("...admin.referrals.protection", __package__)
 
 NONE = "none"
 """The value that removes a setting."""

@@ -3,11 +3,11 @@
 from collections.abc import Awaitable, Callable, Collection
 
 from ....fs.errors import Code, TideError
+from ...admin.fsck import messages
+from ...admin.fsck.report import BYTES, COPIES, FsckFinding, FsckReport
+from ...admin.fsck.run import FsckOptions, FsckRun
 from ...admin.leader.group_view import GroupObserver
 from ...admin.servers.state_digests import compare
-from ...fsck import messages
-from ...fsck.report import BYTES, COPIES, FsckFinding, FsckReport
-from ...fsck.run import FsckOptions, FsckRun
 from ...terminal.exits import failure_of
 from ..testbed.health import Health
 from .model import CLUSTER, Check, Verdict

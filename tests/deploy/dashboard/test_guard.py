@@ -8,8 +8,9 @@ import sys
 
 import pytest
 from starlette.routing import Route
+from tidefs.deploy.admin.connection import open_connection
 from tidefs.deploy.api.admin.asynchronous import AsyncAdmin
-from tidefs.deploy.api.admin.connecting import open_connection
+from tidefs.deploy.api.admin.connecting import TIMEOUT_S
 from tidefs.deploy.dashboard import app, guard, server
 from tidefs.deploy.dashboard.context import Context
 from tidefs.deploy.dashboard.feeds import Feeds
@@ -37,7 +38,7 @@ def guarded(stopped):
 
 
 async def test_every_route_needs_the_secret_and_every_change_the_option(guarded, stopped, nursery):
-    async with open_connection(stopped) as connection:
+    async with open_connection(stopped, timeout=TIMEOUT_S) as connection:
         context = Context(AsyncAdmin(connection), connection, Feeds(nursery), nursery)
         routes: list[Route] = [route for page in app.PAGES for route in page(context)]
     assert len(routes) > 10

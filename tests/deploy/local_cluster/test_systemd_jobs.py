@@ -7,7 +7,7 @@ import pytest
 from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED
 from tidefs.deploy.terminal.exits import Exit
-from tidefs.tests.deploy.mirror.pairs import command
+from tidefs.tests.deploy.admin.mirror.pairs import command
 
 FIRST, SECOND, SOURCE = "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:9"
 RUN_OF_0_5 = {

@@ -1,0 +1,44 @@
+"""Has the leader compare the replicas of each chunk with each other."""
+
+from collections.abc import Callable
+
+from ....fs.errors import Code, TideError
+from ....fs.messages.check import CompareCopies, Divergence
+from ...terminal.console import count
+from ..leader.leader_client import LeaderClient
+from .progress import PhaseProgress
+from .replica_check import REMEMBERED_MAX
+from .report import FsckReport, Skipped
+
+
+async def find_divergences(
+    leader: LeaderClient, report: FsckReport, echo: Callable[[str], None]
+) -> list[Divergence]:
+    """Return the chunks whose replicas differ. The report gets what could not be compared."""
+    progress = PhaseProgress(
+        "comparing the data of replicas", lambda done: count(done, "chunk"), echo
+    )
+    found: list[Divergence] = []
+    after = done = busy = unanswered = 0
+    while len(found) <= REMEMBERED_MAX:
+        try:
+            part = await leader.call(CompareCopies(after))
+        except TideError as error:
+            if error.code is not Code.NOT_SUPPORTED:
+                raise
+            echo("replicas are not compared with each other until the metaservers are upgraded")
+            break
+        found += part.found
+        done, busy, unanswered = done + part.chunks, busy + part.busy, unanswered + part.unanswered
+        progress.at(done, report.chunks)
+        if not (after := part.after):
+            break
+    else:
+        reason = "too many replicas differ: repair those, and check again"
+        report.skipped.append(Skipped("the comparison of further replicas", reason))
+    if busy:
+        echo(f"not compared, because a write or a repair is in progress: {count(busy, 'chunk')}")
+    if unanswered:
+        reason = "a chunkserver did not answer: check again"
+        report.skipped.append(Skipped(f"the comparison of {count(unanswered, 'chunk')}", reason))
+    return found
