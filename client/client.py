@@ -22,8 +22,8 @@ from .coda.disconnected.phases import State
 from .feed.closes import FeedLink
 from .modes import Mode, mode_named
 from .options import OFFLINE_AFTER_MS, AccessTimes, AppendTime, MountOptions
-from .salvage import NoSalvage
-from .salvage_store import SalvageStore, StoredSalvage
+from .salvage.changes import NoSalvage
+from .salvage.store import SalvageStore, StoredSalvage
 from .servers.chunkserver import ChunkClient
 from .servers.connection_pool import Connections
 from .servers.counters import Counters

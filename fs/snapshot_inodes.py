@@ -24,7 +24,7 @@ HIDDEN = TRASH_NAMES | {NAME}
 
 FIRST = 1 << 54
 """Twice this number is the first one that clients give to inodes that they create offline
-(`client/coda/disconnected/records.py`)."""
+(`client/coda/tree/records.py`)."""
 INODE_END = 1 << 42
 """The limit on inode numbers that can be encoded in a view."""
 DIRECTORY = 0

@@ -7,7 +7,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, TypeVar
 
 from ...fs.errors import CHECK_CLUSTER, Code, TideError
-from ..salvage import RecordedLossError
+from ..salvage.changes import RecordedLossError
 
 T = TypeVar("T")
 

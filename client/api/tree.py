@@ -15,8 +15,8 @@ from ...fs.ids import ROOT
 from ...fs.ports.randomness import Randomness
 from ..client import Client
 from ..modes import Mode
-from ..salvage import quoted
-from ..salvage_record import first_names
+from ..salvage.changes import quoted
+from ..salvage.record import first_names
 from .clients import CLOSE_TO_OPEN, Clients
 from .clusters import Clusters, ConnectedCluster, MemberOpener
 from .errors import os_error

@@ -16,9 +16,9 @@ from ...fs.ids import ROOT
 from ...fs.limits import ATTRIBUTES_CACHED_MAX, FETCH_MAX_BYTES
 from ...fs.messages.leases import Scope
 from ...fs.ports.clock import Clock
-from ..leases import LeaseTable
+from ..leases.table import LeaseTable
+from ..leases.turns import Turns
 from ..modes import Validity, ValidityBasis
-from ..turns import Turns
 
 NS_PER_MS = 1_000_000
 ROOT_SCOPE = Scope(ROOT, [])

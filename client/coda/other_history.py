@@ -17,11 +17,11 @@ from ...metaserver.state import keys
 from ..cache_format import QUARANTINE
 from ..wholefile.ancestors import DIRECTORY as ANCESTORS
 from ..wholefile.container_files import DIRECTORY, parts_of
-from .disconnected import records
 from .disconnected.conflicts import Conflict, Kind, entry_by_path
 from .disconnected.local import JOURNAL, Local, open_local
 from .disconnected.salvage import described
 from .reintegration.lost_history import preserved
+from .tree import records
 
 log = logging.getLogger(__name__)
 

@@ -17,7 +17,6 @@ from ..cache_format import CopyId
 from ..wholefile.container import SPARSE, Container, checksum_of_all, copy_into, sum_of
 from ..wholefile.container_files import DIRECTORY, KEPT, OPEN, is_local_only, parts_of, path_of
 from ..wholefile.store import Containers, new_containers
-from .disconnected import records
 from .disconnected.doubts import left_uploads
 from .disconnected.emulator import Emulator
 from .disconnected.hoarded_copies import HoardedCopies, copies_in
@@ -25,7 +24,8 @@ from .disconnected.in_flight import InFlight, LeftBatch, last_writes
 from .disconnected.inode_numbers import InodeNumbers
 from .disconnected.local import Local
 from .disconnected.log_writer import take_over
-from .disconnected.records import Doubt, Origin
+from .tree import records
+from .tree.records import Doubt, Origin
 
 log = logging.getLogger(__name__)
 

@@ -47,7 +47,7 @@ from .disconnected.local import (
     quarantine_log,
     stored_files,
 )
-from .disconnected.records import FIRST_LOCAL_INODE, Doubt
+from .tree.records import FIRST_LOCAL_INODE, Doubt
 
 log = logging.getLogger(__name__)
 

@@ -14,7 +14,7 @@ from ...fs.round_trip import FIRST_CALL_ROUND_TRIPS
 from ..modlog.log import WriteBackLog
 from ..modlog.tails import Tails
 from ..modlog.write_back import WriteBack
-from ..salvage import Salvage
+from ..salvage.changes import Salvage
 from ..servers.chunkserver import ChunkClient
 from ..servers.inflight import UnansweredError
 from ..servers.interface import MetaServers

@@ -16,7 +16,7 @@ import errno
 from collections.abc import Callable, Collection, Iterable
 
 from ...fs.errors import Code, TideError
-from ..salvage import NoSalvage, Salvage, WriteError, cause_of
+from ..salvage.changes import NoSalvage, Salvage, WriteError, cause_of
 
 _OF_WRITES = frozenset(
     {errno.EIO, errno.ENOSPC, errno.EDQUOT, errno.ESTALE, errno.EACCES, errno.EROFS}

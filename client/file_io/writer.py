@@ -38,7 +38,7 @@ from ...fs.limits import (
 from ...fs.messages.meta import RETURN_GRANTS_VERSION, Node, SetAttributes
 from ..cache.intervals import Range
 from ..modlog.log import Staged
-from ..salvage import LostChange
+from ..salvage.changes import LostChange
 from ..servers.pace import QUEUE_MS
 from ..servers.retry import Retry
 from .backend import Backend, under_locks

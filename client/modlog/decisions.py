@@ -6,9 +6,9 @@ from typing import Any, NamedTuple
 from ...fs.attributes import Attributes
 from ...fs.errors import Code, TideError
 from ...fs.messages.meta import Change, Create, GetAttributes, GetXattr, Lookup
-from ..append_merges import Shape
 from ..cache.dentries import Places
-from ..salvage import LostChange, Outcome
+from ..merge.appends import Shape
+from ..salvage.changes import LostChange, Outcome
 from .log import EntryKey
 
 CHANGED = "another client has changed it meanwhile"

@@ -11,8 +11,8 @@ from itertools import count
 
 from ...fs.errors import Code, TideError
 from ..cache.dentries import path_in
-from ..conflict_names import conflict_date, conflict_name
-from ..salvage import LostChange, Outcome, quoted
+from ..merge.conflict_names import conflict_date, conflict_name
+from ..salvage.changes import LostChange, Outcome, quoted
 from .decisions import CHANGED, DecisionFacts, Send, notice
 from .dependencies import Dependencies
 from .log import EntryKey, Record

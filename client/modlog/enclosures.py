@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 
 from ...fs.attributes import Attributes
-from ..private_directories import is_private
+from ..merge.private_directories import is_private
 from .log import EntryKey, Record
 from .readers import protection_of
 

@@ -16,8 +16,8 @@ from msgspec.structs import replace
 from ...fs import acl
 from ...fs.attributes import Attributes, Kind
 from ...fs.messages.meta import Change, Create, MakeDirectory, SetAttributes
-from ..private_directories import Enclosing, has_escaped, loses_protection
-from ..salvage import Outcome
+from ..merge.private_directories import Enclosing, has_escaped, loses_protection
+from ..salvage.changes import Outcome
 from .decisions import CHANGED, Decision, DecisionFacts, Drop, Send, notice
 from .disputed_entries import DisputedEntries
 from .enclosures import Enclosures

@@ -14,7 +14,7 @@ from ...fs.attributes import Attributes, Kind, was_rewritten
 from ...fs.errors import Code, TideError
 from ...fs.messages.meta import DirectoryEntry, Rename, RenameFlags
 from ..cache.dentries import CachedNames
-from ..salvage import LostChange, Outcome, quoted
+from ..salvage.changes import LostChange, Outcome, quoted
 from .decisions import Send, Write
 from .enclosures import LastSeen
 from .log import Record, WriteBackLog

@@ -54,8 +54,8 @@ from ...fs.messages.meta import (
 )
 from ...fs.messages.modlog import CREATING_CHANGES, Ancestor, BatchedChange, BatchedClose
 from ..cache.intervals import IntervalSet
-from ..permissions import Permissions
-from ..salvage import LostChange, arguments_of
+from ..merge.permissions import Permissions
+from ..salvage.changes import LostChange, arguments_of
 from ..servers.interface import LockOwner
 
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from ...fs import acl
 from ...fs.attributes import Attributes, Kind
 from ...fs.messages.meta import SetAttributes
-from ..permissions import Permissions, may_still_write
+from ..merge.permissions import Permissions, may_still_write
 from .decisions import DecisionFacts
 
 OTHERS = 0o077

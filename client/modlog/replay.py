@@ -37,10 +37,10 @@ from ...fs.messages.modlog import TRANSACTIONS_VERSION, Guard
 from ...fs.messages.names import GetNames
 from ...fs.messages.tails import GetKeptTail, KeptTail
 from ...fs.replicated_limits import GUARDS_MAX
-from ..append_merges import Shape
 from ..cache.dentries import CachedNames, Places
-from ..leases import LeaseTable
-from ..salvage import LostChange, is_volume_closed
+from ..leases.table import LeaseTable
+from ..merge.appends import Shape
+from ..salvage.changes import LostChange, is_volume_closed
 from ..servers.future import then
 from ..servers.interface import MetaServers
 from ..servers.retry import request_until

@@ -5,7 +5,7 @@ from itertools import takewhile
 
 from ...fs.attributes import Attributes
 from ...fs.limits import MERGED_MAX_BYTES
-from ..append_merges import Shape, appends_commute
+from ..merge.appends import Shape, appends_commute
 from .decisions import DecisionFacts
 from .log import Record
 

@@ -40,7 +40,7 @@ from ...fs.messages.meta import (
     SetAttributes,
     SetXattr,
 )
-from ..salvage import LostChange, Outcome
+from ..salvage.changes import LostChange, Outcome
 from .aftermath import Aftermath
 from .decisions import (
     CHANGED,

@@ -11,7 +11,7 @@ from ...fs.errors import Code, TideError
 from ...fs.messages.base import Request
 from ...fs.messages.meta import Link, RemoveDirectory, Rename, RenameFlags, Unlink
 from ...fs.messages.modlog import CREATING_CHANGES
-from ..salvage import quoted
+from ..salvage.changes import quoted
 from .log import EntryKey
 
 

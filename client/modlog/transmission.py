@@ -20,8 +20,8 @@ from ...fs.messages.base import to_wire
 from ...fs.messages.meta import Link, Publish, Rename, SetAttributes
 from ...fs.messages.modlog import Ancestor, BatchedChange, Guard, Refused, Reintegrated
 from ..cache.dentries import CachedNames, Places
-from ..leases import LeaseTable
-from ..salvage import LostChange, Outcome, Salvage
+from ..leases.table import LeaseTable
+from ..salvage.changes import LostChange, Outcome, Salvage
 from ..servers.interface import LockOwner, MetaServers
 from .aftermath import Aftermath
 from .decisions import Detach, Drop, MakeCopy, Merge, Send, Write

@@ -60,7 +60,7 @@ from ...fs.messages.meta import (
     Unlink,
 )
 from ...fs.ports.clock import Clock
-from ..leases import LeaseTable
+from ..leases.table import LeaseTable
 from ..servers.interface import LockOwner, MetaServers
 from ..servers.write_window import WriteWindow
 from .budgets import Budgets, Charges, charges_of

@@ -14,10 +14,10 @@ from ...fs.messages.meta import Publish
 from ..cache_format import LOCAL_VERSIONS, QUARANTINE
 from ..coda.disconnected.backlog import Backlog
 from ..coda.disconnected.local import JOURNAL
-from ..coda.disconnected.records import request_of
 from ..coda.disconnected.salvage import JournalImage, backlog_of
-from ..salvage_format import Batch, read_index
-from ..salvage_record import RecordedChange, changes_of
+from ..coda.tree.records import request_of
+from ..salvage.file_format import Batch, read_index
+from ..salvage.record import RecordedChange, changes_of
 from ..wholefile.cache_dir import LOST_PREFIX, OFFLINE_SUFFIX
 from ..wholefile.container_files import DIRECTORY
 

@@ -17,8 +17,8 @@ from ...fs.process.identity import LOCK
 from ..cache_format import QUARANTINE
 from ..coda.disconnected.backlog import Backlog
 from ..fuse.mountinfo import mount_at
-from ..salvage import Outcome
-from ..salvage_record import REMEDIES, RecordedChange, by_outcome, counted, first_names
+from ..salvage.changes import Outcome
+from ..salvage.record import REMEDIES, RecordedChange, by_outcome, counted, first_names
 from ..wholefile.cache_dir import (
     CONNECTIONS,
     IDENTITY,

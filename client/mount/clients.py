@@ -33,8 +33,8 @@ from ..fuse.kernel_driver import MountTarget
 from ..fuse.logged_device import AccessSink
 from ..modes import Mode, mode_named
 from ..options import MountOptions
-from ..salvage_record import record_of
-from ..salvage_store import SalvageStore
+from ..salvage.record import record_of
+from ..salvage.store import SalvageStore
 from ..servers.counters import Counters
 from ..servers.disk_cache import DiskCache
 from ..takeover_record import client_name

@@ -21,7 +21,7 @@ from ..coda.disconnected.connectivity import Order
 from ..coda.disconnected.local import Local
 from ..coda.disconnected.salvage import is_refusal
 from ..coda.reintegration.pauses import Pauses
-from ..salvage_record import RecordedChange
+from ..salvage.record import RecordedChange
 from ..wholefile.cache_dir import all_directories
 from .caches import Cache, survey
 

@@ -68,11 +68,11 @@ from ..cache_format import QUARANTINE
 from ..client import Client, Disconnection
 from ..coda.disconnected.conflicts import Action, Conflict
 from ..coda.disconnected.connectivity import Order
-from ..coda.disconnected.records import inodes_of, request_of
 from ..coda.hoard.hoard import Hoard
 from ..coda.hoard.walk import Walked
 from ..coda.planner.units import LocalState
 from ..coda.resolution.inspection import ConflictVersions, Found, Inspector, Locator, shown
+from ..coda.tree.records import inodes_of, request_of
 from ..servers.future import settled
 from ..vfs.mount_xattrs import STATS_XATTR
 from ..wholefile.container_files import was_synced

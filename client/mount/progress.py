@@ -23,8 +23,8 @@ from ...fs.internal_errors import internal_errors
 from ...fs.messages.mount import ConnectionStatus
 from ...fs.ports.clock import Clock
 from ...fs.process.quantities import format_size
-from ..salvage import LostChange, RecordedLossError, cause_of
-from ..salvage_store import SalvageStore
+from ..salvage.changes import LostChange, RecordedLossError, cause_of
+from ..salvage.store import SalvageStore
 from ..vfs.vfs import Unsent
 from ..wholefile.cache_dir import directory_of
 from . import sd_notify

@@ -13,9 +13,9 @@ from ...fs.limits import INOTIFY_FEEDS_MAX, INOTIFY_RETRY_MS
 from ...fs.messages.feed import Event, EventKind
 from ...fs.messages.volumes import ListVolumes
 from ..client import Client
-from ..conflict_names import is_conflict_name
 from ..feed.reader import FeedReader, open_feed
 from ..fuse.nodeids import INODE_MASK, mode_of, node_in
+from ..merge.conflict_names import is_conflict_name
 from ..servers.metaserver import MetaClient
 from .backlog import Change, Names, names_of
 from .inodes import Inodes

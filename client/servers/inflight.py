@@ -17,7 +17,7 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.messages.base import Message, Request
 from ...fs.rpc.connection import Mutation
-from ..leases import Generations
+from ..leases.table import Generations
 from .counters import Counters
 from .future import Future
 from .leader_link import Link, LinkKeeper

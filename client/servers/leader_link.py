@@ -33,7 +33,7 @@ from ...fs.round_trip import RoundTrip
 from ...fs.rpc.backoff import Backoff
 from ...fs.rpc.connection import Mutation
 from ...fs.rpc.peer import Identity, Incoming, Peer
-from ..leases import identity_of
+from ..leases.table import identity_of
 from ..takeover_record import LinkRecord, SessionRecord
 from .interface import ReclaimEvents
 from .known_history import KnownHistory

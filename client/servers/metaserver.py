@@ -51,7 +51,7 @@ from ...fs.messages.referrals import VolumeSwitching
 from ...fs.ports import Ports
 from ...fs.round_trip import LINK_ROUND_TRIPS, RoundTrip
 from ...fs.rpc.backoff import Backoff
-from ..leases import Generations
+from ..leases.table import Generations
 from ..takeover_record import LinkRecord
 from .counters import Counters, TransferMeter
 from .feed_signals import FeedSignals

@@ -42,7 +42,7 @@ from ..file_io.writer import Writer
 from ..locks.manager import LockManager, LockRequest, LostAttemptError
 from ..locks.table import Holder
 from ..modes import Mode
-from ..salvage import is_volume_closed
+from ..salvage.changes import is_volume_closed
 from ..servers.retry import NS_PER_MS
 from ..servers.session import fenced
 

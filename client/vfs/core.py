@@ -22,7 +22,7 @@ from ..file_io.file_table import FileTable
 from ..file_io.read import Reader
 from ..file_io.writeback_errors import WritebackErrors
 from ..file_io.writer import Writer
-from ..leases import LeaseTable
+from ..leases.table import LeaseTable
 from ..locks.processes import LockingProcesses
 from ..modes import Mode, ValidityBasis
 from ..modlog.log import LoggedCloses, WriteBackLog
@@ -30,7 +30,7 @@ from ..modlog.predict import ExclusiveView
 from ..modlog.tails import Tails
 from ..modlog.write_back import new_write_back
 from ..options import AccessTimes
-from ..salvage import Salvage
+from ..salvage.changes import Salvage
 from ..servers.chunkserver import ChunkClient
 from ..servers.interface import MetaServers
 from .attributes import InodeAttributes

@@ -20,7 +20,7 @@ from ...fs.messages.meta import Content, Create, CreateUnnamed, EntryReply, Node
 from ...fs.snapshot_inodes import is_in_snapshot
 from ..file_io.file import File
 from ..locks.table import Holder
-from ..salvage import is_volume_closed
+from ..salvage.changes import is_volume_closed
 from ..servers.future import settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
 from .core import Core

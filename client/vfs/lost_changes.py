@@ -8,7 +8,7 @@ from ..file_io.writeback_errors import as_write_error
 from ..file_io.writer import Writer
 from ..modlog.log import Record, WriteBackLog
 from ..modlog.tails import Tails
-from ..salvage import Salvage
+from ..salvage.changes import Salvage
 from .metadata import Metadata
 from .session_locks import SessionLocks
 

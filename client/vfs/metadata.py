@@ -52,7 +52,7 @@ from ..cache.shared_directories import SharedDirectories
 from ..file_io.file import File
 from ..file_io.file_table import FileTable
 from ..file_io.writeback_errors import as_write_error
-from ..leases import LeaseTable
+from ..leases.table import LeaseTable
 from ..modes import Mode, ValidityBasis
 from ..modlog.log import WriteBackLog
 from ..servers.future import at_reply, then

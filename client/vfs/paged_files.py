@@ -22,7 +22,7 @@ from ...fs.messages.locks import LockAnswer
 from ...fs.messages.meta import GetSpace, SetAttributes, Space
 from ..file_io.file import File
 from ..file_io.push import SyncedParts, start_synced_push
-from ..salvage import is_volume_closed
+from ..salvage.changes import is_volume_closed
 from ..servers.future import finally_, settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
 from .coherent_reads import CoherentReads

@@ -32,7 +32,7 @@ from ..file_io.file import File
 from ..file_io.file_table import FileTable
 from ..file_io.write_state import Quiesced
 from ..file_io.writer import HANDLED_BY_FLUSH, Writer
-from ..salvage import LostChange, Outcome
+from ..salvage.changes import LostChange, Outcome
 from ..servers.interface import MetaServers
 from ..servers.retry import Retry
 from .leases import Leases

@@ -17,16 +17,16 @@ from ...fs.errors import TideError
 from ...fs.limits import KERNEL_PAGE_POLL_MS, KERNEL_READ_DRAIN_MS, WRITE_BACK_MS
 from ...fs.messages.quotas import BUDGETS
 from ...fs.ports.clock import Clock
-from .. import recall_phases
 from ..file_io.file import File
 from ..file_io.file_table import FileTable
 from ..file_io.writer import Writer
-from ..leases import LeaseState
+from ..leases import recall_phases
+from ..leases.recall_phases import RecallAction, RecallPhase, RecallState
+from ..leases.table import LeaseState
 from ..locks.manager import LockManager
 from ..modlog.log import WriteBackLog
 from ..modlog.tails import Tails
 from ..modlog.write_back import WriteBack
-from ..recall_phases import RecallAction, RecallPhase, RecallState
 from .kernel import Kernel
 from .leases import Leases
 from .local_changes import WriteLeases

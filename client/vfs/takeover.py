@@ -10,7 +10,7 @@ from ...fs.attributes import Attributes, Kind
 from ...fs.errors import Code, TideError
 from ..file_io.dirty_ranges import UnsyncedChunk
 from ..file_io.file import File, LockState
-from ..salvage import WriteError
+from ..salvage.changes import WriteError
 from ..takeover_record import (
     ErrorRecord,
     FileRecord,

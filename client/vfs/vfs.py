@@ -35,7 +35,7 @@ from ...fs.limits import ATIME_BATCH_MS, ATIME_UNMOUNT_TIMEOUT_MS
 from ...fs.messages.locks import LocksGranted
 from ..cache.dentries import Places
 from ..locks.processes import LockingProcesses
-from ..salvage import WriteError
+from ..salvage.changes import WriteError
 from ..servers.open_gate import OpenGate
 from .core import Core
 from .file_contents import FileContents

@@ -31,7 +31,7 @@ ELSEWHERE = "+elsewhere"
 CONNECTIONS = "+connections"
 """A subdirectory of the default directory, with the cache directories of the Python API."""
 LOST_PREFIX = f"{QUARANTINE}/lost-"
-"""The start of the paths of saved lost changes (`client/salvage_format.py`)."""
+"""The start of the paths of saved lost changes (`client/salvage/file_format.py`)."""
 
 
 def default_directory() -> str:

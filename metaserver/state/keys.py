@@ -94,7 +94,7 @@ From cluster version 6 on:
 | 0xcc inode                      | TailRecord: see ``tables/tails.py``                 |
 | 0xcd token                      | (inode, size, data version) of a recovered tail     |
 
-A client in mode ``coda`` adds records of its own (`client/coda/disconnected/records.py`).
+A client in mode ``coda`` adds records of its own (`client/coda/tree/records.py`).
 The longest key is a name of 255 bytes plus 19 other bytes; LMDB allows 511.
 """
 

@@ -16,7 +16,7 @@ from tidefs.client.client import mount_parts, new_vfs
 from tidefs.client.coda.contents.emulation import OfflineEmulation
 from tidefs.client.file_io import read
 from tidefs.client.modes import MODES
-from tidefs.client.salvage import NoSalvage
+from tidefs.client.salvage.changes import NoSalvage
 from tidefs.client.servers import write_window
 from tidefs.client.servers.counters import Counters
 from tidefs.client.servers.open_gate import OpenGate

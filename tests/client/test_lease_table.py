@@ -1,8 +1,8 @@
 """The lease table follows its documented transitions, and a late reply grants no lease."""
 
 import pytest
-from tidefs.client import leases as documented
-from tidefs.client.leases import Generations, LeaseState, LeaseTable
+from tidefs.client.leases import table as documented
+from tidefs.client.leases.table import Generations, LeaseState, LeaseTable
 from tidefs.fs.messages import leases, meta, prefetch
 
 WITH_LEASE = {

@@ -1,7 +1,7 @@
 """How long recalls are deferred."""
 
 import pytest
-from tidefs.client.turns import CONTENDED_NS, INODES_MAX, SKIPPED_MAX, TURN_MAX_NS, Turns
+from tidefs.client.leases.turns import CONTENDED_NS, INODES_MAX, SKIPPED_MAX, TURN_MAX_NS, Turns
 
 MS = 10**6
 

@@ -3,10 +3,11 @@ called as `client/vfs/recalls.py`, `client/servers/` and `client/locks/manager.p
 
 from typing import NamedTuple
 
-from tidefs.client import leases, recall_phases
+from tidefs.client.leases import recall_phases
+from tidefs.client.leases import table as leases
+from tidefs.client.leases.recall_phases import RecallAction, RecallPhase, RecallState
 from tidefs.client.locks.cached import CachedLocks
 from tidefs.client.locks.table import Holder, LockedRange, LockTable
-from tidefs.client.recall_phases import RecallAction, RecallPhase, RecallState
 from tidefs.fs.limits import LOCK_END
 from tidefs.fs.messages.leases import Recall
 from tidefs.fs.messages.locks import LockKind
@@ -213,7 +214,7 @@ class Client(Process):
 
     def recall(self, inodes, generation, has_turn=False):
         """The clock stands still, and a phase with a deadline can end at any time. That covers
-        every decision of `client/turns.py`."""
+        every decision of `client/leases/turns.py`."""
         identity = leases.identity_of(Recall(inodes, generation))
         if identity in self.recalls:
             recall = self.recalls[identity]

@@ -3,9 +3,10 @@
 from itertools import combinations
 
 import pytest
-from tidefs.client import leases, recall_phases
-from tidefs.client.leases import Generations, LeaseTable
-from tidefs.client.recall_phases import RecallPhase
+from tidefs.client.leases import recall_phases
+from tidefs.client.leases import table as leases
+from tidefs.client.leases.recall_phases import RecallPhase
+from tidefs.client.leases.table import Generations, LeaseTable
 from tidefs.metaserver.sessions.arbiter import Arbiter, GracePeriod
 from tidefs.metaserver.sessions.leases import NO_SESSION, CountedMarks
 from tidefs.metaserver.sessions.session_manager import SessionConnections

@@ -3,7 +3,7 @@
 import os
 
 import pytest
-from tidefs.client.coda.disconnected.records import FIRST_LOCAL_INODE
+from tidefs.client.coda.tree.records import FIRST_LOCAL_INODE
 from tidefs.client.fuse.st_ino import VIEW_SIZE
 from tidefs.fs.snapshot_inodes import EXTENDED_END, TRASH_FILES, inode_in
 from tidefs.tests.mount.drivers import mounted

@@ -3,12 +3,12 @@
 from random import Random
 
 import pytest
-from tidefs.client import private_directories
 from tidefs.client.coda.disconnected.send_progress import SendProgress
 from tidefs.client.coda.planner import content_rules, privacy
 from tidefs.client.coda.planner.draft import Draft
 from tidefs.client.coda.reintegration.channel import Channel
-from tidefs.client.permissions import Permissions
+from tidefs.client.merge import private_directories
+from tidefs.client.merge.permissions import Permissions
 from tidefs.metaserver.state.operations import reintegrate
 from tidefs.tests.planner_check.check import Case, check, random_cases, run, short_cases
 from tidefs.tests.planner_check.histories import PATHS, random_history

@@ -7,7 +7,7 @@ each change. It knows nothing of the write-back log.
 import re
 from itertools import pairwise
 
-from tidefs.client.salvage import Outcome
+from tidefs.client.salvage.changes import Outcome
 
 from .cases import FULL_CLUSTER, FULL_SALVAGE, LOST_REPLY
 from .local_disk import (

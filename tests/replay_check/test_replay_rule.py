@@ -3,7 +3,7 @@
 from random import Random
 
 import pytest
-from tidefs.client import private_directories
+from tidefs.client.merge import private_directories
 from tidefs.client.modlog import enclosures, replayed_appends, rule
 from tidefs.client.modlog.decisions import Drop
 from tidefs.client.modlog.dependencies import Dependencies

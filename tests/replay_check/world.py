@@ -14,8 +14,8 @@ from typing import NamedTuple
 import trio
 from msgspec.structs import replace
 from tidefs.client.modes import MODES
-from tidefs.client.salvage import Outcome
-from tidefs.client.salvage_store import SalvageStore, StoredSalvage
+from tidefs.client.salvage.changes import Outcome
+from tidefs.client.salvage.store import SalvageStore, StoredSalvage
 from tidefs.client.vfs.interface import Caller, LockRange, NewAttributes
 from tidefs.client.wholefile.cache_dir import LOST_PREFIX
 from tidefs.fs import ids

@@ -3,7 +3,7 @@
 import re
 
 import pytest
-from tidefs.client.coda.disconnected import records
+from tidefs.client.coda.tree import records
 from tidefs.metaserver.state import keys
 from tidefs.tests.tidy.packages import ROOT
 

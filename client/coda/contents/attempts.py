@@ -11,8 +11,8 @@ from ...file_io.file import File
 from ...vfs.core import Core
 from ...wholefile.container import Container
 from ...wholefile.upload import Upload
-from ..disconnected.records import Doubt, Origin
 from ..disconnected.servers import DisconnectableServers
+from ..tree.records import Doubt, Origin
 
 
 class RecordedAttempts:

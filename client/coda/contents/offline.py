@@ -14,8 +14,8 @@ from ...wholefile import durability
 from ...wholefile.container import Container, checksum_of_all
 from ...wholefile.store import SMALL_BYTES, Containers
 from ..disconnected.journal import SYNC_MS
-from ..disconnected.records import Origin
 from ..disconnected.servers import DisconnectableServers
+from ..tree.records import Origin
 from .attempts import RecordedAttempts
 
 log = logging.getLogger(__name__)

@@ -16,9 +16,9 @@ from ....fs.attributes import Attributes
 from ....fs.codec import pack, unpack
 from ....metaserver.state import keys
 from ....metaserver.state.kv import KeyValue
-from . import records
+from ..tree import records
+from ..tree.tree import DEPTH_MAX, Tree, decoded
 from .file_sets import SUFFIXES
-from .tree import DEPTH_MAX, Tree, decoded
 
 
 class Kind(StrEnum):

@@ -10,8 +10,8 @@ from fnmatch import fnmatchcase
 from typing import NamedTuple
 
 from ....fs.attributes import Kind
+from ..tree.records import EntryKey
 from .offline_log import OfflineLog
-from .records import EntryKey
 
 WRAPPER_STEM = b"copy"
 """A *wrapper* is a directory in a control directory that holds a conflict copy of it. The copy

@@ -25,12 +25,12 @@ from ....fs.messages.meta import Change, Commit, Publish, Rename, StoredReply, U
 from ....fs.rpc.connection import Mutation
 from ....metaserver.state import keys
 from ....metaserver.state.kv import KeyValue
+from ..tree.records import DOUBT, REMOVAL, REWRITE, UPLOAD, Attempt, Doubt, is_metadata_change
+from ..tree.tree import decoded
 from .emulator import Storage
 from .in_flight import InFlight
 from .inode_numbers import InodeNumbers
 from .offline_log import OfflineLog
-from .records import DOUBT, REMOVAL, REWRITE, UPLOAD, Attempt, Doubt, is_metadata_change
-from .tree import decoded
 
 log = logging.getLogger(__name__)
 

@@ -69,11 +69,11 @@ from ....metaserver.state.operations.registry import decide
 from ....metaserver.state.read_requests import READS
 from ...cache_format import LOCAL_VERSIONS
 from ...modlog.log import Record, SentBatch
-from . import records
+from ..tree import records
+from ..tree.merger import Named
+from ..tree.records import Doubt, Origin
 from .local_locks import REQUESTS, LocalLocks
 from .local_parts import LocalParts
-from .records import Doubt, Origin
-from .tree_merger import Named
 from .volumes import VolumeBoundaries
 
 READ = (Lookup, GetAttributes, ReadLink, ReadDirectory, ListXattrs, GetXattr, Open, GetContent)

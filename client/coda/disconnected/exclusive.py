@@ -35,6 +35,7 @@ from ....fs.messages.meta import Change, EntryReply, Link, MakeDirectory, Open
 from ....fs.ports.clock import Clock
 from ...cache.shared_directories import excludes_in
 from ...servers.session import opens
+from ..tree.records import EntryKey, entries_of
 from .connection import Connection
 from .connectivity import NS_PER_MS, Connectivity
 from .emulator import Emulator
@@ -42,7 +43,6 @@ from .inode_numbers import InodeNumbers
 from .mount_parts import MountParts
 from .orphans import Orphans
 from .phases import ConnectionPhase
-from .records import EntryKey, entries_of
 
 log = logging.getLogger(__name__)
 

@@ -15,9 +15,9 @@ from ....fs.attributes import Kind
 from ....fs.codec import pack, unpack
 from ....fs.limits import NAME_MAX_BYTES
 from ....metaserver.state import keys
-from . import records
-from .records import EntryKey
-from .tree import Tree
+from ..tree import records
+from ..tree.records import EntryKey
+from ..tree.tree import Tree
 
 SUFFIXES = (b"-wal", b"-shm", b"-journal")
 SEPARATORS = b"-."

@@ -12,9 +12,9 @@ from collections.abc import Iterable
 from ....fs.codec import pack, unpack
 from ....metaserver.state import keys
 from ...cache_format import CopyId
-from . import records
+from ..tree import records
+from ..tree.tree import Tree
 from .emulator import Storage
-from .tree import Tree
 
 
 class HoardedCopies:

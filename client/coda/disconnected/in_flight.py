@@ -27,8 +27,8 @@ from ....fs.ports.disk import Disk
 from ....fs.rpc.connection import Mutation
 from ....metaserver.state import keys
 from ...modlog.log import Record, SentBatch
+from ..tree.records import BATCH_IN_FLIGHT, REQUEST_IN_FLIGHT, Attempt
 from .emulator import Storage
-from .records import BATCH_IN_FLIGHT, REQUEST_IN_FLIGHT, Attempt
 
 log = logging.getLogger(__name__)
 

@@ -19,7 +19,7 @@ from ....fs.messages.base import Message, to_wire
 from ....fs.messages.modlog import BatchedChange, Reintegrated
 from ....metaserver.state import keys
 from ....metaserver.state.kv import KeyValue
-from . import records
+from ..tree import records
 
 M = TypeVar("M")
 

@@ -33,7 +33,7 @@ from ....fs.ports.disk import Disk
 from ....fs.ports.replace_file import replace_file, temporary_path
 from ....metaserver.state.kv_memory import MemoryKeyValue
 from ...cache_format import QUARANTINE
-from . import records
+from ..tree import records
 from .conflicts import Conflict
 from .frames import FIRST_LINE, START, FrameFile, Mark, Writes, chain
 from .salvage import quarantine_path, written_from

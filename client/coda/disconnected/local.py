@@ -19,7 +19,9 @@ from ....metaserver.state import keys
 from ....metaserver.state.tables.inode import decoded
 from ...cache_format import LOCAL_VERSIONS, QUARANTINE
 from ...servers.metaserver import MetaClient
-from . import records
+from ..tree import records
+from ..tree.records import HISTORY, ORDER, HoardEntry, entry_given_by
+from ..tree.tree import Tree
 from .assembly import assemble
 from .conflicts import Conflict, Conflicts, Kind, RemoteEntry
 from .connectivity import Connectivity, Order
@@ -31,10 +33,8 @@ from .local_parts import LocalParts
 from .mount_parts import MountParts
 from .offline_log import OfflineLog
 from .phases import State
-from .records import HISTORY, ORDER, HoardEntry, entry_given_by
 from .salvage import described, unused_changes
 from .servers import DisconnectableServers
-from .tree import Tree
 
 
 def hoard_entries(journal: Journal) -> list[HoardEntry]:

@@ -15,18 +15,18 @@ Each part uses only parts of earlier rows.
 """
 
 from ....metaserver.state.kv import KeyValue
-from .entry_versions import EntryVersions
+from ..tree.entries import EntryEditor
+from ..tree.entry_versions import EntryVersions
+from ..tree.eviction import TreeEviction
+from ..tree.merger import TreeMerger
+from ..tree.refreshes import PendingRefreshes
+from ..tree.tree import Tree
+from ..tree.xattrs import XattrEditor
 from .log_bases import LogBases
 from .offline_log import OfflineLog
 from .optimise import Trails
 from .send_progress import SendProgress
 from .stored_settings import StoredSettings
-from .tree import Tree
-from .tree_entries import EntryEditor
-from .tree_eviction import TreeEviction
-from .tree_merger import TreeMerger
-from .tree_refreshes import PendingRefreshes
-from .tree_xattrs import XattrEditor
 from .unread import UnreadVersions
 
 

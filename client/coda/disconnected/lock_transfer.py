@@ -29,8 +29,9 @@ from ....fs.messages.locks import (
     Withdraw,
 )
 from ...locks.table import Holder, LockedRange, LockTable
-from ...salvage import is_volume_closed
+from ...salvage.changes import is_volume_closed
 from ...servers.interface import HeldLocks, MetaServers
+from ..tree.records import inodes_of, request_of
 from .connection import Connection
 from .connectivity import Connectivity
 from .emulator import Emulator
@@ -39,7 +40,6 @@ from .local_locks import FIRST_TICKET
 from .offline_log import Barrier
 from .orphans import Orphans
 from .phases import State
-from .records import inodes_of, request_of
 from .revalidation import Revalidation
 from .volumes import volume_root
 

@@ -12,11 +12,9 @@ from msgspec.structs import replace
 from ....fs.attributes import Attributes, Kind
 from ....fs.codec import pack, unpack
 from ....metaserver.state import keys
-from . import records
-from .records import (
-    Base,
-)
-from .tree import Tree, decoded
+from ..tree import records
+from ..tree.records import Base
+from ..tree.tree import Tree, decoded
 from .unread import UnreadVersions
 
 

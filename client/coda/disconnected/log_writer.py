@@ -10,6 +10,7 @@ from ....fs.attributes import Attributes
 from ....fs.errors import TideError
 from ....fs.messages.meta import Node
 from ...modlog.log import Record, SentBatch
+from ..tree.records import Doubt, Origin
 from .connection import LARGE_BYTES, Connection
 from .connectivity import Connectivity
 from .doubts import Doubts
@@ -17,7 +18,6 @@ from .emulator import Emulator, Storage
 from .inode_numbers import InodeNumbers
 from .mount_parts import MountParts
 from .phases import ConnectionPhase, Detour
-from .records import Doubt, Origin
 
 log = logging.getLogger(__name__)
 

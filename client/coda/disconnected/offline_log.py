@@ -30,21 +30,15 @@ from ....fs.messages.meta import Change, RemoveDirectory, Rename, RenameFlags, U
 from ....fs.messages.modlog import Ancestor
 from ....metaserver.state import keys
 from ....metaserver.state.tables.inode import Inode
-from . import optimise, records
+from ..tree import records
+from ..tree.records import Base, EntryKey, LoggedChange, entry_given_by, inodes_of, request_of
+from ..tree.tree import DEPTH_MAX, Tree, decoded
+from . import optimise
 from .file_sets import FileSet, FileSets
 from .log_bases import LogBases
 from .optimise import Trail, Trails
-from .records import (
-    Base,
-    EntryKey,
-    LoggedChange,
-    entry_given_by,
-    inodes_of,
-    request_of,
-)
 from .send_progress import SendProgress
 from .stored_settings import StoredSettings
-from .tree import DEPTH_MAX, Tree, decoded
 
 
 def deletes_in(request: Change[Any], displaced: int) -> int:

@@ -42,7 +42,7 @@ from ....fs.messages.meta import (
     Unlink,
 )
 from ....metaserver.state.tables.inode import Inode
-from .records import (
+from ..tree.records import (
     EntryKey,
     LoggedChange,
     directories_of,

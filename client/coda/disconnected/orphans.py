@@ -10,8 +10,8 @@ from typing import Any
 from ....fs.errors import Code, TideError
 from ....fs.messages import meta
 from ....fs.messages.base import Request
+from ..tree.tree import Tree
 from .local_locks import REQUESTS
-from .tree import Tree
 
 _SERVED = (
     meta.GetAttributes,

@@ -27,12 +27,12 @@ from ....fs.messages.meta import (
 )
 from ...servers.future import then
 from ...servers.interface import MetaServers
+from ..tree.records import EntryKey
 from .connectivity import Connectivity
 from .emulator import READ, Emulator
 from .inode_numbers import InodeNumbers
 from .local_parts import LocalParts
 from .phases import State
-from .records import EntryKey
 from .revalidation import Revalidation
 
 VALIDATIONS_MAX = 3

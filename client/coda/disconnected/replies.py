@@ -36,9 +36,9 @@ from ....fs.messages.trash import Restore, Restored, RestoredEntries, RestoreEnt
 from ....fs.messages.volumes import Volumes
 from ....fs.snapshot_inodes import is_in_snapshot
 from ....metaserver.state.tables.dentries import Dentry
+from ..tree.merger import Named
+from ..tree.undo import OWN_CHANGES, writes
 from .local_parts import LocalParts
-from .tree_merger import Named
-from .undo import OWN_CHANGES, writes
 from .volumes import put_volume_roots
 
 LISTED_AT_ONCE = 64

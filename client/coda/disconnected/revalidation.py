@@ -24,14 +24,14 @@ from ....fs.messages.meta import GetAttributes, GetXattr, ListXattrs, Lookup, Re
 from ....fs.snapshot_inodes import is_in_snapshot
 from ....metaserver.state.tables.dentries import Dentry
 from ...servers.interface import MetaServers
+from ..tree.merger import Named
+from ..tree.records import FIRST_LOCAL_INODE, EntryKey
 from .connectivity import Connectivity
 from .control_directories import ControlDirectories, Role
 from .inode_numbers import InodeNumbers
 from .local_parts import LocalParts
 from .offline_log import OfflineLog
 from .phases import State
-from .records import FIRST_LOCAL_INODE, EntryKey
-from .tree_merger import Named
 
 log = logging.getLogger(__name__)
 

@@ -19,12 +19,12 @@ from ....fs.ports.disk import Disk
 from ....metaserver.state import keys
 from ....metaserver.state.kv_memory import MemoryKeyValue
 from ...cache_format import QUARANTINE
-from . import records
+from ..tree import records
+from ..tree.records import LoggedChange, request_of
+from ..tree.tree import Tree, decoded
 from .backlog import Backlog
 from .conflicts import Conflict, Kind
 from .frames import FIRST_LINE, START, chain, valid_frames_from
-from .records import LoggedChange, request_of
-from .tree import Tree, decoded
 
 _NAME = re.compile(r"journal-damaged-at-(\d+)\.[0-9a-f]+")
 

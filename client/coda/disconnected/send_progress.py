@@ -7,13 +7,10 @@ from msgspec.structs import replace
 
 from ....fs.codec import pack
 from ....metaserver.state.kv import KeyValue
-from . import records
-from .records import (
-    ChannelRecord,
-    Sending,
-)
+from ..tree import records
+from ..tree.records import ChannelRecord, Sending
+from ..tree.tree import decoded
 from .stored_settings import StoredSettings
-from .tree import decoded
 
 
 class SendProgress:

@@ -25,6 +25,7 @@ from ...servers.future import resolved, settled, then
 from ...servers.inflight import UnansweredError
 from ...servers.interface import SessionEvents, UnsentChanges
 from ...servers.metaserver import MetaClient
+from ..tree.records import METADATA_CHANGES, Attempt, Doubt, is_metadata_change
 from .connection import Connection
 from .connectivity import Connectivity
 from .doubts import Doubts
@@ -40,7 +41,6 @@ from .mount_session import MountSession
 from .open_counts import OpenCounts
 from .orphans import Orphans
 from .phases import Detour, State
-from .records import METADATA_CHANGES, Attempt, Doubt, is_metadata_change
 from .remote_reads import RemoteReads
 from .revalidation import Revalidation
 from .server_work import ServerWork

@@ -4,9 +4,9 @@ from msgspec.structs import replace
 
 from ....fs.codec import pack
 from ....metaserver.state.kv import KeyValue
-from . import records
-from .records import Settings
-from .tree import decoded
+from ..tree import records
+from ..tree.records import Settings
+from ..tree.tree import decoded
 
 
 class StoredSettings:

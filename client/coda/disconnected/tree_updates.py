@@ -14,11 +14,11 @@ from ....fs.messages.base import Message, Request
 from ....fs.messages.meta import CreateUnnamed, EntryReply, Layout, Link, Node, RenameDone
 from ...servers.metaserver import MetaClient
 from ...servers.session import opened_inode, opens
+from ..tree.records import is_metadata_change
 from .connectivity import Connectivity
 from .emulator import Emulator, Storage
 from .inode_numbers import InodeNumbers
 from .local_parts import LocalParts
-from .records import is_metadata_change
 from .replies import TreeUpdater
 
 log = logging.getLogger(__name__)

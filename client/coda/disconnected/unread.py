@@ -9,8 +9,8 @@ machine has seen. So the base stays the version that a program last opened.
 from collections.abc import Iterable
 
 from ....fs.attributes import Attributes, Kind, was_only_invalidated
-from .records import EntryKey, Origin
-from .tree import NO_VERSION, Tree
+from ..tree.records import EntryKey, Origin
+from ..tree.tree import NO_VERSION, Tree
 
 OPENED_MAX = 65_536
 """How many of the most recently opened files are tracked."""

@@ -15,8 +15,8 @@ from ....fs.codec import pack
 from ....fs.errors import Code, TideError
 from ....fs.ids import ROOT
 from ....fs.messages.meta import Change, Link, RemoveDirectory, Rename, RenameFlags
-from . import records
-from .tree import Tree
+from ..tree import records
+from ..tree.tree import Tree
 
 
 def put_volume_roots(tree: Tree, roots: Iterable[int]) -> None:

@@ -17,9 +17,9 @@ from ....fs.messages.meta import (
     Unlink,
 )
 from ....fs.process.quantities import format_size
-from ...salvage import new_attributes
-from .records import LoggedChange, request_of
-from .tree import Tree, path_of
+from ...salvage.changes import new_attributes
+from ..tree.records import LoggedChange, request_of
+from ..tree.tree import Tree, path_of
 
 
 class Planned(NamedTuple):

@@ -9,7 +9,7 @@ emulation. Hoarded paths have the stronger guarantee of `rollback.py`.
 
 from ...vfs.metadata import Metadata
 from ...wholefile.store import Containers
-from ..disconnected.tree_merger import TreeMerger
+from ..tree.merger import TreeMerger
 
 
 class CachedVersions:

@@ -28,13 +28,13 @@ from ...servers.deferred_tasks import Starter
 from ...vfs.vfs import Vfs
 from ...wholefile.container import Container
 from ...wholefile.store import Containers
-from ..disconnected import records
 from ..disconnected.local import Local, hoard_entries, put_hoard_entries
 from ..disconnected.phases import State
-from ..disconnected.records import HoardCheck, HoardEntry
 from ..disconnected.servers import DisconnectableServers
-from ..disconnected.tree import decoded
-from ..disconnected.undo import Group
+from ..tree import records
+from ..tree.records import HoardCheck, HoardEntry
+from ..tree.tree import decoded
+from ..tree.undo import Group
 from .cached_versions import CachedVersions
 from .refresh import Refresher, UsedInodes
 from .rollback import Rollback

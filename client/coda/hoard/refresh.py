@@ -1,7 +1,7 @@
 """Fetches directory entries, symlink targets, extended attributes and file data for offline use.
 
 All requests go through the mount's own caches, and the replies update the local tree
-(`client/coda/disconnected/tree.py`).
+(`client/coda/tree/tree.py`).
 
 Recently used inodes stay available offline, even if they are not hoarded.
 Offline, looking up a name that is not known to exist or to be absent is an error. So each directory
@@ -37,8 +37,8 @@ from ..disconnected.local_parts import LocalParts
 from ..disconnected.phases import State
 from ..disconnected.revalidation import BATCH
 from ..disconnected.servers import DisconnectableServers
-from ..disconnected.tree import KnownInode
-from ..disconnected.tree_refreshes import Wanted
+from ..tree.refreshes import Wanted
+from ..tree.tree import KnownInode
 
 ATTEMPTS = 3
 RECENT = 65_536

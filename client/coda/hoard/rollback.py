@@ -10,9 +10,9 @@ from itertools import takewhile
 from ....fs.attributes import Kind
 from ...wholefile.store import Containers
 from ..disconnected.local_parts import LocalParts
-from ..disconnected.records import EntryKey
-from ..disconnected.tree import KnownInode
-from ..disconnected.undo import UNKNOWN
+from ..tree.records import EntryKey
+from ..tree.tree import KnownInode
+from ..tree.undo import UNKNOWN
 
 
 class Rollback:

@@ -19,9 +19,9 @@ from msgspec.structs import replace
 from ....fs.attributes import Kind
 from ....fs.limits import HOARD_BUSY_NAMES_MS, HOARD_QUIET_MS
 from ...wholefile.store import Containers
-from ..disconnected.records import EntryKey, HoardEntry
-from ..disconnected.tree import KnownInode, Tree
-from ..disconnected.undo import ABOVE, ALL_NAMES, UNKNOWN, Group, Seen
+from ..tree.records import EntryKey, HoardEntry
+from ..tree.tree import KnownInode, Tree
+from ..tree.undo import ABOVE, ALL_NAMES, UNKNOWN, Group, Seen
 from .refresh import Refresher
 from .walk import STEP, Walk
 

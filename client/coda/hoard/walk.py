@@ -18,8 +18,8 @@ from ....fs.errors import Code, TideError
 from ....fs.limits import GET_CONTENTS_FILES_MAX, HOARDED_INODES_MAX, INLINE_MAX_BYTES
 from ...wholefile.container import Container
 from ...wholefile.store import Containers
-from ..disconnected.records import HoardCheck, HoardEntry
-from ..disconnected.tree import DEPTH_MAX, KnownInode, Tree
+from ..tree.records import HoardCheck, HoardEntry
+from ..tree.tree import DEPTH_MAX, KnownInode, Tree
 from .refresh import Refresher
 
 

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from ....fs import acl
 from ....fs.attributes import MODE_XATTR, Kind
 from ....fs.messages.meta import RemoveXattr, SetAttributes, SetXattr
-from ...permissions import Permissions
+from ...merge.permissions import Permissions
 from ..disconnected.conflicts import Kind as ConflictKind
 from .draft import Draft
 from .placement import entry_of, report

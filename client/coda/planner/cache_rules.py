@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from ....fs.attributes import Attributes, Kind
 from ....fs.messages.meta import Publish, Unlink
-from ..disconnected.records import EntryKey, entries_of
+from ..tree.records import EntryKey, entries_of
 from .draft import Draft
 from .units import Item
 

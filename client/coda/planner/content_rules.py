@@ -4,11 +4,11 @@ from collections.abc import Container
 
 from ....fs.attributes import Attributes, Kind
 from ....fs.limits import MERGED_MAX_BYTES
-from ...append_merges import Shape, appends_commute
-from ...permissions import may_still_write
+from ...merge.appends import Shape, appends_commute
+from ...merge.permissions import may_still_write
 from ..disconnected.conflicts import Kind as ConflictKind
 from ..disconnected.file_sets import SUFFIXES, FileSet
-from ..disconnected.records import EntryKey
+from ..tree.records import EntryKey
 from .attribute_rules import change_attributes
 from .draft import Ask, Draft
 from .placement import CHANGED_TOO, REMOVED, Placement, entry_of, report

@@ -21,11 +21,11 @@ from ....fs import acl
 from ....fs.attributes import Attributes, Kind, was_only_invalidated
 from ....fs.messages.meta import Change, Publish, RemoveXattr, SetAttributes, SetXattr
 from ....fs.messages.modlog import Ancestor, Guard
-from ...permissions import Permissions
+from ...merge.permissions import Permissions
 from ..disconnected.conflicts import Conflict, RemoteEntry
 from ..disconnected.inode_numbers import InodeNumbers
-from ..disconnected.records import Base, EntryKey, entries_of
-from ..disconnected.tree import DEPTH_MAX, NO_VERSION, decoded
+from ..tree.records import Base, EntryKey, entries_of
+from ..tree.tree import DEPTH_MAX, NO_VERSION, decoded
 from .units import Item, LocalState
 
 

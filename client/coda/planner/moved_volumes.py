@@ -14,9 +14,9 @@ from ....fs.ids import ROOT
 from ....fs.messages.meta import Publish
 from ..disconnected.conflicts import Conflict, Redo, entry_by_path
 from ..disconnected.conflicts import Kind as ConflictKind
-from ..disconnected.records import EntryKey, directories_of, entries_of
-from ..disconnected.tree import path_of
 from ..disconnected.wording import in_full
+from ..tree.records import EntryKey, directories_of, entries_of
+from ..tree.tree import path_of
 from .attribute_rules import is_directory_time
 from .draft import Ask, Draft, Listed
 from .placement import entry_of

@@ -23,10 +23,10 @@ from ....fs.messages.meta import (
     SetXattr,
     Unlink,
 )
-from ...permissions import Permissions, may_still_write
+from ...merge.permissions import Permissions, may_still_write
 from ..disconnected.conflicts import Kind as ConflictKind
-from ..disconnected.records import EntryKey
-from ..disconnected.tree import path_of
+from ..tree.records import EntryKey
+from ..tree.tree import path_of
 from .draft import FIRST_VERSION, Draft
 from .placement import CHANGED_TOO, REMOVED, TAKEN, Placement, entry_of, report
 from .privacy import (

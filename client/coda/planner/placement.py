@@ -17,12 +17,12 @@ from ....fs.messages.meta import (
     SetAttributes,
     SetXattr,
 )
-from ...conflict_names import conflict_date, conflict_name
-from ...permissions import OWNER_ONLY, may_still_write
+from ...merge.conflict_names import conflict_date, conflict_name
+from ...merge.permissions import OWNER_ONLY, may_still_write
 from ..disconnected.conflicts import Conflict, RemoteEntry
 from ..disconnected.conflicts import Kind as ConflictKind
-from ..disconnected.records import EntryKey
-from ..disconnected.tree import DEPTH_MAX, NO_VERSION, Tree, path_of
+from ..tree.records import EntryKey
+from ..tree.tree import DEPTH_MAX, NO_VERSION, Tree, path_of
 from .draft import Ask, Draft, Listed
 from .privacy import opened_ancestor
 

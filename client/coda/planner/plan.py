@@ -14,7 +14,7 @@ from ....fs.messages.meta import Link, Publish, Rename
 from ....fs.messages.modlog import Guard
 from ..disconnected.file_sets import FileSet
 from ..disconnected.inode_numbers import InodeNumbers
-from ..disconnected.records import EntryKey, entries_of
+from ..tree.records import EntryKey, entries_of
 from .attribute_rules import change_attributes
 from .cache_rules import RewrittenCache, give_way
 from .content_rules import ContentRules

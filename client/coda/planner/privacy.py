@@ -11,9 +11,9 @@ from itertools import chain
 from ....fs.attributes import Attributes, Kind
 from ....fs.messages.meta import SetAttributes
 from ....fs.replicated_limits import GUARDS_MAX
-from ...permissions import OWNER_ONLY, Permissions
-from ...private_directories import Enclosing, has_escaped, is_private, loses_protection
-from ..disconnected.tree import DEPTH_MAX, path_of
+from ...merge.permissions import OWNER_ONLY, Permissions
+from ...merge.private_directories import Enclosing, has_escaped, is_private, loses_protection
+from ..tree.tree import DEPTH_MAX, path_of
 from .draft import Ask, Draft
 
 GUARDED_MAX = 1_000

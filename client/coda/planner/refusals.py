@@ -27,8 +27,8 @@ from ....fs.messages.meta import (
 from ....fs.process.quantities import format_size
 from ..disconnected.conflicts import Action, Redo
 from ..disconnected.conflicts import Kind as ConflictKind
-from ..disconnected.records import EntryKey, directories_of, entries_of, entry_freed_by
-from ..disconnected.tree import path_of
+from ..tree.records import EntryKey, directories_of, entries_of, entry_freed_by
+from ..tree.tree import path_of
 from .attribute_rules import is_directory_time
 from .draft import Draft
 from .moved_volumes import report_moved

@@ -27,7 +27,7 @@ from ..disconnected.control_directories import ControlDirectories
 from ..disconnected.file_sets import FileSet
 from ..disconnected.local_parts import LocalParts
 from ..disconnected.offline_log import OfflineLog
-from ..disconnected.records import (
+from ..tree.records import (
     Base,
     EntryKey,
     LoggedChange,
@@ -38,7 +38,7 @@ from ..disconnected.records import (
     request_of,
     subject_of,
 )
-from ..disconnected.tree import Tree
+from ..tree.tree import Tree
 
 
 class Item(NamedTuple):

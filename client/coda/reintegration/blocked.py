@@ -15,9 +15,9 @@ from typing import NamedTuple, Protocol
 
 from ....fs.attributes import Kind
 from ....fs.messages.meta import Publish, RemoveDirectory, Rename, SetAttributes, Unlink
-from ..disconnected.records import directories_of
 from ..disconnected.volumes import volume_root
 from ..planner.units import Item, LocalFacts, LocalState, Unit
+from ..tree.records import directories_of
 from .transients import Transients
 
 UNCLASSIFIED_MAX = 256

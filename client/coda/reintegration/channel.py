@@ -38,7 +38,11 @@ from ...wholefile.container_files import is_local_only
 from ...wholefile.store import Containers
 from ..disconnected.conflicts import Conflict, RemoteEntry
 from ..disconnected.local import Local
-from ..disconnected.records import (
+from ..disconnected.servers import DisconnectableServers
+from ..planner.draft import Effects, Listed, Step
+from ..planner.plan import Plan
+from ..resolution.digests import with_versions
+from ..tree.records import (
     FIRST_LOCAL_INODE,
     Base,
     EntryKey,
@@ -47,10 +51,6 @@ from ..disconnected.records import (
     inodes_of,
     request_of,
 )
-from ..disconnected.servers import DisconnectableServers
-from ..planner.draft import Effects, Listed, Step
-from ..planner.plan import Plan
-from ..resolution.digests import with_versions
 from .queries import Queries
 from .upload import Prepared, RefusedError
 

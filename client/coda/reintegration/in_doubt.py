@@ -35,7 +35,7 @@ from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.local import Local
 from ..disconnected.log_bases import LogBases
 from ..disconnected.offline_log import OfflineLog
-from ..disconnected.records import (
+from ..tree.records import (
     DOUBT,
     Attempt,
     Base,
@@ -45,7 +45,7 @@ from ..disconnected.records import (
     inodes_of,
     request_of,
 )
-from ..disconnected.tree import decoded
+from ..tree.tree import decoded
 
 Applied = list[tuple[Attempt, Any]]
 """The requests that the servers have applied, with their replies."""

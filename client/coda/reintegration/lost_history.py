@@ -37,9 +37,9 @@ from ..disconnected.conflicts import Action, Conflict, Redo, RemoteEntry, entry_
 from ..disconnected.conflicts import Kind as ConflictKind
 from ..disconnected.connectivity import Order
 from ..disconnected.local import Local
-from ..disconnected.records import UNCOMPARED
 from ..disconnected.servers import DisconnectableServers
-from ..disconnected.tree import Tree, decoded
+from ..tree.records import UNCOMPARED
+from ..tree.tree import Tree, decoded
 from .reintegration import OpenReintegrationSession
 
 log = logging.getLogger(__name__)

@@ -7,18 +7,12 @@ from ....fs.messages.meta import (
     Rename,
 )
 from ..disconnected.local import Local
-from ..disconnected.records import (
-    FIRST_LOCAL_INODE,
-    LoggedChange,
-    inodes_of,
-    request_of,
-    subject_of,
-)
-from ..disconnected.tree import path_of
 from ..disconnected.wording import Planned, described
 from ..planner.draft import Facts, PlannedEffects
 from ..planner.plan import Plan, Setting, plan
 from ..planner.units import LocalState, units_of
+from ..tree.records import FIRST_LOCAL_INODE, LoggedChange, inodes_of, request_of, subject_of
+from ..tree.tree import path_of
 from .survey import Survey
 
 LATER_MAX = 16

@@ -33,11 +33,11 @@ from ..disconnected.connectivity import AGEING_MS, NS_PER_MS
 from ..disconnected.local import Local
 from ..disconnected.offline_log import Barrier
 from ..disconnected.phases import State
-from ..disconnected.records import LoggedChange, request_of
 from ..disconnected.servers import DisconnectableServers
 from ..disconnected.wording import Planned
 from ..planner.plan import Setting
 from ..resolution.digests import complete_records
+from ..tree.records import LoggedChange, request_of
 from . import in_doubt
 from .causes import RETRY_MIN_S
 from .channel import Channel, Ledger

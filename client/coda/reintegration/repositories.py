@@ -18,16 +18,16 @@ from itertools import count
 from ....fs.attributes import Attributes, Kind
 from ....fs.errors import TideError
 from ....fs.messages.meta import Unlink
-from ...conflict_names import conflict_date, conflict_name
+from ...merge.conflict_names import conflict_date, conflict_name
 from ...wholefile.store import Containers
 from ..disconnected.conflicts import RemoteEntry
 from ..disconnected.control_directories import WRAPPER_STEM, Place, Role
 from ..disconnected.local import Local
-from ..disconnected.records import FIRST_LOCAL_INODE, EntryKey
 from ..disconnected.servers import DisconnectableServers
 from ..planner.plan import Plan, Setting
 from ..planner.units import Item, LocalState
 from ..resolution.digests import read_repository
+from ..tree.records import FIRST_LOCAL_INODE, EntryKey
 from .channel import Ledger
 from .queries import Listings, Queries, ignoring_refusal
 from .repository_comparison import LocalRepository, RemoteChanges

@@ -10,10 +10,10 @@ from collections.abc import Callable, Iterator
 from ....fs.attributes import Attributes, Kind
 from ..disconnected.control_directories import Place, Role
 from ..disconnected.inode_numbers import InodeNumbers
-from ..disconnected.records import EntryKey, entries_of
 from ..planner.cache_rules import RewrittenCache
 from ..planner.draft import Contents, is_unchanged
 from ..planner.units import Item, LocalState
+from ..tree.records import EntryKey, entries_of
 from .queries import Listings
 
 

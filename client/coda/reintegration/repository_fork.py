@@ -23,19 +23,19 @@ from ....fs.messages.meta import (
     SetAttributes,
     Unlink,
 )
-from ...permissions import OWNER_ONLY
+from ...merge.permissions import OWNER_ONLY
 from ...wholefile.store import Containers
 from ..disconnected.conflicts import Conflict, RemoteEntry
 from ..disconnected.conflicts import Kind as ConflictKind
 from ..disconnected.control_directories import Role
 from ..disconnected.local import Local
-from ..disconnected.records import FIRST_LOCAL_INODE, Base, EntryKey, entries_of, with_request
 from ..disconnected.servers import DisconnectableServers
-from ..disconnected.tree import path_of
 from ..planner.draft import FIRST_VERSION, is_unchanged
 from ..planner.placement import REMOVED, creation_of
 from ..planner.units import Item
 from ..resolution.digests import of_repository
+from ..tree.records import FIRST_LOCAL_INODE, Base, EntryKey, entries_of, with_request
+from ..tree.tree import path_of
 from .channel import Ledger
 from .queries import Listings
 from .repository_comparison import LocalRepository

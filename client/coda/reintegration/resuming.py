@@ -38,9 +38,9 @@ from ..disconnected.connection import LARGE_BYTES
 from ..disconnected.connectivity import NS_PER_MS
 from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.local import Local
-from ..disconnected.records import PARTIAL_UPLOAD, Base, PartialUpload
 from ..disconnected.servers import DisconnectableServers
-from ..disconnected.tree import decoded
+from ..tree.records import PARTIAL_UPLOAD, Base, PartialUpload
+from ..tree.tree import decoded
 from .queries import UNREACHABLE
 from .rounds import Rounds
 

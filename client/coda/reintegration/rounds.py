@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from ..disconnected.connection import LARGE_BYTES
 from ..disconnected.offline_log import OfflineLog
-from ..disconnected.records import EntryKey
+from ..tree.records import EntryKey
 
 SHRINKS_TO = 0.75
 

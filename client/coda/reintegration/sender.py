@@ -36,11 +36,11 @@ from ...wholefile.container import Container
 from ..disconnected.connection import LARGE_BYTES
 from ..disconnected.file_sets import FileSet
 from ..disconnected.local import Local
-from ..disconnected.records import LoggedChange, inodes_of
-from ..disconnected.tree import DEPTH_MAX
 from ..planner.draft import Facts, PlannedEffects, Step
 from ..planner.plan import Plan, Setting, plan, plan_open_set
 from ..planner.units import LocalState, Unit, units_of
+from ..tree.records import LoggedChange, inodes_of
+from ..tree.tree import DEPTH_MAX
 from .background import Background, DeferredError
 from .channel import Channel
 from .owners import limited_owner

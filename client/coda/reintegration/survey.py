@@ -9,7 +9,7 @@ from ....fs.concurrent_calls import each
 from ....fs.errors import Code, TideError
 from ....fs.limits import READDIR_ENTRIES_MAX
 from ....fs.messages.meta import ReadLink
-from ...append_merges import Shape
+from ...merge.appends import Shape
 from ..disconnected.inode_numbers import InodeNumbers
 from ..planner.draft import Ask, Facts, Question
 from ..planner.plan import Plan

@@ -30,11 +30,11 @@ from ...wholefile.store import Containers
 from ...wholefile.whole_files import WholeFiles
 from ..disconnected.conflicts import Action, Redo
 from ..disconnected.servers import DisconnectableServers
-from ..disconnected.tree import Tree
 from ..reintegration.owners import create_inode
 from ..reintegration.queries import AT_ONCE
 from ..reintegration.reintegration import OpenReintegrationSession
 from ..reintegration.write_leases import ReintegrationLeases
+from ..tree.tree import Tree
 from .digests import lookup
 from .inspection import shown
 

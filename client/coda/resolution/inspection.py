@@ -19,8 +19,8 @@ from ..disconnected.conflicts import Action, Conflict, RemoteEntry
 from ..disconnected.control_directories import is_wrapper
 from ..disconnected.file_sets import SUFFIXES
 from ..disconnected.servers import DisconnectableServers
-from ..disconnected.tree import DEPTH_MAX, Tree
 from ..reintegration.queries import GONE, entries
+from ..tree.tree import DEPTH_MAX, Tree
 from .digests import Digests, has_tree, lookup
 
 _ESCAPED = re.compile(rb"\\x([89a-f][0-9a-f])")

@@ -16,12 +16,12 @@ from ....client.api.pieces import sparse_pieces, write_pieces
 from ....client.cache_format import QUARANTINE
 from ....client.coda.disconnected.conflicts import Action, Conflict
 from ....client.coda.disconnected.inode_numbers import InodeNumbers
-from ....client.coda.disconnected.records import LoggedChange, request_of
-from ....client.coda.disconnected.tree import DEPTH_MAX
 from ....client.coda.disconnected.wording import in_full
+from ....client.coda.tree.records import LoggedChange, request_of
+from ....client.coda.tree.tree import DEPTH_MAX
 from ....client.mount.cache_contents import CacheContents, UnsentFile, UnsentReason
 from ....client.mount.remembered import remembered_in
-from ....client.salvage_format import SavedChange
+from ....client.salvage.file_format import SavedChange
 from ....fs.escapes import on_one_line
 from ....fs.ids import ROOT
 from ....fs.messages.meta import MakeDirectory

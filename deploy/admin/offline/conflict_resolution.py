@@ -16,7 +16,7 @@ from ....client.coda.disconnected.conflicts import Action
 from ....client.coda.disconnected.conflicts import Kind as Why
 from ....client.coda.disconnected.control_directories import is_wrapper
 from ....client.coda.disconnected.file_sets import SUFFIXES
-from ....client.permissions import Permissions
+from ....client.merge.permissions import Permissions
 from ....fs import acl, local_paths
 from ....fs.attributes import Kind
 from ....fs.errors import Code, TideError

@@ -6,8 +6,8 @@ from typing import BinaryIO
 
 from ....client.cache.intervals import IntervalSet
 from ....client.mount.cache_contents import SavedBatch
-from ....client.salvage import Outcome
-from ....client.salvage_format import Piece, SavedChange
+from ....client.salvage.changes import Outcome
+from ....client.salvage.file_format import Piece, SavedChange
 from ....fs.codec import checksum
 
 _WITHOUT_LOST_DATA = frozenset(Outcome) - {Outcome.LOST, Outcome.WAITING}

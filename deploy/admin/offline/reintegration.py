@@ -5,7 +5,7 @@ from collections.abc import Callable
 import trio
 
 from ....client.coda.disconnected.phases import State
-from ....client.salvage_record import first_names
+from ....client.salvage.record import first_names
 from ....fs.escapes import on_one_line
 from ....fs.limits import ROUND_TRIP_MAX_MS
 from ....fs.messages.mount import (

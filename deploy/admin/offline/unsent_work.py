@@ -7,7 +7,7 @@ from typing import Any
 from ....client.coda.disconnected.backlog import Backlog
 from ....client.fuse.mountinfo import mount_at
 from ....client.mount.caches import Cache, survey
-from ....client.salvage_record import NOUNS, RecordedChange, by_outcome
+from ....client.salvage.record import NOUNS, RecordedChange, by_outcome
 from ....client.wholefile.cache_dir import OFFLINE_SUFFIX, all_directories
 from ....fs.escapes import on_one_line
 from ..mounts.client import connection_of

@@ -33,7 +33,7 @@ from ....client.cache_format import QUARANTINE
 from ....client.client import Client, Identity, hold_tasks, open_client
 from ....client.modes import MODE_NAMES, Mode, canonical_name
 from ....client.options import parse_disk_cache_size
-from ....client.salvage_store import SalvageStore
+from ....client.salvage.store import SalvageStore
 from ....client.servers.counters import DiskCacheCounters
 from ....client.servers.disk_cache import DiskCache
 from ....client.wholefile.cache_dir import CONNECTIONS, IDENTITY, has_lost_changes, parent_directory

@@ -10,7 +10,7 @@ from ....client.coda.disconnected.connectivity import Order
 from ....client.coda.disconnected.salvage import is_refusal
 from ....client.fuse import mountinfo
 from ....client.mount.caches import Cache
-from ....client.salvage_record import first_names
+from ....client.salvage.record import first_names
 from ....fs.escapes import on_one_line
 from ....fs.ids import ROOT
 from ....fs.messages.mount import (

@@ -12,8 +12,8 @@ from ....client.fuse import mountinfo
 from ....client.mount.caches import Cache, describe_changes, survey
 from ....client.mount.probe import check_answers
 from ....client.mount.status_file import status_of
-from ....client.salvage import Outcome
-from ....client.salvage_record import by_outcome
+from ....client.salvage.changes import Outcome
+from ....client.salvage.record import by_outcome
 from ....client.wholefile.cache_dir import all_directories, directories_in, is_cache
 from ....fs import local_paths
 from ....fs.escapes import on_one_line

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import PurePath
 
-from ....client.salvage import Outcome
-from ....client.salvage_format import SavedChange
+from ....client.salvage.changes import Outcome
+from ....client.salvage.file_format import SavedChange
 from ....fs.flight_recorder import NAMED, Detail, RecordedEvent, name_as_text
 from ....fs.ids import ROOT
 from .checkers.costs import Cost, Costs, Harm

@@ -10,7 +10,7 @@ import trio
 
 from ....client.coda.disconnected.connectivity import Order
 from ....client.coda.disconnected.phases import State
-from ....client.salvage_record import RecordedChange, record_of
+from ....client.salvage.record import RecordedChange, record_of
 from ....client.wholefile.cache_dir import directory_of
 from ....fs.limits import DISK_CACHE_MIN_BYTES
 from ....fs.messages.mount import OrderConnection

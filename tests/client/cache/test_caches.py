@@ -8,7 +8,7 @@ from tidefs.client.cache.blocks import BlockCache
 from tidefs.client.cache.dentries import ABSENT, DentryCache
 from tidefs.client.file_io.file_table import FileTable
 from tidefs.client.file_io.writeback_errors import WritebackErrors
-from tidefs.client.leases import LeaseTable
+from tidefs.client.leases.table import LeaseTable
 from tidefs.client.modes import DEFAULT_MODE, MODES, Validity, ValidityBasis, mode_named
 from tidefs.client.vfs.open_files import Handles
 from tidefs.fs.attributes import Attributes, Kind

@@ -2,8 +2,8 @@
 
 from tidefs.client.coda.disconnected.emulator import Emulator
 from tidefs.client.coda.disconnected.local_parts import LocalParts
-from tidefs.client.coda.disconnected.records import request_of
 from tidefs.client.coda.disconnected.replies import TreeUpdater
+from tidefs.client.coda.tree.records import request_of
 from tidefs.fs.attributes import Kind
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import TideError

@@ -1,7 +1,7 @@
 """The conflict list: numbering, cost, and contents after a machine crash."""
 
-from tidefs.client.coda.disconnected import records
 from tidefs.client.coda.disconnected.conflicts import LOST, Conflict, Conflicts, Kind, RemoteEntry
+from tidefs.client.coda.tree import records
 from tidefs.fs.codec import pack
 from tidefs.metaserver.state import keys
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue

@@ -2,7 +2,7 @@
 
 import pytest
 from tidefs.client.coda.disconnected.inode_numbers import InodeNumbers
-from tidefs.client.coda.disconnected.records import FIRST_LOCAL_INODE as HERE
+from tidefs.client.coda.tree.records import FIRST_LOCAL_INODE as HERE
 from tidefs.fs.messages.meta import GetAttributes, Release, Rename, Space, Unlink
 from tidefs.fs.messages.modlog import Ancestor, BatchedChange, Reintegrate, Reintegrated
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue

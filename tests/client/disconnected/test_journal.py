@@ -5,9 +5,10 @@ import random
 import pytest
 import trio
 import trio.testing
-from tidefs.client.coda.disconnected import frames, journal, records
+from tidefs.client.coda.disconnected import frames, journal
 from tidefs.client.coda.disconnected.journal import Journal
 from tidefs.client.coda.disconnected.salvage import written_from
+from tidefs.client.coda.tree import records
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KIB
 from tidefs.fs.ports.disk_real import RealDisk

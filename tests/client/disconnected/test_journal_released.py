@@ -11,8 +11,8 @@ from tidefs.client.coda.disconnected.conflicts import Conflict, Kind
 from tidefs.client.coda.disconnected.emulator import Emulator
 from tidefs.client.coda.disconnected.local import JOURNAL, open_local
 from tidefs.client.coda.disconnected.offline_log import request_of
-from tidefs.client.coda.disconnected.records import FIRST_LOCAL_INODE, HoardEntry
 from tidefs.client.coda.hoard.hoard import Hoard
+from tidefs.client.coda.tree.records import FIRST_LOCAL_INODE, HoardEntry
 from tidefs.fs import attributes
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.meta import Create, Publish, Unlink

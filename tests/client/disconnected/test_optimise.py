@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
-from tidefs.client.coda.disconnected.records import FIRST_LOCAL_INODE, request_of
+from tidefs.client.coda.tree.records import FIRST_LOCAL_INODE, request_of
 from tidefs.client.modlog.log import renumbered
 from tidefs.fs.attributes import Kind
 from tidefs.fs.ids import ROOT

@@ -4,7 +4,7 @@ import os
 
 import pytest
 import trio
-from tidefs.client.coda.disconnected import records
+from tidefs.client.coda.tree import records
 from tidefs.fs.errors import Code
 from tidefs.fs.messages.meta import Lookup, RenameFlags
 from tidefs.fs.messages.volumes import CreateVolume, Settings

@@ -6,7 +6,7 @@ from contextlib import suppress
 import pytest
 import trio
 from tidefs.client.file_io.writeback_errors import WritebackErrors
-from tidefs.client.salvage import NoSalvage
+from tidefs.client.salvage.changes import NoSalvage
 from tidefs.client.vfs.interface import LockRange
 from tidefs.fs.errors import Code, ErrorData, TideError
 from tidefs.fs.limits import APPEND_LOCK_HOLD_MS, WRITE_BACK_MS

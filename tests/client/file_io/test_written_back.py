@@ -9,8 +9,8 @@ import trio.testing
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
-from tidefs.client.conflict_names import is_conflict_name
 from tidefs.client.file_io.dirty_ranges import WRITE_RANGES_MAX
+from tidefs.client.merge.conflict_names import is_conflict_name
 from tidefs.client.vfs import takeover
 from tidefs.client.vfs.interface import LockRange, NewAttributes
 from tidefs.fs.attributes import Kind

@@ -1,6 +1,6 @@
 """The inode numbers that programs see are exact in JavaScript, and differ between files."""
 
-from tidefs.client.coda.disconnected.records import FIRST_LOCAL_INODE
+from tidefs.client.coda.tree.records import FIRST_LOCAL_INODE
 from tidefs.client.fuse.st_ino import END, LIVE_END, VIEW_SIZE, inode_of, st_ino_of
 from tidefs.fs.snapshot_inodes import EXTENDED_END, EXTENDED_INODE_END, INODE_END, inode_in
 

@@ -3,7 +3,7 @@
 import subprocess
 
 import pytest
-from tidefs.client.conflict_names import conflict_name, is_conflict_name
+from tidefs.client.merge.conflict_names import conflict_name, is_conflict_name
 from tidefs.fs.limits import NAME_MAX_BYTES
 
 

@@ -4,8 +4,8 @@ unintentionally."""
 import pytest
 import trio
 from tidefs.client.coda.disconnected.conflicts import Kind as Why
-from tidefs.client.coda.disconnected.records import Doubt, request_of
 from tidefs.client.coda.reintegration.channel import Channel
+from tidefs.client.coda.tree.records import Doubt, request_of
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages.meta import Rename, RenameFlags
 from tidefs.tests.client.conftest import FakeCluster

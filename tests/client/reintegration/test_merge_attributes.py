@@ -4,7 +4,7 @@ import struct
 
 import pytest
 from msgspec.structs import astuple
-from tidefs.client.coda.disconnected.records import DOUBT, Attempt, Doubt, request_of
+from tidefs.client.coda.tree.records import DOUBT, Attempt, Doubt, request_of
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs import acl
 from tidefs.fs.codec import pack

@@ -5,10 +5,10 @@ import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.coda.disconnected.phases import State
-from tidefs.client.coda.disconnected.records import request_of
 from tidefs.client.coda.planner.placement import CHANGED_TOO, RECREATED
 from tidefs.client.coda.reintegration import sender
 from tidefs.client.coda.reintegration.sender import Sender
+from tidefs.client.coda.tree.records import request_of
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KIB
 from tidefs.fs.messages import meta

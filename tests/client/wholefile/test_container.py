@@ -7,7 +7,7 @@ import pytest
 import trio
 from tidefs.client.cache_format import LOCAL_VERSIONS
 from tidefs.client.coda.disconnected.hoarded_copies import HoardedCopies
-from tidefs.client.coda.disconnected.tree import Tree
+from tidefs.client.coda.tree.tree import Tree
 from tidefs.client.servers.future import settled
 from tidefs.client.wholefile import durability, space
 from tidefs.client.wholefile.container import Container, checksum_read

@@ -4,8 +4,8 @@ import os
 
 import pytest
 import trio
-from tidefs.client.coda.disconnected.records import HoardCheck
 from tidefs.client.coda.hoard import refresh
+from tidefs.client.coda.tree.records import HoardCheck
 from tidefs.client.wholefile import space
 from tidefs.client.wholefile.fetch import Fetcher
 from tidefs.fs.errors import Code, TideError

@@ -12,10 +12,10 @@ from tidefs.client.api.errors import os_error
 from tidefs.client.cache.dentries import DentryCache
 from tidefs.client.file_io.writeback_errors import WritebackErrors
 from tidefs.client.modlog.log import Record
-from tidefs.client.salvage import LostChange, Outcome, RecordedLossError, WriteError
-from tidefs.client.salvage_format import FIRST_LINE
-from tidefs.client.salvage_record import REMEDIES, record_of
-from tidefs.client.salvage_store import SalvageStore, StoredSalvage
+from tidefs.client.salvage.changes import LostChange, Outcome, RecordedLossError, WriteError
+from tidefs.client.salvage.file_format import FIRST_LINE
+from tidefs.client.salvage.record import REMEDIES, record_of
+from tidefs.client.salvage.store import SalvageStore, StoredSalvage
 from tidefs.client.wholefile.cache_dir import default_directory, directory_of, salvage_directory
 from tidefs.deploy.admin.offline.unsent_work import caches, notices
 from tidefs.deploy.terminal.exits import Exit

@@ -6,9 +6,9 @@ import signal
 from functools import partial
 
 import pytest
-from tidefs.client.salvage import Outcome
-from tidefs.client.salvage_format import SavedChange
-from tidefs.client.salvage_record import record_of
+from tidefs.client.salvage.changes import Outcome
+from tidefs.client.salvage.file_format import SavedChange
+from tidefs.client.salvage.record import record_of
 from tidefs.client.vfs.mount_xattrs import STATS_XATTR
 from tidefs.client.wholefile.cache_dir import directory_of
 from tidefs.deploy.fstest.stress.checkers.costs import Harm

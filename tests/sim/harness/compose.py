@@ -13,7 +13,7 @@ from tidefs.client.client import Identity, open_client
 from tidefs.client.file_io.file import File
 from tidefs.client.modes import mode_named
 from tidefs.client.options import MountOptions
-from tidefs.client.salvage_store import SalvageStore
+from tidefs.client.salvage.store import SalvageStore
 from tidefs.client.servers.counters import DiskCacheCounters
 from tidefs.client.servers.disk_cache import DiskCache
 from tidefs.client.servers.leader_link import SessionOwner

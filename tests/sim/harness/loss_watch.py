@@ -10,8 +10,8 @@ import trio
 from tidefs.client.locks.processes import Acquired, LockingProcesses, Process
 from tidefs.client.modlog.log import Record, WriteBackLog
 from tidefs.client.modlog.rule import Rule
-from tidefs.client.salvage import LostChange, Outcome, Salvage
-from tidefs.client.salvage_store import SalvageStore
+from tidefs.client.salvage.changes import LostChange, Outcome, Salvage
+from tidefs.client.salvage.store import SalvageStore
 from tidefs.client.vfs.core import Core, Environment
 from tidefs.fs.errors import Code, TideError
 

@@ -9,7 +9,7 @@ from tidefs.client.file_io.cached_data import CachedData
 from tidefs.client.file_io.file import File
 from tidefs.client.file_io.read import Reader
 from tidefs.client.fuse.mappings import Mappings
-from tidefs.client.leases import LeaseTable
+from tidefs.client.leases.table import LeaseTable
 from tidefs.client.modes import Validity
 from tidefs.client.modlog.flusher import Flusher
 from tidefs.client.modlog.log import Record, WriteBackLog

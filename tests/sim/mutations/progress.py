@@ -3,10 +3,10 @@
 from typing import Any
 
 import trio
-from tidefs.client import recall_phases
 from tidefs.client.coda.disconnected.connection import Connection
 from tidefs.client.coda.disconnected.revalidation import Revalidation
 from tidefs.client.coda.reintegration import reintegration
+from tidefs.client.leases import recall_phases
 from tidefs.fs.discovery import leader_search
 from tidefs.fs.errors import Code, TideError
 

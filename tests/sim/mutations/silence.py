@@ -12,7 +12,7 @@ from tidefs.client.modlog.log import Record
 from tidefs.client.modlog.replay import Replay
 from tidefs.client.modlog.rule import Rule
 from tidefs.client.modlog.transmission import Transmission
-from tidefs.client.salvage_store import SalvageStore
+from tidefs.client.salvage.store import SalvageStore
 from tidefs.client.servers.maybe_awaitable import MaybeAwaitable
 from tidefs.client.vfs.append import Appender
 from tidefs.client.vfs.directories import Directories

@@ -5,7 +5,7 @@ import os
 import pytest
 import trio
 from tidefs.client.client import open_client
-from tidefs.client.salvage_store import SalvageStore
+from tidefs.client.salvage.store import SalvageStore
 from tidefs.client.wholefile.cache_dir import LOST_PREFIX
 from tidefs.fs.errors import Code, TideError
 

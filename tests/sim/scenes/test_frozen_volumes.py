@@ -8,7 +8,7 @@ import trio
 from tidefs.client.client import open_client
 from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.options import MountOptions
-from tidefs.client.salvage_store import SalvageStore
+from tidefs.client.salvage.store import SalvageStore
 from tidefs.client.vfs.interface import LockRange
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import SESSION_SLOTS

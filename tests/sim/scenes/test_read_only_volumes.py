@@ -7,7 +7,7 @@ import pytest
 import trio
 from tidefs.client.client import open_client
 from tidefs.client.coda.disconnected.connectivity import Order
-from tidefs.client.salvage_store import SalvageStore
+from tidefs.client.salvage.store import SalvageStore
 from tidefs.client.vfs.interface import LockRange
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT

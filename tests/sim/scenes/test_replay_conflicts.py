@@ -5,7 +5,7 @@ from itertools import product
 
 import pytest
 import trio
-from tidefs.client.salvage import Outcome
+from tidefs.client.salvage.changes import Outcome
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KIB

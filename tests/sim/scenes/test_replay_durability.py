@@ -5,7 +5,7 @@ import errno
 
 import pytest
 import trio
-from tidefs.client.salvage import Outcome
+from tidefs.client.salvage.changes import Outcome
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import GIB, KIB, PARKED_RETRY_MS
 

@@ -1,7 +1,7 @@
 """After an outage, a loss costs other programs nothing: the rule of `docs/design/outages.md`."""
 
 import pytest
-from tidefs.client.salvage import Outcome
+from tidefs.client.salvage.changes import Outcome
 
 from ..harness.fuse_threads import processes
 from ..harness.stage import play

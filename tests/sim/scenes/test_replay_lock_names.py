@@ -4,7 +4,7 @@ import os
 
 import pytest
 import trio
-from tidefs.client.salvage import Outcome
+from tidefs.client.salvage.changes import Outcome
 from tidefs.fs.errors import Code
 from tidefs.fs.ids import ROOT
 

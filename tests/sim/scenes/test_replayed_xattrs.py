@@ -1,7 +1,7 @@
 """Buffered extended attributes and ACLs after an outage: nothing gets more readers."""
 
 import pytest
-from tidefs.client.salvage import NoSalvage, Outcome
+from tidefs.client.salvage.changes import NoSalvage, Outcome
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs import acl
 from tidefs.fs.acl import AclEntry, Tag

@@ -7,7 +7,7 @@ import struct
 
 import pytest
 import trio
-from tidefs.client.conflict_names import is_conflict_name
+from tidefs.client.merge.conflict_names import is_conflict_name
 from tidefs.client.modlog import schedule, write_back
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.acl import ACCESS

@@ -15,7 +15,7 @@ from math import inf
 from typing import TypeVar
 
 import trio
-from tidefs.client.salvage import Outcome
+from tidefs.client.salvage.changes import Outcome
 from tidefs.client.servers.session import fenced
 from tidefs.client.vfs.interface import LockRange
 from tidefs.client.wholefile.cache_dir import LOST_PREFIX

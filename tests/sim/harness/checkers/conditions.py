@@ -5,7 +5,7 @@ from dataclasses import astuple, dataclass, field
 from math import inf
 
 import trio
-from tidefs.client.salvage import Outcome
+from tidefs.client.salvage.changes import Outcome
 from tidefs.deploy.fstest.stress.checkers.excused import (
     EXPIRED,
     LATE_ERROR,

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import trio
 from tidefs.client.cache.dentries import path_in
-from tidefs.client.salvage import LostChange
+from tidefs.client.salvage.changes import LostChange
 from tidefs.fs.ids import ROOT
 from tidefs.metaserver.state.effects import (
     Effect,

@@ -22,7 +22,7 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import NamedTuple
 
-from tidefs.client.salvage import Outcome
+from tidefs.client.salvage.changes import Outcome
 from tidefs.deploy.fstest.stress.checkers.linearizability import (
     NEVER,
     PERHAPS,

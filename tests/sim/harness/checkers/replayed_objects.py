@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from tidefs.client.salvage import Outcome
+from tidefs.client.salvage.changes import Outcome
 
 COPY = " (conflict, "
 """Marks the name of a conflict copy, which histories omit from listings."""

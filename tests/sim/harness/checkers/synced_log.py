@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from enum import Enum, auto
 from math import inf
 
-from tidefs.client.salvage import Outcome
+from tidefs.client.salvage.changes import Outcome
 from tidefs.deploy.fstest.stress.checkers.appended import (
     Append,
     AppendChecker,

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 import trio
-from tidefs.client.salvage import LostChange
+from tidefs.client.salvage.changes import LostChange
 from tidefs.deploy.fstest.stress.checkers.excuses import Excuse
 from tidefs.fs.errors import Code, TideError
 from tidefs.metaserver.state.effects import (

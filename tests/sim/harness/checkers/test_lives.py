@@ -1,6 +1,6 @@
 """A client that died may have lost a suffix of its changes, and nothing else."""
 
-from tidefs.client.salvage import LostChange, Outcome
+from tidefs.client.salvage.changes import LostChange, Outcome
 from tidefs.deploy.fstest.stress.checkers.linearizability import Operation, SearchVerdict, check
 from tidefs.deploy.fstest.stress.checkers.register import NO_ATTRIBUTE, OK, Read, Write
 from tidefs.tests.sim.harness.checkers.attribute_objects import SetAttributes, Show, Shown

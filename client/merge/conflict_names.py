@@ -2,7 +2,7 @@
 
 from datetime import UTC, datetime
 
-from ..fs.limits import NAME_MAX_BYTES
+from ...fs.limits import NAME_MAX_BYTES
 
 
 def conflict_name(

@@ -23,11 +23,11 @@ from ....metaserver.state.tables.dentries import FIRST_COOKIE, Dentry
 from ....metaserver.state.tables.inode import UNCOUNTED, Inode
 from ...cache_format import LOCAL_VERSIONS
 from . import records
+from .entries import EntryEditor
 from .entry_versions import EntryVersions
+from .refreshes import PendingRefreshes
 from .tree import Tree, is_remote_number
-from .tree_entries import EntryEditor
-from .tree_refreshes import PendingRefreshes
-from .tree_xattrs import XattrEditor
+from .xattrs import XattrEditor
 
 
 class Named(NamedTuple):

@@ -8,10 +8,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from ..fs.errors import TideError
-from .salvage import Outcome
-from .salvage_format import Batch, SavedChange, read_index
-from .wholefile.cache_dir import LOST_PREFIX
+from ...fs.errors import TideError
+from ..wholefile.cache_dir import LOST_PREFIX
+from .changes import Outcome
+from .file_format import Batch, SavedChange, read_index
 
 NAMES_SHOWN = 5
 CAUSE_SHOWN_CHARACTERS = 400

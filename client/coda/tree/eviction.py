@@ -8,10 +8,10 @@ from itertools import islice
 from ....fs.attributes import Kind
 from ....metaserver.state import keys
 from . import records
+from .entries import EntryEditor
+from .merger import TreeMerger
 from .tree import Tree, is_remote_number
-from .tree_entries import EntryEditor
-from .tree_merger import TreeMerger
-from .tree_xattrs import XattrEditor
+from .xattrs import XattrEditor
 
 
 class TreeEviction:

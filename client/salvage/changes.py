@@ -5,8 +5,8 @@ from collections.abc import Collection, Sequence
 from enum import IntEnum
 from typing import Any, NamedTuple, Protocol
 
-from ..fs.errors import Code, TideError
-from ..fs.messages.meta import Change, MakeSymlink, RemoveXattr, Rename, SetAttributes, SetXattr
+from ...fs.errors import Code, TideError
+from ...fs.messages.meta import Change, MakeSymlink, RemoveXattr, Rename, SetAttributes, SetXattr
 
 
 class Outcome(IntEnum):

@@ -24,8 +24,8 @@ from typing import Any
 
 import msgspec
 
-from ..fs.flight_recorder import NO_INODE, recorder
-from ..fs.messages.leases import Recall
+from ...fs.flight_recorder import NO_INODE, recorder
+from ...fs.messages.leases import Recall
 
 OLDEST = 1
 """The generation of a lease without a number from this connection. Every recall ends it."""

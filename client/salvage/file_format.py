@@ -12,9 +12,9 @@ import os
 from pathlib import Path
 from struct import Struct
 
-from ..fs.codec import checksum, decode, pack
-from ..fs.errors import Code, TideError
-from ..fs.messages.base import Message
+from ...fs.codec import checksum, decode, pack
+from ...fs.errors import Code, TideError
+from ...fs.messages.base import Message
 
 FIRST_LINE = b"TideFS lost changes 1\n"
 _HEAD = Struct(f"<{len(FIRST_LINE)}sQQ")

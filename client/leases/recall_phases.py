@@ -19,7 +19,7 @@ changes that this mount has acknowledged, and that the other mount must see.
 from enum import Enum, auto
 from typing import NamedTuple
 
-from ..fs.limits import KERNEL_READ_DRAIN_MS, LEASE_TURN_MAX_MS, RECALL_READ_MS, SESSION_LEASE_MS
+from ...fs.limits import KERNEL_READ_DRAIN_MS, LEASE_TURN_MAX_MS, RECALL_READ_MS, SESSION_LEASE_MS
 
 NS_PER_MS = 10**6
 

@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from ..fs import acl
-from ..fs.attributes import Attributes, Kind
+from ...fs import acl
+from ...fs.attributes import Attributes, Kind
 
 OWNER_ONLY = 0o700
 

@@ -16,18 +16,18 @@ from typing import NamedTuple, Protocol
 import trio
 from msgspec.structs import replace
 
-from ..fs.codec import checksum
-from ..fs.errors import Code, TideError
-from ..fs.ids import ROOT
-from ..fs.limits import NAMES_CACHED_MAX
-from ..fs.ports import Ports
-from ..fs.ports.disk import File
-from ..fs.ports.disk_real import RealFile
-from .cache.dentries import DentryCache, Places, path_in
-from .salvage import LostChange, Outcome, RecordedLossError, WriteError, cause_of, quoted
-from .salvage_format import Batch, Piece, SavedChange, encode_index
-from .salvage_record import RecordedChange, by_outcome, counted, first_names, shown_path
-from .wholefile.cache_dir import LOST_PREFIX
+from ...fs.codec import checksum
+from ...fs.errors import Code, TideError
+from ...fs.ids import ROOT
+from ...fs.limits import NAMES_CACHED_MAX
+from ...fs.ports import Ports
+from ...fs.ports.disk import File
+from ...fs.ports.disk_real import RealFile
+from ..cache.dentries import DentryCache, Places, path_in
+from ..wholefile.cache_dir import LOST_PREFIX
+from .changes import LostChange, Outcome, RecordedLossError, WriteError, cause_of, quoted
+from .file_format import Batch, Piece, SavedChange, encode_index
+from .record import RecordedChange, by_outcome, counted, first_names, shown_path
 
 log = logging.getLogger(__name__)
 

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from ..fs.limits import LEASE_CONTENDED_MS, LEASE_TURN_MAX_MS
+from ...fs.limits import LEASE_CONTENDED_MS, LEASE_TURN_MAX_MS
 
 TURN_MAX_NS = LEASE_TURN_MAX_MS * 10**6
 CONTENDED_NS = LEASE_CONTENDED_MS * 10**6

@@ -9,8 +9,8 @@ from ....metaserver.state import keys
 from ....metaserver.state.tables.dentries import Dentry
 from . import records
 from .entry_versions import EntryVersions
+from .refreshes import PendingRefreshes
 from .tree import NO_VERSION, Tree
-from .tree_refreshes import PendingRefreshes
 
 
 class EntryEditor:
