@@ -24,7 +24,7 @@ from .modes import Mode, mode_named
 from .options import OFFLINE_AFTER_MS, AccessTimes, AppendTime, MountOptions
 from .salvage.changes import NoSalvage
 from .salvage.store import SalvageStore, StoredSalvage
-from .servers.chunkserver import ChunkClient
+from .servers.chunks.client import ChunkClient
 from .servers.connection_pool import Connections
 from .servers.counters import Counters
 from .servers.deferred_tasks import Starter

@@ -15,7 +15,7 @@ from ..modlog.log import WriteBackLog
 from ..modlog.tails import Tails
 from ..modlog.write_back import WriteBack
 from ..salvage.changes import Salvage
-from ..servers.chunkserver import ChunkClient
+from ..servers.chunks.client import ChunkClient
 from ..servers.inflight import UnansweredError
 from ..servers.interface import MetaServers
 from ..servers.retry import Retry

@@ -43,7 +43,7 @@ from ...fs.messages.meta import (
 )
 from ..cache.blocks import Loan
 from ..cache.intervals import IntervalSet, Range
-from ..servers.chunkserver import Rest
+from ..servers.chunks.writer import Rest
 from ..servers.future import Future
 from ..servers.interface import MetaServers
 from ..servers.retry import Retry

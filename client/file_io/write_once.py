@@ -18,7 +18,7 @@ from ...fs.errors import Code, TideError
 from ...fs.messages.locations import ChunkLocation
 from ...fs.quick_lock import QuickLock
 from ..cache.intervals import IntervalSet, Range
-from ..servers.chunkserver import ChunkClient
+from ..servers.chunks.client import ChunkClient
 from .dirty_ranges import Unsynced
 from .layout import Slot
 

@@ -7,5 +7,5 @@ is executed once. A read fails over to another replica. A failed write is report
 and its caller retries with a new layout.
 
 Begin with `interface.py`, which is what the vfs sees of the metaservers. `metaserver.py` implements
-it, and `chunkserver.py` transfers the data.
+it, and `chunks/` transfers the data.
 """

@@ -31,7 +31,7 @@ from ..modlog.tails import Tails
 from ..modlog.write_back import new_write_back
 from ..options import AccessTimes
 from ..salvage.changes import Salvage
-from ..servers.chunkserver import ChunkClient
+from ..servers.chunks.client import ChunkClient
 from ..servers.interface import MetaServers
 from .attributes import InodeAttributes
 from .clone_relay import CloneRelay

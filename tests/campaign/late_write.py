@@ -10,7 +10,7 @@ from pathlib import Path
 import trio
 from tidefs.client.client import Identity, open_client
 from tidefs.client.options import MountOptions
-from tidefs.client.servers.chunkserver import ChunkClient
+from tidefs.client.servers.chunks.client import ChunkClient
 from tidefs.client.servers.connection_pool import Connections
 from tidefs.deploy.admin.leader.target import Target
 from tidefs.fs.errors import Code, TideError

@@ -1,6 +1,6 @@
 """A client that reads the chunk files of a chunkserver on its own machine."""
 
-from tidefs.client.servers.chunkserver import ChunkClient
+from tidefs.client.servers.chunks.client import ChunkClient
 from tidefs.client.servers.connection_pool import Connections
 from tidefs.client.servers.counters import Counters
 from tidefs.fs.chunk_blocks import BLOCK_BYTES

@@ -9,7 +9,7 @@ import threading
 
 import pytest
 from tidefs.client.servers import disk_cache
-from tidefs.client.servers.chunkserver import ChunkClient
+from tidefs.client.servers.chunks.client import ChunkClient
 from tidefs.client.servers.counters import DiskCacheCounters
 from tidefs.client.servers.disk_cache import DiskCache
 from tidefs.fs.chunk_blocks import BLOCK_BYTES

@@ -6,7 +6,7 @@ from collections import deque
 import trio
 
 from ...file_io.file_table import FileTable
-from ...servers.chunkserver import ChunkClient
+from ...servers.chunks.client import ChunkClient
 from ..disconnected.servers import DisconnectableServers
 
 log = logging.getLogger(__name__)

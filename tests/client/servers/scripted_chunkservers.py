@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 import trio
-from tidefs.client.servers.chunkserver import ChunkClient
+from tidefs.client.servers.chunks.client import ChunkClient
 from tidefs.client.servers.connection_pool import Connections
 from tidefs.client.servers.counters import Counters
 from tidefs.fs.messages.base import Done

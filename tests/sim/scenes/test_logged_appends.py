@@ -5,7 +5,8 @@ from collections import Counter
 import pytest
 from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.coda.reintegration.sender import Sender
-from tidefs.client.servers.chunkserver import ChunkReader, ChunkWriter
+from tidefs.client.servers.chunks.reader import ChunkReader
+from tidefs.client.servers.chunks.writer import ChunkWriter
 from tidefs.client.servers.counters import Counters
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CHUNK_BYTES, INLINE_MAX_BYTES, KIB, MIB

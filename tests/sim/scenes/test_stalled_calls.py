@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 import trio
 from tidefs.client.modlog import write_back
-from tidefs.client.servers.chunkserver import NO_SERVER
+from tidefs.client.servers.chunks.exchange import NO_SERVER
 from tidefs.fs.limits import CHUNKSERVER_DEAD_MS, HEARTBEAT_MS, KIB
 from tidefs.fs.messages.base import METHODS
 from tidefs.fs.messages.chunkservers import CheckChunkservers
