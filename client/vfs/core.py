@@ -54,7 +54,7 @@ from .recalls import Recalls
 from .revalidation import TimedRevalidation
 from .session_locks import SessionLocks
 from .snapshot_xattrs import SnapshotXattrs
-from .write_back_users import CoreWriteBackUsers
+from .write_back_users import Components, CoreWriteBackUsers
 from .xattrs import ExtendedAttributes, ModeAttributes
 
 CHUNKS_TIMEOUT_MS = 4_000
@@ -103,13 +103,30 @@ class Core:
         self.fsync_publishes = environment.fsync_publishes
         self.merges_appends = environment.merges_appends
         self.emulation = environment.emulation
-        users = CoreWriteBackUsers(self)
+        users = CoreWriteBackUsers(self.host, self.salvage)
         self._assemble_caches(environment, file_cache)
         self._assemble_write_back(environment, file_cache, users)
         self._assemble_file_io(environment, file_cache, users)
         self._assemble_coherence(file_cache)
         self._assemble_attribute_calls(environment, file_cache)
         self._assemble_directory_calls(file_cache)
+        users.attach(
+            Components(
+                self.meta,
+                self.emulation,
+                self.changes,
+                self.locking_processes,
+                self.files,
+                self.metadata,
+                self.closes,
+                self.backend,
+                self.leases,
+                self.reader,
+                self.writer,
+                self.deferred_writes,
+                self.lost_changes,
+            )
+        )
 
     def _assemble_caches(self, environment: Environment, file_cache: FileCache | None) -> None:
         """What the mount knows about inodes, and which of them are open, locked or changed."""

@@ -1,83 +1,119 @@
 """Passes the calls of the write-back log to the components that are built on it.
 
-These components need the log, so they do not exist yet when the log is constructed. Each call
-therefore finds its component in ``Core``.
+These components need the log, so they do not exist yet when the log is constructed. They are
+attached afterwards.
 """
 
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Sequence
 from functools import cached_property
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from ...fs.attributes import Attributes
 from ...fs.errors import TideError
 from ...fs.imports import on_demand
 from ...fs.messages.meta import Link, Rename
 from ..cache.dentries import CachedNames, Places
+from ..feed.closes import CloseReports
+from ..file_io.backend import Backend
+from ..file_io.deferred import DeferredWrites
 from ..file_io.file import File
-from ..modlog.log import Detached, Record, SentBatch, Stage
+from ..file_io.file_table import FileTable
+from ..file_io.read import Reader
+from ..file_io.writer import Writer
+from ..locks.processes import LockingProcesses
+from ..modlog.log import Detached, Record, SentBatch, Stage, WriteBackLog
+from ..salvage.changes import Salvage
+from ..servers.interface import MetaServers
+from .emulation import Emulation
+from .leases import Leases
+from .lost_changes import LostChanges
+from .metadata import Metadata
 
 if TYPE_CHECKING:
     from ..file_io import detached as detaching
     from . import parked_data
-    from .core import Core
 else:
     detaching = on_demand("..file_io.detached", __package__)
     parked_data = on_demand(".parked_data", __package__)
 
 
+class Components(NamedTuple):
+    """The components of the vfs that the calls of the log reach."""
+
+    meta: MetaServers
+    emulation: Emulation
+    changes: WriteBackLog
+    locking_processes: LockingProcesses
+    files: FileTable
+    metadata: Metadata
+    closes: CloseReports | None
+    backend: Backend
+    leases: Leases
+    reader: Reader
+    writer: Writer
+    deferred_writes: DeferredWrites
+    lost_changes: LostChanges
+
+
 class CoreWriteBackUsers:
     """Implements ``WriteBackUsers``."""
 
-    def __init__(self, core: Core) -> None:
-        self._core = core
-        self.host, self.salvage = core.host, core.salvage
+    def __init__(self, host: str, salvage: Salvage) -> None:
+        self.host = host
+        self.salvage = salvage
+
+    def attach(self, components: Components) -> None:
+        """Must precede the first call of the log."""
+        self._parts = components
 
     @cached_property
     def stage(self) -> Stage:
-        return self._core.deferred_writes.stage
+        return self._parts.deferred_writes.stage
 
     def sending(self, records: Sequence[Record], sent: SentBatch) -> None:
-        self._core.emulation.sending(records, sent)
+        self._parts.emulation.sending(records, sent)
 
     def accepted(self, records: Iterable[Record]) -> None:
-        self._core.emulation.accepted(records)
-        if self._core.locking_processes.lingering:
-            self._core.locking_processes.sent(self._core.changes.taken)
+        self._parts.emulation.accepted(records)
+        if self._parts.locking_processes.lingering:
+            self._parts.locking_processes.sent(self._parts.changes.taken)
 
     def report_closes(self, inodes: list[int]) -> None:
         if inodes:
-            assert self._core.closes is not None, "it has logged them"
-            self._core.closes.all_closed(inodes)
+            assert self._parts.closes is not None, "it has logged them"
+            self._parts.closes.all_closed(inodes)
 
     def lost(self, record: Record, cause: TideError) -> None:
-        self._core.lost_changes.report(record, cause)
+        self._parts.lost_changes.report(record, cause)
 
     def diverted(self, inode: int) -> None:
-        self._core.lost_changes.diverted(inode)
+        self._parts.lost_changes.diverted(inode)
 
     def yielded(self, record: Record) -> None:
-        self._core.lost_changes.yielded(record)
+        self._parts.lost_changes.yielded(record)
 
     def places(self, without: Container[tuple[int, bytes]]) -> Places:
-        return self._core.metadata.names.places(without)
+        return self._parts.metadata.names.places(without)
 
     def cached_names(self, directory: int) -> CachedNames:
-        return self._core.metadata.names.copy_of(directory)
+        return self._parts.metadata.names.copy_of(directory)
 
     def last_seen(self, inode: int) -> tuple[Attributes, int] | None:
-        cached = self._core.metadata.attributes.peek(inode)
+        cached = self._parts.metadata.attributes.peek(inode)
         return None if cached is None else (cached.attributes, cached.parent)
 
     @cached_property
     def detached(self) -> Detached:
-        core = self._core
-        return detaching.DetachedWrites(core.backend, core.reader, core.writer)
+        parts = self._parts
+        return detaching.DetachedWrites(parts.backend, parts.reader, parts.writer)
 
     def park(self, file: File, error: TideError) -> None:
-        core = self._core
-        parked_data.ParkedData(core.backend, core.metadata, core.leases, core.writer, file, error)
+        parts = self._parts
+        parked_data.ParkedData(
+            parts.backend, parts.metadata, parts.leases, parts.writer, file, error
+        )
 
     async def store_parked(self, request: Rename | Link) -> None:
-        await parked_data.store_named(self._core.meta, self._core.files, request)
+        await parked_data.store_named(self._parts.meta, self._parts.files, request)
