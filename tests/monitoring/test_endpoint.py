@@ -161,7 +161,7 @@ async def test_a_port_in_use_is_reported_and_taken_when_it_is_free(nursery, capl
 
 @pytest.mark.full
 def test_a_process_without_an_endpoint_does_not_import_the_library():
-    modules = ("metaserver.server", "chunkserver.server", "deploy.commands.mount")
-    imports = ", ".join(f"tidefs.{name}" for name in (*modules, "deploy.commands.status"))
+    modules = ("metaserver.server", "chunkserver.server", "deploy.cli.commands.mount")
+    imports = ", ".join(f"tidefs.{name}" for name in (*modules, "deploy.cli.commands.status"))
     code = f"import sys, {imports}; sys.exit('prometheus_client' in sys.modules)"
     subprocess.run([sys.executable, "-c", code], check=True)

@@ -27,7 +27,13 @@ REAL_PORTS = {
     "RealNetwork",
     "real_ports",
 }
-BUILDERS_OF_PORTS = ("*/server.py", "client/mount/process.py", "deploy/*", "fs/ports/*")
+BUILDERS_OF_PORTS = (
+    "*/server.py",
+    "client/mount/process.py",
+    "client/api/*",
+    "deploy/*",
+    "fs/ports/*",
+)
 
 MAY_PAUSE = ("tests/waiting.py", "tests/test_patient_clock.py", "tests/bench/")
 
@@ -277,9 +283,10 @@ def stems_of_tests() -> set[str]:
 
 
 def test_a_public_class_name_is_unique_within_its_role():
+    """The file API counts with the other libraries, whose names users see together."""
     fixed_by_the_api = {("deploy", "Lock"), ("deploy", "Snapshot")}
     names = Counter(
-        (name.partition("/")[0], node.name)
+        ("deploy" if name.startswith("client/api/") else name.partition("/")[0], node.name)
         for name in product()
         for node in tree(name).body
         if isinstance(node, ast.ClassDef) and node.name[0] != "_" and "/messages/" not in name

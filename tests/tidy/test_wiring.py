@@ -80,6 +80,7 @@ def test_no_callback_has_a_placeholder():
         f"{module}: {name}"
         for package in ("client", "metaserver", "chunkserver", "fs")
         for module in modules(package)
+        if not module.startswith("client/api/")  # its callbacks are optional arguments of users
         for node in nodes(module)
         if isinstance(node, ast.ClassDef)
         for name in placeholders(node)

@@ -5,6 +5,6 @@ the output of commands. Arguments are checked before anything is sent. Reads nee
 polling adds nothing to the operation log, and an idle or paused program delays nobody. Each change
 opens a session of its own.
 
-Begin with `asynchronous.py`, which has the operations, and `connection.py`, which takes them to the
-leader. `blocking.py` derives the blocking form.
+Begin with `asynchronous.py`, which has the operations, and `deploy/admin/connection.py`, which
+takes them to the leader. `blocking.py` derives the blocking form.
 """

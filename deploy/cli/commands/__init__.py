@@ -1,6 +1,6 @@
 """The subcommands of ``tidefs``: their arguments, their help texts and their output.
 
-Most subcommands have a module of their own name. `deploy/cli/main.py` lists them, and imports a module
+Most subcommands have a module of their own name. `../main.py` lists them, and imports a module
 only when its command is needed. This is the top layer of `deploy/`: the commands call the packages
 below, such as `deploy/admin/`, and none of those imports a command.
 

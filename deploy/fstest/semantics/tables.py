@@ -5,6 +5,7 @@ import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import zip_longest
 
+from ....fs.escapes import on_one_line
 from ..pages.tables import Values, aligned, folded
 from .formatting import (
     ALLOWED,
@@ -15,7 +16,6 @@ from .formatting import (
     expected,
     number_of,
     observed,
-    printable,
     staleness,
     time_of,
     trips_of,
@@ -57,7 +57,7 @@ def summary(results: Sequence[LitmusResult]) -> Iterator[str]:
         result for result in results if verdict(result) in (BLOCKED, UNSUPPORTED, NOT_EXERCISED)
     ]
     for result in undecided:
-        yield printable(f"{verdict(result).upper()}: {result.mode}, {result.test.name}")
+        yield on_one_line(f"{verdict(result).upper()}: {result.mode}, {result.test.name}")
     verdicts = {verdict(result) for result in results if not result.skipped}
     if not verdicts:
         yield "no test has run"
@@ -70,14 +70,16 @@ def summary(results: Sequence[LitmusResult]) -> Iterator[str]:
 def steps(result: LitmusResult) -> Iterator[str]:
     """The steps of the most significant run: time, mount, action, observation."""
     run = result.representative
-    yield printable(f"{result.test.name}, {result.mode}: {result.skipped or (run and run.outcome)}")
+    yield on_one_line(
+        f"{result.test.name}, {result.mode}: {result.skipped or (run and run.outcome)}"
+    )
     for event in run.events if run else ():
         who = "" if event.who is None else f"{NAMES[event.who]} "
         seen = f": {event.seen}" if event.seen else ""
         line = f"  {time_of(event.began_us):>9} {_raced(event)}{who}{event.description}{seen}"
         took = [time_of(event.ended_us - event.began_us), trips_of(event)]
         yield from textwrap.wrap(
-            f"{printable(line)} ({', '.join(filter(None, took))})",
+            f"{on_one_line(line)} ({', '.join(filter(None, took))})",
             WIDTH,
             subsequent_indent=" " * 14,
         )
@@ -98,7 +100,7 @@ def _cells(result: LitmusResult) -> list[str]:
 
 def _row(cells: Sequence[str]) -> Iterator[str]:
     widths = [width for _, width in _COLUMNS]
-    cells = [Values(printable(cell)) for cell in cells]
+    cells = [Values(on_one_line(cell)) for cell in cells]
     return map(str.rstrip, aligned(folded(cells, widths, at_hyphens=True), "  ", widths))
 
 
@@ -141,7 +143,7 @@ def _block(
     """A heading and one row for each test, all of the same length."""
     rows = [["TEST", *headings.values()]]
     rows += [
-        [printable(test), *(signs.get((test, mode), UNKNOWN) for mode in headings)]
+        [on_one_line(test), *(signs.get((test, mode), UNKNOWN) for mode in headings)]
         for test in tests
     ]
     return aligned(rows, " ")
