@@ -46,7 +46,8 @@ class CapabilityCheck:
 
     def set_keys(self, keys: Keys | None, retired: Sequence[bytes] = ()) -> None:
         """Store the leader's keys. ``keys`` is None in an unsecured cluster."""
-        self._keys, self._retired = keys, retired
+        self._keys = keys
+        self._retired = retired
         self.still_valid()
 
     def still_valid(self) -> None:

@@ -44,7 +44,8 @@ class Generation:
         while True:
             await self._written.wait()
             if self.is_confirmed:
-                self._written, number = trio.Event(), self.number + 1
+                self._written = trio.Event()
+                number = self.number + 1
                 try:
                     await self._files.write(GENERATION, b"%d\n" % number)
                 except TideError as error:  # the leader reports a full or failed disk
@@ -61,9 +62,11 @@ class Generation:
         log.warning("the disks are from generation %d of %d: verifying them", self.number, logged)
         for disk in stores.disks:
             await disk.store.inventory.complete.wait()
-        left, unverified = sorted(stores.handles()), 0
+        left = sorted(stores.handles())
+        unverified = 0
         while left:
-            asked, left = left, []
+            asked = left
+            left = []
             for start in range(0, len(asked), VERIFIED_AT_ONCE):
                 handles = asked[start : start + VERIFIED_AT_ONCE]
                 for handle in handles:

@@ -96,7 +96,8 @@ async def _serve(
     fence = await load_term_fence(disks.files)
     floor = await load_write_floor(disks.files)
     generation = await load_generation(disks.files)
-    administration, store = DiskAdministration(disks, lambda: fence.term, floor.set), disks.stores
+    administration = DiskAdministration(disks, lambda: fence.term, floor.set)
+    store = disks.stores
     await administration.add_configured()
     if disks.has_table:
         await disks.files.rewrite_all()

@@ -249,10 +249,12 @@ class Reporter:
         """Send reports and heartbeats. Raises TideError when the leader is unreachable. Returns
         when replicas have appeared or disappeared with a disk, which requires a new
         registration."""
-        peer, pause_s = registration.peer, registration.heartbeat_ms / 1000
+        peer = registration.peer
+        pause_s = registration.heartbeat_ms / 1000
         self._pending.begin()
         listed: set[int] | None = set()
-        changes, next_listing_s = self._store.changes, 0.0
+        changes = self._store.changes
+        next_listing_s = 0.0
         while self._store.changes == changes:
             await self._report_disks(peer)
             # Each listing goes through all chunks, and requests can wake this loop often.
@@ -290,7 +292,8 @@ class Reporter:
     async def _report_disks(self, peer: Peer) -> None:
         if not self._disks.has_table:
             return
-        changes, after_loss = self._store.changes, self._store.creation_floor is None
+        changes = self._store.changes
+        after_loss = self._store.creation_floor is None
         try:
             version = (await peer.call(ReportDisks(self._disks.status(), after_loss))).version
         except TideError as error:
@@ -325,7 +328,8 @@ class Reporter:
                 self._pending.requeue(report)
                 raise
         # When a report fails, the next registration reports all chunks.
-        changed, self._pending.changed_chunks = self._pending.changed_chunks, {}
+        changed = self._pending.changed_chunks
+        self._pending.changed_chunks = {}
         reports = self._store.reports(changed)
         if reports:
             await peer.call(ReportChunks(reports, last=False))

@@ -159,12 +159,14 @@ class Service:
         """The request handler of all connections."""
         if self._meter is not None:
             self._meter.begin(incoming)
-        store, request = self._store, incoming.request
+        request = incoming.request
         if not self._generation.is_confirmed and incoming.peer.remote.role != METASERVER:
             raise TideError(Code.UNAVAILABLE, "this chunkserver has not registered yet")
         if type(request) is WriteChunk:
             self._generation.written()
-        if store.has_unread and any(map(store.is_unread, _handles_of(request, store))):
+        if self._store.has_unread and any(
+            map(self._store.is_unread, _handles_of(request, self._store))
+        ):
             return self._dispatch_when_read(incoming, request)
         return self._handlers.get(type(request), self._from_leader)(incoming, request)
 
@@ -396,7 +398,8 @@ class Service:
         self._add_receipts(handle, receipts)
 
     async def _copy(self, request: CopyChunk) -> None:
-        handle, version = ChunkHandle(request.handle), ChunkVersion(request.version)
+        handle = ChunkHandle(request.handle)
+        version = ChunkVersion(request.version)
         sources = await self._receipts_at(request)
         alike = [source for source in sources if source[1] == sources[0][1]]
         try:
@@ -434,7 +437,8 @@ def _handles_of(request: Request[Any], stores: Stores) -> Iterable[int]:
 
 async def fingerprints(store: Stores, request: GetFingerprints) -> list[Segment]:
     """Return the segments of the range, up to the chunk's end. Raises INVALID or NOT_SUPPORTED."""
-    offset, length = request.offset, request.length
+    offset = request.offset
+    length = request.length
     if not (0 <= length <= FINGERPRINTED_MAX_BYTES and 0 <= offset <= CHUNK_BYTES - length):
         raise TideError(Code.INVALID, f"fingerprints of {length} bytes at {offset} of a chunk")
     if not 0 <= request.seed < SEED_END:
@@ -449,7 +453,8 @@ async def stored_ranges(store: Stores, handle: int) -> list[tuple[int, int]]:
     # Once the lock is held, all writes at older versions are complete.
     async with store.loaded(handle) as chunk, chunk.lock:
         sums = list(chunk.sums)
-    found, start = [], 0
+    found = []
+    start = 0
     for is_stored, run in groupby(sums, key=bool):
         end = start + len(list(run)) * BLOCK_BYTES
         if is_stored:
@@ -469,7 +474,8 @@ async def read_all(stores: Stores, request: ReadAll) -> ChunksRead:
     for disk in stores.disks:
         await disk.store.inventory.complete.wait()
     until = trio.current_time() + READ_S
-    after, candidates = request.after, request.only or stores.handles()
+    after = request.after
+    candidates = request.only or stores.handles()
     handles = sorted(handle for handle in candidates if handle > after)
     damaged: list[tuple[int, int, int]] = []
     unread: list[tuple[int, str]] = []

@@ -193,7 +193,8 @@ def encode(time_ns: int, record: Record) -> bytes:
 
 def decode(trace: bytes) -> Iterator[tuple[int, Record]]:
     """The records with their times. An incomplete last record is omitted."""
-    decoder, offset = msgspec.msgpack.Decoder(Record), 0
+    decoder = msgspec.msgpack.Decoder(Record)
+    offset = 0
     while (start := offset + _HEADER.size) <= len(trace):
         length, time_ns = _HEADER.unpack_from(trace, offset)
         if (offset := start + length) <= len(trace):

@@ -238,7 +238,8 @@ async def open_client(
             own_history.is_in_use = True
             if own_history.other is not None and await persistent.cluster_of(ports.disk) == cluster:
                 await persistent.set_cache_aside(ports)
-        local, containers = None, None
+        local = None
+        containers = None
         capacity_bytes = options.cache_bytes or FILE_CACHE_BYTES
         if mode.disconnects:
             local, containers = await persistent.open_cache(ports, cluster, capacity_bytes)
@@ -298,7 +299,8 @@ def assemble(
     mode = options.mode
     # The lambdas here name components that need the servers, and so are created further down.
     servers = None if local is None else local.servers(ports, meta, lambda: parts, meta.history)
-    overview, feed = None, FeedLink(meta, to_remote=int, is_logged=lambda inode: False)
+    overview = None
+    feed = FeedLink(meta, to_remote=int, is_logged=lambda inode: False)
     if local is not None and servers is not None:
         if inherited is not None:
             servers.succession.inherit(inherited)
@@ -408,7 +410,8 @@ def mount_parts(
     must_stay_offline: Callable[[], bool],
 ) -> persistent.MountParts:
     """Close the cycle between the servers of a mode that can work offline and their users."""
-    core, files = vfs.core, vfs.contents
+    core = vfs.core
+    files = vfs.contents
     assert isinstance(core.meta, persistent.DisconnectableServers)
     assert isinstance(files, persistent.WholeFiles)
     assert isinstance(files.publisher, persistent.SwitchingPublisher)
@@ -505,7 +508,9 @@ async def _find_cluster(ports: Ports, meta: MetaClient, mode: Mode, timeout_ms: 
 
 def _saving_vfs(environment: Environment, foundation: Foundation) -> Vfs:
     """Create a vfs whose names and quarantined files go to the salvage store, if there is one."""
-    store, containers, tasks = foundation.salvage, foundation.containers, foundation.tasks
+    store = foundation.salvage
+    containers = foundation.containers
+    tasks = foundation.tasks
     vfs = new_vfs(environment, containers, foundation.meta.gate)
     if store is None:
         return vfs

@@ -476,7 +476,8 @@ def _for_snapshot(options: MountOptions, given: Iterable[str]) -> MountOptions:
 
 
 def _contradict(option: str, other: str) -> bool:
-    first, second = OPTIONS[option], OPTIONS[other]
+    first = OPTIONS[option]
+    second = OPTIONS[other]
     if first.field != second.field or {option, other} == _TOGETHER:
         return False
     return bool(first.parse or second.parse) or first.constant != second.constant

@@ -69,7 +69,8 @@ def not_covered(found: Iterable[FoundReferral], command: str, top: str = "") -> 
     for referral in found:
         whole = referral.path and top.rstrip("/").encode(errors="surrogateescape") + referral.path
         path = whole.decode(errors="backslashreplace")
-        cluster, volume = referral.location.contact.name, referral.location.volume
+        cluster = referral.location.contact.name
+        volume = referral.location.volume
         words = command.format(path=shlex.quote(path), cluster=shlex.quote(cluster), volume=volume)
         described.append(NotCovered(referral.name, path, cluster, volume, f"tidefs {words}"))
     return described
@@ -100,7 +101,8 @@ async def referrals_in(
 ) -> list[FoundReferral]:
     """The referrals among ``volumes`` below the directory ``top``; 0: all. Sends no request if
     there is none. ``is_public``: the result is for any user who may read ``top``."""
-    found, paths = [], _Paths(leader, top or ROOT, is_public=is_public)
+    found = []
+    paths = _Paths(leader, top or ROOT, is_public=is_public)
     for volume in volumes:
         if volume.state is VolumeState.REFERRAL:
             path = await paths.of(volume)
@@ -139,7 +141,8 @@ class _Paths:
 
     async def of(self, volume: Volume) -> bytes:
         """The path from the top; empty if none leads to the volume."""
-        at, names = volume.parent, {volume.parent: volume.entry}
+        at = volume.parent
+        names = {volume.parent: volume.entry}
         while at != self._top:
             if not at:
                 return b""
@@ -149,7 +152,8 @@ class _Paths:
             if at in names:  # a root is its own parent, and concurrent renames can show a cycle
                 return b""
             names[at] = name
-        path, is_hidden = b"", False
+        path = b""
+        is_hidden = False
         for directory, name in reversed(names.items()):
             if self._is_public and directory != self._top and not is_hidden:
                 mode = (await self._leader.call(GetAttributes(directory))).attributes.mode

@@ -24,7 +24,8 @@ NAMED = "named"
 """The kind of event that gives the ``parent`` and a ``name`` of an inode."""
 REQUEST_SENT = "request sent"
 """The kind of event that gives the ``name`` of a client's request to any server."""
-RECALL_RECEIVED, RECALL_ANSWERED = "recall received", "recall answered"
+RECALL_RECEIVED = "recall received"
+RECALL_ANSWERED = "recall answered"
 _BLOCK_BYTES = 16 << 10
 
 Detail: TypeAlias = bool | int | str
@@ -48,7 +49,9 @@ class Recorder:
 
     def start(self, ring: mmap, now_ns: Callable[[], int]) -> None:
         """Record into ``ring``, which contains zeros."""
-        self.is_on, self._ring, self._now_ns = True, ring, now_ns
+        self.is_on = True
+        self._ring = ring
+        self._now_ns = now_ns
 
     def set_paused(self, is_paused: bool) -> None:
         """Drop events, or record them again."""

@@ -6,7 +6,9 @@ from typing import NamedTuple
 from .acl import Acl, Tag
 from .attributes import Attributes
 
-READ, WRITE, SEARCH = 4, 2, 1
+READ = 4
+WRITE = 2
+SEARCH = 1
 SUPERUSER = 0
 GROUP_PERMISSIONS = 0o070
 """These bits are the mask of an ACL. If none is set, Linux ignores the ACL (acl_permission_check in

@@ -33,7 +33,8 @@ class RoundTrip:
         """Record the duration of an exchange that the server answers at once."""
         self.latest_ms = round(sample_ms)
         if self._smoothed_ms is None:
-            self._smoothed_ms, self._variation_ms = sample_ms, sample_ms / 2
+            self._smoothed_ms = sample_ms
+            self._variation_ms = sample_ms / 2
         else:
             self._variation_ms += (abs(self._smoothed_ms - sample_ms) - self._variation_ms) / 4
             self._smoothed_ms += (sample_ms - self._smoothed_ms) / 8

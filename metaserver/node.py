@@ -107,7 +107,8 @@ async def run_node(
 
 async def _time_replay(driver: Driver, timer: RecoveryTimer) -> None:
     """Entries are applied only once a leader has committed them. It may also drop the last ones."""
-    applied_index, last_index = driver.state.totals.applied_index, driver.oplog.last_index
+    applied_index = driver.state.totals.applied_index
+    last_index = driver.oplog.last_index
     if applied_index < last_index:
         await driver.until(lambda: driver.core.commit_index > applied_index)
         timer.ended("waiting for a leader")
@@ -184,7 +185,8 @@ class _Node:
             pid,
             duplicates=self._transport.duplicates,
         )
-        self._admission, self._guard = None, None
+        self._admission = None
+        self._guard = None
         if access is not None:
             self._admission = Admission(config, driver, self._transport, access, ports)
             self._guard = AccessGuard(config.cluster, ports.clock, self._admission.access)
@@ -251,7 +253,8 @@ class _Node:
         handler: Handler = self._router.handle
         opened: Callable[[Peer], None] = self._opened
         if self._guard is not None:
-            handler, opened = self._guard.wrap_handler(handler), self._guard.wrap_on_open(opened)
+            handler = self._guard.wrap_handler(handler)
+            opened = self._guard.wrap_on_open(opened)
         await serve(self._ports, listener, self._identity, handler, self._nursery, opened)
 
     def _opened(self, peer: Peer) -> None:

@@ -99,12 +99,14 @@ async def _run_server(config_path: str) -> None:
     start_flight_recorder(RealClock())
     directory = config.data
     with locked(directory, METASERVER):
-        ports, access = real_ports(directory), None
+        ports = real_ports(directory)
+        access = None
         if config.identity:
             trusted = config.access or config.identity
             ports, access = secured(ports, config.identity, trusted, RealDisk(trusted))
         stores = LmdbStores(ports.disk, directory, config.cluster)
-        stopping, starting = trio.Event(), trio.CancelScope()
+        stopping = trio.Event()
+        starting = trio.CancelScope()
 
         def stop() -> None:
             stopping.set()

@@ -131,19 +131,21 @@ class DiskAdministration:
     # --- add -----------------------------------------------------------------------------------
 
     async def _add(self, path: str) -> bool:
-        disks, known = self._disks, self._find(path)
-        if known is not None and disks.in_service(known):
+        known = self._find(path)
+        if known is not None and self._disks.in_service(known):
             return False
         if known is not None and known.id:
             await self._retry(known)
         else:
             await self._add_new(path, known)
-        await disks.files.rewrite_all()
+        await self._disks.files.rewrite_all()
         return True
 
     async def _adopt(self, path: str, in_service: Collection[tuple[int, str]]) -> bool:
         """Become the owner of a disk of this cluster, by one atomic write, and then add it."""
-        own, disk, known = self._setup.identity, self._directories.disk(path), self._find(path)
+        own = self._setup.identity
+        disk = self._directories.disk(path)
+        known = self._find(path)
         self._directories.check_private(path)
         old = await read_label(disk, own, path, any_server=True)
         if old.owner == own.server:
@@ -187,13 +189,13 @@ class DiskAdministration:
 
     async def _retry(self, record: DiskRecord) -> None:
         """Return a failed disk to service."""
-        disks, path = self._disks, self._disks.path_of(record)
-        if not await disks.close(record, CLOSE_TIMEOUT_S):
+        path = self._disks.path_of(record)
+        if not await self._disks.close(record, CLOSE_TIMEOUT_S):
             raise TideError(Code.IN_USE, f"{path} still hangs: repair it, or restart the machine")
         try:
-            await read_label(disks.disk_at(record.path), self._setup.identity, path)
+            await read_label(self._disks.disk_at(record.path), self._setup.identity, path)
             await self._inherit_fences(path)
-            disk = await disks.reopen(record)
+            disk = await self._disks.reopen(record)
         except TideError as error:
             raise TideError(
                 Code.FOREIGN_FOLDER,
@@ -205,7 +207,8 @@ class DiskAdministration:
 
     async def _add_new(self, path: str, placeholder: DiskRecord | None) -> None:
         """Add an empty directory, or a disk of this server that was removed or has moved."""
-        disks, table, setup = self._disks, self._disks.table, self._setup
+        table = self._disks.table
+        setup = self._setup
         self._directories.check_private(path)
         directory = self._directories.disk(path)
         if directory.exists(IDENTITY):
@@ -213,7 +216,7 @@ class DiskAdministration:
             others = await self._check_new(path, label, placeholder)
             await self._inherit_fences(path)
         else:
-            label = new_label(disks.ports.randomness, setup.identity.server)
+            label = new_label(self._disks.ports.randomness, setup.identity.server)
             others = await self._check_new(path, label, placeholder)
             claim = self._directories.claim(path)
             try:
@@ -222,7 +225,7 @@ class DiskAdministration:
                 claim.release()
         is_first = self._directories.resolve(path) == self._directories.resolve(setup.data)
         record = DiskRecord(FIRST_PATH if is_first else path, label.id, failure=UNOPENED)
-        disk = await disks.reopen(record)
+        disk = await self._disks.reopen(record)
         # Record the disk before it accepts a replica, or a restart would not find the replica.
         table.removed += [
             other.path
@@ -246,7 +249,8 @@ class DiskAdministration:
         self, path: str, label: Label, known: DiskRecord | None
     ) -> list[DiskRecord]:
         """Check that a directory can become a disk. Return the records of all other disks."""
-        disks, directories = self._disks, self._directories
+        disks = self._disks
+        directories = self._directories
         for other in disks.table.disks:
             if other.id == label.id and disks.in_service(other):
                 raise TideError(
@@ -338,8 +342,10 @@ class DiskAdministration:
     # --- remove --------------------------------------------------------------------------------
 
     async def _remove(self, path: str) -> bool:
-        disks, record = self._disks, self._require(path)
-        path, disk = disks.path_of(record), disks.in_service(record)
+        disks = self._disks
+        record = self._require(path)
+        path = disks.path_of(record)
+        disk = disks.in_service(record)
         if disk is not None:
             self._staying_without(disk)
             if disk.chunks or disks.stores.is_staging_on(disk):

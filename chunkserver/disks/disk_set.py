@@ -105,7 +105,8 @@ class DiskSet:
         """Return the status of all disks, in the order of the table."""
         found = []
         for record in self.table.disks:
-            path, disk = self.path_of(record), self.in_service(record)
+            path = self.path_of(record)
+            disk = self.in_service(record)
             if disk is None and record.failure == UNOPENED:
                 continue
             if disk is None:
@@ -157,15 +158,17 @@ class DiskSet:
         )
 
     async def _load_table(self) -> None:
-        setup, directories = self.setup, self.setup.directories
+        directories = self.setup.directories
         if directories is None:
             return
         await self._consider(self.ports.disk, TABLE)
-        if setup.table_file:
-            parent, name = posixpath.split(setup.table_file)
+        if self.setup.table_file:
+            parent, name = posixpath.split(self.setup.table_file)
             await self._consider(directories.disk(parent), name)
         seen = {FIRST_PATH}
-        while paths := {*setup.configured, *(record.path for record in self.table.disks)} - seen:
+        while (
+            paths := {*self.setup.configured, *(record.path for record in self.table.disks)} - seen
+        ):
             seen |= paths
             for path in sorted(paths):
                 await self._consider(directories.disk(path), TABLE)
@@ -177,13 +180,15 @@ class DiskSet:
             self.table = table
 
     def _home(self) -> str:
-        directories, path = self.setup.directories, self.setup.table_file
+        directories = self.setup.directories
+        path = self.setup.table_file
         return directories.resolve(path) if directories and path else ""
 
     async def _check_not_copied(self) -> None:
         """Refuse to start from a copy of a cluster directory, which names the original's disks and
         would delete their replicas. A moved directory passes, because no original remains."""
-        home, directories = self.table.home, self.setup.directories
+        home = self.table.home
+        directories = self.setup.directories
         if directories is None or home in ("", self._home()):
             return
         parent, name = posixpath.split(home)
@@ -254,7 +259,8 @@ class DiskSet:
         """Start a formatted disk. Nothing is written unless the directory has the record's disk
         id."""
         assert self.setup.directories is not None
-        path, disk = self.path_of(record), self.disk_at(record.path)
+        path = self.path_of(record)
+        disk = self.disk_at(record.path)
         label = await read_label(disk, self.setup.identity, path)
         if label.id != record.id:
             raise TideError(Code.FOREIGN_FOLDER, f"it holds disk {label.id}, not {record.id}")
@@ -274,12 +280,14 @@ class DiskSet:
         self, record: DiskRecord, label: Label, disk: Disk, claim: DirectoryLock | None
     ) -> OpenDisk:
         """Begin the recovery of a store; ``admit`` must follow."""
-        setup, on_damage = self.setup, self._observer.block_damaged
-        settings = setup.settings._replace(server=label.creator)
+        on_damage = self._observer.block_damaged
+        settings = self.setup.settings._replace(server=label.creator)
 
         def store_on(port: Disk) -> Store:
             clock = self.ports.clock
-            return Store(port, clock, settings, on_damage, self._on_corrected, setup.run_blocking)
+            return Store(
+                port, clock, settings, on_damage, self._on_corrected, self.setup.run_blocking
+            )
 
         opened = OpenDisk(record, self.path_of(record), disk, claim, store_on, self._on_failure)
         self._opened[record] = opened
@@ -413,7 +421,8 @@ async def _resolve(stores: Stores, new: OpenDisk, handles: Sequence[int]) -> Non
         await stores.read_header(handle)
         await new.store.inventory.load(ChunkHandle(handle))
         async with stores.exclusively(handle):
-            joining, existing = new.store.entry(handle), stores.entry(handle)
+            joining = new.store.entry(handle)
+            existing = stores.entry(handle)
             if joining is None or existing is None:
                 continue
             if _rank(joining) > _rank(existing):

@@ -28,7 +28,8 @@ async def format_data(
     If the server ``had_disk``, the former disks stay in its table, so that their chunks do not
     count as lost. Returns their paths; the replaced disk gets a new one.
     """
-    disk, label = disk_at(directory), new_label(randomness, identity.server)
+    disk = disk_at(directory)
+    label = new_label(randomness, identity.server)
     if await is_formatted(disk, identity, directory):
         raise TideError(
             Code.FOREIGN_FOLDER, f"{directory} has the chunkserver's data: omit --format"

@@ -86,7 +86,8 @@ class Mover:
 
     def _target_for(self, handle: int, length: int) -> OpenDisk | None:
         """Return the other disk with the most free space, if the chunk and its growth fit there."""
-        source, entry = self._stores.find(handle), self._stores.entry(handle)
+        source = self._stores.find(handle)
+        entry = self._stores.entry(handle)
         usable = with_inodes(self._stores.accepting())
         free = {d: d.space().free_bytes for d in usable if d is not source}
         if entry is None or not free:
@@ -166,7 +167,9 @@ class Mover:
             for block in staged.resize(chunk.length, chunk.sums):
                 data = await source.store.read(handle, block * BLOCK_BYTES, BLOCK_BYTES)
                 staged.replace(block, memoryview(data))
-            staged.lost, staged.suspect, version = chunk.lost, chunk.suspect, chunk.version
+            staged.lost = chunk.lost
+            staged.suspect = chunk.suspect
+            version = chunk.version
             staged.end = chunk.end
         try:
             await staged.commit(version)

@@ -12,7 +12,9 @@ from ...fs.errors import Code, TideError
 from ...fs.ports.disk import Disk
 from ...fs.ports.replace_file import replace_file
 
-TERM, FLOOR, GENERATION = "term", "floor", "generation"
+TERM = "term"
+FLOOR = "floor"
+GENERATION = "generation"
 FILE_MAX_BYTES = 1 << 20
 NUMBER_MAX_BYTES = 32
 

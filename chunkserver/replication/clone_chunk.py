@@ -56,7 +56,8 @@ async def clone_chunk(
     source = request.source_handle, request.source_version, request.sources
     for read in readers(store, peers, server, *source):
         try:
-            fill, space_bytes = partial(_fill, request, read), _space_bytes(store, request)
+            fill = partial(_fill, request, read)
+            space_bytes = _space_bytes(store, request)
             return await create_chunk(
                 store, request.handle, request.version, space_bytes, fill, committing
             )
@@ -195,13 +196,15 @@ async def _fill_parts(
 ) -> None:
     size = CONTAINER_PIECE_BYTES
     digest = new_digest(request.seed)
-    piece, piece_start = bytearray(), 0
+    piece = bytearray()
+    piece_start = 0
 
     def add_piece() -> None:
         staged.add(memoryview(bytes(piece)))
 
     for part in request.parts:
-        at, end = part.offset, part.offset + part.length
+        at = part.offset
+        end = part.offset + part.length
         while at < end:
             await trio.lowlevel.checkpoint()
             if at >= piece_start + size:

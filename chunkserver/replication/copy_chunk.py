@@ -74,7 +74,8 @@ async def copy_chunk(
     damaged: list[Read] = []
     ends: list[SyncedEnd | None] = []
     for source in sources:
-        read, end = partial(_fetch, peers, handle, version, source), None
+        read = partial(_fetch, peers, handle, version, source)
+        end = None
         try:
             sums, _ = await _block_sums(peers, handle, version, source)
             end = sums.end
@@ -182,7 +183,8 @@ async def _read_any(reads: Sequence[Read], offset: int, length: int) -> Piece:
                 last = error
     if last.code is not Code.BAD_CHECKSUM or length <= BLOCK_BYTES:
         raise last
-    data, lost = bytearray(), 0
+    data = bytearray()
+    lost = 0
     for start in range(offset, offset + length, BLOCK_BYTES):
         block = await _read_any(reads, start, BLOCK_BYTES)
         data += block.data

@@ -103,6 +103,7 @@ class PeerPool:
             outcome = error
             self._once.warn(name, "%s", error)
         finally:
-            waiting, pooled.waiting = pooled.waiting or [], None
+            waiting = pooled.waiting or []
+            pooled.waiting = None
         for send in waiting:
             send(outcome)

@@ -75,7 +75,8 @@ class _Write(msgspec.Struct, eq=False):
         """Count the end of the local write or of one forwarded write. After the last, reply."""
         self.parts -= 1
         if not self.parts:
-            self.data, self.extents = EMPTY, ()
+            self.data = EMPTY
+            self.extents = ()
             for incoming in self.waiting:
                 self.answer(incoming)
             self.waiting.clear()
@@ -95,7 +96,8 @@ class _Write(msgspec.Struct, eq=False):
         """Build the error that names all failed servers. Each replica passes the names upstream."""
         own = () if self.failure is None else ((self.server, self.failure),)
         servers: list[int] = []
-        reasons, is_disk_full = [], False
+        reasons = []
+        is_disk_full = False
         for server, error in self.failed + own:
             named = error.data.failed_servers
             servers += named or [server]
@@ -133,7 +135,8 @@ class WriteChain:
 
     def handle(self, incoming: Incoming, request: WriteChunk) -> Awaitable[None] | None:
         """Answer a WriteChunk, now or later. The caller must await a returned awaitable."""
-        data, mutation = incoming.payload, incoming.mutation
+        data = incoming.payload
+        mutation = incoming.mutation
         key = (*mutation, request.handle) if mutation is not None else None
         known = self._replies.get(key) if key is not None else None
         if known is not None:
@@ -155,7 +158,9 @@ class WriteChain:
 
     def _admit(self, request: WriteChunk, data: memoryview) -> int:
         """Admit a write and return its serial number. A TideError leaves everything unchanged."""
-        handle, version, length = request.handle, request.version, len(data)
+        handle = request.handle
+        version = request.version
+        length = len(data)
         if request.also or not 0 <= request.offset <= CHUNK_BYTES - length:
             _check_extents(request, length)
         if request.chain:
@@ -290,7 +295,8 @@ class WriteChain:
         if store is None:
             return False
         if store is not write.store:  # a move has synced the earlier extents
-            write.store, write.needed = store, 0
+            write.store = store
+            write.needed = 0
         if not request.identity:
             return self._write_extents(write, store)
         receipt = Receipt(request.version, write.serial, write.session, request.identity)
@@ -305,7 +311,8 @@ class WriteChain:
     def _write_extents(self, write: _Write, store: Store) -> bool:
         request = write.request
         journal_first = request.sync and len(write.data) <= JOURNAL_SYNC_MAX_BYTES
-        handle, version = request.handle, request.version
+        handle = request.handle
+        version = request.version
         while write.done < len(write.extents):
             count, needed = store.write_nowait(
                 handle, version, write.extents, write.done, journal_first=journal_first
@@ -324,7 +331,8 @@ class WriteChain:
     def _settle(self, write: _Write) -> bool:
         """Acknowledge the write now or at the next journal sync, if it waits for nothing else.
         Return False if ``_acknowledge`` must be used instead."""
-        request, store = write.request, write.store
+        request = write.request
+        store = write.store
         assert store is not None
         synced_by: int | None = 0
         try:
@@ -379,7 +387,8 @@ def extents(request: WriteChunk, payload: memoryview) -> list[Extent]:
     if not request.also:
         return [(request.offset, payload)]
     first = len(payload) - sum(map(_LENGTH, request.also))
-    found, at = [(request.offset, payload[:first])], first
+    found = [(request.offset, payload[:first])]
+    at = first
     for offset, length in request.also:
         found.append((offset, payload[at : at + length]))
         at += length

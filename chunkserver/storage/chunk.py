@@ -222,7 +222,8 @@ class Chunk:
         end = min(offset + length, self.length)
         if end <= offset:
             return b""
-        first, stop = offset // BLOCK_BYTES, blocks_below(end)
+        first = offset // BLOCK_BYTES
+        stop = blocks_below(end)
         start, want = self.extent(first, stop)
         raw = file.read_nowait(DATA_START + start, want) if want else b""
         if raw is None or len(raw) < want:
@@ -235,7 +236,8 @@ class Chunk:
             found = self.read_nowait(file, offset, length)
             if found is not None:
                 return found
-            first, stop = offset // BLOCK_BYTES, blocks_below(offset + length)
+            first = offset // BLOCK_BYTES
+            stop = blocks_below(offset + length)
             start, want = self.extent(first, stop)
             generation = self.generation
             raw = await file.read(DATA_START + start, want)
@@ -327,7 +329,9 @@ class Chunk:
         blocks that are in memory. Databases write so. Each needs only a journal record, and then
         ``patches_done``. Raises DamagedError."""
         plans: list[PatchPlan] = []
-        sums, syncing, unsynced, end = self.sums, self.syncing, self.unsynced, 0
+        syncing = self.syncing
+        unsynced = self.unsynced
+        end = 0
         following: Iterable[int] = ()
         if len(extents) > 1:
             following = (DATA_START + at - at % BLOCK_BYTES for at, _ in extents[1:])
@@ -336,8 +340,9 @@ class Chunk:
             if offset < end or not 0 < len(data) < BLOCK_BYTES:
                 break
             end = offset + len(data)
-            (block, start), last = divmod(offset, BLOCK_BYTES), (end - 1) // BLOCK_BYTES
-            if last >= len(sums) or not (sums[block] and sums[last]):
+            (block, start) = divmod(offset, BLOCK_BYTES)
+            last = (end - 1) // BLOCK_BYTES
+            if last >= len(self.sums) or not (self.sums[block] and self.sums[last]):
                 break
             if block in syncing or last in syncing or block in unsynced or last in unsynced:
                 break
@@ -366,7 +371,9 @@ class Chunk:
                 part = rest[: BLOCK_BYTES - start]
                 self._add_patch(block, Patch(sequence, start, part))
                 self.sums[block] = found
-                block, start, rest = block + 1, 0, rest[len(part) :]
+                block = block + 1
+                start = 0
+                rest = rest[len(part) :]
         self.generation += 1
         self.written_ns = now_ns
         return self.overlay_bytes - before
@@ -378,7 +385,8 @@ class Chunk:
         from disk. ``following``: see ``File.read_into_nowait``. Raises DamagedError."""
         content = self._partial_blocks.pop(block, None)
         if content is None:
-            content, base = self._spare_block(), block * BLOCK_BYTES
+            content = self._spare_block()
+            base = block * BLOCK_BYTES
             expected = self.sums[block] if block < len(self.sums) else 0
             stored = min(self.length, self.file_length, base + BLOCK_BYTES) - base
             stored = max(stored, 0) if expected else 0
@@ -460,7 +468,8 @@ class Chunk:
     def _add_patch(self, block: int, patch: Patch) -> None:
         """Append a patch to the overlay, and drop the block's latest patches that it covers."""
         patches = self.overlay.setdefault(block, [])
-        start, length = patch.start, len(patch.data)
+        start = patch.start
+        length = len(patch.data)
         while patches and 0 <= patches[-1].start - start <= length - len(patches[-1].data):
             self.overlay_bytes -= len(patches.pop().data)
         patches.append(patch)

@@ -99,11 +99,13 @@ class IndexFile:
             (seal,) = _SEAL.unpack_from(content, stop)
             if seal != checksum_of((_SEAL.pack(self._seal), batch)):
                 return
-            self._end, self._seal = stop + _SEAL.size, seal
+            self._end = stop + _SEAL.size
+            self._seal = seal
             yield batch
 
     def _apply(self, entries: memoryview) -> None:
-        index, unindexed = self._table.index, self._table.unindexed
+        index = self._table.index
+        unindexed = self._table.unindexed
         for handle, version, lost, stored_bytes, kind in _ENTRY.iter_unpack(entries):
             if kind <= _Kind.SUSPECT:
                 index[handle] = IndexedChunk(version, bool(kind), lost, stored_bytes)
@@ -146,14 +148,16 @@ class IndexFile:
     async def _rewrite(self, handles: Sequence[int], needed: int) -> None:
         batch, seal = await self._batch(handles, needed, 0)
         await replace_file(self._disk, INDEX, [batch])
-        self._end, self._seal = len(batch), seal
+        self._end = len(batch)
+        self._seal = seal
 
     async def _append(self, handles: Sequence[int], needed: int) -> None:
         batch, seal = await self._batch(handles, needed, self._seal)
         with closing(self._disk.open(INDEX)) as file:
             file.write(self._end, [batch])
             await file.sync()
-        self._end, self._seal = self._end + len(batch), seal
+        self._end = self._end + len(batch)
+        self._seal = seal
 
     async def _batch(self, handles: Sequence[int], needed: int, previous: int) -> tuple[bytes, int]:
         """Return a batch and its seal. A chunk that changes meanwhile gets a record that is

@@ -89,8 +89,8 @@ class Inventory:
 
     async def _compare_directories(self) -> None:
         """Find the chunk files that have appeared or disappeared while the server was down."""
-        table, expected = self._table, defaultdict[int, set[ChunkHandle]](set)
-        for handle in table.unverified:
+        expected = defaultdict[int, set[ChunkHandle]](set)
+        for handle in self._table.unverified:
             expected[handle % DIRECTORIES].add(handle)
         for number in range(DIRECTORIES):
             await trio.sleep(self._pause_s)
@@ -99,7 +99,7 @@ class Inventory:
             listed = {handle for handle in map(handle_of, names) if handle is not None}
             differing = listed.symmetric_difference(expected.pop(number, ()))
             for handle in sorted(differing):
-                if handle in table.unverified:
+                if handle in self._table.unverified:
                     await self.load(handle)
                 elif self._is_stray(handle):
                     await self._correct(handle)
@@ -160,7 +160,8 @@ class Inventory:
             return None
         try:
             with closing(self._disk.open(chunk_path(handle))) as file:
-                header, file_bytes = await header_in(file, handle), file.size()
+                header = await header_in(file, handle)
+                file_bytes = file.size()
         except TideError:
             if handle in self._table.unindexed or handle in self._table.unverified:
                 raise

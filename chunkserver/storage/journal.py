@@ -92,7 +92,8 @@ class Journal:
             file = self._disk.open(segment_path(segment.first))
             end = history.end if segment.first == history.last else len(segment.data)
             self._segments.append(_OpenSegment(segment.first, file, end))
-        self.last, self.dead = history.next_sequence - 1, history.dead
+        self.last = history.next_sequence - 1
+        self.dead = history.dead
         self.size_bytes = sum(segment.end for segment in self._segments)
         self._rewrite_unsynced(history, kept)
         await self._sync_recovered()
@@ -134,7 +135,8 @@ class Journal:
         NO_SPACE the journal is unchanged."""
         if self._failure is not None:
             raise self._failure
-        first, records = self.last + 1, []
+        first = self.last + 1
+        records = []
         for sequence, body in enumerate(bodies, first):
             records += pack_record(kind, handle, sequence, self.synced, self._owner, body)
         needed = sum(map(len, records))
@@ -218,7 +220,8 @@ class Journal:
             if is_simple:
                 self._write_zeros()
             if is_simple and self._unsynced[0].file.sync_nowait():
-                self._unsynced, self._unsynced_bytes = [], 0
+                self._unsynced = []
+                self._unsynced_bytes = 0
                 self.synced = self.last
                 self._sync_ended()
                 return
@@ -246,7 +249,8 @@ class Journal:
     def _sync_ended(self) -> None:
         if self._sync_done:
             self._sync_done.unpark_all()
-        waiting, self._waiting = self._waiting, []
+        waiting = self._waiting
+        self._waiting = []
         for sequence, done in waiting:
             self.when_synced(sequence, done)
 
@@ -262,9 +266,13 @@ class Journal:
             await on_synced()
 
     async def _sync(self) -> None:
-        target, segments = self.last, self._unsynced
-        names, self._directory_unsynced = self._directory_unsynced, False
-        self._unsynced, self._unsynced_bytes, self._is_syncing = [], 0, True
+        target = self.last
+        segments = self._unsynced
+        names = self._directory_unsynced
+        self._directory_unsynced = False
+        self._unsynced = []
+        self._unsynced_bytes = 0
+        self._is_syncing = True
         try:
             for segment in segments:
                 if not segment.file.sync_nowait():

@@ -84,11 +84,13 @@ def read_journal(segments: Sequence[Segment], owner: int) -> JournalContents:
         raise TideError(Code.CORRUPT, "the journal is missing: no segment file has a valid header")
     dead = max(found.dead for found in parsed)
     records: list[Record] = []
-    expected, last = dead, parsed[0]
+    expected = dead
+    last = parsed[0]
     for found in parsed:
         if found.first <= expected <= found.next:
             records += found.records[expected - found.first :]
-            expected, last = found.next, found
+            expected = found.next
+            last = found
     used = {found.first for found in parsed if found.first <= last.first}
     unused = [segment for segment in segments if segment.first not in used]
     if not last.first <= expected <= last.next:
@@ -106,7 +108,8 @@ def _parse(segment: Segment, owner: int) -> _ParsedSegment | None:
     if head is None or head.first != segment.first:
         return None
     records: list[Record] = []
-    end, dead = SEGMENT_START, head.dead
+    end = SEGMENT_START
+    dead = head.dead
     while record := record_at(segment.data, end, owner):
         if record.sequence != segment.first + len(records):
             break

@@ -23,9 +23,11 @@ from .verification import damaged_blocks
 SCRUB = "scrub"
 CHUNK_COST_BYTES = 512 * KIB
 """What each chunk counts beyond its data, for the seek to its file."""
-IDLE_BYTES_PER_S, BUSY_BYTES_PER_S = 4 * MIB, 512 * KIB
+IDLE_BYTES_PER_S = 4 * MIB
+BUSY_BYTES_PER_S = 512 * KIB
 """The lowest default rates, while clients leave the disk alone and while they use it."""
-IDLE_SHARE, BUSY_SHARE = 0.5, 0.8
+IDLE_SHARE = 0.5
+BUSY_SHARE = 0.8
 """The share of the period that a pass takes at most, at these two rates."""
 BUSY_FOR_S = 1.0
 """How long an access by a client makes the disk count as used."""
@@ -93,7 +95,8 @@ class Scrub:
 
     async def _finish_pass(self, progress: _Progress) -> None:
         """Chunks that are created meanwhile wait for the next pass, so that each pass ends."""
-        handles, save_s = sorted(self._store.table.index), trio.current_time() + SAVE_EVERY_S
+        handles = sorted(self._store.table.index)
+        save_s = trio.current_time() + SAVE_EVERY_S
         for number, handle in enumerate(handles):
             if handle <= progress.position:
                 continue
@@ -115,7 +118,8 @@ class Scrub:
         reading itself counts, but a slow disk earns no later burst."""
         now_s = trio.current_time()
         if self._accesses != self._store.accesses:
-            self._accesses, self._busy_until_s = self._store.accesses, now_s + BUSY_FOR_S
+            self._accesses = self._store.accesses
+            self._busy_until_s = now_s + BUSY_FOR_S
         rate = self._rate(is_busy=now_s < self._busy_until_s)
         self._due_s = max(self._due_s + cost_bytes / rate, now_s)
         await trio.sleep_until(self._due_s)

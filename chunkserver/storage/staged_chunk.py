@@ -195,7 +195,8 @@ class StagedChunk:
             self._remove()
 
     def _remove(self) -> None:
-        on_end, self._on_end = self._on_end, None
+        on_end = self._on_end
+        self._on_end = None
         if on_end is not None:
             on_end()
         self._file.close()

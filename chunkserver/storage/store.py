@@ -183,7 +183,8 @@ class Store:
     def space(self) -> DiskSpace:
         """Return the total space, and the space that is still writable."""
         space = self._disk.space()
-        total_bytes, free_bytes = space.total_bytes, max(space.spare_bytes, 0)
+        total_bytes = space.total_bytes
+        free_bytes = max(space.spare_bytes, 0)
         capacity_bytes = self._settings.capacity_bytes
         if capacity_bytes is not None:
             used_bytes = self.table.stored_bytes_estimate + self.journal.size_bytes
@@ -203,7 +204,8 @@ class Store:
         free_bytes = self.space().free_bytes
         if free_bytes < length:
             raise TideError(Code.NO_SPACE, f"writing {length} bytes, {free_bytes} are free")
-        self._space_checked_ns, self._space_bytes = now_ns, free_bytes - length
+        self._space_checked_ns = now_ns
+        self._space_bytes = free_bytes - length
         return self._space_bytes < LOW_SPACE_BYTES
 
     # --- writing -------------------------------------------------------------------------------
@@ -280,7 +282,8 @@ class Store:
         plans = chunk.plan_patches(file, extents)
         if not plans:
             return 0
-        bodies, length = [], 0
+        bodies = []
+        length = 0
         for offset, data, sums in plans:
             bodies.append(write_body(chunk.version, offset, sums, data))
             length += len(data)

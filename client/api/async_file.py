@@ -123,13 +123,15 @@ class AsyncFile(trio.abc.AsyncResource):
     async def _read(self, offset: int, size: int, take: Callable[[int, Buffer], object]) -> int:
         """Pass each piece to ``take``, with its distance from ``offset``. A piece may be a view of
         the cache, which is valid only during that call."""
-        offset, done = checked_offset(offset, self.name), 0
+        offset = checked_offset(offset, self.name)
+        done = 0
         self._check(reads=True)
         with os_errors(self.name):
             while done < size:
                 await trio.lowlevel.checkpoint()  # lets the read-ahead proceed
                 self._check()
-                at, wanted = offset + done, min(size - done, API_REQUEST_MAX_BYTES)
+                at = offset + done
+                wanted = min(size - done, API_REQUEST_MAX_BYTES)
                 reading = self._vfs.read(self._handle, at, wanted)
                 piece = await reading if isinstance(reading, Awaitable) else reading
                 size = size if len(piece) == wanted else 0
@@ -157,7 +159,8 @@ class AsyncFile(trio.abc.AsyncResource):
     async def write_at(self, offset: int, data: ReadableBuffer) -> int:
         """Write all of ``data``; in append mode, at the end of the file. Returns the offset after
         the last byte."""
-        offset, view = checked_offset(offset, self.name), view_of(data).cast("B")
+        offset = checked_offset(offset, self.name)
+        view = view_of(data).cast("B")
         async with self._changing():
             await self._write(offset, view)
             if self._appends and self._vfs.core.backend.buffers:  # a pause ends the append lock
@@ -190,7 +193,8 @@ class AsyncFile(trio.abc.AsyncResource):
         if whence in (os.SEEK_DATA, os.SEEK_HOLE):
             with os_errors(self.name):
                 seeking = self._vfs.lseek(self._handle, checked_offset(offset, self.name), whence)
-                offset, whence = await settled(seeking), os.SEEK_SET
+                offset = await settled(seeking)
+                whence = os.SEEK_SET
         size = (await self.stat()).st_size if whence == os.SEEK_END else 0
         self._position = seek_target(offset, whence, self._position, size, self.name)
         return self._position
@@ -236,7 +240,8 @@ class AsyncFile(trio.abc.AsyncResource):
         call is cancelled, that continues in the background."""
         self._start_closing()
         await self._has_ended.wait()
-        failure, self._failure = self._failure, None
+        failure = self._failure
+        self._failure = None
         if failure is not None:
             del self._cluster.resources[self]
             raise os_error(failure, self.name)
@@ -308,7 +313,9 @@ async def punch_hole(file: AsyncFile, start: int, end: int) -> None:
 async def copy_contents(source: AsyncFile, target: AsyncFile) -> None:
     """Copy a whole file into an empty one. The chunkservers clone what they can, and holes remain
     holes. Raises TideError or OSError."""
-    size, offset, written = source._file.size, 0, 0
+    size = source._file.size
+    offset = 0
+    written = 0
     try:
         while source._vfs is target._vfs and offset < size > INLINE_MAX_BYTES:
             ends = source._handle, offset, target._handle, offset

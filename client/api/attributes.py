@@ -159,7 +159,8 @@ async def setxattr(
     tree: ConnectedTree, path: AnyPath, attribute: str | bytes, value: bytes, flags: int = 0
 ) -> None:
     """Set an extended attribute. ``flags``: 0, ``os.XATTR_CREATE`` or ``os.XATTR_REPLACE``."""
-    name, value = _name_of(attribute), bytes(memoryview(value))
+    name = _name_of(attribute)
+    value = bytes(memoryview(value))
     if flags & ~(os.XATTR_CREATE | os.XATTR_REPLACE):
         raise TideError(Code.INVALID, f"flags {flags:#x}")
     place = await tree.walk(path)

@@ -176,7 +176,8 @@ class RawFile(io.RawIOBase):
         return data
 
     def write(self, data: ReadableBuffer, /) -> int:
-        file, count = self._opened(), view_of(data).nbytes
+        file = self._opened()
+        count = view_of(data).nbytes
         if self._loop.is_current_thread:
             self._last_writes.append((self._position, bytes(view_of(data))))
             self._position += count
@@ -353,7 +354,8 @@ class StagedFile(io.BufferedRandom):
 
     def _end(self) -> bool:
         """Drop the buffer. Returns whether the file was still staged."""
-        was_staged, self._is_ended = not self._is_ended, True
+        was_staged = not self._is_ended
+        self._is_ended = True
         self._raw.close()
         self._connection.remove_file(self._raw)
         return was_staged

@@ -125,9 +125,12 @@ class Clusters:
         if referral is None or referral.epoch != referral_epoch(found):
             referral = await self.home.vfs.core.meta.call(GetReferral(found.inode))
             self._referrals[found.inode] = referral
-        location, opener, fence = referral.location, self._opener, self.home.clients.fence
+        location = referral.location
+        fence = self.home.clients.fence
+        opener = self._opener
         assert opener is not None
-        contact, addresses = location.contact, frozenset(location.contact.addresses)
+        contact = location.contact
+        addresses = frozenset(location.contact.addresses)
         opening = self._openings[contact.cluster, contact.is_secured, contact.directory, addresses]
         opened = opening.opened or await opening.wait(
             lambda: opener(self._nursery, location, fence)

@@ -181,7 +181,8 @@ async def _stop_when_unreachable(loop: Loop[AsyncFileSystem]) -> None:
 
 def _wrappers_of(files: list[Any]) -> list[Any]:
     """The file objects and archives that refer to these files, the outermost first."""
-    known, found = {id(file) for file in files}, list[Any]()
+    known = {id(file) for file in files}
+    found = list[Any]()
     while files:
         holders: list[Any] = gc.get_referrers(*files)
         if attributes := [holder for holder in holders if type(holder) is dict]:

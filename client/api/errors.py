@@ -45,24 +45,30 @@ def repeated_after_moves(call: Callable[[], T]) -> T:
 
 def os_error(error: TideError, filename: Any = None, filename2: Any = None) -> OSError:
     """The exception for an application: the subclass of OSError that Python has for the errno."""
-    code, detail = error.code, error.detail
-    kind, number = OSError, error.errno
+    code = error.code
+    detail = error.detail
+    kind = OSError
+    number = error.errno
     if code in _UNREACHABLE:
-        kind, number = ConnectionError, errno.ENOTCONN
+        kind = ConnectionError
+        number = errno.ENOTCONN
         text = f"the cluster is unreachable ({detail or error}); {CHECK_CLUSTER}"
     elif code is Code.TIMED_OUT:
         text = f"{detail or error}; {CHECK_CLUSTER}"
     elif error.data.crosses_volumes:
         text = f"{os.strerror(number)} (the paths are in different volumes: copy the files instead)"
     elif code is Code.CURSOR_EXPIRED:
-        kind, text = CursorExpiredError, str(error)
+        kind = CursorExpiredError
+        text = str(error)
     elif code is Code.UNKNOWN_METHOD:
         text = _UPGRADE
     elif error.data.is_moved:
-        kind, text = MovedError, f"{os.strerror(number)} ({detail})"
+        kind = MovedError
+        text = f"{os.strerror(number)} ({detail})"
     elif error.data.lacks_access:
         kind = MemberAccessError if code is Code.ACCESS_DENIED else OSError
-        number, text = errno.EACCES, detail
+        number = errno.EACCES
+        text = detail
     elif code in _PLAIN or not detail:
         text = os.strerror(number)
     else:

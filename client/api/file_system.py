@@ -242,7 +242,8 @@ class FileSystem:
         When ``flush`` or ``close`` returns, the servers have all data."""
         flags_of(mode)
         check_layers(mode, buffering, encoding, errors, newline)
-        connection, binary = self._connected(), mode.replace("t", "").replace("b", "") + "b"
+        connection = self._connected()
+        binary = mode.replace("t", "").replace("b", "") + "b"
         opening = partial(connection.fs.open, path, binary, permissions=permissions)
         raw = RawFile(connection, connection.loop.run(opening), mode)
         return with_layers(raw, buffering, encoding, errors, newline)

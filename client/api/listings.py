@@ -58,7 +58,8 @@ class Scan:
         """The next entries as the leader sent them; none at the end."""
         if self._left == 0:
             return []
-        core, inode = self.directory.cluster.vfs.core, self.directory.attributes.inode
+        core = self.directory.cluster.vfs.core
+        inode = self.directory.attributes.inode
         try:
             reply = await core.meta.call(
                 ReadDirectory(inode, self._cookie, min(self._limit, READDIR_ENTRIES_MAX))
@@ -86,11 +87,13 @@ class Scan:
                 raise
         with os_errors(self.path):
             moved = await scandir(self._tree, self.path)
-        self.directory, self.may_search = moved.directory, moved.may_search
+        self.directory = moved.directory
+        self.may_search = moved.may_search
         return await self._next_page()
 
     async def _next_page(self) -> list[DirEntry]:
-        shown, base = self.directory.cluster.with_local_writes, self.directory.cluster.inode_base
+        shown = self.directory.cluster.with_local_writes
+        base = self.directory.cluster.inode_base
         with os_errors(self.path):
             return [
                 DirEntry(
@@ -118,7 +121,8 @@ async def _scan(
 ) -> Scan:
     if tree.clusters.follows(*directory):
         directory, _ = await cross(tree.clusters, directory.attributes)
-    permissions, found = directory.cluster.permissions, directory.attributes
+    permissions = directory.cluster.permissions
+    found = directory.attributes
     await permissions.check(READ, found)
     return Scan(tree, path, directory, part, may_search=await permissions.allows(SEARCH, found))
 
@@ -138,7 +142,8 @@ async def scandir(
 
 async def listdir(tree: ConnectedTree, path: AnyPath = "/") -> list[str]:
     """The names in a directory, in the order of their creation."""
-    scan, names = await scandir(tree, path), list[str]()
+    scan = await scandir(tree, path)
+    names = list[str]()
     while page := await scan.next_raw_page():
         names += [os.fsdecode(entry.name) for entry in page]
     return names
@@ -170,7 +175,8 @@ async def rmtree(tree: ConnectedTree, path: AnyPath) -> None:
             await _remove(scan.path, parent, name, directory)
             continue
         entry = page.popleft()
-        below, found = os.path.join(scan.path, os.fsdecode(entry.name)), entry.attributes
+        below = os.path.join(scan.path, os.fsdecode(entry.name))
+        found = entry.attributes
         cluster = scan.directory.cluster
         if found.kind is Kind.DIRECTORY and (found.size or tree.clusters.follows(cluster, found)):
             with os_errors(below):

@@ -124,7 +124,8 @@ async def lock_open_file(file: AsyncFile) -> None:
 
 async def _acquire(file: AsyncFile, wanted: LockRange, *, wait: bool, flock: bool) -> int:
     """The open file owns the lock, so its release ends the lock."""
-    vfs, handle = file._vfs, file._handle
+    vfs = file._vfs
+    handle = file._handle
     try:
         await settled(vfs.setlk(handle, PROCESS + handle, wanted, wait=wait, flock=flock))
     except TideError as error:

@@ -230,7 +230,8 @@ class Loop(Generic[R]):
         self._ended.wait()
         self._thread.join()
         self.callbacks.join()
-        failure, self._failure = self._failure, None
+        failure = self._failure
+        self._failure = None
         if failure is not None:
             raise failure
 

@@ -184,7 +184,8 @@ def _leads_through(place: ResolvedPath, directory: Attributes) -> bool:
 
 
 async def _check_rename(old: ResolvedPath, new: ResolvedPath, moved: Attributes) -> None:
-    permissions, is_directory = old.cluster.permissions, moved.kind is Kind.DIRECTORY
+    permissions = old.cluster.permissions
+    is_directory = moved.kind is Kind.DIRECTORY
     await permissions.check_remove(old.directory, moved, as_directory=is_directory)
     if new.found is None:
         await permissions.check_create(new.directory)

@@ -86,7 +86,8 @@ async def place_to_create(tree: ConnectedTree, path: AnyPath, *, exclusive: bool
 
 async def checked_file(place: ResolvedPath, flags: int) -> Attributes:
     """The regular file at a place, if the user may open it with these flags."""
-    found, wanted = place.existing(), _WANTED[flags & os.O_ACCMODE]
+    found = place.existing()
+    wanted = _WANTED[flags & os.O_ACCMODE]
     if found.kind is not Kind.DIRECTORY or wanted == READ:
         await place.cluster.permissions.check(wanted, found)
     return place.existing_file()
@@ -101,7 +102,8 @@ async def open_place(tree: ConnectedTree, place: ResolvedPath, flags: int, name:
 async def open_original(tree: ConnectedTree, path: AnyPath) -> AsyncFile:
     """Open the source of a copy. Only files of one client can share data, so a file in a snapshot
     gets the client of staged files. It never changes, so its mode does not matter."""
-    place, name = await tree.walk(path), os.fsdecode(path)
+    place = await tree.walk(path)
+    name = os.fsdecode(path)
     inode = (await checked_file(place, os.O_RDONLY)).inode
     if not is_in_snapshot(inode) or is_in_trash(inode):
         return await _open_inode(tree, place, inode, os.O_RDONLY, name)
@@ -124,9 +126,11 @@ async def _open_inode(
 async def _create(
     tree: ConnectedTree, place: ResolvedPath, flags: int, permissions: int, name: str
 ) -> AsyncFile:
-    vfs, directory = await place.cluster.clients.vfs_for(tree.mode_at(place)), place.directory
+    vfs = await place.cluster.clients.vfs_for(tree.mode_at(place))
+    directory = place.directory
     what = directory.inode, place.name
-    mode, caller = creation_mode(directory, permissions), current_caller()
+    mode = creation_mode(directory, permissions)
+    caller = current_caller()
     if vfs is not place.cluster.vfs:  # one client has the names, so no other holds their leases
         made = await settled(place.cluster.vfs.mknod(*what, Kind.FILE, mode, 0, caller))
         return await _open_inode(tree, place, made.attributes.inode, flags & ~os.O_TRUNC, name)

@@ -176,7 +176,8 @@ class Walker:
         self, root: PathRoot, path: AnyPath, follow: Follow
     ) -> ResolvedPath | None:
         """None unless the path has a known prefix, which still leads to a referral."""
-        names, home = tuple(_names_in(encoded(path))), self._clusters.home
+        names = tuple(_names_in(encoded(path)))
+        home = self._clusters.home
         ends = range(1, len(names) + 1 if follow is not Follow.NEVER else len(names))
         prefix = next((names[:end] for end in ends if names[:end] in self._prefixes), None)
         if prefix is None or root.cluster is not home:
@@ -222,7 +223,8 @@ class _Walk:
         self._needs_size = follow is not Follow.NEVER  # unlike a removal or a rename
         names, directories = self._names, [await self._start(root)]
         while names:
-            name, (cluster, directory) = names.popleft(), directories[-1]
+            name = names.popleft()
+            (cluster, directory) = directories[-1]
             self._given_left = min(self._given_left, len(names))
             await (self._leased or cluster).permissions.check(SEARCH, directory)
             if name in DOTS:

@@ -23,7 +23,9 @@ UNCHANGED = -1
 """In place of a user or group id."""
 UMASK_WITHOUT_PROC = 0o077
 RUNS_AS_GROUP = stat.S_ISGID | stat.S_IXGRP
-_USER, _TRUSTED, _SECURITY = b"user.", b"trusted.", b"security."
+_USER = b"user."
+_TRUSTED = b"trusted."
+_SECURITY = b"security."
 
 
 def current_user() -> User:

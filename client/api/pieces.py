@@ -42,7 +42,8 @@ def sparse_pieces(file: IO[bytes]) -> Iterator[bytes | int]:
     """The data of an unbuffered regular file, and the lengths of its holes. Zeros count as holes,
     because the metaservers know no holes within a chunk."""
     for piece in read_pieces(file):
-        start, blocks = 0, range(0, len(piece), len(_ZEROS))
+        start = 0
+        blocks = range(0, len(piece), len(_ZEROS))
         for is_hole, run in groupby([piece.startswith(_ZEROS, at) for at in blocks]):
             length = len(list(run)) * len(_ZEROS)
             yield length if is_hole else piece[start : start + length]

@@ -136,10 +136,13 @@ class AsyncStagedFile(AsyncFile):
 
     async def _retain(self, task_status: trio.TaskStatus[None]) -> None:
         """Renew the retention before it expires, and on each link: a new leader lacks it."""
-        meta, epoch, due_s = self._cluster.clients.own.meta, None, 0.0
+        meta = self._cluster.clients.own.meta
+        epoch = None
+        due_s = 0.0
         while epoch is None or not self.closed:
             if epoch != meta.generations.epoch or trio.current_time() > due_s:
-                epoch, due_s = meta.generations.epoch, trio.current_time() + RENEWAL_S
+                epoch = meta.generations.epoch
+                due_s = trio.current_time() + RENEWAL_S
                 with suppress(TideError):  # then the file lasts as long as the session
                     await meta.call(KeepUpload(self._inode))
                 task_status.started()
@@ -234,7 +237,8 @@ class AsyncStagedFile(AsyncFile):
 
     async def _replace_by_rename(self, place: ResolvedPath) -> Attributes:
         """Replace a file before cluster version 3. A crash can leave the temporary name behind."""
-        vfs, directory = self._vfs, place.directory.inode
+        vfs = self._vfs
+        directory = place.directory.inode
         temporary = b".tidefs-put-%x" % self._inode
         await settled(vfs.link(self._inode, directory, temporary))
         try:
@@ -247,7 +251,8 @@ class AsyncStagedFile(AsyncFile):
 
     async def _inherit(self, old: Attributes) -> None:
         """Take over the owner, group, mode and ACL of the replaced file, where the user may."""
-        vfs, own = self._vfs, self._attributes
+        vfs = self._vfs
+        own = self._attributes
         uid = old.uid if is_superuser() else own.uid
         gid = old.gid if is_in_group(old.gid) else own.gid
         mode = None

@@ -67,7 +67,8 @@ class ConnectedTree:
             place.existing_directory()
             return place
 
-        self.top, self._find_root = top, find
+        self.top = top
+        self._find_root = find
         try:
             self._set_root(await find(top))
         except TideError as error:

@@ -149,12 +149,14 @@ class AttributesCache:
 
     def add_leased(self, found: Mapping[int, Attributes], parent: int, generation: int) -> None:
         """``see`` for leased inodes without an entry, which were found in one directory."""
-        entries, now_ns = self._entries, self._clock.monotonic_ns()
+        now_ns = self._clock.monotonic_ns()
         for inode, attributes in found.items():
-            entries[inode] = Cached(attributes, now_ns, now_ns, parent, not attributes.has_xattrs)
+            self._entries[inode] = Cached(
+                attributes, now_ns, now_ns, parent, not attributes.has_xattrs
+            )
         self.leases.granted_all(found, generation)
-        while len(entries) > self._capacity:
-            self.leases.forgotten(entries.popitem(last=False)[0])
+        while len(self._entries) > self._capacity:
+            self.leases.forgotten(self._entries.popitem(last=False)[0])
 
     def leased(self, inodes: Iterable[int]) -> dict[int, Attributes]:
         """The attributes of those inodes that are valid until the end of the session lease. Inodes
@@ -228,7 +230,8 @@ class AttributesCache:
 
     def expire_all(self) -> None:
         """End every time to live. Names and listings are valid only with their directory."""
-        timed, self._timed = self._timed, set()
+        timed = self._timed
+        self._timed = set()
         for inode in timed:
             self.invalidate(inode)
 

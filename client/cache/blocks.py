@@ -93,12 +93,15 @@ class BlockCache:
                 self.pinned_bytes += end
             # A bytearray would copy ``part`` twice (bytearray_ass_subscript in CPython).
             memoryview(buffer)[start:end] = part
-            data, index, start = data[len(part) :], index + 1, 0
+            data = data[len(part) :]
+            index = index + 1
+            start = 0
 
     def get(self, inode: int, start: int, end: int) -> Buffer:
         """Return a fully valid range. The result may be a view of the cache, usable until the next
         await."""
-        first, last = start // CACHE_BLOCK_BYTES, (end - 1) // CACHE_BLOCK_BYTES
+        first = start // CACHE_BLOCK_BYTES
+        last = (end - 1) // CACHE_BLOCK_BYTES
         if first >= last:
             block = self._touch((inode, first))
             base = first * CACHE_BLOCK_BYTES
@@ -113,7 +116,8 @@ class BlockCache:
                 loan.buffers.append(bytes(self.get(inode, start, end)))
                 continue
             for index in range(start // CACHE_BLOCK_BYTES, -(-end // CACHE_BLOCK_BYTES)):
-                block, base = self._touch((inode, index)), index * CACHE_BLOCK_BYTES
+                block = self._touch((inode, index))
+                base = index * CACHE_BLOCK_BYTES
                 block.lent += 1
                 loan.blocks.append((block, block.buffer))
                 loan.buffers.append(memoryview(block.buffer)[max(start - base, 0) : end - base])

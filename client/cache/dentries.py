@@ -36,7 +36,8 @@ Places = dict[int, tuple[int, bytes]]
 
 def path_in(places: Places, inode: int, root: int) -> tuple[int, list[bytes]]:
     """The highest known ancestor of an inode, at most ``root``, and the names below it."""
-    names, top = dict[int, bytes](), inode
+    names = dict[int, bytes]()
+    top = inode
     while top != root and top in places and top not in names:
         names[top], top = places[top][1], places[top][0]
     return top, [*reversed(names.values())]

@@ -71,7 +71,8 @@ class IntervalSet:
             edges[-1] += new
             self.bytes += new
             return new
-        low, high = bisect_left(edges, start), bisect_right(edges, end)
+        low = bisect_left(edges, start)
+        high = bisect_right(edges, end)
         if low < high:
             new = end - start - _covered(edges, low, high, start, end)
             edges[low:high] = (start, end)[low % 2 : 2 - high % 2]
@@ -89,10 +90,12 @@ class IntervalSet:
         if start >= end or not edges:
             return 0
         if start <= edges[0] and edges[-1] <= end:
-            gone, self.bytes = self.bytes, 0
+            gone = self.bytes
+            self.bytes = 0
             edges.clear()
             return gone
-        low, high = bisect_left(edges, start), bisect_right(edges, end)
+        low = bisect_left(edges, start)
+        high = bisect_right(edges, end)
         if low == high and not low % 2:
             return 0
         gone = _covered(edges, low, high, start, end)
@@ -132,7 +135,8 @@ class IntervalSet:
         at -= at % 2
         found = []
         while at < len(edges) and edges[at] < end:
-            begin, stop = max(edges[at], start), min(edges[at + 1], end)
+            begin = max(edges[at], start)
+            stop = min(edges[at + 1], end)
             if begin < stop:
                 found.append((begin, stop))
             at += 2

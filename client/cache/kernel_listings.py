@@ -89,7 +89,8 @@ class KernelListings:
         if listing is None:
             return  # it was closed meanwhile
         if listing.version == NOTHING:
-            listing.version, listing.until_ns = version, until_ns
+            listing.version = version
+            listing.until_ns = until_ns
             return
         if listing.version != version:
             listing.version = MIXED

@@ -33,7 +33,8 @@ NAMES_LISTED_MAX = 16_384
 DIRECTORIES_COUNTED_MAX = 64
 
 
-_AFTER, _COOKIE = attrgetter("after"), attrgetter("cookie")
+_AFTER = attrgetter("after")
+_COOKIE = attrgetter("cookie")
 
 
 class Page(NamedTuple):

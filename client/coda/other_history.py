@@ -53,7 +53,9 @@ async def set_cache_aside(ports: Ports) -> None:
 
 async def _list_all(ports: Ports, local: Local, aside: str) -> None:
     """Replace the contents of the journal with conflicts, in one commit."""
-    disk, tree, now_ns = ports.disk, local.tree, ports.clock.wall_ns()
+    disk = ports.disk
+    tree = local.tree
+    now_ns = ports.clock.wall_ns()
     others = [
         Conflict(
             Kind.DAMAGED,

@@ -68,9 +68,11 @@ async def log_changes_in_flight(
 
 def _show_finished_uploads(local: Local, containers: Containers) -> None:
     """A container gets the name of its new version just before the journal does."""
-    merger, undo = local.parts.merger, local.tree.undo
+    merger = local.parts.merger
+    undo = local.tree.undo
     for inode, upload in left_uploads(local.journal):
-        newest, known = containers.newest(inode), local.tree.inode(inode)
+        newest = containers.newest(inode)
+        known = local.tree.inode(inode)
         if newest and known and known.data_version < newest.version and newest.size == upload.size:
             merger.show_version(inode, newest.version, newest.size, None, is_stated=False)
             undo.rewritten(inode)
@@ -82,7 +84,8 @@ def _log_batch(batch: LeftBatch, local: Local, emulator: Emulator, containers: C
         known = local.tree.inode(inode)
         if known is None or inode not in batch.contents:
             continue
-        container, content = containers.make(inode, known.data_version), batch.contents[inode]
+        container = containers.make(inode, known.data_version)
+        content = batch.contents[inode]
         container.put(0, [content])
         containers.settle(container, known.data_version, checksum_of_all(content))
         containers.prefer(container)
@@ -168,7 +171,8 @@ def _undo_upload(local: Local, inode: int, upload: Doubt, recorded: Origin | Non
     """The tree gets the reply to an upload before the journal records the new copy, which may thus
     be torn or missing. Show the ``recorded`` copy; an empty file needs none."""
     empty = upload.origin if upload.origin and not upload.origin.size else None
-    earlier, known = recorded or empty, local.tree.inode(inode)
+    earlier = recorded or empty
+    known = local.tree.inode(inode)
     if earlier and known and 0 < earlier.data_version < known.data_version:
         local.parts.merger.show_version(inode, *earlier, None, is_stated=False)
         local.tree.undo.rewritten(inode)

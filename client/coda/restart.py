@@ -99,7 +99,8 @@ class LoggedWork:
         self.ancestors = Ancestors(ports.disk, capacity_bytes, local.parts.bases.is_based_on)
         self.copies: NamedCopies = HoardedCopies(local.journal, local.tree)
         self.hoard: Hoarded = AllOrNone(bool(hoard_entries(local.journal)))
-        self.stores, self.sync = local.log.stores, local.journal.sync
+        self.stores = local.log.stores
+        self.sync = local.journal.sync
         self.needs = local.tree.undo.needs
         self.possibly_lost: list[str] = []
         """The quarantined files that were reported before a machine crash."""
@@ -142,7 +143,9 @@ class LoggedWork:
 
 async def open_cache(ports: Ports, cluster: str, capacity_bytes: int) -> tuple[Local, Containers]:
     """Open the cache directory of a ``coda`` mount for this cluster."""
-    disk, left, count = ports.disk, "", 0
+    disk = ports.disk
+    left = ""
+    count = 0
     if await cluster_of(disk) != cluster:
         left, count = await quarantine_log(disk)
     contents: durability.LogContents | None = None
@@ -330,7 +333,7 @@ class Leftovers:
     def _cause_of_rollback(self, container: Container) -> str:
         """Why the writes in a container must not replace the version in the log; empty: they may.
         They always do if that version exists nowhere else."""
-        tree, inode = self._tree, self._tree.inode(container.inode)
+        inode = self._tree.inode(container.inode)
         if inode is None or not inode.links:
             return ""
         version = inode.data_version
@@ -344,7 +347,7 @@ class Leftovers:
         if not (self._is_same_boot or is_new or was_synced(container)):
             return UNSYNCED  # the container may hold any part of the changes
         doubt = self._doubt_of(container)
-        is_rewrite = is_rewrite_unfinished(tree.kv, container.inode)
+        is_rewrite = is_rewrite_unfinished(self._tree.kv, container.inode)
         return UNFINISHED if is_rewrite and not (doubt and doubt.origin) else ""
 
     async def _take_over(self, container: Container) -> None:
@@ -352,7 +355,9 @@ class Leftovers:
         disk, the file contains what was written."""
         container.take_file()
         checksum = await checksum_read(container)
-        inode, version, size = container.inode, container.version, container.size
+        inode = container.inode
+        version = container.version
+        size = container.size
         if not self._is_as_before(Ancestor(inode, version, size, checksum)):
             doubt = self._doubt_of(container)
             reply = self._emulator.store(
@@ -372,7 +377,8 @@ class Leftovers:
 
     def _is_as_before(self, found: Ancestor) -> bool:
         """Whether the crash came before any byte changed, so that no conflict is possible."""
-        ancestors, inode = self._containers.ancestors, self._tree.inode(found.inode)
+        ancestors = self._containers.ancestors
+        inode = self._tree.inode(found.inode)
         is_current = inode is not None and inode.data_version == found.version
         return is_current and ancestors is not None and ancestors.has(found)
 

@@ -106,7 +106,8 @@ class CloseReports:
 
     def _is_reportable(self, inode: int) -> bool:
         """A file that has lost data without the knowledge of its writer is not finished."""
-        known, volume = self._attributes.peek(inode), 0
+        known = self._attributes.peek(inode)
+        volume = 0
         if known is not None and not known.attributes.links:
             return False
         if known is not None and self._attributes.owned(inode):

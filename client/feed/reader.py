@@ -106,7 +106,8 @@ class FeedReader:
 
     async def _fetch(self) -> None:
         growth = self._meta.feeds.next_growth(self.volume)
-        uid, groups = self._user.uid, list(self._user.groups)
+        uid = self._user.uid
+        groups = list(self._user.groups)
         request = ReadFeed(self.directory, self._next_cursor, self._recursive, uid, groups)
         page = await self._meta.call(request)
         for count, event in enumerate(page.events, 1):

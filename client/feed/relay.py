@@ -34,7 +34,8 @@ async def relayed(link: FeedLink, inode: int, name: bytes, user: User) -> bytes:
     what, _, cursor = name.removeprefix(FEED_XATTR).decode("ascii", "replace").partition(".")
     if what not in ("open", "directory", "tree"):
         raise TideError(Code.NO_ATTRIBUTE, f"{name!r} of inode {inode}")
-    inode, groups = link.to_remote(inode), list(user.groups)
+    inode = link.to_remote(inode)
+    groups = list(user.groups)
     reply: Message
     try:
         with trio.move_on_after(link.meta.round_trip().timeout_s(TIMEOUT_MS, 2)):

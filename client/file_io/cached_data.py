@@ -214,7 +214,8 @@ class CachedData:
         """Stop counting the reads in progress, and drop what is in flight."""
         self.stop_fetching()
         if self.reading:
-            self.reading, self.revocations = 1, self.revocations + 1
+            self.reading = 1
+            self.revocations = self.revocations + 1
             self.read_ended(self.revocations)
 
     async def wait_reads(self) -> None:

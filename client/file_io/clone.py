@@ -103,7 +103,8 @@ class Cloner:
     ) -> int:
         """Return the length of the shared range; 0: the target has no hole for it. A refusal for a
         quota is final, since a copy would exceed the quota too."""
-        rest, length = source.size - source_offset, min(length, SHARED_CHUNKS_MAX * CHUNK_BYTES)
+        rest = source.size - source_offset
+        length = min(length, SHARED_CHUNKS_MAX * CHUNK_BYTES)
         length = rest if rest <= length else length - length % CHUNK_BYTES
         if length <= 0:
             return 0

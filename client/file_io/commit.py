@@ -104,7 +104,8 @@ class Committer:
             file.writes.changes.take(start, end)
             file.writes.changes.arrived(start, end)
         attempt = _begin(file)
-        size, writes = attempt.ranges.end, file.writes
+        size = attempt.ranges.end
+        writes = file.writes
         request = Commit(
             file.inode, size, writes.mtime_ns, patches, [], 0, False, written_ns=writes.written_ns
         )
@@ -368,7 +369,8 @@ def _unsynced_growth(file: File, attempt: _Attempt) -> list[UnsyncedChunk]:
 def _written_ns(file: File) -> int | None:
     """The time of the data in a Commit. Each Commit must advance the ctime, and only the last may
     reach the time of the last write, so 1 ns is deducted for each byte that is still to come."""
-    written_ns, changes = file.writes.written_ns, file.writes.changes
+    written_ns = file.writes.written_ns
+    changes = file.writes.changes
     return written_ns and written_ns - changes.dirty.bytes - changes.pushing.bytes
 
 

@@ -101,7 +101,7 @@ class DeferredWrites:
         appends: bool,
     ) -> bool:
         """Defer a write to a file that is too large for its inode and so needs chunks."""
-        write_back, now_ns = self._write_back, self._backend.clock.wall_ns()
+        now_ns = self._backend.clock.wall_ns()
         is_new = self._changes.is_new(file.inode)
         was_deferred = file.has_deferred
         # Inline data that a new file moves to chunks must be cached.
@@ -111,7 +111,7 @@ class DeferredWrites:
         # One Commit covers all changes of a file, so deferred and other changes must not mix.
         if (not was_deferred and file.modified) or not self._writer.may_buffer(file, len(data)):
             return False
-        known = write_back.may_buffer(file, offset, offset + len(data))
+        known = self._write_back.may_buffer(file, offset, offset + len(data))
         if known is None:
             return False
         if is_new:
@@ -129,7 +129,7 @@ class DeferredWrites:
             )
         else:
             cost_bytes = 0 if is_sequential else SCATTERED_COST_BYTES
-        written = write_back.wrote(file, known, cost_bytes, now_ns, mtime_ns, appends=appends)
+        written = self._write_back.wrote(file, known, cost_bytes, now_ns, mtime_ns, appends=appends)
         self._backend.absorb(written, own=1)
         # No server knows a new file, so its data is pushed only when its batch is staged.
         if not is_new:
@@ -191,7 +191,8 @@ class DeferredWrites:
     ) -> Staged:
         """Raise NO_REPLICA only after the time that a restart of a chunkserver takes, and only if
         the log has no rename or link of the file, which parked data would make a lost change."""
-        retry, until_s = None, 0.0
+        retry = None
+        until_s = 0.0
         while True:
             try:
                 return await self._stage(file, inline_base, again)

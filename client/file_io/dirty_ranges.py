@@ -137,7 +137,8 @@ class Unsynced:
     def drop(self, start: int, end: int) -> None:
         """Stop tracking a range that was removed from the file, and the chunks within it."""
         self.ranges.remove(start, end)
-        first, stop = -(-start // CHUNK_BYTES), end // CHUNK_BYTES
+        first = -(-start // CHUNK_BYTES)
+        stop = end // CHUNK_BYTES
         for index in [index for index in self.chunks if first <= index < stop]:
             self.forget(index)
 
@@ -208,7 +209,8 @@ class Changes:
     def take(self, start: int, end: int) -> None:
         """Move a dirty range to ``pushing``. No part of it may be in flight already, because two
         concurrent writes of a byte can arrive in either order."""
-        taken, new = self.dirty.remove(start, end), self.pushing.add(start, end)
+        taken = self.dirty.remove(start, end)
+        new = self.pushing.add(start, end)
         assert taken == new == end - start
 
     def arrived(self, start: int, end: int) -> None:
@@ -263,7 +265,8 @@ def write_batches(ranges: Iterable[Range]) -> Iterator[list[Range]]:
         if not is_same or left_bytes < 0 or len(batch) == WRITE_RANGES_MAX:
             if batch:
                 yield batch
-            batch, left_bytes = [], WRITE_SCATTERED_MAX_BYTES - (piece[1] - piece[0])
+            batch = []
+            left_bytes = WRITE_SCATTERED_MAX_BYTES - (piece[1] - piece[0])
         batch.append(piece)
     if batch:
         yield batch

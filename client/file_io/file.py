@@ -286,12 +286,14 @@ class File:
         if attributes.change < self.seen_change:
             return
         self.seen_change = attributes.change
-        before, self.seen = self.seen, attributes
+        before = self.seen
+        self.seen = attributes
         self.server_mtime_ns = attributes.mtime_ns
         if attributes.data_version != self.version:
             if recorder.is_on:
                 recorder.record(self.inode, "cached data outdated", version=self.version)
-            self.version, self.has_other_writers = attributes.data_version, True
+            self.version = attributes.data_version
+            self.has_other_writers = True
             self.inline = _is_inline(attributes) if attributes.size else None
             self.sync_all = True
             if self._writes is not None:
@@ -362,7 +364,8 @@ class File:
         self.drop_clean()
         self.forget_layout()
         self.see_own(attributes, self.version)
-        self.inline, self.sync_all = True, False
+        self.inline = True
+        self.sync_all = False
 
     def invalidate(self) -> None:
         """Invalidate the cached state, so that the next attributes from a server are always
@@ -465,7 +468,8 @@ class File:
 
     def settle(self, start: int, end: int) -> None:
         """Unpin the blocks of a range that have no changes left."""
-        start, end = start - start % CACHE_BLOCK_BYTES, end + -end % CACHE_BLOCK_BYTES
+        start = start - start % CACHE_BLOCK_BYTES
+        end = end + -end % CACHE_BLOCK_BYTES
         for begin, stop in self.pinned_ranges(start, end).gaps(start, end):
             whole = begin + -begin % CACHE_BLOCK_BYTES, stop - stop % CACHE_BLOCK_BYTES
             self.data.unpin([whole])
@@ -514,7 +518,8 @@ class File:
         """Drop unwritable changes from ``begin`` on. The error was or will be reported."""
         if self._is_only_promoted(begin):
             begin = 0  # the servers have that data, so failing to move it must not count as a loss
-        writes, pinned = self.writes, self.pinned_ranges(begin)
+        writes = self.writes
+        pinned = self.pinned_ranges(begin)
         writes.drop(begin)
         for start, end in pinned:
             writes.unsynced.ranges.remove(start, end)

@@ -126,7 +126,8 @@ class Holes:
 
 def _edges(start: int, end: int) -> list[Range]:
     """The parts of a range that cover a chunk only partially."""
-    first, stop = -(-start // CHUNK_BYTES) * CHUNK_BYTES, end // CHUNK_BYTES * CHUNK_BYTES
+    first = -(-start // CHUNK_BYTES) * CHUNK_BYTES
+    stop = end // CHUNK_BYTES * CHUNK_BYTES
     if stop < first:
         return [(start, end)]
     return [(begin, until) for begin, until in ((start, first), (stop, end)) if begin < until]

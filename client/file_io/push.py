@@ -229,7 +229,8 @@ class Pusher:
 
     async def _exclusive_slot(self, file: File, shared: Slot) -> Slot | None:
         """Exchange a grant for an exclusive one. None: the chunk or the session has changed."""
-        location, session = shared.location, self._backend.meta.session
+        location = shared.location
+        session = self._backend.meta.session
         if location.fresh:  # a newer version fences only a chunk that exists
             await self._backend.chunks.write(location, 0, [], file.locks.fence)
             shared.mark_created()
@@ -394,7 +395,8 @@ class Pusher:
         Meanwhile the index may have been given another chunk, or the chunk another grant. A server
         that is outside that grant and lacks the chunk would create a fresh one at the old version.
         """
-        index, once = slot.location.index, file.writes.once
+        index = slot.location.index
+        once = file.writes.once
         identity = 0 if once is None else await once.begin(slot, ranges, self._backend.meta.session)
         if slot.creating is not None:
             async with slot.creating:
@@ -434,7 +436,8 @@ class Pusher:
         # The wait for the window can be long, so the checks come after it. So does the loan: the
         # request then carries the latest data.
         async def send() -> None:
-            meta, is_bound = self._backend.meta, file.inode in self._backend.bound
+            meta = self._backend.meta
+            is_bound = file.inode in self._backend.bound
             if is_bound and self._backend.clock.monotonic_ns() >= meta.lease_until_ns:
                 await meta.renew(meta.session)  # the writer may have lost its lock unnoticed
             file.check_not_lost()
@@ -548,7 +551,8 @@ def _exposes_tail(file: File) -> bool:
     """Whether the next Commit could expose what other clients have written past the end of the
     file: in a hole, or before a ``WriteOnce`` expects it. The servers cut the last chunk themselves
     only if the Commit does not name it."""
-    writes, end = file.writes, file.server_size
+    writes = file.writes
+    end = file.server_size
     first = end - end % CHUNK_BYTES
     stop = min(writes.changes.end, first + CHUNK_BYTES)
     if not first < end < stop or writes.is_tail_cut or first // CHUNK_BYTES in writes.reserved:
@@ -628,14 +632,15 @@ class _SyncedPush:
 
     def send(self) -> bool:
         """Send the request. Returns False if nothing was sent."""
-        file, ranges = self._file, self._ranges
+        file = self._file
         # ``_is_ready`` found the file idle, and nothing has run since.
         file.writes.lock.acquire_nowait()
         file.writes.suspend_pushes()
-        for start, end in ranges:
+        for start, end in self._ranges:
             file.writes.changes.take(start, end)
-        offset, also = write_offsets(ranges)
-        location, buffers = self._slot.location, self._loan.buffers
+        offset, also = write_offsets(self._ranges)
+        location = self._slot.location
+        buffers = self._loan.buffers
         synced_end = self._offer() if file.size > file.server_size else None
         if self._backend.chunks.start_write(
             location, offset, buffers, file.locks.fence, also, self._answered, synced_end
@@ -646,11 +651,14 @@ class _SyncedPush:
 
     def _offer(self) -> SyncedEnd | None:
         """The end to send with the data, if the file has an open tail for it."""
-        file, location, write_back = self._file, self._slot.location, self._backend.write_back
+        file = self._file
+        location = self._slot.location
+        write_back = self._backend.write_back
         logged = write_back.extension(file.inode)
         if logged is None:
             return None
-        (base_version, after), tail = logged, self._backend.tails.open.get(file.inode)
+        (base_version, after) = logged
+        tail = self._backend.tails.open.get(file.inode)
         if tail is None or not tail.covers(
             location.handle, location.version, base_version, after.size
         ):
@@ -690,7 +698,8 @@ class _SyncedPush:
             self._end(arrived=arrived)
 
     def _end(self, *, arrived: bool) -> None:
-        file, changes = self._file, self._file.writes.changes
+        file = self._file
+        changes = self._file.writes.changes
         if arrived:
             self._loan.give_back()
             # As in ``Pusher._send``, the write counts only if its location is still current.

@@ -46,7 +46,8 @@ class Reader:
         is in memory."""
         stream.run.follow(offset, length)
         self.ahead.advance(stream, offset, length)
-        file, found = stream.file, stream.get(offset, length)
+        file = stream.file
+        found = stream.get(offset, length)
         if found is not None:
             return found
         # Without leases no files are prefetched, so the first read fetches a small one whole.
@@ -159,7 +160,8 @@ class Reader:
         it, but only the checksums show that the file has had no other change."""
         start = offset - offset % BLOCK_BYTES
         end = min(start + VERIFIED_AT_ONCE_BYTES, _round_up(start + 1, CHUNK_BYTES))
-        fetch, checksums = file.data.begin_fetch(start, end), array("Q")
+        fetch = file.data.begin_fetch(start, end)
+        checksums = array("Q")
         try:
             with suppress(TideError):  # the fetch of the data handles the error
                 (location,) = await self._locations(file, start, end, False) or (None,)
@@ -226,7 +228,8 @@ class Reader:
     ) -> list[ChunkLocation | None] | None:
         """The chunk locations of a range, with None for each hole. Returns None if the file has
         changed meanwhile."""
-        first, last = start // CHUNK_BYTES, max(end - 1, start) // CHUNK_BYTES
+        first = start // CHUNK_BYTES
+        last = max(end - 1, start) // CHUNK_BYTES
         layout = file.layout
         wanted = range(first, last + 1)
         if newest or not all(layout.known(index) for index in wanted):

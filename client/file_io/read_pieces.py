@@ -16,7 +16,8 @@ from ...fs.codec import Buffer
 from ..cache.intervals import END_OF_FILE_MAX, IntervalSet, Range
 from ..servers.future import Future
 
-_START, _END = attrgetter("start"), attrgetter("end")
+_START = attrgetter("start")
+_END = attrgetter("end")
 
 
 class PieceOwner(Protocol):

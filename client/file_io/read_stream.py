@@ -48,7 +48,8 @@ class ReadStream:
 
     def get(self, start: int, length: int) -> Buffer | None:
         """A range if it is in memory, short at the end of the file. Usable until the next await."""
-        data, end = self.file.data, min(start + length, self.file.size)
+        data = self.file.data
+        end = min(start + length, self.file.size)
         if start >= end:
             return b""
         if data.valid.covers(start, end):
@@ -111,7 +112,8 @@ class ReadAhead:
     ) -> None:
         """If the run of a stream is sequential, request the missing data of a read that it has
         recorded (unless it ``is_served``), and of the window after it."""
-        file, run = stream.file, stream.run
+        file = stream.file
+        run = stream.run
         if not run.window_bytes or (stream.share and run.end in stream.share.planned):
             return
         if file.inline is not False or file.data.valid.covers(offset, file.server_size):
@@ -161,7 +163,7 @@ class ReadAhead:
     def _request(self, share: _Share, start: int, end: int) -> bool:
         """Request a piece of one chunk. Returns False if it has no location, or exceeds the
         budget."""
-        backend, file = self._backend, share.stream.file
+        file = share.stream.file
         index, offset = divmod(start, CHUNK_BYTES)
         location = file.layout.readable(index) if file.layout.known(index) else None
         if location is None or not location.replicas:
@@ -173,10 +175,10 @@ class ReadAhead:
         self.used_bytes += length
         share.pieces.append(piece)
         file.data.pieces.add(piece)
-        sent = self._link.send(length, backend.clock.monotonic_ns())
-        pending = backend.chunks.start_read(location, offset, length, file.version)
+        sent = self._link.send(length, self._backend.clock.monotonic_ns())
+        pending = self._backend.chunks.start_read(location, offset, length, file.version)
         if pending is None:
-            self._answered(file, piece, sent, backend.chunks.read(location, offset, length))
+            self._answered(file, piece, sent, self._backend.chunks.read(location, offset, length))
         else:
             pending.on_resolved(partial(self._answered, file, piece, sent))
         return True

@@ -97,7 +97,8 @@ class LinkWindow:
     def wake(self, now_ns: int) -> None:
         """Prepare to send: discard the measurements from before a pause."""
         if not self._in_flight_bytes and now_ns - self._active_ns > self._idle_ns:
-            self.bytes, self._has_queued = FIRST_WINDOW_BYTES, False
+            self.bytes = FIRST_WINDOW_BYTES
+            self._has_queued = False
 
     def has_space(self, now_ns: int) -> bool:
         """Whether to send another request. Only an empty link shows its delay."""
@@ -125,7 +126,8 @@ class LinkWindow:
         if not self._delay_ns or took_ns <= self._delay_ns:
             self._delay_ns = took_ns
             self._delay_until_ns = now_ns + DELAY_VALID_NS + DELAY_VALID_ROUND_TRIPS * took_ns
-        delay_ns, delivered = self._delay_ns, self._delivered_bytes - sent.delivered_bytes
+        delay_ns = self._delay_ns
+        delivered = self._delivered_bytes - sent.delivered_bytes
         allowed_ns = delay_ns + max(delay_ns // 2, min(delay_ns, self._queue_ns))
         fitting = max(
             delivered * allowed_ns // took_ns,

@@ -35,8 +35,10 @@ class Resender:
         Raises DEVICE_ERROR if the data could take effect twice, and SESSION_EXPIRED if the call
         must be repeated.
         """
-        meta, writes = self._backend.meta, file.writes
-        session, expiries = meta.session, writes.expiries
+        meta = self._backend.meta
+        writes = file.writes
+        session = meta.session
+        expiries = writes.expiries
         await meta.renew(session)
         if writes.appended is not None:
             await writes.appended.lock.reacquire()
@@ -72,7 +74,8 @@ class Resender:
 def _move_appended(file: File) -> None:
     """Move appended data to the end of the file, which other clients may have moved."""
     writes = file.writes
-    appended, mtime_ns = writes.appended, writes.mtime_ns
+    appended = writes.appended
+    mtime_ns = writes.mtime_ns
     if appended is None or mtime_ns is None:
         return
     start, lock = appended

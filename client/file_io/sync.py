@@ -64,7 +64,8 @@ class Syncer:
         own = self._backend.retry()
         while file.writes.unsynced and file.writes.changes.redone == before:
             failures: list[TideError] = []
-            chunks, file.writes.unsynced.chunks = file.writes.unsynced.chunks, {}
+            chunks = file.writes.unsynced.chunks
+            file.writes.unsynced.chunks = {}
             async with trio.open_nursery() as nursery:
                 for chunk in chunks.values():
                     nursery.start_soon(self._sync, file, chunk, failures, own)
@@ -102,7 +103,8 @@ class Syncer:
     ) -> None:
         """After a replica failed, get a new grant. Committed data is written again only if all
         replicas have lost it, because that write could undo the write of another client."""
-        index, unsynced = chunk.location.index, file.writes.unsynced
+        index = chunk.location.index
+        unsynced = file.writes.unsynced
         self._pusher.give_up_grant(file, index)
         if error.code is Code.OUT_OF_ORDER:
             unsynced.lost[index] = error.detail or error.code.name
@@ -131,7 +133,8 @@ class Syncer:
 
     async def _write_again(self, file: File, slot: Slot, retry: Retry) -> None:
         """Replace the lost writes to a chunk. Raises DEVICE_ERROR if some are not cached."""
-        index, unsynced = slot.location.index, file.writes.unsynced
+        index = slot.location.index
+        unsynced = file.writes.unsynced
         cause = unsynced.lost[index]
         sent = await self._pusher.resend(file, slot, retry)
         if sent is None:

@@ -197,7 +197,8 @@ class WriteState:
         """Record that the Commit in flight was applied."""
         if self.appended is not None and self.appended.start < self.changes.committing.end:
             self.appended = Appended(self.changes.committing.end, self.appended.lock)
-        self.base, self.is_commit_in_doubt = result, False
+        self.base = result
+        self.is_commit_in_doubt = False
         self.changes.commit_done()
         self.is_tail_cut = self.unsynced.was_resent = False
         self._reset_if_clean()
@@ -250,7 +251,8 @@ class WriteState:
 
     def begin_commit(self) -> dict[int, WrittenChunk]:
         """Take the pushed data for a Commit. Returns its chunks."""
-        written, self.written = self.written, {}
+        written = self.written
+        self.written = {}
         self.changes.begin_commit()
         return written
 
@@ -280,7 +282,8 @@ class WriteState:
 
     def give_up_reserved(self) -> dict[int, Reservation]:
         """Remove and return all reservations. Their chunks need no sync."""
-        reserved, self.reserved = self.reserved, {}
+        reserved = self.reserved
+        self.reserved = {}
         for index in reserved:
             self.unsynced.forget(index)
         return reserved
@@ -296,7 +299,8 @@ class WriteState:
 
     def set_reported(self, *, is_reported: bool = True, is_over_quota: bool = False) -> None:
         """Record whether an application got the error that the changes could not be stored."""
-        self.error_reported, self.is_over_quota = is_reported, is_over_quota
+        self.error_reported = is_reported
+        self.is_over_quota = is_over_quota
 
     def begin_loss(self, loss: Loss) -> None:
         assert self.lost is None, "one loss at a time"

@@ -154,7 +154,8 @@ class Writer:
         around = file.writes.changes.dirty.around(offset)
         if around is None:
             return
-        start, end = around[0], around[1] // WRITE_BEHIND_BYTES * WRITE_BEHIND_BYTES
+        start = around[0]
+        end = around[1] // WRITE_BEHIND_BYTES * WRITE_BEHIND_BYTES
         # A range that overlaps a push in flight stays dirty: the older data could arrive last.
         if end - start < WRITE_BEHIND_BYTES or file.writes.changes.pushing.intersects(start, end):
             return
@@ -224,7 +225,8 @@ class Writer:
 
     async def _commit_behind(self, file: File) -> None:
         """Commit the pushed data while the application continues to write."""
-        writes, changes = file.writes, file.writes.changes
+        writes = file.writes
+        changes = file.writes.changes
         # The Commit extends the file to the end of the pushed data, and deletes inline data. If
         # this machine then failed, any unsent data in that range would read as zeros.
         grown = 0 if writes.inline_base is not None else file.server_size, changes.pushed.end
@@ -453,7 +455,8 @@ class Writer:
             if request.size is not None:
                 await self._before_resize(file, request.size)
             file.check_not_lost()
-            base, change = file.version, file.seen_change
+            base = file.version
+            change = file.seen_change
             # Under a lock the change is synchronous, so that it fails if the lock is lost.
             reply = None if file.locks.session else self._backend.write_back.do(request)
             if reply is None:

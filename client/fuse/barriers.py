@@ -135,7 +135,8 @@ class DirectoryBarriers:
 
     def names_sent(self, directory: int) -> None:
         """Record that the kernel receives names with a time to live."""
-        record, ttl_ms = self._inodes[directory], self._name_ttl_ms + KERNEL_LEASE_MARGIN_MS
+        record = self._inodes[directory]
+        ttl_ms = self._name_ttl_ms + KERNEL_LEASE_MARGIN_MS
         record.names_until_s = max(record.names_until_s, trio.current_time() + ttl_ms / MS_PER_S)
 
     def forgotten(self, directory: int) -> None:
@@ -181,7 +182,8 @@ class DirectoryBarriers:
 
     def begin_removal(self, thread: int, names: Sequence[tuple[int, bytes]]) -> Removal:
         """Record that a thread removes these names, or renames the first to the second."""
-        removal, is_cached = Removal(thread, names), False
+        removal = Removal(thread, names)
+        is_cached = False
         if len(names) > 1:
             self._lookups.moved([directory for directory, _ in names])
         elif self._postponed.is_allowed and self._postpone(removal):
@@ -201,7 +203,8 @@ class DirectoryBarriers:
     def _postpone(self, removal: Removal) -> bool:
         """Postpone the barrier of a removal if the kernel has the name, and no other thread has
         anything to process that the notifications would void."""
-        thread, (directory, name) = removal.thread, removal.names[0]
+        thread = removal.thread
+        (directory, name) = removal.names[0]
         inode = (self._inodes[directory].names or {}).get(name, UNKNOWN)
         is_alone = thread and self._receivers.get(directory, thread) == thread
         if not is_alone or inode == UNKNOWN or directory in self._barriers:
@@ -299,7 +302,8 @@ class DirectoryBarriers:
         Inherited names may never time out. If nothing else explains a blocked expiry of those, this
         raises STALE_HANDLE: Linux releases the directory and restarts the call (``retry_estale``).
         """
-        expired, record = self._start_expiry(directory, barrier), self._inodes[directory]
+        expired = self._start_expiry(directory, barrier)
+        record = self._inodes[directory]
         blocked_ms = 0
         while blocked_ms < self._name_ttl_ms:
             with trio.move_on_after(KERNEL_BARRIER_POLL_MS / MS_PER_S):
@@ -315,7 +319,8 @@ class DirectoryBarriers:
     async def _expire(self, directory: int, barrier: _Barrier, expired: trio.Event) -> None:
         began_s = trio.current_time()
         await self._lookups.wait_processed(directory)
-        names, barrier.names = barrier.names, set()
+        names = barrier.names
+        barrier.names = set()
         await self._kernel.send_from_thread(
             map(partial(notify.expire_name, directory), sorted(names))
         )

@@ -322,7 +322,8 @@ removexattr(2), utimensat(2) and the like; and io_uring_enter(2), which can do a
 def makes_no_lookup(thread: int) -> bool:
     """Whether the thread is in a call such as getdents(2) or fsetxattr(2), which may hold a
     directory while it requests the attributes, but looks up no name."""
-    machine, fields = os.uname().machine, _syscall(thread)
+    machine = os.uname().machine
+    fields = _syscall(thread)
     if not fields:
         return False
     if int(fields[0]) in _TIMES_CALLS.get(machine, ()):
@@ -332,7 +333,8 @@ def makes_no_lookup(thread: int) -> bool:
 
 def uses_descriptor(thread: int) -> bool:
     """Whether the thread is in fstat(2), or in a similar call on a descriptor without a path."""
-    machine, fields = os.uname().machine, _syscall(thread)
+    machine = os.uname().machine
+    fields = _syscall(thread)
     if not fields:
         return False
     call = int(fields[0])
@@ -343,7 +345,8 @@ def uses_descriptor(thread: int) -> bool:
 def may_hold_directory(thread: int) -> bool:
     """Whether the thread may be in a call that holds a directory while requesting its
     attributes."""
-    machine, fields = os.uname().machine, _syscall(thread)
+    machine = os.uname().machine
+    fields = _syscall(thread)
     calls = _HOLDING_CALLS.get(machine)
     if not fields or calls is None:
         return True

@@ -100,7 +100,8 @@ def open_driver(name: DriverName, file_system: FileSystem, target: MountTarget) 
     if name is DriverName.PYFUSE3:
         return _open_pyfuse3(file_system, target)
     device = attach(target.point, target.name, target.options)
-    mode, is_snapshot = target.options.mode, bool(target.options.snapshot)
+    mode = target.options.mode
+    is_snapshot = bool(target.options.snapshot)
     # Without OPENDIR, each reader of a directory requests the attributes while it holds the
     # directory, and must be recognised at a barrier (`barriers.py`). Snapshots have none.
     skips_opens = target.may_skip_opens and mode.leases and (is_snapshot or can_inspect_all())

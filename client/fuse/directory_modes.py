@@ -189,7 +189,8 @@ class DirectoryModes:
     ) -> ServedMode:
         """Add a mode of directories, or of a member ``cluster``, which may have no ``vfs`` yet. The
         caller must run ``caches.send_forever``."""
-        own, mode = self.by_number[0], mode_named(name)
+        own = self.by_number[0]
+        mode = mode_named(name)
         served = ServedMode(
             vfs or cast("FileSystem", Unopened()),
             caches,
@@ -210,7 +211,8 @@ class DirectoryModes:
     def _join(self, served: ServedMode, cluster: str) -> None:
         """Make a mode one of a member cluster."""
         assert self.referrals is not None, "otherwise the mount has no member cluster"
-        roots, own = self.referrals.roots[cluster], self.by_number[0]
+        roots = self.referrals.roots[cluster]
+        own = self.by_number[0]
         member = MemberMode(served, cluster, roots, self.referrals.clusters, own, serve)
         served.member = self.members[served.number] = member
         first = next(number for number, other in self.members.items() if other.cluster == cluster)

@@ -192,7 +192,8 @@ class Dispatcher:
         """The number of the cluster of each mode of member clusters."""
         self.on_moved: list[Callable[[], None]] = []
         """Called before the kernel learns that a volume has moved, and looks up its path again."""
-        self._counted, self._waited = counters.operations, counters.waited
+        self._counted = counters.operations
+        self._waited = counters.waited
         self._counters = counters
         self._release_buffer = release_buffer
         self.waiting: dict[int, _Waiting] = {}
@@ -371,7 +372,8 @@ class Dispatcher:
 
     def _start(self, waiting: _Waiting, answer: Awaitable[Any]) -> None:
         scope = trio.CancelScope()
-        waiting.answer, waiting.scope = None, scope
+        waiting.answer = None
+        waiting.scope = scope
         self.waiting[waiting.header[UNIQUE]] = waiting
         nursery = self.outliving if waiting.operation.outlives else self.nursery
         nursery.start_soon(self._wait, waiting, answer, scope)

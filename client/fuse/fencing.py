@@ -81,7 +81,8 @@ class Fencing:
         self._table.update(self._checked if self._by_pid else self._plain)
 
     def _check(self, call: Call, header: Header, arguments: Arguments) -> Any:
-        opcode, unique = header[OPCODE], header[UNIQUE]
+        opcode = header[OPCODE]
+        unique = header[UNIQUE]
         if opcode in (Opcode.OPEN, Opcode.CREATE, Opcode.UNLINK):
             self._check_use(header, None if opcode == Opcode.OPEN else arguments[-1])
         if opcode == Opcode.OPEN and not arguments[0] & os.O_TRUNC:

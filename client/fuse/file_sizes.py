@@ -54,7 +54,8 @@ class FileSizes:
         remote = self._inodes.get(inode, NOTHING).remote
         if remote is None or not remote.has_new_permissions:
             return False
-        remote.has_new_permissions, remote.permissions_thread = False, thread
+        remote.has_new_permissions = False
+        remote.permissions_thread = thread
         self._replies.sent(thread)
         return True
 
@@ -106,5 +107,6 @@ class FileSizes:
         if attributes.size:
             await self._kernel.extend(attributes.inode, attributes.size)
         remote.sent_growths = max(remote.sent_growths, growths)
-        record.sent_version, record.sent_size = attributes.data_version, attributes.size
+        record.sent_version = attributes.data_version
+        record.sent_size = attributes.size
         return known

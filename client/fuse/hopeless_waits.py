@@ -58,14 +58,16 @@ class HopelessWaits:
     async def _end_unlinked(self) -> None:
         """While another volume of the cluster is linked, only cached names tell which inodes are
         below an unlinked root."""
-        referrals, cluster = self._referrals, self._member.cluster
-        roots = dict(referrals.roots[cluster])
+        cluster = self._member.cluster
+        roots = dict(self._referrals.roots[cluster])
         unlinked = [
-            inode for inode, root in roots.items() if await referrals.is_unlinked(self._home, root)
+            inode
+            for inode, root in roots.items()
+            if await self._referrals.is_unlinked(self._home, root)
         ]
         if not unlinked:
             return
-        is_last = len(unlinked) == len(referrals.roots[cluster])
+        is_last = len(unlinked) == len(self._referrals.roots[cluster])
         known = {} if is_last else self._clusters.places(cluster)
         places = {inode: place for inode, place in known.items() if inode not in roots}
         for unique, inode in self._waiting().items():

@@ -142,7 +142,8 @@ class KernelCoherence:
         A recall of that file waits for proof that the creator has processed the reply. A creator
         that next waits for the directory's lock gives none, and the holder of that lock may wait
         for the recalling mount. So nothing is cached in a directory that another mount uses."""
-        inode, ttl_ms = known.attributes.inode, 0
+        inode = known.attributes.inode
+        ttl_ms = 0
         until_s = self.records[directory].shared_until_s
         is_shared = until_s > -inf and until_s > trio.current_time()
         # If the kernel has the inode, the file existed, and other threads may have it.
@@ -189,9 +190,11 @@ class KernelCoherence:
 
     def tracked(self, inodes: Iterable[int]) -> list[int]:
         """Those inodes that the kernel may have, or that are being invalidated."""
-        records, closed, dropping = self.records, self._closed, self._dropping
+        records = self.records
         return [
-            inode for inode in inodes if inode in records or inode in closed or inode in dropping
+            inode
+            for inode in inodes
+            if inode in records or inode in self._closed or inode in self._dropping
         ]
 
     def may_cache_attributes(self, inode: int, version: int) -> bool:
@@ -241,7 +244,8 @@ class KernelCoherence:
         """Invalidate everything that the kernel has cached for these inodes. If an awaitable is
         returned, the invalidation is complete only after it has been awaited."""
         self.epoch += 1
-        unfinished, emptied = [], {}
+        unfinished = []
+        emptied = {}
         shared_until_s = trio.current_time() + KERNEL_CONTENDED_MS / MS_PER_S
         for inode in inodes:
             record = self.records.get(inode) or KernelInode()

@@ -142,14 +142,16 @@ class KernelCache:
 
     def _link(self, directory: int, names: Mapping[bytes, int]) -> list[KernelInode]:
         """Add names to a directory, and return the records of their inodes."""
-        parent, records = self.inodes[directory], []
+        parent = self.inodes[directory]
+        records = []
         for name, inode in names.items():
             record = self.inodes[inode]
             if parent.names is None:
                 parent.names = {}
             parent.names[name] = inode
             if not record.name or self._target(record.parent, record.name) != inode:
-                record.parent, record.name = directory, name
+                record.parent = directory
+                record.name = name
             elif record.parent != directory or record.name != name:
                 record.other_links = record.other_links or set()
                 record.other_links.add((directory, name))
@@ -188,7 +190,8 @@ class KernelCache:
                 other_links.discard(link)
         if not is_exchange:
             self._drop_name(*names[0])
-        moved, unleased = names[::-1] if is_exchange else names[1:], []
+        moved = names[::-1] if is_exchange else names[1:]
+        unleased = []
         for inode, (directory, name) in zip(inodes, moved, strict=False):
             if inode:
                 if not self._link(directory, {name: inode})[0].has_leased_links:

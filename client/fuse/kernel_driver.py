@@ -95,7 +95,8 @@ class KernelDriver:
     ) -> None:
         """``device`` is a descriptor that ``serve_forever`` closes on exit. ``skips_opens``: the
         kernel opens directories, and the files of a snapshot, without a request."""
-        mode, is_snapshot = target.options.mode, bool(target.options.snapshot)
+        mode = target.options.mode
+        is_snapshot = bool(target.options.snapshot)
         numbering = live_st_ino_of if is_snapshot else st_ino_of
         self.negotiated: Negotiated | None = None
         self.mode = mode

@@ -43,7 +43,8 @@ class Loop:
 
     async def run(self) -> None:
         """Serve requests until cancelled. Raises UnmountedError."""
-        descriptor, catch_up = self._device.descriptor, self.dispatcher.postponed.catch_up
+        descriptor = self._device.descriptor
+        catch_up = self.dispatcher.postponed.catch_up
         while True:
             if self._resumed is not None:
                 self._stopped.set()
@@ -84,7 +85,8 @@ class Loop:
         """Answer up to one batch of pending requests. Returns True to continue the loop. The
         caller must catch up with the postponed work."""
         self.dispatcher.postponed.is_allowed = True
-        receive, handle = self._device.receive, self.dispatcher.handle
+        receive = self._device.receive
+        handle = self.dispatcher.handle
         waiting = self.dispatcher.waiting
         buffer = self._take()
         into = [buffer]
@@ -104,7 +106,8 @@ class Loop:
                     buffer = into[0] = self._take()
                 if was_idle and waiting:
                     request = next(iter(waiting.values()))
-                    before, self._waiter = self._waiter, request.header[PID]
+                    before = self._waiter
+                    self._waiter = request.header[PID]
                     if before == self._waiter:
                         return True  # the only caller, probably, now waits for its reply
             return True

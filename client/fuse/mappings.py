@@ -95,7 +95,8 @@ class _File:
         """Count a READ."""
 
         def answered() -> None:
-            self.reads, self.reading = self.reads + 1, self.reading - 1
+            self.reads = self.reads + 1
+            self.reading = self.reading - 1
 
         self.reading += 1
         if hasattr(found, "__await__"):
@@ -229,7 +230,8 @@ class Mappings:
 
     def write_back(self, inode: int, start: int, length: int) -> Awaitable[None] | None:
         """Prepare a direct read, on a kernel that does not write the stores to mappings back."""
-        file, pages = self.files[inode], whole_pages(start, start + length)
+        file = self.files[inode]
+        pages = whole_pages(start, start + length)
         if not file.pages.intersects(*pages):
             return None
         return self._write_back(inode, file, *pages)
@@ -256,7 +258,9 @@ class Mappings:
     def write(self, inode: int, store: Store, arguments: Arguments) -> MaybeAwaitable[int]:
         """Execute a WRITE, which ``store`` passes to the vfs."""
         file = self.files[inode]
-        start, flags, data = arguments[1], arguments[3], arguments[-1]
+        start = arguments[1]
+        flags = arguments[3]
+        data = arguments[-1]
         if flags & WRITE_CACHE:
             writing_back = store(arguments)
             if hasattr(writing_back, "__await__"):

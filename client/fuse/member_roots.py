@@ -229,13 +229,15 @@ class MemberMode:
 
     def _learn(self, root: Root, known: Known) -> Known:
         """Only a lookup gives the kernel another mode, or an owner for its checks."""
-        old, new = root.attributes, known.attributes
+        old = root.attributes
+        new = known.attributes
         if not new.links:
             raise TideError(Code.STALE_HANDLE, "the volume was removed")
         if (old.caching, old.uid, old.gid) != (new.caching, new.uid, new.gid):
             expire = self._home_caches.expire_entry
             self._dispatcher.nursery.start_soon(expire, root.parent, root.name)
-        root.attributes, root.guess = new, None
+        root.attributes = new
+        root.guess = None
         self._clusters.report(root.location, None)
         return known
 
@@ -306,7 +308,8 @@ class MemberMode:
         return call(header, arguments)
 
     def _guarded(self, call: Call, header: Header, arguments: Arguments) -> Any:
-        root, opcode = self._roots.get(header[NODEID]), header[OPCODE]
+        root = self._roots.get(header[NODEID])
+        opcode = header[OPCODE]
         if root is not None and _is_of_listing(opcode, arguments):
             guess = partial(self._without_xattrs, header, arguments)
             return self._briefly(root, partial(call, header, arguments), guess)

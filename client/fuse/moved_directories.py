@@ -45,7 +45,8 @@ class MovedDirectories:
         if old != parent:
             self._parents[directory] = parent
             move = self._moves.setdefault(directory, _Move())
-            move.parents, move.attempts = (move.parents | {old}) - {parent}, ATTEMPTS
+            move.parents = (move.parents | {old}) - {parent}
+            move.attempts = ATTEMPTS
             if len(self._moves) > MOVES_MAX:
                 oldest = next(iter(self._moves))
                 del self._moves[oldest], self._parents[oldest]

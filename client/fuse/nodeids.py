@@ -72,7 +72,8 @@ class Nodes:
     def inherit(self, variants: dict[int, tuple[int, int]]) -> None:
         """Adopt the variants of a predecessor."""
         for inode, (variant, highest) in variants.items():
-            self.variants[inode], self._highest[inode] = variant, highest
+            self.variants[inode] = variant
+            self._highest[inode] = highest
 
 
 def node_of(header: Header) -> int:

@@ -72,14 +72,16 @@ class PageLocks:
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(attempt, drop_all)
-            skipped, withheld_ms = IntervalSet(), 0
+            skipped = IntervalSet()
+            withheld_ms = 0
             while withheld_ms < KERNEL_WITHHELD_TIMEOUT_MS:
                 await trio.sleep(KERNEL_PAGE_POLL_MS / 1000)
                 unanswered = self._dispatcher.unanswered()
                 requests = [request for request in unanswered if self._is_own(request[0])]
                 locked = _locked(inode, requests)
                 if not all(skipped.covers(*byte_range) for byte_range in locked):
-                    skipped, withheld_ms = locked, 0
+                    skipped = locked
+                    withheld_ms = 0
                     gaps = [
                         notify.invalidate_pages(inode, start, end - start)
                         for start, end in locked.gaps(0, FILE_MAX_BYTES)
@@ -98,7 +100,8 @@ def _locked(inode: int, requests: Requests) -> IntervalSet:
     for header, arguments in requests:
         if header[NODEID] == inode and header[OPCODE] in (Opcode.READ, Opcode.WRITE):
             _, start, length, flags = arguments[:4]
-            is_read, end = header[OPCODE] == Opcode.READ, start + length
+            is_read = header[OPCODE] == Opcode.READ
+            end = start + length
             if not flags & (READ_LOCKOWNER if is_read else WRITE_LOCKOWNER):
                 locked.add(*whole_pages(start if is_read or flags & WRITE_CACHE else end - 1, end))
     return locked
@@ -231,7 +234,8 @@ class KernelNotifier:
         """Expire a name, in every mode in which the kernel may know the directory."""
         if self.can_expire:
             notification = notify.expire_name(parent, name)
-            root, clusters = self._dispatcher.root, self._dispatcher.clusters
+            root = self._dispatcher.root
+            clusters = self._dispatcher.clusters
             copies = [
                 in_mode(notification, mode) if mode else notify.for_root(notification, root)
                 for mode in {self.mode, *self._dispatcher.tables}

@@ -35,10 +35,12 @@ _ON_READ_ONLY_FILES = (
 
 def table_of(served: ServedMode) -> Table:
     """The operations of one mode."""
-    names, attributes = NameHandlers(served), AttributeHandlers(served)
+    names = NameHandlers(served)
+    attributes = AttributeHandlers(served)
     files = FileHandlers(served)
     directories = (DirectoryHandlers if served.opens_directories else UnopenedDirectories)(served)
-    done, undo_lookup = replies.done, served.undo_lookup
+    done = replies.done
+    undo_lookup = served.undo_lookup
 
     created = partial(replies.created, numbering=served.numbering)
 

@@ -49,14 +49,16 @@ class Owners:
     def sent(self, inodes: Iterable[Attributes]) -> None:
         """Record the attributes in a reply, which the kernel may discard."""
         for attributes in inodes:
-            inode, ids = attributes.inode, (attributes.uid, attributes.gid)
+            inode = attributes.inode
+            ids = (attributes.uid, attributes.gid)
             if inode not in self._sent:
                 self._sent[inode] = self._ids.setdefault(ids, ids)
                 self._step_left -= 1
             elif self._sent[inode] != ids:
                 self._sent[inode] = None
         if self._step_left <= 0:
-            self._step_left, self._ids = KERNEL_INODES_STEP, {}
+            self._step_left = KERNEL_INODES_STEP
+            self._ids = {}
             self._grown()
 
     def forget(self, inode: int) -> None:

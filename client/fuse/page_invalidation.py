@@ -53,8 +53,10 @@ class PageInvalidation:
         record = self._inodes[inode]
         if record.has_pages or record.pages is not None or not self._kernel.can_store:
             return False
-        record.has_pages, record.pages = True, version
-        record.sent_version, record.sent_size = version, len(data)
+        record.has_pages = True
+        record.pages = version
+        record.sent_version = version
+        record.sent_size = len(data)
         self._kernel.send(notify.store(inode, 0, len(data)), memoryview(data))
         return True
 
@@ -75,7 +77,8 @@ class PageInvalidation:
             self._start_dropping(starting, None)
 
     def _start_dropping(self, inodes: list[int], earlier: trio.Event | None) -> None:
-        dropped, readers = trio.Event(), set()
+        dropped = trio.Event()
+        readers = set()
         for inode in inodes:
             self._dropping[inode] = dropped
             if (record := self._inodes.get(inode)) is not None:

@@ -61,24 +61,25 @@ class PagedReads:
         return then(self._vfs.begin_read(handle), lambda read: self._begun(thread, inode, read))
 
     def _begun(self, thread: int, inode: int, read: PagedRead) -> MaybeAwaitable[Known]:
-        known, coherence = read.known, self._coherence
+        known = read.known
         if read.contents is not None:
             stamp = hash((read.contents, self._files[inode].paged_writes)) % STAMPS
             return Known(replace(known.attributes, mtime_ns=stamp), 0, 0)
         if read.end is None:
             return known
-        assert coherence is not None, "the read has a lease"
+        assert self._coherence is not None, "the read has a lease"
         self._end((thread, inode))
         call = self._calls[thread, inode] = _Call(read.end, _due_s())
         if not self._is_polling:
             self._is_polling = True
             self._dispatcher.nursery.start_soon(self._poll)
-        return self._answer(coherence, thread, call, Known(known.attributes, 0, 0))
+        return self._answer(self._coherence, thread, call, Known(known.attributes, 0, 0))
 
     async def _answer(
         self, coherence: KernelCoherence, thread: int, call: _Call, known: Known
     ) -> Known:
-        inode, pages = known.attributes.inode, coherence.pages
+        inode = known.attributes.inode
+        pages = coherence.pages
         await pages.wait_pages_invalidated(inode)
         if pages.has_other_pages(inode, known.attributes.data_version):
             pages.invalidate_pages(inode)
@@ -116,7 +117,8 @@ class PagedReads:
             call.due_s += KERNEL_PAGE_POLL_MS / 1000
         is_quiet = not file.reading and file.reads == call.reads
         is_idle = is_tracked and is_quiet and self._callers.is_idle(thread)
-        call.reads, call.idle_polls = file.reads, call.idle_polls + 1 if is_idle else 0
+        call.reads = file.reads
+        call.idle_polls = call.idle_polls + 1 if is_idle else 0
         return call.idle_polls == IDLE_POLLS or trio.current_time() > call.due_s
 
 

@@ -40,7 +40,8 @@ from .protocol.structures import BACKING_MAP, BACKING_NUMBER
 
 log = logging.getLogger(__name__)
 
-_BACKING_OPEN, _BACKING_CLOSE = 0x4010_E501, 0x4004_E502
+_BACKING_OPEN = 0x4010_E501
+_BACKING_CLOSE = 0x4004_E502
 """FUSE_DEV_IOC_BACKING_OPEN and _CLOSE."""
 
 
@@ -73,7 +74,8 @@ class _NodeUse:
     def end_version(self) -> None:
         """Let the node serve any version."""
         if self.reader is not None:
-            self.reader.backing_file.has_own_node, self.reader = False, None
+            self.reader.backing_file.has_own_node = False
+            self.reader = None
 
 
 class _Deleted:
@@ -112,7 +114,8 @@ class Passthrough:
 
     def opened(self, header: Header, opened: OpenedFile) -> OpenedFile:
         """The reply to an open. Raises STALE_HANDLE if the open needs another node."""
-        node, local = node_of(header), opened.local
+        node = node_of(header)
+        local = opened.local
         use = self._uses.get(node)
         if use is None:
             use = self._uses[node] = self._begin(local)
@@ -224,7 +227,8 @@ class Passthrough:
     ) -> None:
         """Adopt the backed files of a predecessor. ``files`` is keyed by path, and ``opened`` by
         handle."""
-        self.enabled, self._reopening = self.enabled and record.enabled, set(record.reopening)
+        self.enabled = self.enabled and record.enabled
+        self._reopening = set(record.reopening)
         for inherited in record.uses:
             backing = None if inherited.path is None else files.get(inherited.path) or _Deleted()
             if backing is not None:

@@ -46,7 +46,8 @@ class Postponed:
 
     def watch(self, opens: UnsettledOpens) -> None:
         """Take charge of the opens of the mount's own mode."""
-        self._opens, self.handles = opens, opens.handles
+        self._opens = opens
+        self.handles = opens.handles
 
     def settle_opens(self) -> None:
         """Record all opens."""
@@ -62,7 +63,8 @@ class Postponed:
 
     def close_removal(self) -> None:
         """Close the barrier of the removal, if there is one."""
-        removal, self.removal = self.removal, None
+        removal = self.removal
+        self.removal = None
         if removal is not None:
             removal.close()
 

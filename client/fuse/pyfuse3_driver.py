@@ -229,7 +229,8 @@ class Operations(pyfuse3.Operations):
         ctx: pyfuse3.RequestContext,
     ) -> None:
         # Both sides use the flag values of renameat2(2).
-        old, new = self._inode(parent_inode_old), self._inode(parent_inode_new)
+        old = self._inode(parent_inode_old)
+        new = self._inode(parent_inode_new)
         await settled(self._vfs.rename(old, name_old, new, name_new, flags))
 
     # --- attributes ----------------------------------------------------------------------

@@ -67,11 +67,13 @@ def record_notification(notification: bytes, *, is_known: bool) -> None:
     if code == Notification.STORE:
         # Besides filling pages, it raises the size (fs/fuse/dev.c, ``fuse_notify_store``).
         *_, node, offset, length = s.STORE.unpack_from(notification)
-        label, details = "kernel size raised", {"size": offset + length}
+        label = "kernel size raised"
+        details = {"size": offset + length}
     elif code == Notification.INVAL_ENTRY:
         *_, node, _, _ = s.INVAL_ENTRY.unpack_from(notification)
         name = name_as_text(notification[s.INVAL_ENTRY.size : -1])
-        label, details = "kernel name invalidated", {"name": name}
+        label = "kernel name invalidated"
+        details = {"name": name}
     else:
         *_, node, offset, length = s.INVAL_INODE.unpack_from(notification)
         label = "kernel attributes invalidated" if offset < 0 else "kernel pages invalidated"

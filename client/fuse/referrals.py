@@ -70,7 +70,8 @@ class Referrals:
     ) -> Root:
         location = await self.clusters.locate(home.vfs, referral.inode)
         root = self._add(Root(location, replace(referral, inode=location.root, caching="")))
-        root.location, root.referral = location, referral.inode
+        root.location = location
+        root.referral = referral.inode
         root.epoch = referral_epoch(referral)
         self._attach(root, parent, name)
         self._followed[referral.inode] = root
@@ -81,7 +82,8 @@ class Referrals:
         return self.roots.setdefault(cluster, {}).setdefault(inode, root)
 
     def _attach(self, root: Root, parent: int, name: bytes) -> None:
-        root.parent, root.name = parent, name
+        root.parent = parent
+        root.name = name
         self.clusters.attach(root.location, parent, name)
 
     def _refreshed(self, home: ServedMode, root: Root) -> MaybeAwaitable[tuple[MemberMode, Root]]:
@@ -126,7 +128,8 @@ class Referrals:
 
 def _entry(ttl_ms: int, found: tuple[MemberMode, Root]) -> Known:
     """A mode of the mounted cluster encodes this reply, which so needs the referral's number."""
-    served, root = found[0].served, found[1]
+    served = found[0].served
+    root = found[1]
     attributes = root.attributes
     served.count_lookup(attributes.inode)
     served.owners.sent((attributes,))

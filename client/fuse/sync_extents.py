@@ -37,7 +37,8 @@ class Extent(NamedTuple):
     is_unknown: bool = False
 
 
-WHOLE, UNKNOWN = Extent(), Extent(is_unknown=True)
+WHOLE = Extent()
+UNKNOWN = Extent(is_unknown=True)
 SyncExtent = Callable[[int, bool, Extent], Awaitable[None]]
 """``FileSystem.fsync`` with the extent of the call."""
 
@@ -87,10 +88,12 @@ class SyncExtents:
     async def _fsync(self, header: Header, arguments: Arguments) -> None:
         """Reading the mappings can wait for a thread that waits for this mount."""
         handle, flags = arguments
-        data_only, written = bool(flags & FSYNC_FDATASYNC), self._written.pop(header[PID], None)
+        data_only = bool(flags & FSYNC_FDATASYNC)
+        written = self._written.pop(header[PID], None)
         extent = WHOLE
         if data_only or written:
-            directory, st_ino = Path(directory_of(header[PID])), st_ino_of(header[NODEID])
+            directory = Path(directory_of(header[PID]))
+            st_ino = st_ino_of(header[NODEID])
             extent = await trio.to_thread.run_sync(
                 extent_of, directory, st_ino, written, abandon_on_cancel=True
             )

@@ -87,7 +87,8 @@ def longest_wait_s(driver: KernelDriver) -> float:
 
 def export(driver: KernelDriver) -> DriverRecord:
     """The state of a driver whose pause has no obstacle."""
-    negotiated, passthrough = driver.negotiated, driver.own_mode.passthrough
+    negotiated = driver.negotiated
+    passthrough = driver.own_mode.passthrough
     assert negotiated is not None, "it has served requests"
     numbers = {served.coherence: served.number for served in driver.served_modes}
     return DriverRecord(
@@ -111,7 +112,8 @@ def inherit(
     """Restore the state of a predecessor in a driver that does not serve yet. ``others`` has the
     other vfs by ``client_name``. ``backing_files`` is keyed by path, and ``local_files`` by
     handle."""
-    own, modes = driver.own_mode, driver.modes
+    own = driver.own_mode
+    modes = driver.modes
     driver.use(Negotiated(record.minor, InitFlag(record.flags), record.max_readahead_bytes))
     if own.passthrough is not None and record.passthrough is not None:
         own.passthrough.inherit(record.passthrough, backing_files, local_files)

@@ -63,7 +63,8 @@ class KernelTimedCaches:
         return after(call(header, arguments), self._replying, header, arguments)
 
     def _replying(self, header: Header, arguments: Arguments, reply: Any) -> Any:
-        opcode, node = header[OPCODE], header[NODEID]
+        opcode = header[OPCODE]
+        node = header[NODEID]
         if opcode != Opcode.GETATTR:  # the kernel ignores that reply after a notification
             self._replies.sent(header[PID])
         if opcode in _ATTRIBUTES:
@@ -110,7 +111,8 @@ class KernelTimedCaches:
 
     async def expire(self, inode_of: InodeOf) -> None:
         async with self._expiring:  # an expiry in progress has taken a part of the entries
-            sent, self._sent = self._sent, OrderedDict()
+            sent = self._sent
+            self._sent = OrderedDict()
             # A thread that has yet to process its reply would set the time to live again.
             await self._replies.wait_all()
             notifications = []

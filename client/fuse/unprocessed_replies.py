@@ -45,11 +45,11 @@ class KernelReplies:
 
     def sent(self, thread: int) -> None:
         """Track the reply that a thread is about to receive."""
-        now_s, unprocessed = trio.current_time(), self.unprocessed
-        unprocessed[thread or _NO_ID] = now_s + KERNEL_LEASE_MARGIN_MS / 1000
-        if len(unprocessed) > UNPROCESSED_MAX:
-            for other in [other for other, due_s in unprocessed.items() if due_s < now_s]:
-                del unprocessed[other]
+        now_s = trio.current_time()
+        self.unprocessed[thread or _NO_ID] = now_s + KERNEL_LEASE_MARGIN_MS / 1000
+        if len(self.unprocessed) > UNPROCESSED_MAX:
+            for other in [other for other, due_s in self.unprocessed.items() if due_s < now_s]:
+                del self.unprocessed[other]
 
     def is_processed(self, thread: int) -> bool:
         """Whether there is proof that a thread has processed its tracked reply."""

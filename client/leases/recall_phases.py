@@ -91,7 +91,8 @@ def step(
 ) -> tuple[RecallState, RecallAction | None]:
     """End a phase. ``connection``: the current one. ``patience_ms``: the time that the reads in
     progress have asked for."""
-    row, generation = ROWS[state.phase], state.generation
+    row = ROWS[state.phase]
+    generation = state.generation
     if state.phase not in _LEASED:
         connection = state.connection  # a later connection has reclaimed its leases
     elif connection != state.connection:

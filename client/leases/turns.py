@@ -55,9 +55,11 @@ class Turns:
                 del self._turns[inode]
                 return
             length_ns = min(TURN_PER_WAIT * waited_ns, TURN_MAX_NS)
-            turn.until_ns, turn.idle_ns = now_ns + length_ns, length_ns // TURN_PER_WAIT
+            turn.until_ns = now_ns + length_ns
+            turn.idle_ns = length_ns // TURN_PER_WAIT
             turn.writes = writes
-        turn.used_ns, turn.was_useful = now_ns, turn.is_deferring
+        turn.used_ns = now_ns
+        turn.was_useful = turn.is_deferring
 
     def defer(self, inodes: Iterable[int], recalled_ns: int, now_ns: int) -> int:
         """How long to wait before the next call; 0: return the leases now."""
@@ -85,6 +87,8 @@ class Turns:
         if last is None or last.was_useful:
             return
         if last.is_deferring:
-            turn.skips, turn.next_skips = last.next_skips, min(2 * last.next_skips, SKIPPED_MAX)
+            turn.skips = last.next_skips
+            turn.next_skips = min(2 * last.next_skips, SKIPPED_MAX)
         else:
-            turn.skips, turn.next_skips = max(0, last.skips - 1), last.next_skips
+            turn.skips = max(0, last.skips - 1)
+            turn.next_skips = last.next_skips

@@ -615,7 +615,9 @@ class LockManager:
         wait = waits.pop(0)
         if not waits:
             del self.inherited[attempt.wanted]
-        attempt.session, attempt.ticket, attempt.waited = wait.session, wait.ticket, True
+        attempt.session = wait.session
+        attempt.ticket = wait.ticket
+        attempt.waited = True
         attempt.requested.set()
 
     # --- one attempt

@@ -187,7 +187,8 @@ class LockingProcesses:
     # --- changes
 
     def begin_call(self, process: Process, inode: int, fail: Callable[[], None]) -> None:
-        process.calls[fail], process.has_changed = inode, True
+        process.calls[fail] = inode
+        process.has_changed = True
         self.bind(inode, process)
 
     def end_call(self, process: Process, fail: Callable[[], None]) -> None:

@@ -124,7 +124,8 @@ class LockTable:
         locks = holders.get(holder)
         if locks is None:
             locks = holders[holder] = _HolderLocks()
-        into, other = locks.shared, locks.exclusive
+        into = locks.shared
+        other = locks.exclusive
         if piece.exclusive:
             into, other = other, into
         other.remove(piece.start, piece.end)
@@ -167,7 +168,8 @@ class LockTable:
                 IntervalSet(record.exclusive),
                 IntervalSet(record.shared),
             )
-            locks.token, locks.handles = record.token, set(record.handles)
+            locks.token = record.token
+            locks.handles = set(record.handles)
 
     def _find(self, holder: Holder) -> _HolderLocks | None:
         return self._files.get(holder.inode, {}).get(holder)

@@ -16,7 +16,9 @@ def conflict_name(
     """
     stem, dot, suffix = name.rpartition(b".")
     if not stem or len(suffix) > 16:
-        stem, dot, suffix = name, b"", b""
+        stem = name
+        dot = b""
+        suffix = b""
     again = [str(attempt)] if attempt > 1 else []
     allowed = "-_" if is_ref else "-_."
     clean = "".join(c if c.isascii() and (c.isalnum() or c in allowed) else "_" for c in host)[:64]

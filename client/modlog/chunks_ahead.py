@@ -72,7 +72,8 @@ class ChunksAhead:
         continues = inode == self._last_inode + 1 and now_s < self._until_s
         if self._reserved and not continues:  # also after a failed write: the others may fail too
             self._nursery.start_soon(self._release, self._take_all())
-        self._last_inode, self._files = inode, self._files + 1 if continues else 1
+        self._last_inode = inode
+        self._files = self._files + 1 if continues else 1
         self._until_s = now_s + UNUSED_MS / 1000
 
     async def _reserve(self, request: GetLayout) -> Layout | None:

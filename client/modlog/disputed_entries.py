@@ -69,7 +69,8 @@ class DisputedEntries:
         if found is not None and found.inode == inode:
             return entry
         # Either the cache has an outdated name, or the file has lost it since it was observed.
-        now, observed = facts.inode(inode), self._versions.now(before)
+        now = facts.inode(inode)
+        observed = self._versions.now(before)
         is_revised = now is None or observed is None or revision(now) != revision(observed)
         return entry if is_revised else None
 

@@ -61,7 +61,8 @@ class Exposure:
 
     def opens_their_work(self, record: Record) -> bool:
         """Whether a change gives readers to a subtree in which another client has worked."""
-        revised, rewritten = self._versions.revised, self._versions.rewritten
+        revised = self._versions.revised
+        rewritten = self._versions.rewritten
         return any(below.inode in revised or below.inode in rewritten for below in record.opened)
 
     def moves_their_data(self, record: Record) -> bool:
@@ -93,7 +94,8 @@ class Exposure:
         enclosure excluded."""
         if not self.may_have_escaped(record):
             return False
-        enclosure, inode = self._enclosures.after[record], self._versions.number(record.after[0])
+        enclosure = self._enclosures.after[record]
+        inode = self._versions.number(record.after[0])
         home = self._entries.directory(enclosure[0].inode)
         directories: list[int] | None = [home]
         if self._has_revised_link(record):
@@ -111,7 +113,8 @@ class Exposure:
         self, directory: int, record: Record, file: Attributes, facts: DecisionFacts
     ) -> bool:
         """The same for one of its names, which is in this directory."""
-        path, seen = protections_above(directory, facts), self._enclosures.after[record]
+        path = protections_above(directory, facts)
+        seen = self._enclosures.after[record]
         enclosure = (Enclosing(protection_of(above), path.get(above.inode)) for above in seen)
         return has_escaped(enclosure, [protection_of(file), *path.values()])
 
@@ -145,7 +148,8 @@ class Exposure:
 
     def _concealed(self, record: Record, send: Send) -> Send:
         """Make an inode private that enters a directory with more readers than its author saw."""
-        now, (request,) = self._versions.now(record.after[0]), send.requests
+        now = self._versions.now(record.after[0])
+        (request,) = send.requests
         enters = record.before is None or record.crosses_directories
         if now is None or now.kind is Kind.SYMLINK or not enters:
             return send
@@ -166,11 +170,13 @@ class Exposure:
         self, record: Record, request: SetAttributes, facts: DecisionFacts
     ) -> Decision:
         """Apply only that part of a chmod, chown or utime which both sides have allowed."""
-        before, versions = record.subjects[0], self._versions
-        inode, now = self._versions.number(before), self._versions.now(before)
+        before = record.subjects[0]
+        inode = self._versions.number(before)
+        now = self._versions.now(before)
         if now is None:
             return Drop()
-        is_revised, is_rewritten = inode in versions.revised, inode in versions.rewritten
+        is_revised = inode in self._versions.revised
+        is_rewritten = inode in self._versions.rewritten
         request = replace(request, inode=inode)
         if is_rewritten or (is_revised and now.mtime_ns != before.mtime_ns):
             request = replace(request, mtime_ns=None, mtime_now=False)  # it dates the other change

@@ -83,7 +83,8 @@ class Flusher:
         self._transmission = transmission
         self._in_place = in_place
         self._space = space
-        self._mispredicted, self._renumbered = mispredicted, renumbered
+        self._mispredicted = mispredicted
+        self._renumbered = renumbered
         self._wake = wake
         self._enabled = enabled
         self._batches = SingleFlight(nursery)
@@ -141,8 +142,10 @@ class Flusher:
         ends their replay is complete."""
         # The end is fixed now, so that a program that keeps writing cannot starve the caller. A run
         # that is joined may have begun before the caller's changes, hence the loop.
-        end, transmission = self._log.end, self._transmission
-        while self._log.taken < end or (transmission.replay and transmission.must_review):
+        end = self._log.end
+        while self._log.taken < end or (
+            self._transmission.replay and self._transmission.must_review
+        ):
             await self._batches.start(self._send)
 
     def start_flush(self) -> Future[bool]:
@@ -183,14 +186,16 @@ class Flusher:
             # The log accepts changes from here on, and ``may_buffer`` needs the free space.
             await space
             await end_if_stopped()
-            self._begun_in, self._used_ns = session, began_ns
+            self._begun_in = session
+            self._used_ns = began_ns
 
     async def _send(self) -> None:
         """Make one attempt to send the next batch. Its number ensures that it is executed once,
         however often it is sent."""
         if not self._sender.log:
             await self._begin()
-        batch, began_ns = self._sender.batch, self._clock.wall_ns()
+        batch = self._sender.batch
+        began_ns = self._clock.wall_ns()
         try:
             await self._transmission.attempt()
         except TideError as error:
@@ -206,7 +211,8 @@ class Flusher:
             self._transmission.writes_again = True
         else:
             if self._sender.batch != batch:
-                self._used_ns, self._is_new_log = began_ns, False
+                self._used_ns = began_ns
+                self._is_new_log = False
                 self._expect_answer(began_ns)
             if self._sender.is_disk_full:
                 self._wake()
@@ -222,11 +228,14 @@ class Flusher:
             self._give_up(error)
             return
         log.warning("%s: its %d changes are sent in a new one", error.detail, self._log.count)
-        session, began_ns = self._meta.session, self._clock.wall_ns()
+        session = self._meta.session
+        began_ns = self._clock.wall_ns()
         self._in_place.forget()
         shift = await self._sender.replace_forgotten()
         await end_if_stopped()
-        self._begun_in, self._used_ns, self._is_new_log = session, began_ns, True
+        self._begun_in = session
+        self._used_ns = began_ns
+        self._is_new_log = True
         numbers = {inode: inode + shift for inode in self._log.made()}
         # Before the renumbering, because the caches know the inodes by their old numbers.
         self._mispredicted(self._log.touched(), None)
@@ -252,6 +261,7 @@ class Flusher:
         sent = SentBatch(self._sender.log, self._sender.batch, self._transmission.end_doubt())
         self._sender.abandon()
         self._begun_in = 0
-        self._is_new_log, self._transmission.replay = False, None
+        self._is_new_log = False
+        self._transmission.replay = None
         self._in_place.forget()
         return self._log.take_all(), sent, stopped

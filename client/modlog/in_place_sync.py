@@ -43,4 +43,5 @@ class InPlaceSyncs:
 
     def forget(self) -> None:
         """Drop all registrations, because there is a new session or log."""
-        self._known, self._sent = set(), set()
+        self._known = set()
+        self._sent = set()

@@ -52,7 +52,8 @@ class _Directory:
 
     def is_unseen(self, entry: DirectoryEntry) -> bool:
         """Whether the mount had cached another version under a name, or its absence."""
-        now, cached = entry.attributes, self.cached.get(entry.name)
+        now = entry.attributes
+        cached = self.cached.get(entry.name)
         if cached is None or cached in self.new:
             return False
         before = self.files.get(now.inode)
@@ -98,7 +99,8 @@ class Claims:
                 self._applied_in(inode, record, send)
 
     def _applied_in(self, inode: int, record: Record, send: Send | None) -> None:
-        directory, subject = self._directories[inode], record.after[0].inode
+        directory = self._directories[inode]
+        subject = record.after[0].inode
         directory.removals += _removals_by(record, send, inode)
         for parent, name in filter(None, (record.source, record.target)):
             if parent == inode:
@@ -117,7 +119,8 @@ class Claims:
         if is_listed:
             directory.yielded.add(name)
         elif send is not None and send.name != name:
-            directory.suspect[name], directory.has_collided = subject, True
+            directory.suspect[name] = subject
+            directory.has_collided = True
         elif inode in self._versions.rewritten:
             directory.suspect[name] = subject
             directory.kept.add(name)
@@ -165,7 +168,8 @@ def _notice(directory: int, names: Sequence[bytes]) -> LostChange:
         f"this mount created {listed}{more} during an outage, and another client may have used"
         " the same name meanwhile"
     )
-    error, outcome = TideError(Code.STALE_VERSION, cause), Outcome.CONTESTED
+    error = TideError(Code.STALE_VERSION, cause)
+    outcome = Outcome.CONTESTED
     return LostChange(directory, outcome.label, error, outcome=outcome)
 
 

@@ -80,7 +80,8 @@ class LoggedCloses:
     def begin_batch(self, first: int, count: int) -> None:
         """Select the closes for ``count`` changes from the position ``first`` on. They replace
         those of a batch that was not applied."""
-        waiting, selected = self._waiting, self._in_batch
+        waiting = self._waiting
+        selected = self._in_batch
         waiting.extendleft((first + close.before, close.inode) for close in reversed(selected))
         selected.clear()
         while waiting and waiting[0][0] <= first + count and len(selected) < FEED_CLOSES_MAX:
@@ -238,7 +239,8 @@ class Record(msgspec.Struct, eq=False):
     @property
     def changes_owner(self) -> bool:
         """Whether the change gives its inode another user or group."""
-        before, after = self.before, self.after[0]
+        before = self.before
+        after = self.after[0]
         return before is not None and (before.uid, before.gid) != (after.uid, after.gid)
 
     @property
@@ -342,7 +344,8 @@ class Record(msgspec.Struct, eq=False):
             return False
         if self.changes_acl:
             return True
-        before, after = Permissions.of(self.before, {}), Permissions.of(self.after[0], {})
+        before = Permissions.of(self.before, {})
+        after = Permissions.of(self.after[0], {})
         return before.exceeds(after)
 
     @property
@@ -360,7 +363,8 @@ class Record(msgspec.Struct, eq=False):
 
     def for_salvage(self, cause: TideError) -> LostChange:
         """The lost change, whose data must not be in the cache of its file."""
-        request, after = self.request, self.after[0]
+        request = self.request
+        after = self.after[0]
         if request is None:
             return LostChange(after.inode, "write", cause, self.pieces, after.size)
         change = LostChange(after.inode, _CALLS[type(request)], cause, arguments=self.arguments)
@@ -553,7 +557,8 @@ class WriteBackLog:
 
         No change lies between the two, so the servers still receive a prefix of all changes.
         """
-        last, after = self._mergeable, record.after[0]
+        last = self._mergeable
+        after = record.after[0]
         if last is None or last.after[0].inode != request.inode:
             return None
         earlier = last.request
@@ -575,7 +580,8 @@ class WriteBackLog:
             kill_privileges=earlier.kill_privileges or request.kill_privileges,
         )
         last.after = (replace(after, change=last.after[0].change),)
-        last.time_ns, last.opened = after.ctime_ns, last.opened or record.opened
+        last.time_ns = after.ctime_ns
+        last.opened = last.opened or record.opened
         self._bind(last, request.inode)
         if request.inode in self.kept and last.changes_owner:
             self._transferred.add(request.inode)
@@ -585,17 +591,20 @@ class WriteBackLog:
         """Like ``merge``, for one write(2) without O_APPEND to an inline file. It must continue the
         write of the last record, under the same locks, so that the replay rule treats
         both alike. As for buffered data, a record has one data version."""
-        last, request = self._mergeable, record.request
+        last = self._mergeable
+        request = record.request
         assert isinstance(request, Commit)
         if last is None or last.after[0].inode != request.inode:
             return None
-        earlier, (patch,) = last.request, request.patches
+        earlier = last.request
+        (patch,) = request.patches
         if type(earlier) is not Commit or last.owners != set(self._bound.get(request.inode, ())):
             return None
         *others, first = earlier.patches
         if others or first.offset + first.length != patch.offset:
             return None
-        size, both = max(earlier.size, request.size), first.length + patch.length
+        size = max(earlier.size, request.size)
+        both = first.length + patch.length
         last.request = replace(request, size=size, patches=[Patch(first.offset, both)])
         last.payload += record.payload
         self.bytes += patch.length
@@ -606,7 +615,8 @@ class WriteBackLog:
             data_version=old.data_version,
             content_version=old.content_version,
         )
-        last.after, last.time_ns = (after,), record.time_ns
+        last.after = (after,)
+        last.time_ns = record.time_ns
         return after
 
     def written(self, inode: int) -> Record | None:
@@ -616,7 +626,8 @@ class WriteBackLog:
 
     def rewrite(self, record: Record, after: Attributes, time_ns: int) -> None:
         """Add a further write to the record of a file's buffered data."""
-        record.after, record.time_ns = (after,), time_ns
+        record.after = (after,)
+        record.time_ns = time_ns
         if self._bound:
             self._bind(record, after.inode)
 
@@ -710,7 +721,9 @@ class WriteBackLog:
         record = self._written.get(inode)
         if record is None or record.before is None or self._requests:
             return None
-        before, after, earlier_writes = record.before, record.after[0], self.kept[inode] - 1
+        before = record.before
+        after = record.after[0]
+        earlier_writes = self.kept[inode] - 1
         return (before.data_version - earlier_writes, after) if after.size > before.size else None
 
     def grow(self, record: Record, more_bytes: int) -> None:

@@ -28,7 +28,8 @@ def leased_below(
 ) -> tuple[Attributes, ...] | None:
     """All inodes below a directory. None: there are too many, or leases do not guarantee them."""
     found: list[Attributes] = []
-    directories, leased = [top], attributes.leases.readable
+    directories = [top]
+    leased = attributes.leases.readable
     for directory in directories:
         if len(found) + directory.size > OPENED_MAX:
             return None

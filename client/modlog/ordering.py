@@ -54,7 +54,8 @@ class RequestOrder:
         self._log = changes
         self._flusher = flusher
         self._transmission = transmission
-        self._merged, self._stale_locks = transmission.merged, transmission.stale_locks
+        self._merged = transmission.merged
+        self._stale_locks = transmission.stale_locks
         self._tails = tails
         self._users = users
 

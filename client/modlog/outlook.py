@@ -19,7 +19,8 @@ class Outlook:
 
     def index(self, records: Iterable[Record]) -> None:
         """Replace the index. Call this after the log has given inodes other numbers."""
-        self._positions, self._uses = {}, {}
+        self._positions = {}
+        self._uses = {}
         for position, record in enumerate(records):
             self._positions[record] = position
             inodes = (before.inode for before in record.subjects)
@@ -32,7 +33,8 @@ class Outlook:
         return (later for later in self._all_after(record, key) if later.loss is None)
 
     def _all_after(self, record: Record, key: int | EntryKey) -> Iterator[Record]:
-        uses, position_of = self._uses.get(key, []), self._positions.__getitem__
+        uses = self._uses.get(key, [])
+        position_of = self._positions.__getitem__
         first = bisect_right(uses, self._positions.get(record, -1), key=position_of)
         return islice(uses, first, None)
 

@@ -44,7 +44,8 @@ from ..cache.dentries import ABSENT, Absence, DentryCache
 from .openings import leased_below
 
 SYMLINK_MODE = 0o777
-_USER, _RESERVED = b"user.", b"user.tidefs."
+_USER = b"user."
+_RESERVED = b"user.tidefs."
 
 
 class ExclusiveView:
@@ -123,10 +124,12 @@ class ExclusiveView:
         """The path from a directory up to the root of its volume, as far as leases guarantee it,
         and the next directory on the path; 0: the path is complete."""
         volume = self.scope(directory).volume
-        peek, leased = self._attributes.peek, self._attributes.leases.readable
+        peek = self._attributes.peek
+        leased = self._attributes.leases.readable
         found: list[Ancestor] = []
         while directory and len(found) < BUFFERED_DELETION_DEPTH_MAX:
-            known, last = peek(directory), self._path.get(len(found))
+            known = peek(directory)
+            last = self._path.get(len(found))
             if known is None or known.changing or directory not in leased:
                 break
             if last is None or last[0] is not known.attributes:  # a move changes them too
@@ -145,7 +148,8 @@ class ExclusiveView:
 
     def in_one_volume(self, inode: int, other: int) -> bool:
         """Whether two leased inodes are in the same volume. Links cannot cross volumes (EXDEV)."""
-        first, second = self._attributes.peek(inode), self._attributes.peek(other)
+        first = self._attributes.peek(inode)
+        second = self._attributes.peek(other)
         scope = ROOT_SCOPE if first is None else first.scope
         return scope.volume == (ROOT_SCOPE if second is None else second.scope).volume
 
@@ -205,7 +209,8 @@ def _new_inode(
     is_directory = kind is Kind.DIRECTORY
     if is_directory and directory.links >= LINKS_MAX:
         return None
-    mode, has_acls = SYMLINK_MODE, False
+    mode = SYMLINK_MODE
+    has_acls = False
     if kind is not Kind.SYMLINK:
         inherited = None if default is ABSENT else acl.decode(default)
         mode, *acls = acl.initial_permissions(
@@ -271,7 +276,8 @@ def _link(view: ExclusiveView, request: Link, now_ns: int, number: int) -> Predi
 
 def _entry(view: ExclusiveView, parent: int, name: bytes) -> tuple[Attributes, Attributes] | None:
     """A directory and the inode of a name in it, if both are under a write lease."""
-    directory, number = view.attributes(parent), view.lookup(parent, name)
+    directory = view.attributes(parent)
+    number = view.lookup(parent, name)
     if directory is None or not isinstance(number, int) or name in (b".", b".."):
         return None
     inode = view.attributes(number)
@@ -440,7 +446,8 @@ def equivalent_mode(view: ExclusiveView, request: SetXattr) -> int | None:
     inode = view.attributes(request.inode)
     if inode is None or request.name != acl.ACCESS or request.flags or inode.kind is Kind.SYMLINK:
         return None
-    old, new = view.xattr(inode.inode, acl.ACCESS), acl.decode(request.value)
+    old = view.xattr(inode.inode, acl.ACCESS)
+    new = acl.decode(request.value)
     if old is None or not (new and view.shows_xattrs):
         return None
     if request.kill_set_group_id and inode.mode & acl.SET_GROUP_ID:
@@ -467,13 +474,15 @@ def _change_xattr(
     view: ExclusiveView, request: SetXattr | RemoveXattr, now_ns: int, number: int
 ) -> Prediction | None:
     """Only for regular files: the ACLs of a directory also protect the later changes below it."""
-    inode, name = view.attributes(request.inode), request.name
+    inode = view.attributes(request.inode)
+    name = request.name
     xattrs = view.changeable_xattrs(request.inode)
     if inode is None or xattrs is None or inode.kind is not Kind.FILE:
         return None
     if not (name == acl.ACCESS or _is_ordinary(name)):
         return None
-    exists, mode = xattrs.pop(name, None) is not None, inode.mode
+    exists = xattrs.pop(name, None) is not None
+    mode = inode.mode
     if isinstance(request, RemoveXattr):
         if not exists:
             return None

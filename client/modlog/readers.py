@@ -46,7 +46,8 @@ def merged_permissions(
     that this mount has excluded. ``is_limited``: the inode must get no readers beyond its present
     ones.
     """
-    base, theirs = permissions_of(before), permissions_of(now)
+    base = permissions_of(before)
+    theirs = permissions_of(now)
     wanted = {
         field: value
         for field in _PERMISSION_FIELDS

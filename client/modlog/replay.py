@@ -251,7 +251,8 @@ class Replay:
         target, content = await self._content(inode, session)
         if target.inline:
             return bytes(content[start:end]).ljust(end - start, b"\0")
-        first, last = start // CHUNK_BYTES, (end - 1) // CHUNK_BYTES
+        first = start // CHUNK_BYTES
+        last = (end - 1) // CHUNK_BYTES
         layout = await self._call(GetLayout(inode, first, last + 1 - first, False), session)
         return await detached.read(layout, start, end)
 
@@ -349,15 +350,15 @@ class Replay:
     async def review_next(self, stale: StaleLocks, session: int) -> list[LostChange]:
         """Review the claims of one directory, and return what the user must be told. The log must
         be empty: other clients can take a lock until its claim is applied."""
-        claims, inode = self._claims, self._claims.unreviewed()[0]
+        inode = self._claims.unreviewed()[0]
         try:
             now = (await self._call(GetAttributes(inode), session)).attributes
-            entries = await self._entries(inode, session) if claims.needs_entries(now) else []
+            entries = await self._entries(inode, session) if self._claims.needs_entries(now) else []
         except TideError as error:
             if error.code not in _GONE:
                 raise
-            return claims.review(inode, None, [], stale)
-        return claims.review(inode, now, entries, stale)
+            return self._claims.review(inode, None, [], stale)
+        return self._claims.review(inode, now, entries, stale)
 
     async def _entries(self, directory: int, session: int) -> list[DirectoryEntry]:
         entries: list[DirectoryEntry] = []

@@ -143,11 +143,11 @@ class Rule:
 
     def _conflicts(self, record: Record, before: Attributes) -> bool:
         """Whether a change of an existing inode concerns the work of another client."""
-        inode, versions = before.inode, self._versions
+        inode = before.inode
         if record.changes_contents:
-            return inode in versions.rewritten or self._versions.has_gained_readers(before)
+            return inode in self._versions.rewritten or self._versions.has_gained_readers(before)
         if isinstance(record.request, SetAttributes):
-            is_changed = inode in versions.revised or inode in versions.rewritten
+            is_changed = inode in self._versions.revised or inode in self._versions.rewritten
             return (
                 is_changed
                 or self._exposure.is_limited(inode)
@@ -197,7 +197,8 @@ class Rule:
         """A removal or a rename."""
         before = record.subjects[0]
         parent, name = self._entries.on_servers(source)
-        found, request = facts.entry(parent, name), replace(request, name=name)
+        found = facts.entry(parent, name)
+        request = replace(request, name=name)
         is_rename = isinstance(request, Rename)
         if found is None and self._versions.is_removed(before) and not is_rename:
             return Drop()
@@ -211,14 +212,16 @@ class Rule:
 
     def _give_name(self, record: Record, request: Change[Any], facts: DecisionFacts) -> Decision:
         """A creation, a link or a rename."""
-        target, directory = record.target, record.directories[-1]
+        target = record.target
+        directory = record.directories[-1]
         assert target is not None
         if self._versions.is_removed(directory):
             return conflict("another client has removed its directory meanwhile")
         if self._exposure.exposes(record, facts):
             return conflict(f"{CHANGED}, and the new directory has more readers")
         name = self._entries.on_servers(target)[1] if record.deletes_in else target[1]
-        found, replaces = facts.entry(target[0], name), False
+        found = facts.entry(target[0], name)
+        replaces = False
         if found is not None and record.deletes_in:
             displaced = record.subjects[-1]
             is_expected = found.inode == self._versions.number(displaced)
@@ -241,7 +244,8 @@ class Rule:
     def _may_merge(self, record: Record, theirs: Attributes, facts: DecisionFacts) -> bool:
         """A directory that the log later removes or renames is never merged, because it may be a
         lock or a temporary directory of both machines."""
-        made, target = record.after[0], record.target
+        made = record.after[0]
+        target = record.target
         assert target is not None
         if self._outlook.next_use(record, target) or self._log.relies_on(theirs.inode):
             return False
@@ -254,7 +258,8 @@ class Rule:
     ) -> Decision:
         """An ACL may both add and remove readers. If it cannot apply, only the owner has access."""
         before = record.subjects[0]
-        inode, now = self._versions.number(before), self._versions.now(before)
+        inode = self._versions.number(before)
+        now = self._versions.now(before)
         if now is None:
             return Drop()
         is_escaped = self._exposure.has_escaped(record, record.after[0], facts)
@@ -265,7 +270,8 @@ class Rule:
         return self._exposure.make_private(record, now)
 
     def _change_contents(self, record: Record, facts: DecisionFacts) -> Decision | None:
-        before, request = record.subjects[0], record.request
+        before = record.subjects[0]
+        request = record.request
         inode = self._versions.number(before)
         obstacle = self._obstacle_to_writes(record, facts)
         if not obstacle and inode == before.inode and record.detached is None:
@@ -288,7 +294,8 @@ class Rule:
     def _append(self, record: Record, facts: DecisionFacts) -> Decision:
         """An append to a file whose contents another client has changed."""
         before = record.subjects[0]
-        later, now = self._outlook.after(record, before.inode), self._versions.now(before) or before
+        later = self._outlook.after(record, before.inode)
+        now = self._versions.now(before) or before
         if self._appends.may_follow(record, later, now, facts):
             return Write(self._versions.number(before), appends=True)
         return self._keep_both(record, facts) or conflict(UNMERGED)

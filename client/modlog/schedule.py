@@ -97,7 +97,8 @@ class SendSchedule:
         """Delay a large batch while a program adds data of new files, for at most as long as a
         further batch would take. The program must wait once its current file is being sent."""
         before_bytes = 0
-        pause_ms, taken = self._space.round_trip_ms() // 2, self._log.taken
+        pause_ms = self._space.round_trip_ms() // 2
+        taken = self._log.taken
         if pause_ms < GATHER_PAUSE_MIN_MS or not any(map(self._log.is_new, self._log.kept)):
             return
         for _ in range(GATHER_PAUSES_MAX):

@@ -50,13 +50,16 @@ class BatchSender:
         """Begin a log for the unsent changes of one that the servers have forgotten. Returns the
         amount to add to the inode numbers that were taken from the old log."""
         begun = await self._meta.call(BeginLog(self.log))
-        shift, next_inode = begun.first - self._first_inode, self.next_inode
+        shift = begun.first - self._first_inode
+        next_inode = self.next_inode
         self._use(begun)
         self.next_inode = next_inode + shift if next_inode else 0
         return shift
 
     def _use(self, begun: LogBegun) -> None:
-        self.log, self.batch, self.is_disk_full = begun.log, 1, False
+        self.log = begun.log
+        self.batch = 1
+        self.is_disk_full = False
         self.next_inode = self._first_inode = begun.first
         self._end_inode = begun.first + begun.count
 

@@ -27,7 +27,9 @@ class _Runner:
 
     def end_run(self, error: TideError | None) -> None:
         """Wake the waiters, which may start the next run."""
-        waiting, self.waiting, self.do = self.waiting, [], None
+        waiting = self.waiting
+        self.waiting = []
+        self.do = None
         for future in waiting:
             future.resolve(error)
 
@@ -57,7 +59,9 @@ class SingleFlight:
     def stop(self) -> Callable[[], Awaitable[None]]:
         """Cancel the current run, which its waiters see as success. The returned function waits
         until the run has really ended."""
-        runner, self._runner, self.last_error = self._runner, None, None
+        runner = self._runner
+        self._runner = None
+        self.last_error = None
         if runner is None:
             return trio.lowlevel.checkpoint
         runner.scope.cancel()

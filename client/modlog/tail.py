@@ -65,7 +65,8 @@ class Tail:
     def offer(self, ranges: Sequence[Range], after: Attributes) -> SyncedEnd:
         """The end for a write of all unsynced ``ranges``, which gives the file these attributes."""
         self._offered = ranges
-        self._offered_size, self._offered_mtime_ns = after.size, after.mtime_ns
+        self._offered_size = after.size
+        self._offered_mtime_ns = after.mtime_ns
         self.is_complete = False
         return SyncedEnd(self.token, after.size - self._chunk.index * CHUNK_BYTES, after.mtime_ns)
 
@@ -80,8 +81,10 @@ class Tail:
     def _take_offer(self) -> None:
         for start, end in self._offered:
             self._synced.add(start, end)
-        self.size, self.mtime_ns = self._offered_size, self._offered_mtime_ns
-        self._offered, self._offered_size = (), 0
+        self.size = self._offered_size
+        self.mtime_ns = self._offered_mtime_ns
+        self._offered = ()
+        self._offered_size = 0
 
     def written(self, start: int, end: int) -> None:
         """Record a write(2), which no fsync(2) has covered yet."""
@@ -100,10 +103,12 @@ class Tail:
         if before.data_version == self._data_version:
             self._data_version = after.data_version
         if after.size >= self.size:
-            self.size, self.is_complete = 0, False
+            self.size = 0
+            self.is_complete = False
             self._synced.clear()
         if after.size >= self._offered_size and not self.is_usable:
-            self._offered, self._offered_size = (), 0
+            self._offered = ()
+            self._offered_size = 0
 
     def retire(self) -> None:
         """Stop using the tail."""

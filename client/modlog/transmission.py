@@ -222,7 +222,8 @@ class Transmission:
     async def _send_next(self) -> None:
         # The session is read before any wait, and the batch is sent only in it. A batch that was
         # prepared under its leases must not be applied in the next session.
-        session, replay = self._meta.session, self.replay
+        session = self._meta.session
+        replay = self.replay
         if replay is not None:
             await self.wait_saved(replay)
         records = self._log.next_batch()
@@ -294,7 +295,8 @@ class Transmission:
                 await self._send_instead(replay, batch, session)
 
     async def _send_instead(self, replay: Replay, batch: _Batch, session: int) -> None:
-        record, detached = batch.records[0], self._users.detached
+        record = batch.records[0]
+        detached = self._users.detached
         try:
             if isinstance(batch.decision, Write):
                 staged = await replay.stage(record, batch.decision, detached, session)
@@ -325,7 +327,8 @@ class Transmission:
     async def _stage(self, batch: _Batch, session: int) -> None:
         if any(record.request is None for record in batch.records):
             self._uses_space()
-            again, stage = self.writes_again or self._log.session_has_expired, self._users.stage
+            again = self.writes_again or self._log.session_has_expired
+            stage = self._users.stage
             staged = await self.staging.run(stage, batch.records, session=session, again=again)
             batch.staged.update(staged)
 
@@ -396,7 +399,8 @@ class Transmission:
 
     def end_doubt(self) -> int:
         """Stop waiting for the outcome of a batch. Returns the number of its changes."""
-        batch, self._in_doubt = self._in_doubt, None
+        batch = self._in_doubt
+        self._in_doubt = None
         if batch is None:
             return 0
         batch.give_up()
@@ -407,7 +411,8 @@ class Transmission:
         inodes = self._log.touched()
         while records := self._log.next_batch():
             for record in records:
-                record.loss, record.is_reported = error, True
+                record.loss = error
+                record.is_reported = True
             self._drop_lost(self.begin_replay(), records)
         self._mispredicted(inodes, error)
 
@@ -448,7 +453,8 @@ class Transmission:
             replay.refused(batch.records[at], TideError(Code(refused.code), refused.detail), at)
 
     def _applied(self, batch: _Batch, reply: Reintegrated) -> None:
-        records, was_exact = batch.records, self.replay is None
+        records = batch.records
+        was_exact = self.replay is None
         refused = {
             refusal.at: TideError(Code(refusal.code), refusal.detail) for refusal in reply.refused
         }

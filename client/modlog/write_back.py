@@ -229,7 +229,8 @@ class WriteBack:
     async def early_layout(self, request: GetLayout, session: int | None) -> Layout | None:
         """New chunks for a write, if they are reserved already or can share a request with those
         of other files. None: the caller must send ``request`` itself."""
-        staging, reply = self._transmission.staging, None
+        staging = self._transmission.staging
+        reply = None
         is_new = session is None and self._log.is_new(request.inode)
         if not request.first:
             is_alone = is_new and staging.inodes == {request.inode}
@@ -302,7 +303,8 @@ class WriteBack:
         """Record a buffered write of ``length`` bytes, and return the file's new attributes.
         ``known``: the result of ``may_buffer``. ``mtime_ns``: the time of the write, if that is not
         now."""
-        inode, size = file.inode, file.size
+        inode = file.inode
+        size = file.size
         record = self._log.written(inode)
         # All writes of one record share a Commit, which raises the versions once.
         new_versions = 1 if record is None else 0
@@ -492,7 +494,9 @@ def new_write_back(
 ) -> WriteBack:
     """Unless ``enabled``, the log stays empty. ``only_whole_files``: it takes no partial changes of
     file data. ``watched``: the volumes that have a change feed."""
-    space, budgets, in_place = ClusterSpace(meta, clock, nursery), Budgets(clock), InPlaceSyncs()
+    space = ClusterSpace(meta, clock, nursery)
+    budgets = Budgets(clock)
+    in_place = InPlaceSyncs()
     sender = BatchSender(meta)
     transmission = Transmission(
         meta,
@@ -559,7 +563,8 @@ def _record_of(
 ) -> Record:
     may_open = False
     if type(request) is Create:  # the open is reported when the lease ends
-        may_open, request = not request.exclusive, replace(request, open=False, exclusive=True)
+        may_open = not request.exclusive
+        request = replace(request, open=False, exclusive=True)
     elif isinstance(request, Commit | Publish):  # gives this ctime at every cluster version
         now_ns = predicted.after[0].ctime_ns
     data = b"".join(payload)

@@ -99,7 +99,8 @@ class AccessFile:
         os.set_blocking(file, True)
         if self._file is not None:
             os.close(self._file)
-        self._file, self._ends_within_line = file, False
+        self._file = file
+        self._ends_within_line = False
         return file
 
     def close(self) -> None:
@@ -155,7 +156,8 @@ class AccessLog:
             log.warning("access log %s: %d lines were lost in total", self._file.path, lost)
 
     async def _write(self) -> None:
-        self._writing, self._buffer = bytes(self._buffer), bytearray()
+        self._writing = bytes(self._buffer)
+        self._buffer = bytearray()
         lost, reason = await trio.to_thread.run_sync(
             self._file.append, self._writing, abandon_on_cancel=True
         )

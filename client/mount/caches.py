@@ -130,7 +130,8 @@ class Cache(NamedTuple):
 
     @property
     def _remedies(self) -> list[str]:
-        point, directory = shlex.quote(self.point), shlex.quote(str(self.directory))
+        point = shlex.quote(self.point)
+        directory = shlex.quote(str(self.directory))
         remedies = []
         if self.is_mounted and self.backlog.changes:
             remedies.append(f"run `tidefs reconnect {point}`")
@@ -193,7 +194,8 @@ def _identify(directory: Path, locked: set[int]) -> Cache:
     point = remembered_in(directory).point or unquote(directory.name.partition("+")[0])
     if directory.parent.name == CONNECTIONS:
         point = ""
-    cluster, is_locked = "", False
+    cluster = ""
+    is_locked = False
     with suppress(OSError):
         cluster = (directory / IDENTITY).read_text(errors="replace").partition("\n")[2].strip()
     with suppress(OSError):

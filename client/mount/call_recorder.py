@@ -200,7 +200,8 @@ class CallRecorder:
         # chown(2) can clear the set-user-ID bit. A truncation comes with the current time.
         sets_mode = (new.mode, new.uid, new.gid) != (None, None, None) or new.kill_privileges
         sets_mtime = new.mtime_ns is not None or (new.mtime_now and new.size is None)
-        mode, mtime_ns = now.mode if sets_mode else None, now.mtime_ns if sets_mtime else None
+        mode = now.mode if sets_mode else None
+        mtime_ns = now.mtime_ns if sets_mtime else None
         self._file.add(trace.AttributesSet(inode, mode, new.uid, new.gid, mtime_ns))
         return known
 
@@ -259,7 +260,8 @@ class CallRecorder:
         owner: int | None = None,
     ) -> MaybeAwaitable[int]:
         """The data is copied at once, because the driver reuses its buffer for the next request."""
-        opened, content = self._files[handle], bytes(data)
+        opened = self._files[handle]
+        content = bytes(data)
         appends = opened.appends if append is None else append
         call = partial(
             self._vfs.write,
@@ -275,7 +277,8 @@ class CallRecorder:
 
     async def fallocate(self, handle: int, mode: int, offset: int, length: int) -> None:
         inode = self._files[handle].inode
-        zeroes, extends = bool(mode & ~KEEP_SIZE), not mode & KEEP_SIZE
+        zeroes = bool(mode & ~KEEP_SIZE)
+        extends = not mode & KEEP_SIZE
         record = trace.Allocated(inode, handle, offset, offset + length, zeroes, extends)
         call = partial(self._vfs.fallocate, handle, mode, offset, length)
         await self._recorded(inode, call, record)

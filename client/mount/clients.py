@@ -243,17 +243,17 @@ class Clients:
 
     def member(self, contact: Contact) -> MemberCluster:
         """Find or add a member cluster, and give it the newest contact."""
-        request, cluster = self._request, contact.cluster
+        cluster = contact.cluster
         if cluster not in self.members:
-            assert request.resolver is not None, "otherwise no referral is followed"
+            assert self._request.resolver is not None, "otherwise no referral is followed"
             new = MemberCluster(
-                contact, request.resolver, self.nursery, self._network_of, self._path_of
+                contact, self._request.resolver, self.nursery, self._network_of, self._path_of
             )
             self.members[cluster] = new
             store = SalvageStore(
                 self.ports_in("/"),
                 lambda: of_member(self._locate(), cluster),
-                request.point,
+                self._request.point,
                 MOUNT_POINT,
                 new,
                 ProcessesDirectory(),
@@ -264,7 +264,8 @@ class Clients:
         return self.members[cluster]
 
     def _path_of(self, directory: int) -> list[bytes] | None:
-        root, places = self._request.root, Places()
+        root = self._request.root
+        places = Places()
         for client in self.home if directory != root else ():
             places |= client.vfs.core.metadata.names.places()
         top, names = path_in(places, directory, root)
@@ -298,7 +299,9 @@ class Clients:
         self, snapshot: Attributes | None, access_log: AccessSink | None
     ) -> tuple[FileSystem, MountTarget]:
         """What a driver serves, and where. ``snapshot`` is its root, if the mount shows one."""
-        request, options, vfs = self._request, self._request.options, self.own.vfs
+        request = self._request
+        options = self._request.options
+        vfs = self.own.vfs
         name = mountinfo.Verbatim(request.source) or request.name
         target = MountTarget(
             request.point, name, options, access_log=access_log, may_skip_opens=True
@@ -414,14 +417,17 @@ def _directory(
 ) -> AbstractContextManager[LockedDirectory | None]:
     """The directory for cached files, if the mode has one."""
     if mode.session_semantics:
-        parent, point = request.options.cache_directory, request.point
+        parent = request.options.cache_directory
+        point = request.point
         return cache_directory(parent, point, works_offline=mode.disconnects, member=member)
     return nullcontext()
 
 
 async def _compare(client: Client, ports: Ports, request: MountRequest) -> None:
     """Record what is mounted or, if offline, check that the cache matches the mount request."""
-    point, addresses, cluster = request.point, request.addresses, client.meta.cluster
+    point = request.point
+    addresses = request.addresses
+    cluster = client.meta.cluster
     parts = client.disconnection
     if parts is not None:
         parts.local.tree.mount(request.root)  # before the first hoard walk

@@ -109,7 +109,8 @@ class ConflictNotifier:
             await trio.sleep(PAUSE_S)
             rounds = 0
             while self._pending or self._paused or self._recorded:
-                paused, self._paused = list(self._paused), {}
+                paused = list(self._paused)
+                self._paused = {}
                 conflicts = self._take()
                 recorded = [] if conflicts else self._take_recorded()
                 if conflicts or paused or recorded:

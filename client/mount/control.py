@@ -149,7 +149,8 @@ class ConflictControl:
 
     async def _list(self, request: ListConflicts) -> ConflictEntries:
         conflicts = list(islice(self._parts().local.conflicts.all(request.after), LISTED_AT_ONCE))
-        inspector, entries = self._inspector(), []
+        inspector = self._inspector()
+        entries = []
         with trio.move_on_after(self._parts().servers.round_trip().timeout_s(LOCATE_MS, 2)):
             for number, conflict in conflicts:
                 versions = None
@@ -161,13 +162,15 @@ class ConflictControl:
         return ConflictEntries(part, len(part) == len(conflicts) < LISTED_AT_ONCE)
 
     async def _inspect(self, request: InspectConflict) -> ConflictState:
-        conflict, inspector = self._conflict(request.number), self._inspector()
+        conflict = self._conflict(request.number)
+        inspector = self._inspector()
         versions = await inspector.versions(conflict)
         entry = self._entry(request.number, conflict, versions)
         return await inspector.state(conflict, versions, entry, self._directory)
 
     def _settle(self, request: SettleConflict) -> Done:
-        local, ancestors = self._parts().local, self._parts().containers.ancestors
+        local = self._parts().local
+        ancestors = self._parts().containers.ancestors
         conflict = self._conflict(request.number)
         local.conflicts.resolved(request.number)
         local.journal.commit()
@@ -180,7 +183,8 @@ class ConflictControl:
         return NamesChanged(True)
 
     async def _list_children(self, request: ListChildren) -> Children:
-        path, inode = request.directory.path, request.directory.inode
+        path = request.directory.path
+        inode = request.directory.inode
         page = await self._parts().servers.call(
             ReadDirectory(inode, request.cookie, LISTED_AT_ONCE)
         )
@@ -369,7 +373,8 @@ class Control:
         return Unsent(sum(any(map(is_below, inodes)) for inodes in affected))
 
     def _list_synced_open(self, request: ListSyncedOpen) -> OpenPaths:
-        parts, paths = self._parts, self._paths
+        parts = self._parts
+        paths = self._paths
         tree = parts.local.tree
         below = tree.path(request.directory).rstrip("/") + "/"
         changed = parts.containers.index.all_changed()

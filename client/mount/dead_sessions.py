@@ -39,7 +39,8 @@ async def sessions_of(metas: Sequence[MetaClient]) -> Sessions | None:
     """The sessions of these clients; None if no history is known to contain them."""
     if not metas or not all(m.is_linked and m.cluster_version >= RECLAIM_VERSION for m in metas):
         return None
-    ids, meta = [meta.session for meta in metas], metas[0]
+    ids = [meta.session for meta in metas]
+    meta = metas[0]
     now = (await meta.relay(CheckHistory(Position()))).now
     return Sessions(meta.cluster, meta.history, now, ids) if now.term else None
 

@@ -32,10 +32,13 @@ class Flush:
     def poll(self) -> ConnectionStatus:
         """Suspend the delay of a weak connection if these changes remain, and are not all paused.
         Return the status, whose ``only_paused`` then disregards later changes."""
-        log, connectivity = self._parts.local.log, self._parts.servers.connectivity
+        log = self._parts.local.log
+        connectivity = self._parts.servers.connectivity
         later = sum(1 for _ in log.all(self._barrier.end - 1))
-        status, pauses = self._parts.overview.status(), self._parts.reintegration.pauses
-        remain, is_paused = len(log) > later, False
+        status = self._parts.overview.status()
+        pauses = self._parts.reintegration.pauses
+        remain = len(log) > later
+        is_paused = False
         if remain and status.paused:
             self._end_at_pause = self._end_at_pause or self._barrier.end
             is_paused = pauses.only_paused_before(self._end_at_pause)
@@ -52,11 +55,13 @@ async def send_before_exit(
 ) -> None:
     """Wait until the log is empty, or cannot be sent now. What remains is safe in the cache."""
     log = parts.local.log
-    unblocked_s, done = trio.current_time(), log.done_count
+    unblocked_s = trio.current_time()
+    done = log.done_count
     while log and parts.servers.state is not State.DISCONNECTED and not is_hurried():
         status = Flush(parts).poll()
         if status.obstacle in ("", status.paused) or log.done_count != done:
-            unblocked_s, done = trio.current_time(), log.done_count
+            unblocked_s = trio.current_time()
+            done = log.done_count
         if status.only_paused or trio.current_time() - unblocked_s > BLOCKED_S:
             return
         report(status)

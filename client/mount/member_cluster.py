@@ -153,6 +153,7 @@ class MemberCluster:
             parent = MOUNT_POINT
             for name in path[:-1]:
                 directory = -1 - len(places)
-                places[directory], parent = (parent, name), directory
+                places[directory] = (parent, name)
+                parent = directory
             places[root] = parent, path[-1]
         return places

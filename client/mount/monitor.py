@@ -25,7 +25,8 @@ async def export_metrics(
 
 
 def _samples(clients: Clients, timings: Timings) -> Iterator[Sample]:
-    meta, backlog = clients.own.meta, clients.backlog
+    meta = clients.own.meta
+    backlog = clients.backlog
     yield Sample("mount_connected", int(meta.is_linked))
     yield Sample("mount_dirty_bytes", clients.write_back_state.unwritten_bytes)
     yield Sample("mount_offline_changes", backlog.changes)
@@ -33,7 +34,8 @@ def _samples(clients: Clients, timings: Timings) -> Iterator[Sample]:
     yield Sample("mount_recalls_total", meta.counters.recalls)
     yield Sample("mount_read_bytes_total", timings.read_bytes)
     yield Sample("mount_written_bytes_total", timings.written_bytes)
-    cache, counted = clients.disk_cache, meta.counters.disk_cache
+    cache = clients.disk_cache
+    counted = meta.counters.disk_cache
     yield Sample("mount_disk_cache_hit_bytes_total", counted.hit_bytes)
     yield Sample("mount_disk_cache_miss_bytes_total", counted.miss_bytes)
     yield Sample("mount_disk_cache_bypassed", int(cache is not None and cache.is_bypassed))

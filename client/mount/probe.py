@@ -41,7 +41,8 @@ class StuckMountError(TideError):
 
 def cause_of(mount: Mount) -> str:
     """What the status file shows of a mount that does not answer, and the remedy."""
-    status, point = status_file.status_of(mount), shlex.quote(mount.point)
+    status = status_file.status_of(mount)
+    point = shlex.quote(mount.point)
     if status is not None and status_file.is_stopped(status.pid):
         return status_file.describe_stopped(status)
     waiting = "may be waiting for its servers"
@@ -60,7 +61,8 @@ def first_mount_on(path: str) -> Mount | None:
         names = (path if os.path.isabs(path) else f"{os.getcwd()}/{path}").split("/")
     except OSError:  # the working directory was removed
         return None
-    reached, links = "/", 0
+    reached = "/"
+    links = 0
     while names and links <= LINKS_MAX:
         step = os.path.normpath(os.path.join(reached, names.pop(0)))
         if (mount := by_point.get(step)) is not None and mount.is_tidefs:
@@ -70,7 +72,8 @@ def first_mount_on(path: str) -> Mount | None:
         except (OSError, ValueError):  # no link
             reached = step
         else:
-            names, links = target.split("/") + names, links + 1
+            names = target.split("/") + names
+            links = links + 1
             reached = "/" if os.path.isabs(target) else reached
     return None
 

@@ -186,17 +186,18 @@ class _Process:
 
     async def mount(self) -> None:
         """Create a new mount, and serve it."""
-        request, clients = self._request, self._clients
         await self._start_disk_cache()
-        await clients.open(request.options.mode)
+        await self._clients.open(self._request.options.mode)
         # Left alone, they would stay silent for a day, and retain their deleted files.
-        for dead in sessions_of_killed(request.point):
-            self._nursery.start_soon(end_sessions, clients.own.meta, dead)
+        for dead in sessions_of_killed(self._request.point):
+            self._nursery.start_soon(end_sessions, self._clients.own.meta, dead)
         self._start_metrics()
         async with self._using_clients():
             # Before mounting: the mount may cover a cache, and this process must not read its own
             # mount.
-            await log_other_caches(request.offline_directory if clients.disconnectable else "")
+            await log_other_caches(
+                self._request.offline_directory if self._clients.disconnectable else ""
+            )
             await self._try_drivers()
 
     async def take_over(self, successor: Successor) -> None:
@@ -210,23 +211,23 @@ class _Process:
     @asynccontextmanager
     async def _using_clients(self) -> AsyncIterator[None]:
         """Close the clients after the block."""
-        clients, progress = self._clients, self._progress
         self._start_syncs("")
-        self._nursery.start_soon(progress.report_forever)
+        self._nursery.start_soon(self._progress.report_forever)
         try:
             yield
-            progress.set_ending()
+            self._progress.set_ending()
             # Before the clients close, because their tasks do the sending.
             await self._send_offline_log()
         finally:
-            progress.set_ending()
-            await _close(clients, progress)
+            self._progress.set_ending()
+            await _close(self._clients, self._progress)
             # After the close, which can still add changes to the offline log.
-            await _note_end(self._request, clients)
+            await _note_end(self._request, self._clients)
 
     async def _send_offline_log(self) -> None:
         """A signal ends the wait: the machine may be shutting down."""
-        client, is_hurried = self._clients.disconnectable, self._end.requested.is_set
+        client = self._clients.disconnectable
+        is_hurried = self._end.requested.is_set
         if client is not None and client.disconnection is not None:
             await client.vfs.contents.write_back()  # a slow upload moves to the log
             await send_before_exit(client.disconnection, is_hurried, self._progress.set_sending)
@@ -238,7 +239,8 @@ class _Process:
 
     async def _try_drivers(self) -> None:
         """Try each driver in turn. Raises NOT_SUPPORTED, with all reasons, if none works."""
-        clients, meta, options = self._clients, self._clients.own.meta, self._request.options
+        meta = self._clients.own.meta
+        options = self._request.options
         if options.snapshot:
             self._snapshot = await find_snapshot(
                 meta, self._request.root, options.snapshot, from_top=bool(options.volume)
@@ -247,8 +249,10 @@ class _Process:
                 log.warning("%s", warning.decode())
         for name in candidates(self._request.options):
             try:
-                driver, caches = open_driver(name, *clients.target(self._snapshot, self._access))
-                clients.use_caches(caches)
+                driver, caches = open_driver(
+                    name, *self._clients.target(self._snapshot, self._access)
+                )
+                self._clients.use_caches(caches)
                 await self._serve_driver(name, driver, mountinfo.mount_at(self._request.point))
             except TideError as error:
                 if error.code is not Code.NOT_SUPPORTED:
@@ -295,16 +299,17 @@ class _Process:
         ending: ExitStack,
     ) -> None:
         """Start what needs the entry of the mount table."""
-        request, clients, inherited = self._request, self._clients, self._inherited
+        request = self._request
+        inherited = self._inherited
         status_file = StatusFile(mount, name, request.words)
         self._progress.status_file = status_file
-        nursery.start_soon(keep_listed, clients.home, status_file)
+        nursery.start_soon(keep_listed, self._clients.home, status_file)
         listener = None
         if isinstance(driver, KernelDriver):
             listener = ending.enter_context(listening(status_file.takeover_socket))
         watching = ending.enter_context(ExitStack())
         watching.enter_context(watchdog(request.point, mount.connection))
-        control = Control(clients, request.root, request.offline_directory)
+        control = Control(self._clients, request.root, request.offline_directory)
         await nursery.start(control.serve, self._ports, status_file.socket)
         namespace = pid_namespace() if inherited is None else inherited.pid_namespace
         position = InotifyRecord() if inherited is None else inherited.inotify
@@ -314,7 +319,13 @@ class _Process:
             if request.options.inotify is not None and self._snapshot is None:
                 warning = f"changes of other machines raise no inotify events: {obstacle}"
         inotify = Inotify(
-            clients.own, driver, mount, request.options, self._ports.randomness, position, obstacle
+            self._clients.own,
+            driver,
+            mount,
+            request.options,
+            self._ports.randomness,
+            position,
+            obstacle,
         )
         nursery.start_soon(inotify.serve)
 
@@ -347,7 +358,7 @@ class _Process:
                     request,
                     self._snapshot,
                     namespace,
-                    clients,
+                    self._clients,
                     driver,
                     inotify,
                     self._ports.clock,
@@ -388,7 +399,8 @@ class _Process:
         self, name: DriverName, driver: MountedDriver, mount: mountinfo.Mount | None, warning: str
     ) -> None:
         """Announce that the mount is ready, once stat(2) of its root succeeds."""
-        point, options = self._request.point, self._request.options
+        point = self._request.point
+        options = self._request.options
         if self._inherited is None:
             try:
                 await trio.to_thread.run_sync(helper_process.look, point, abandon_on_cancel=True)
@@ -426,7 +438,8 @@ def set_read_ahead(device: str, size_bytes: int) -> None:
 
 async def _note_end(request: MountRequest, clients: Clients) -> None:
     """Record for the next mount how many changes exist only on this machine."""
-    options, point = request.options, request.point
+    options = request.options
+    point = request.point
     if options.mode.disconnects:
         disk = RealDisk(request.offline_directory)
         await note_end(disk, options, point, clients.backlog)

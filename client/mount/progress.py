@@ -66,7 +66,8 @@ class UnsentNotes:
 
     async def move_earlier(self, store: SalvageStore, tasks: trio.Nursery) -> str:
         """Put the notes of earlier clients into the record. Returns their text if that fails."""
-        earlier, self._earlier = self._earlier, {}
+        earlier = self._earlier
+        self._earlier = {}
         texts = list(filter(None, earlier.values()))
         for text in texts:
             store.add(tasks, LostChange(0, "earlier mount", TideError(Code.DEVICE_ERROR, text)))
@@ -97,12 +98,14 @@ class UnsentNotes:
         """Leave the note as it is, for the next mount."""
         if self._own is not None:
             os.close(self._own[0])
-        self._own, self._is_usable = None, False
+        self._own = None
+        self._is_usable = False
 
     def discard(self) -> None:
         """Remove the note of this process."""
         if self._own is not None:
-            (descriptor, path), self._own = self._own, None
+            (descriptor, path) = self._own
+            self._own = None
             with suppress(OSError):
                 os.unlink(path)
             os.close(descriptor)
@@ -155,7 +158,8 @@ class WriteBackProgress:
             is_stalled = self._clients.is_stalled
             if self.status_file is not None:
                 self.status_file.update(*write_back_state, is_stalled=is_stalled)
-                stores, members = self._clients.salvage.values(), self._clients.members.values()
+                stores = self._clients.salvage.values()
+                members = self._clients.members.values()
                 self.status_file.set_unsaved("; ".join(filter(None, (s.failure for s in stores))))
                 self.status_file.set_member_troubles([member.trouble for member in members])
                 if (disk_cache := self._clients.disk_cache) is not None:

@@ -130,7 +130,8 @@ async def _depth(meta: MetaServers, top: int, names: Sequence[str]) -> int:
     volume = next((volume for volume in volumes if volume.root == top and volume.parent), None)
     if volume is None:
         return 0
-    entry, is_in_root = os.fsdecode(volume.entry), volume.parent == ROOT
+    entry = os.fsdecode(volume.entry)
+    is_in_root = volume.parent == ROOT
     for index, name in enumerate(names):
         if name == entry and (index == 0) == is_in_root:
             return index + 1

@@ -427,7 +427,8 @@ def describe_stopped(status: Status) -> str:
 
 def runtime_directory() -> Path:
     """This user's private directory for status files, which is created if necessary."""
-    uid, directory = os.geteuid(), _runtime_path()
+    uid = os.geteuid()
+    directory = _runtime_path()
     try:
         directory.mkdir(mode=0o700, exist_ok=True)
         found = directory.lstat()

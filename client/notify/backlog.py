@@ -83,14 +83,16 @@ class ReplayBacklog:
 
     def offer(self, change: Change) -> bool:
         """Queue or hold a change. Returns False if the queue is full."""
-        event, queue = change.event, self.queue
+        event = change.event
+        queue = self.queue
         if not self.concerns_watch(change):
             if len(self._unwatched) == INOTIFY_QUEUE_MAX:
                 self._displaced_s = self._unwatched[0].received_s
             self._unwatched.append(change)
             return True
         if queue and event.kind in ON_CONTENTS:  # inotify(7) merges identical neighbours too
-            last, path = queue[-1].event, queue[-1].path
+            last = queue[-1].event
+            path = queue[-1].path
             if (last.kind, last.inode, path) == (event.kind, event.inode, change.path):
                 return True
         if len(queue) >= INOTIFY_QUEUE_MAX:
@@ -116,7 +118,9 @@ class ReplayBacklog:
         gone_s = _since(self._gone_s, began_s - INOTIFY_WATCH_LINGER_MS / 1000)
         if found != self._found or len(gone_s) < len(self._gone_s):
             self._gone_s = gone_s | dict.fromkeys(self._found - found, began_s)
-            self._found, before, self.nodes = found, self.nodes, {}
+            self._found = found
+            before = self.nodes
+            self.nodes = {}
             for watched in found | self._gone_s.keys():
                 node = self._root if watched == ROOT_NODE else watched
                 self.nodes.setdefault(mount_wide(self._clusters, node), set()).add(node)

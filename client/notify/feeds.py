@@ -74,7 +74,8 @@ class Feeds:
 
     async def _ancestors(self, inode: int, volumes: set[int]) -> list[int]:
         """An inode and the directories above it, up to a covered one or the root of its volume."""
-        chain, root = [inode], self._inodes.top_of(inode)
+        chain = [inode]
+        root = self._inodes.top_of(inode)
         if len(volumes) == 1 and root in self._readers:
             return [inode, root]
         while not (chain[-1] in self._tops or chain[-1] in volumes or chain[-1] == root):
@@ -165,8 +166,10 @@ class Feeds:
                 self._cursors[top] = reader.cursor
 
     def _deliver(self, events: list[Event], inode: int, top: Names) -> None:
-        meta, cluster = self._meta_of(inode), mode_of(inode)
-        now_s, own = trio.current_time(), set(meta.counters.sessions_in(meta.cluster))
+        meta = self._meta_of(inode)
+        cluster = mode_of(inode)
+        now_s = trio.current_time()
+        own = set(meta.counters.sessions_in(meta.cluster))
         for event in events:
             if event.is_implied:
                 continue

@@ -147,7 +147,8 @@ class Gate:
         return then(found, lambda known: replace(known, entry_ttl_ms=0))
 
     def _lookup(self, normal: Call, header: Header, arguments: Arguments) -> MaybeAwaitable[Known]:
-        name, script = (self._inode(header), arguments[0]), self.script
+        name = (self._inode(header), arguments[0])
+        script = self.script
         if name == (self._real.root, self.secret_name):
             return self._invented(SECRET_DIRECTORY, Kind.DIRECTORY)
         if name in script.names and not script.reached:

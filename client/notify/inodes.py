@@ -75,7 +75,8 @@ class Inodes:
 
     def _roots_of(self, inode: int) -> dict[int, Root]:
         """The linked roots in the cluster of an inode."""
-        member, referrals = self._modes.members.get(mode_of(inode)), self._modes.referrals
+        member = self._modes.members.get(mode_of(inode))
+        referrals = self._modes.referrals
         if member is None or referrals is None:
             return {}
         roots = referrals.roots[member.cluster]
@@ -100,7 +101,8 @@ class Inodes:
     async def attributes_to_set(self, node: int, thread: int) -> Known:
         """The reply to a thread's SETATTR. The kernel accepts it even if newer attributes have
         overtaken it, so a recall must wait for the thread, as for the creator of a file."""
-        coherence, inode = self._modes.by_number[mode_of(node)].coherence, node & INODE_MASK
+        coherence = self._modes.by_number[mode_of(node)].coherence
+        inode = node & INODE_MASK
         if coherence is None:
             return await settled(self.attributes(node))
         await coherence.created_files.wait_processed(inode)
@@ -131,7 +133,8 @@ class Inodes:
 
     async def is_removed(self, inode: int) -> bool:
         """Whether an inode has no name now."""
-        served, number = self._modes_of(inode)[0], inode & INODE_MASK
+        served = self._modes_of(inode)[0]
+        number = inode & INODE_MASK
         try:
             if served.coherence is None:
                 attributes = (await _core(served).meta.call(GetAttributes(number))).attributes
@@ -161,7 +164,8 @@ class Inodes:
 
     async def lookup(self, directory: Directory, name: bytes) -> Attributes | None:
         """What a name leads to now."""
-        served, inode = directory.served, directory.inode & INODE_MASK
+        served = directory.served
+        inode = directory.inode & INODE_MASK
         try:
             if served.coherence is None:
                 found = (await _core(served).meta.call(Lookup(inode, name))).attributes
@@ -218,13 +222,16 @@ class Inodes:
         attributes = _cached(directory, name) or await self.lookup(directory, name)
         if attributes is None or attributes.kind is not Kind.DIRECTORY:
             return None
-        above, inode, referrals = directory.served, attributes.inode, self._modes.referrals
+        above = directory.served
+        inode = attributes.inode
+        referrals = self._modes.referrals
         served = self._modes.mode_at(above, attributes) or above
         if referral_epoch(attributes) and above.member is None and referrals is not None:
             member, root = await settled(referrals.follow(above, directory.inode, name, attributes))
             inode = member.served.mount_wide(root.location.root)
             served = member.served if member.is_open else self._modes_of(inode)[0]
-        path, parents = (*directory.path, name), (*directory.parents, directory.inode)
+        path = (*directory.path, name)
+        parents = (*directory.parents, directory.inode)
         return Directory(inode, path, parents, served)
 
     async def _climb(self, inode: int, likely: Names) -> Directory | None:
@@ -252,7 +259,8 @@ class Inodes:
         """The name of an inode in a directory; empty if it has none there."""
         if (root := self._roots_of(inode).get(inode)) is not None:
             return root.name
-        meta, cookie = _core(directory.served).meta, 0
+        meta = _core(directory.served).meta
+        cookie = 0
         while True:
             listing = await meta.call(
                 ReadDirectory(directory.inode & INODE_MASK, cookie, READDIR_ENTRIES_MAX)
@@ -267,7 +275,8 @@ class Inodes:
 
 def _cached(directory: Directory, name: bytes) -> Attributes | None:
     """The last known attributes of an entry, if its name is cached and valid."""
-    metadata, number = _core(directory.served).metadata, directory.inode & INODE_MASK
+    metadata = _core(directory.served).metadata
+    number = directory.inode & INODE_MASK
     inode = metadata.names.get(number, name)
     if not isinstance(inode, int) or metadata.attributes.get_valid(number) is None:
         return None

@@ -84,7 +84,8 @@ class Replayer:
                 start_new_session=True,
             )
         gate = self._gate
-        gate.pid, self._dispatcher.divert = process.pid, gate.divert
+        gate.pid = process.pid
+        self._dispatcher.divert = gate.divert
         await _exchange(process, (os.fsencode(self._point), gate.secret_name, gate.secret_st_ino))
         return process
 
@@ -93,7 +94,8 @@ class Replayer:
 
         A call on a file system that covers the mount point may never end. So the wait ends once the
         dispatcher refuses all requests, and the shutdown proceeds to its write-back."""
-        process, self._process = self._process, None
+        process = self._process
+        self._process = None
         if process is None:
             return
         assert process.stdin is not None
@@ -177,7 +179,8 @@ class EventReplay:
 
     async def replay(self, change: Change) -> None:
         """Raise the events of a change. Raises MissedError, or a TideError of the servers."""
-        event, self._reached = change.event, 0
+        event = change.event
+        self._reached = 0
         if event.directory == self._appeared[0]:  # a recursive watcher is adding its watch
             await trio.sleep_until(self._appeared[1] + INOTIFY_NEW_DIRECTORY_PAUSE_MS / 1000)
         for inode in filter(None, (event.directory, event.old_directory, event.inode)):
@@ -191,8 +194,8 @@ class EventReplay:
 
     async def _attempt(self, change: Change, call: Callable[[int], Awaitable[int]]) -> None:
         """Repeat a call, given the number of the attempt, while other changes may be in its way."""
-        event, gate = change.event, self._gate
-        gate.uncached = {(event.directory, event.name), (event.old_directory, event.old_name)}
+        event = change.event
+        self._gate.uncached = {(event.directory, event.name), (event.old_directory, event.old_name)}
         try:
             for attempt in range(INOTIFY_ATTEMPTS_MAX):
                 if not (failure := await call(attempt)):
@@ -200,7 +203,7 @@ class EventReplay:
                 if failure in (NOT_MOUNTED, errno.EROFS):
                     break
         finally:
-            gate.uncached = set()
+            self._gate.uncached = set()
         raise _missed(failure)
 
     # --- changes of names
@@ -220,9 +223,12 @@ class EventReplay:
         await self._on_names(Change(back, change.old_path, change.path, change.received_s))
 
     async def _on_names(self, change: Change) -> None:
-        event, lost, kind = change.event, change.event.replaced, change.event.replaced_kind
+        event = change.event
+        lost = change.event.replaced
+        kind = change.event.replaced_kind
         if event.kind is EventKind.DELETE and not event.is_moved:
-            lost, kind = event.inode, event.file_kind
+            lost = event.inode
+            kind = event.file_kind
         removed = await self._removed_nodes(lost, kind or Kind.FILE) if lost else []
         if event.kind is EventKind.MOVE or event.is_moved:
             await self._attempt(change, partial(self._rename, change))
@@ -272,7 +278,9 @@ class EventReplay:
         return failure
 
     async def _rename(self, change: Change, attempt: int) -> int:
-        event, old, new = change.event, None, None
+        event = change.event
+        old = None
+        new = None
         if event.kind is not EventKind.DELETE:
             new = await self._entry(event.directory, change.path, attempt)
         if event.kind is EventKind.DELETE:
@@ -283,7 +291,8 @@ class EventReplay:
         if old and new and not attempt and await self._may_move_real(change, old, new):
             assert new.directory is not None
             shown = ShownNode(self._inodes.node_of(new.directory, event.inode), event.file_kind)
-        old, new = old or self._secret(b"old"), new or self._secret(b"new")
+        old = old or self._secret(b"old")
+        new = new or self._secret(b"new")
         paths = [path for path in (change.old_path, change.path) if path]
         return await self._call(
             "rename", Script({old.name: shown, new.name: None}, paths), old, new
@@ -293,7 +302,7 @@ class EventReplay:
         """Whether to rename the real node, which raises IN_MOVE_SELF and keeps a working directory
         connected. That is safe if the rename leads to the present state, and no earlier lookup
         can still make the kernel cache the old name."""
-        event, inodes = change.event, self._inodes
+        event = change.event
         if event.file_kind is not Kind.DIRECTORY and event.inode not in self._backlog.nodes:
             return False
         if old.directory is None or new.directory is None:
@@ -301,11 +310,11 @@ class EventReplay:
         if event.file_kind is Kind.DIRECTORY:
             # The lookup of the old name moves the cached entry there, and only then replaces its
             # time to live (fs/fuse/dir.c, ``fuse_lookup``).
-            await inodes.expire_name(*new.name)
+            await self._inodes.expire_name(*new.name)
         if self._may_hold(old.name[0] & INODE_MASK):
             return False
-        now = await inodes.lookup(new.directory, new.name[1])
-        left = await inodes.lookup(old.directory, old.name[1])
+        now = await self._inodes.lookup(new.directory, new.name[1])
+        left = await self._inodes.lookup(old.directory, old.name[1])
         return (
             now is not None
             and now.inode == event.inode
@@ -332,7 +341,8 @@ class EventReplay:
             entry = await self._entry(event.inode, (*change.path, b""), attempt)
         if entry is None:
             return 0
-        script, name = Script(inode=event.inode), entry.name[1]
+        script = Script(inode=event.inode)
+        name = entry.name[1]
         if name:
             now = entry.directory and await self._inodes.lookup(entry.directory, name)
             is_real = now is not None and now.kind is event.file_kind and attempt < 2

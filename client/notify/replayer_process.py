@@ -29,14 +29,17 @@ IDLE_S = 0.02
 HOLD_MAX_S = 0.25
 """A private copy of the mount delays the end of an unmounted file system by at most this long."""
 
-_OPEN_TREE, _OPENAT2 = 428, 437
+_OPEN_TREE = 428
+_OPENAT2 = 437
 """include/uapi/asm-generic/unistd.h. The numbers differ only on Alpha and MIPS."""
 _OPEN_TREE_CLONE = 0x1  # include/uapi/linux/mount.h
 _RESOLVE = 0x01 | 0x04 | 0x08
 """RESOLVE_NO_XDEV, RESOLVE_NO_SYMLINKS and RESOLVE_BENEATH of openat2(2)."""
-_AT_FDCWD, _AT_EMPTY_PATH = -100, 0x1000
+_AT_FDCWD = -100
+_AT_EMPTY_PATH = 0x1000
 _AT_STATX_FORCE_SYNC, _STATX_BASIC_STATS, _STATX_BYTES = 0x2000, 0x7FF, 256  # statx(2)
-_UTIME_NOW, _UTIME_OMIT = (1 << 30) - 1, (1 << 30) - 2
+_UTIME_NOW = (1 << 30) - 1
+_UTIME_OMIT = (1 << 30) - 2
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -125,13 +128,15 @@ class _Root:
     def close(self) -> None:
         if self._descriptor >= 0:
             os.close(self._descriptor)
-        self._descriptor, self._hold_until_s = -1, 0.0
+        self._descriptor = -1
+        self._hold_until_s = 0.0
 
 
 def _refresh(entry: int) -> None:
     """Make the kernel request the attributes. It drops its pages at a new mtime only if it gets
     that mtime in this way (fs/fuse/inode.c, ``fuse_change_attributes``)."""
-    flags, result = _AT_EMPTY_PATH | _AT_STATX_FORCE_SYNC, ctypes.create_string_buffer(_STATX_BYTES)
+    flags = _AT_EMPTY_PATH | _AT_STATX_FORCE_SYNC
+    result = ctypes.create_string_buffer(_STATX_BYTES)
     _checked(_libc.statx(entry, b"", flags, _STATX_BASIC_STATS, result))
 
 

@@ -244,7 +244,8 @@ class _Service:
                     self._earlier.clear()
                     self._inherited.clear()
                     continue
-                before, has_overflowed = backlog.nodes, backlog.has_overflowed
+                before = backlog.nodes
+                has_overflowed = backlog.has_overflowed
                 added, retained = backlog.scanned(nodes, scans.began_s)
                 if added and has_overflowed:
                     self._report.late("too many changes arrived before it was found")
@@ -347,7 +348,8 @@ class _Service:
             self._queued.set()
 
     async def _replay_forever(self) -> None:
-        queue, counters = self._backlog.queue, self._report.counters
+        queue = self._backlog.queue
+        counters = self._report.counters
         try:
             while True:
                 with trio.move_on_after(INOTIFY_WATCH_LINGER_MS / 1000):
@@ -357,7 +359,8 @@ class _Service:
                     await self._queued.wait()
                 while queue:
                     if self._backlog.concerns_watch(change := queue.popleft()):
-                        self._current, self._raised_before_current = change, self._replay.raised
+                        self._current = change
+                        self._raised_before_current = self._replay.raised
                         await self._replay_one(change)
                         self._current = None
                     counters.queued = len(queue)

@@ -46,8 +46,11 @@ class WatchScanner:
     def scan(self) -> Scan:
         """Inspect all processes. Call it in a thread: /proc may wait for a process that waits for
         the mount."""
-        began_s, own, before = time.thread_time(), os.getpid(), self._processes
-        processes, nodes = {}, set[int]()
+        began_s = time.thread_time()
+        own = os.getpid()
+        before = self._processes
+        processes = {}
+        nodes = set[int]()
         for pid in process_ids():
             try:  # the clock id of clock_getcpuclockid(3)
                 used_ns = time.clock_gettime_ns(~pid << 3 | _CPUCLOCK_SCHED)

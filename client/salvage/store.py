@@ -131,7 +131,8 @@ class SalvageStore:
             cause += f". {change.arguments}"
         if linked:
             cause += f". It is another name of {linked}"
-        text, outcome = cause.encode(errors="backslashreplace"), change.outcome.value
+        text = cause.encode(errors="backslashreplace")
+        outcome = change.outcome.value
         pending.changes.append(
             replace(saved, cause=text, size=change.size, pieces=pieces, outcome=outcome)
         )
@@ -294,7 +295,8 @@ class SalvageStore:
                     elif job.inode in self._waiting:
                         await self._end_waiting(job.inode)
         finally:
-            self._saved, self._places = None, {}
+            self._saved = None
+            self._places = {}
             saved.set()
 
     async def _end_waiting(self, inode: int) -> None:
@@ -304,7 +306,8 @@ class SalvageStore:
             await self._ports.disk.sync_directory(str(path.parent))
 
     async def _save_batch(self, pending: _Pending) -> None:
-        changes, now_ns = pending.changes, self._ports.clock.wall_ns()
+        changes = pending.changes
+        now_ns = self._ports.clock.wall_ns()
         batch = Batch(os.fsencode(self._point), self._cluster, self._writer, now_ns, changes)
         try:
             directory = self._locate()

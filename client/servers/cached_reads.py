@@ -175,7 +175,8 @@ class CachedReads:
         table = array("Q")
         if not len(payload) % table.itemsize:
             table.frombytes(payload)
-            checksums.table, checksums.length = table, reply.length
+            checksums.table = table
+            checksums.length = reply.length
 
 
 async def _concatenated(reads: Sequence[Callable[[], Awaitable[Sequence[Buffer]]]]) -> list[Buffer]:

@@ -177,7 +177,8 @@ class TransferMeter:
         """The reply to ``GetTransfers``. The measurement continues for WATCH_MS."""
         now_ns = self._clock.monotonic_ns()
         taken = self._by_handle if self._is_watched(now_ns) else {}
-        self._by_handle, self._watched_until_ns = {}, now_ns + WATCH_MS * 10**6
+        self._by_handle = {}
+        self._watched_until_ns = now_ns + WATCH_MS * 10**6
         return Transfers(
             [
                 (handle, Load(operations, read_bytes, written_bytes, latency_ns // 1000))
@@ -187,5 +188,6 @@ class TransferMeter:
 
     def _is_watched(self, now_ns: int) -> bool:
         if self._watched_until_ns is not None and now_ns > self._watched_until_ns:
-            self._by_handle, self._watched_until_ns = {}, None
+            self._by_handle = {}
+            self._watched_until_ns = None
         return self._watched_until_ns is not None

@@ -25,6 +25,7 @@ class DeferredTasks:
 
     def start_in(self, nursery: trio.Nursery) -> None:
         """Start the collected tasks."""
-        tasks, self._tasks = self._tasks, []
+        tasks = self._tasks
+        self._tasks = []
         for task, arguments in tasks:
             nursery.start_soon(task, *arguments)

@@ -150,7 +150,8 @@ class DiskCache:
         if self.is_bypassed:
             return
         pause_s = DISK_CACHE_BYPASS_MS / 1000
-        self._bypassed_until_s, self._reason = trio.current_time() + pause_s, reason
+        self._bypassed_until_s = trio.current_time() + pause_s
+        self._reason = reason
         self.counters.bypasses += 1
         self._changed.unpark_all()
         log.warning("the disk cache is bypassed for %g s: %s", pause_s, self.trouble)

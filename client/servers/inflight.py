@@ -139,7 +139,9 @@ class SlotTable:
         if pause is not None:
             await pause()
         fresh = await self.take(wanted)
-        change.session, change.mutation, change.answered = fresh.session, fresh.mutation, False
+        change.session = fresh.session
+        change.mutation = fresh.mutation
+        change.answered = False
 
     def abandon(self, change: PendingChange) -> None:
         """Record that the caller was cancelled, possibly before the reply."""
@@ -339,7 +341,8 @@ class InflightRequests:
             flight.result.resolve(outcome)
 
     async def _repeat(self, flight: _Flight, error: TideError) -> Any:
-        request, change = flight.request, flight.change
+        request = flight.request
+        change = flight.change
         if change is not None:
             # The change of a cancelled caller is never sent in a later session.
             change.in_doubt = error.code in IN_DOUBT or flight.cancelled

@@ -61,7 +61,8 @@ class RecallAnswers:
         # Recalls without a generation can be equal and yet concern different leases.
         work = self._recalled(recall) if done is None or not recall.generation else None
         if work is not None:
-            earlier, done = done, trio.Event()
+            earlier = done
+            done = trio.Event()
             self._unanswered[key] = done
             # The work has its own task, so that it continues after a BUSY answer.
             self._nursery.start_soon(self._finish, key, work, earlier, done)
@@ -366,7 +367,8 @@ class LinkKeeper:
             log.info("session %d is open at %s", link.session.id, link.peer.name)
             recorder.record(NO_INODE, "session connected", session=link.session.id)
             self._ever_linked = True
-            self._refused_since_ns, self.final_error = 0, None
+            self._refused_since_ns = 0
+            self.final_error = None
             self._link = link
             began_ns = self._ports.clock.monotonic_ns()
             nursery.start_soon(_end_with_peer, link)
@@ -434,7 +436,8 @@ class LinkKeeper:
                 # Once the session is resumed, the leader lets others change what was leased,
                 # without a recall. So the client stops using that data first.
                 await self._events.resuming()
-                inodes, leases = self._opens.all(), self._events.leases_to_reclaim()
+                inodes = self._opens.all()
+                leases = self._events.leases_to_reclaim()
                 owner = self._owner
                 for piece in resumption(
                     session, inodes, leases, reclaims=owner.reclaims, mount=owner.mount
@@ -467,7 +470,8 @@ class LinkKeeper:
         opened = await peer.call(request)
         if opened.history != self.history or opened.cluster_version < RECLAIM_VERSION:
             self._give_up_silent()  # session ids repeat in another history
-        self._nonce, self.history = b"", opened.history
+        self._nonce = b""
+        self.history = opened.history
         self.cluster_version = opened.cluster_version
         if not self.silent:  # otherwise no lock may be used yet
             self.lease_end_ns = sent_ns + opened.lease_ms * NS_PER_MS
@@ -491,7 +495,8 @@ class LinkKeeper:
         self._events.reclaimed(session.id, locked)
 
     def _give_up_silent(self) -> None:
-        silent, self.silent = self.silent, []
+        silent = self.silent
+        self.silent = []
         if silent:
             self._events.expired(silent[0].id)
 
@@ -527,7 +532,8 @@ class LinkKeeper:
         # using its cache before the leader stops waiting for it.
         sent_ns = self._now_ns()
         alive = await answer
-        lease_ms, self.cluster_version = alive.lease_ms, alive.cluster_version
+        lease_ms = alive.lease_ms
+        self.cluster_version = alive.cluster_version
         # A delayed reply must neither extend the lease of another session nor shorten this one.
         if self.session is session:
             self.lease_end_ns = max(self.lease_end_ns, sent_ns + lease_ms * NS_PER_MS)
@@ -579,7 +585,8 @@ class LinkKeeper:
         asleep_ns = self._ports.clock.asleep_ns()
         while True:
             await trio.sleep(SUSPENSION_MIN_MS / 1000)
-            before_ns, asleep_ns = asleep_ns, self._ports.clock.asleep_ns()
+            before_ns = asleep_ns
+            asleep_ns = self._ports.clock.asleep_ns()
             if asleep_ns - before_ns > SUSPENSION_MIN_MS * NS_PER_MS:
                 log.info("this machine was suspended for %d s", (asleep_ns - before_ns) // 10**9)
                 if self._link is not None:
@@ -591,7 +598,8 @@ class LinkKeeper:
 
     def export(self, latest_session: int) -> LinkRecord:
         """The session, which must have no change in flight unless it is over."""
-        session, record = self.session, None
+        session = self.session
+        record = None
         if session is not None:
             record = SessionRecord(
                 session.id, session.sequences, session.is_over, self._keepalive_ms
@@ -600,7 +608,8 @@ class LinkKeeper:
 
     def inherit(self, record: LinkRecord) -> None:
         """Adopt the session of a predecessor. ``keep`` resumes it, as after a lost connection."""
-        self._cluster, self.history = record.cluster, record.history
+        self._cluster = record.cluster
+        self.history = record.history
         self._ever_linked = bool(record.latest_session)
         if record.session is not None:
             self.session = Session(record.session.id, len(record.session.sequences))
@@ -611,7 +620,8 @@ class LinkKeeper:
 
     def _fail_if_final(self) -> None:
         assert self._search is not None
-        trouble, addresses = self._search.errors, self._members.configured
+        trouble = self._search.errors
+        addresses = self._members.configured
         if self._ever_linked:
             is_final = self._is_revoked(trouble)
         else:

@@ -56,7 +56,8 @@ class _LocalChunk(NamedTuple):
         end = min(offset + length, self.length)
         if end <= offset:
             return b""
-        first, stop = offset // BLOCK_BYTES, blocks_below(end)
+        first = offset // BLOCK_BYTES
+        stop = blocks_below(end)
         begin = first * BLOCK_BYTES
         wanted = min(stop * BLOCK_BYTES, self.length) - begin
         found = self.file.read_nowait(self.start + begin, wanted, may_wait=may_wait)

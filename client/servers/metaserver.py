@@ -173,7 +173,8 @@ class MetaClient:
         Raises TideError if that is impossible (wrong cluster, bad address), or DISCONNECTED after
         ``timeout_ms`` plus the necessary round trips, with the failure of each address.
         """
-        began_s, waited_ms = trio.current_time(), -1
+        began_s = trio.current_time()
+        waited_ms = -1
         # The limit is computed again, because the handshakes measure the round trip meanwhile.
         while (limit_ms := self.round_trip().timeout_ms(timeout_ms, LINK_ROUND_TRIPS)) > waited_ms:
             with trio.move_on_at(began_s + limit_ms / 1000):
@@ -230,7 +231,8 @@ class MetaClient:
 
     def listen(self, events: SessionEvents) -> SessionEvents | None:
         """Report session events to ``events``. Returns the previous listener."""
-        before, self._events = self._events, events
+        before = self._events
+        self._events = events
         return before
 
     @property
@@ -695,7 +697,8 @@ class ChangeSender:
         session: int | None,
         failure: Failure | None = None,
     ) -> tuple[R, memoryview]:
-        exists, is_unnamed = True, isinstance(request, CreateUnnamed)
+        exists = True
+        is_unnamed = isinstance(request, CreateUnnamed)
         try:
             answer = await self._send_change(change, request, payload, session, failure)
             if change.in_doubt and opens(request):

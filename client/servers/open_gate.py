@@ -94,7 +94,8 @@ class OpenGate:
         if volume and self._files is not None:
             found = replace(found, reading=tuple(map(remote, self._files.reading())))
         if volume and self._offline is not None:
-            hoarded, logged = self._offline.hoarded_in(volume), self._offline.logged_in(volume)
+            hoarded = self._offline.hoarded_in(volume)
+            logged = self._offline.logged_in(volume)
             found = replace(found, hoarded=remote(hoarded), logged=remote(logged))
         return found
 

@@ -115,7 +115,8 @@ class Pace:
 
     async def _transfer_piece(self, move: Move, start: int, end: int) -> None:
         """Transfer one piece, which is already counted as in flight."""
-        began_ns, before_bytes = self._clock.monotonic_ns(), self.delivered_bytes
+        began_ns = self._clock.monotonic_ns()
+        before_bytes = self.delivered_bytes
         self._active_ns = began_ns
         try:
             await move(start, end)

@@ -108,7 +108,8 @@ class Session:
 
     def inherit(self, sequences: list[int], *, is_over: bool) -> None:
         """Continue the sequence numbers of another process."""
-        self._sequences, self.is_over = list(sequences), is_over
+        self._sequences = list(sequences)
+        self.is_over = is_over
 
     def take(self) -> Mutation | None:
         """Take a free slot, with its next sequence number. Returns None if all are busy."""
@@ -143,7 +144,8 @@ def resumption(
 ) -> Iterator[ResumeSession]:
     """The messages that resume a session on a leader, in order. Each fits in a frame."""
     reserved = sorted(session.reserved)
-    size, most = RESUME_ITEMS_MAX, max(len(open_inodes), len(reserved), len(claims), 1)
+    size = RESUME_ITEMS_MAX
+    most = max(len(open_inodes), len(reserved), len(claims), 1)
     for start in range(0, most, size):
         end = start + size
         yield ResumeSession(

@@ -19,11 +19,13 @@ async def fill_directory(
     directories from the trash, where ``source`` is ``name`` in ``parent``."""
     directories = [(parent, name, source)]
     for _, _, directory in directories:  # the list grows
-        cookie, is_complete = 0, False
+        cookie = 0
+        is_complete = False
         while not is_complete:
             reply = await restore(RestoreEntries(directory, cookie))
             directories += [(directory, *below) for below in reply.subdirectories]
-            cookie, is_complete = reply.cookie, reply.end
+            cookie = reply.cookie
+            is_complete = reply.end
     for above, own_name, _ in reversed(directories):
         with suppress(TideError):  # it has earlier versions, or is purged
             await remove(RemoveDirectory(above, own_name))

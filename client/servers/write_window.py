@@ -91,12 +91,14 @@ class WriteWindow:
         async with self._order:
             while not self._has_space(length):
                 await self._completed.park()
-        began_ns, before_bytes = self._clock.monotonic_ns(), self._delivered_bytes
+        began_ns = self._clock.monotonic_ns()
+        before_bytes = self._delivered_bytes
         # The round trip includes the queue that pushes cause, so it must not grow during them.
         if not self._in_flight:
             period_ms = self._round_trip_ms() + QUEUE_MS
             self._window_bytes = self.delivers_in(min(period_ms, self._period_ms))
-            self._period_ms, self._delivering_since_ns = period_ms, began_ns
+            self._period_ms = period_ms
+            self._delivering_since_ns = began_ns
         since_ns = self._delivering_since_ns
         self._in_flight += 1
         self._in_flight_bytes += length
@@ -116,7 +118,8 @@ class WriteWindow:
                 self._completed.unpark()
 
     def _has_space(self, length: int) -> bool:
-        count, used_bytes = self._in_flight, self._in_flight_bytes
+        count = self._in_flight
+        used_bytes = self._in_flight_bytes
         if count < PUSHES_IN_FLIGHT_MIN and used_bytes < WRITE_WINDOW_MIN_BYTES:
             return True
         window_bytes = self.delivers_in(self._period_ms)
@@ -125,7 +128,8 @@ class WriteWindow:
     def _measured(self, delivered_bytes: int, began_ns: int) -> None:
         """Adjust the window after a push. ``delivered_bytes``, including the push, have arrived
         since it was sent."""
-        now_ns, period_ns = self._clock.monotonic_ns(), self._period_ms * NS_PER_MS
+        now_ns = self._clock.monotonic_ns()
+        period_ns = self._period_ms * NS_PER_MS
         took_ns = max(1, now_ns - began_ns)
         fitting = min(
             delivered_bytes * period_ns // took_ns,
@@ -149,4 +153,5 @@ class WriteWindow:
             took_ns = max(took_ns - latency_ns, took_ns // FIRST_CORRECTION_MAX)
         fitting = max(UNSENT_MIN_BYTES, delivered_bytes * UNSENT_MS * NS_PER_MS // max(1, took_ns))
         if is_refuted or fitting > self.unsent_max_bytes:
-            self.unsent_max_bytes, self._is_rate_known = fitting, True
+            self.unsent_max_bytes = fitting
+            self._is_rate_known = True

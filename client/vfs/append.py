@@ -218,14 +218,17 @@ class Appender:
                 finally:
                     await self._release_if_contended(file)
         except TideError as error:
-            append.error, append.offset = error, None
+            append.error = error
+            append.offset = None
         finally:
             append.done.set()
 
     async def _make_ready(self, append: _Append) -> None:
         """Defer the append, or else acquire the append lock and cache space for the data. The lock
         may be lost at any await."""
-        file, length, losses = append.file, len(append.data), append.file.lock_losses
+        file = append.file
+        length = len(append.data)
+        losses = append.file.lock_losses
         if file.writes.failure is not None or file.parked is not None:
             await self._writer.flush(file)  # raises the error if it persists
         if self._is_alone(file):
@@ -288,11 +291,13 @@ class Appender:
     def lapsed(self) -> None:
         """Record that all append locks have ended with the session."""
         for lock in self._held.values():
-            lock.is_lapsed, lock.until_ns = True, 0
+            lock.is_lapsed = True
+            lock.until_ns = 0
 
     def write(self, file: File, data: Buffer, now_ns: int) -> int:
         """Append to the cached data, after the lock was acquired. Returns the offset."""
-        lock, offset = self._held[file.inode], file.size
+        lock = self._held[file.inode]
+        offset = file.size
         lock.fresh = False
         if offset + len(data) > FILE_MAX_BYTES:
             raise TideError(Code.FILE_TOO_LARGE, f"{len(data)} bytes appended at {offset}")
@@ -351,7 +356,8 @@ class Appender:
     async def _acquire(self, file: File) -> bool:
         """Acquire the lock in any session, unless a lock of the caller is lost meanwhile. Returns
         whether it had to wait."""
-        losses, granted = file.lock_losses, partial(self._lock_granted, file)
+        losses = file.lock_losses
+        granted = partial(self._lock_granted, file)
         while file.lock_losses == losses:
             try:
                 waited = await self._locks.acquire(_lock_request(file), granted)

@@ -92,11 +92,15 @@ class InodeAttributes:
         return reply is not None
 
     def _request_for(self, inode: int, new: NewAttributes) -> SetAttributes:
-        size, atime_ns, mtime_ns, mtime_now = new.size, new.atime_ns, new.mtime_ns, new.mtime_now
+        size = new.size
+        atime_ns = new.atime_ns
+        mtime_ns = new.mtime_ns
+        mtime_now = new.mtime_now
         if size is not None and size > FILE_MAX_BYTES:
             raise TideError(Code.FILE_TOO_LARGE, f"a size of {size} bytes")
         if size is not None and self._has_size(inode, size):
-            size, mtime_now = None, mtime_ns is None
+            size = None
+            mtime_now = mtime_ns is None
         return SetAttributes(
             inode,
             new.mode,
@@ -134,7 +138,8 @@ class InodeAttributes:
         call after writing each file, changes only the times and need not flush earlier writes."""
         if not self._attributes.has_write_lease(inode):
             return False
-        file, known = self._files.peek(inode), self._attributes.peek(inode)
+        file = self._files.peek(inode)
+        known = self._attributes.peek(inode)
         if file is not None:
             return file.size == size and not file.half_written
         return known is not None and known.attributes.size == size

@@ -40,7 +40,8 @@ class CachedOpens:
 
     def open(self, inode: int, flags: int) -> OpenedFile | None:
         """Open a file for reading. Returns None if that needs ``FileSystem.open``."""
-        metadata, kernel = self._metadata, self._kernel.leased
+        metadata = self._metadata
+        kernel = self._kernel.leased
         if flags & _UNUSUAL or kernel is None or (self._gate and self._gate.is_switching):
             return None
         # In these cases a close has work to do, or an error to report.

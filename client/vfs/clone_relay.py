@@ -78,8 +78,10 @@ class _Clone:
             nursery.cancel_scope.cancel()
 
     async def _send(self) -> RelayedSteps:
-        packed, self.unsent = bytes(self.unsent), bytearray()
-        meta, reply = self.meta, CompoundReply([], 0, "")
+        packed = bytes(self.unsent)
+        self.unsent = bytearray()
+        meta = self.meta
+        reply = CompoundReply([], 0, "")
         if self.number:
             request = convert(_Request, unpack(packed))
             if not all(step.method in METHODS for step in request.steps):

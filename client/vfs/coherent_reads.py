@@ -67,7 +67,8 @@ class CoherentReads:
 
     def _continues(self, opened: OpenFile) -> bool:
         """Whether a read(2) in progress still has a lease, which may have been recalled."""
-        file, connection = opened.file, self._attributes.leases.connection
+        file = opened.file
+        connection = self._attributes.leases.connection
         revocations = file.data.revocations
         is_awaited = (file.inode, connection, revocations) in self._calls or (
             opened.paged and self._drains(file.inode)
@@ -81,7 +82,8 @@ class CoherentReads:
         if file.has_deferred and self._changes.is_new(file.inode):
             self._kernel.pages_filled(file)
             return self._reader.read_new(file, offset, length)
-        stream, file.read_ns = opened.stream, self._clock.monotonic_ns()
+        stream = opened.stream
+        file.read_ns = self._clock.monotonic_ns()
         stream.run.follow(offset, length)
         data = self._from_memory(opened, offset, length)
         if data is not None:
@@ -141,9 +143,11 @@ class CoherentReads:
     ) -> Awaitable[Buffer]:
         """Return the data that was requested under a lease, if the lease lasts until it arrives.
         Otherwise read again."""
-        file, connection = opened.file, self._attributes.leases.connection
+        file = opened.file
+        connection = self._attributes.leases.connection
         # The read is counted before any wait, so that a recall waits for it or revokes it.
-        revocations, began_ns = file.data.read_began(), file.read_ns
+        revocations = file.data.read_began()
+        began_ns = file.read_ns
 
         def again(_: TideError | None = None) -> Awaitable[Buffer]:
             return self._read_when_leased(opened, offset, length)
@@ -213,7 +217,8 @@ class CoherentReads:
                 await self._leases.hold(file)
             # No wait may come between the grant and ``read_began``, or a recall would miss the
             # read.
-            connection, began_ns = self._attributes.leases.connection, self._clock.monotonic_ns()
+            connection = self._attributes.leases.connection
+            began_ns = self._clock.monotonic_ns()
             revocations = file.data.read_began(patience_ms)
             try:
                 data = await self._reader.wait(file, offset, length, self._reader.unit_bytes(file))

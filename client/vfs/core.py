@@ -99,7 +99,8 @@ class Core:
         self.meta = environment.meta
         self.clock = environment.clock
         self.nursery = environment.nursery
-        self.host, self.salvage = environment.host, environment.salvage
+        self.host = environment.host
+        self.salvage = environment.salvage
         self.fsync_publishes = environment.fsync_publishes
         self.merges_appends = environment.merges_appends
         self.emulation = environment.emulation
@@ -130,7 +131,8 @@ class Core:
 
     def _assemble_caches(self, environment: Environment, file_cache: FileCache | None) -> None:
         """What the mount knows about inodes, and which of them are open, locked or changed."""
-        meta, clock, mode = self.meta, self.clock, self.mode
+        clock = self.clock
+        mode = self.mode
         processes = self.locking_processes = LockingProcesses(
             self._is_open, self._discard, self.emulation.check_use, self._unsent_until
         )
@@ -138,14 +140,14 @@ class Core:
         handles = HandleTables()
         lease_table = self._lease_table = LeaseTable(self._is_in_use)
         self.kernel = Kernel(leases=mode.leases)
-        self.free_space = FreeSpace(meta, clock, leases=mode.leases)
+        self.free_space = FreeSpace(self.meta, clock, leases=mode.leases)
         self.files = FileTable(
             environment.cache_bytes,
             deferred=changes.kept,
             errors=WritebackErrors(handles.on, environment.salvage),
         )
         self.metadata = Metadata(
-            meta,
+            self.meta,
             clock,
             mode,
             lease_table,
@@ -157,25 +159,27 @@ class Core:
             file_cache,
         )
         self.open_files = OpenFiles(
-            meta, self.files, self.metadata, handles, processes, leases=mode.leases
+            self.meta, self.files, self.metadata, handles, processes, leases=mode.leases
         )
 
     def _assemble_write_back(
         self, environment: Environment, file_cache: FileCache | None, users: CoreWriteBackUsers
     ) -> None:
         """The changes that are applied locally first, and the closes that are sent with them."""
-        meta, clock, nursery, mode = self.meta, self.clock, self.nursery, self.mode
+        clock = self.clock
+        nursery = self.nursery
+        mode = self.mode
         changes = self.changes
-        self.tails = Tails(meta, changes, nursery, is_enabled=not mode.disconnects)
+        self.tails = Tails(self.meta, changes, nursery, is_enabled=not mode.disconnects)
         self._exclusive = ExclusiveView(
             self.metadata.attributes,
             self.metadata.names,
             self.files.is_inline,
-            lambda inode: changes.is_new(inode) and meta.cluster_version >= XATTRS_VERSION,
+            lambda inode: changes.is_new(inode) and self.meta.cluster_version >= XATTRS_VERSION,
             shows_xattrs=not mode.disconnects,
         )
         self.write_back = new_write_back(
-            meta,
+            self.meta,
             clock,
             nursery,
             self._exclusive,
@@ -206,9 +210,11 @@ class Core:
         self, environment: Environment, file_cache: FileCache | None, users: CoreWriteBackUsers
     ) -> None:
         """Reads and writes of chunks, and the leases under which they are cached."""
-        meta, clock, nursery, mode = self.meta, self.clock, self.nursery, self.mode
+        clock = self.clock
+        nursery = self.nursery
+        mode = self.mode
         self.backend = Backend(
-            meta,
+            self.meta,
             environment.chunks,
             clock,
             nursery,
@@ -223,16 +229,20 @@ class Core:
             bound=self.locking_processes.bound,
             salvage=environment.salvage,
         )
-        self.leases = Leases(meta, self.metadata, self.write_back, file_cache, exist=mode.leases)
+        self.leases = Leases(
+            self.meta, self.metadata, self.write_back, file_cache, exist=mode.leases
+        )
         self.reader = Reader(self.backend, self.files.blocks.capacity_bytes)
         self.writer = Writer(self.backend, self.files, self.leases.reacquire_write_lease)
         self.deferred_writes = DeferredWrites(self.backend, self.writer, users.park)
 
     def _assemble_coherence(self, file_cache: FileCache | None) -> None:
         """Write leases and locks, and what follows when the leader recalls them or they expire."""
-        meta, clock, nursery, mode = self.meta, self.clock, self.nursery, self.mode
+        clock = self.clock
+        nursery = self.nursery
+        mode = self.mode
         self.write_leases = WriteLeases(
-            meta, clock, nursery, self.metadata, self.leases, self.write_back, self._exclusive
+            self.meta, clock, nursery, self.metadata, self.leases, self.write_back, self._exclusive
         )
         self.local_changes = LocalChanges(
             self.metadata, self.write_leases, self.write_back, self.changes, self.emulation
@@ -278,7 +288,9 @@ class Core:
         self, environment: Environment, file_cache: FileCache | None
     ) -> None:
         """The system calls on attributes and extended attributes."""
-        meta, clock, mode = self.meta, self.clock, self.mode
+        meta = self.meta
+        clock = self.clock
+        mode = self.mode
         self.attributes = InodeAttributes(
             self.files,
             self.metadata,
@@ -323,7 +335,10 @@ class Core:
 
     def _assemble_directory_calls(self, file_cache: FileCache | None) -> None:
         """The system calls on names and directories, and the prefetching that they start."""
-        meta, clock, nursery, mode = self.meta, self.clock, self.nursery, self.mode
+        meta = self.meta
+        clock = self.clock
+        nursery = self.nursery
+        mode = self.mode
         self.pages = DirectoryPages(meta, mode, self.metadata)
         walks = TreeWalks(meta, clock, nursery, self.metadata, self.pages, self.changes)
         self.prefetch = Prefetch(meta, clock, nursery, mode, self.metadata, self.pages, walks)

@@ -111,7 +111,8 @@ class Directories:
         )
 
     def _open_directory(self, directory: OpenDirectory, *, keep: bool) -> OpenedDirectory:
-        handle, directory.is_in_use = self._open.add(directory), True
+        handle = self._open.add(directory)
+        directory.is_in_use = True
         kernel_keeps = (
             self._mode.entries.basis is ValidityBasis.UNTIL or self._kernel.leased is not None
         )
@@ -141,7 +142,8 @@ class Directories:
         """The state of a handle after a ``readdir``. The vfs sees no read of a listing that the
         kernel keeps, so none is kept with ``strictatime``. An offline listing may lack entries."""
         directory = self._open.get(handle)
-        stream, ttl_ms = directory.stream, 0
+        stream = directory.stream
+        ttl_ms = 0
         if (
             self._meta.is_linked
             and not self._metadata.atime_updates.always
@@ -174,7 +176,8 @@ class Directories:
         self, directory: OpenDirectory, entries: list[DirectoryEntry]
     ) -> list[tuple[DirectoryEntry, Known]]:
         """The reply to a readdir. An empty list marks the end."""
-        inode, version = directory.inode, directory.stream.listed
+        inode = directory.inode
+        version = directory.stream.listed
         if directory.cached:
             self._kernel_listings.added(inode, version, self._names_until_ns(inode))
             if self._kernel.leased is not None:
@@ -204,7 +207,8 @@ class Directories:
     async def _readdir(
         self, directory: OpenDirectory, cookie: int, version: int | None, count_max: int
     ) -> list[tuple[DirectoryEntry, Known]]:
-        inode, stream = directory.inode, directory.stream
+        inode = directory.inode
+        stream = directory.stream
         try:
             with self._coming(directory):
                 new = await self._fetched_ahead(directory, cookie)
@@ -240,7 +244,8 @@ class Directories:
 
     def _page_again(self, directory: OpenDirectory, cookie: int, version: int) -> Page | None:
         """A cached page, if everything in it is still valid."""
-        inode, stream = directory.inode, directory.stream
+        inode = directory.inode
+        stream = directory.stream
         if version != self._names.version(inode):
             return None
         page = self._listings.get(inode, version, cookie)
@@ -253,7 +258,8 @@ class Directories:
     def _cached_version(self, directory: OpenDirectory) -> int | None:
         """The version of a directory that is listed from its start. 0: no cached page can be
         current. None: the servers must be queried."""
-        pending, directory.fetched_version = directory.fetched_version, 0
+        pending = directory.fetched_version
+        directory.fetched_version = 0
         is_trusted = self._attributes.get_valid(directory.inode) is not None
         if pending and is_trusted:
             return pending  # opendir has just fetched it
@@ -271,7 +277,8 @@ class Directories:
 
     async def _fetched_ahead(self, directory: OpenDirectory, cookie: int) -> NewPage | None:
         """The page after ``cookie``, if it was prefetched and everything in it is still valid."""
-        ahead, directory.ahead = directory.ahead, None
+        ahead = directory.ahead
+        directory.ahead = None
         if ahead is None or ahead.cookie != cookie:
             return None
         await ahead.arrived.wait()
@@ -295,11 +302,11 @@ class Directories:
 
     def sync_directory(self, inode: int) -> MaybeAwaitable[None]:
         """Like ``fsyncdir``, but raise only an earlier error that no caller has received."""
-        caller, errors = object(), self._errors
+        caller = object()
         return then(
             self._sync(inode),
-            lambda _: errors.raise_unreported(inode, caller, syncs=True),
-            lambda error: errors.reported(inode, caller, error),
+            lambda _: self._errors.raise_unreported(inode, caller, syncs=True),
+            lambda error: self._errors.reported(inode, caller, error),
         )
 
     def _sync(self, inode: int) -> MaybeAwaitable[None]:

@@ -113,7 +113,8 @@ class DirectoryPages:
         return then(pending, lambda reply: self._fetched(cookie, reply, reply.leased))
 
     def _fetched(self, cookie: int, reply: Listing, leased: int) -> NewPage:
-        inode, version = reply.directory.inode, reply.directory.data_version
+        inode = reply.directory.inode
+        version = reply.directory.data_version
         self._metadata.absorb(reply.directory, leased=leased)
         collection = self._names.collection(inode)
         names = {entry.name: entry.attributes.inode for entry in reply.entries}
@@ -132,7 +133,8 @@ class DirectoryPages:
         version, collection, page = new
         is_same = (stream.version, stream.collection) == (version, collection)
         if cookie == 0 or (is_same and stream.ends_at(cookie)):
-            stream.version, stream.collection = version, collection
+            stream.version = version
+            stream.collection = collection
             if page.end:
                 self._names.is_complete(inode, version, collection)
         else:
@@ -161,7 +163,8 @@ class DirectoryPages:
         self, inode: int, *, unhindered: bool = False, with_leases: bool = False
     ) -> None:
         """Fetch the whole listing of a directory. ``unhindered``: see ``ReadDirectory``."""
-        stream, cookie = DirectoryStream(), 0
+        stream = DirectoryStream()
+        cookie = 0
         while True:
             new = await self.fetch(inode, cookie, unhindered=unhindered)
             page = stream.advance(cookie, self.note(inode, stream, cookie, new))

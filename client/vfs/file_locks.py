@@ -105,7 +105,8 @@ class FileLocks:
         return self._set_remotely(opened, wanted)
 
     async def _set_remotely(self, opened: OpenFile, wanted: LockRequest) -> None:
-        file, holder = opened.file, wanted.holder
+        file = opened.file
+        holder = wanted.holder
         await self._closing.wait_none(file.inode)
         downgrades = holder.kind is LockKind.WHOLE or not wanted.exclusive
         if downgrades and self._manager.held.holds_exclusively(holder):
@@ -139,7 +140,8 @@ class FileLocks:
         if not self._manager.concerns(holder):
             return None
         if flock:
-            start, end = 0, LOCK_END
+            start = 0
+            end = LOCK_END
         if self._is_sent(opened.file) and self._manager.unlock_locally(holder, start, end):
             return None
         return self._unlock_for(opened, holder, start, end)

@@ -137,7 +137,8 @@ class WriteLeases:
             coming = self._removals.before_removal(request, is_uncontended=is_uncontended)
             if coming is not None:
                 return coming
-        created, self._created = self._created, None
+        created = self._created
+        self._created = None
         # This mount has just created the directory, so no other client is likely to use it.
         if created and self._metadata.names.get(*created) == directory:
             is_uncontended = self._meta.is_linked
@@ -285,7 +286,8 @@ class LocalChanges:
         self._metadata = metadata
         self._write_leases = write_leases
         self._write_back = write_back
-        self.is_new, self.note_own_acl = changes.is_new, changes.note_own_acl
+        self.is_new = changes.is_new
+        self.note_own_acl = changes.note_own_acl
 
     def before_deletion(self, directory: int) -> Awaitable[None] | None:
         """Acquire leases on the ancestors of a directory under a write lease, because the trash

@@ -61,8 +61,8 @@ class LostChanges:
                 self._locks.forfeit(record.owners)
 
     def _is_synced(self, record: Record) -> bool:
-        tails, inode = self._tails, record.after[0].inode
-        tail = tails.of_expired_sessions.get(inode) or tails.open.get(inode)
+        inode = record.after[0].inode
+        tail = self._tails.of_expired_sessions.get(inode) or self._tails.open.get(inode)
         return record.request is None and tail is not None and tail.is_complete
 
     def diverted(self, inode: int) -> None:

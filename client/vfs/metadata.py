@@ -226,7 +226,8 @@ class Metadata:
             and self._mode.leases
             and not (self._changes.session_has_expired or recorder.is_on)
         ):
-            cached, file = self.attributes.peek, self._files.peek
+            cached = self.attributes.peek
+            file = self._files.peek
             new = {
                 found.inode: found
                 for entry in entries
@@ -362,21 +363,23 @@ class Metadata:
         KERNEL_LEASE_MARGIN_MS. A name needs the lease of its inode too, since only a lookup makes
         the kernel check a new owner.
         """
-        attributes, epoch = cached.attributes, 0
+        attributes = cached.attributes
+        epoch = 0
         if parent is not None:
             name_ttl_ms = self.name_ttl_ms(parent, self._clock.monotonic_ns())
         ttl_ms = (self.attributes.valid_ns(cached) if valid_ns is None else valid_ns) // NS_PER_MS
         if self._mode.leases:
             ttl_ms -= KERNEL_LEASE_MARGIN_MS
-            inode, version = attributes.inode, attributes.data_version
+            inode = attributes.inode
+            version = attributes.data_version
             if ttl_ms <= 0 and not self.attributes.is_leased(inode):
                 name_ttl_ms = 0
-            kernel, file_cache = self._kernel.leased, self._file_cache
+            kernel = self._kernel.leased
             # A recall may come before this reply is sent. The epoch then voids its times to live.
             epoch = 0 if kernel is None else kernel.epoch
             if (
                 kernel is None
-                or (file_cache is not None and file_cache.is_old_open(inode, version))
+                or (self._file_cache is not None and self._file_cache.is_old_open(inode, version))
                 or not kernel.may_cache_attributes(inode, version)
             ):
                 ttl_ms = 0
@@ -386,13 +389,16 @@ class Metadata:
         self, parent: int | None, entries: Sequence[DirectoryEntry]
     ) -> list[tuple[DirectoryEntry, Known]]:
         """``known`` for each entry of a directory."""
-        now_ns, lease_until_ns = self._clock.monotonic_ns(), self._meta.lease_until_ns
+        now_ns = self._clock.monotonic_ns()
+        lease_until_ns = self._meta.lease_until_ns
         name_ttl_ms = self.name_ttl_ms(parent, now_ns, listed=True)
         ttl_ms = (lease_until_ns - now_ns) // NS_PER_MS - KERNEL_LEASE_MARGIN_MS
         kernel = self._kernel.leased
-        plain, epoch = {}, 0
+        plain = {}
+        epoch = 0
         if kernel is not None and ttl_ms > 0:
-            plain, epoch = self._plain(kernel, entries), kernel.epoch
+            plain = self._plain(kernel, entries)
+            epoch = kernel.epoch
         replies = []
         for entry in entries:
             if (attributes := plain.get(entry.attributes.inode)) is not None:

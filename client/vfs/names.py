@@ -80,7 +80,9 @@ class Restoring:
                 leased.expire_names([(request.new_parent, request.new_name)])
 
     async def _restore(self, request: Rename) -> Restored:
-        metadata, parent, name = self._metadata, request.new_parent, request.new_name
+        metadata = self._metadata
+        parent = request.new_parent
+        name = request.new_name
 
         def learn(reply: Restored) -> Restored:
             metadata.absorb(reply.parent, own=True)
@@ -374,19 +376,20 @@ class Names:
     def _has_entries(self, parent: int, name: bytes) -> bool:
         """Whether a directory is certainly not empty, which is known if it and its parent are under
         write leases. (Programs that remove a tree try to remove each directory first.)"""
-        view, inode = self._exclusive, self._names.get(parent, name)
-        attributes = view.attributes(inode) if isinstance(inode, int) else None
+        inode = self._names.get(parent, name)
+        attributes = self._exclusive.attributes(inode) if isinstance(inode, int) else None
         return (
             attributes is not None
             and attributes.kind is Kind.DIRECTORY
             and attributes.size > 0
-            and view.attributes(parent) is not None
-            and view.in_one_volume(parent, attributes.inode)
-            and view.is_valid()
+            and self._exclusive.attributes(parent) is not None
+            and self._exclusive.in_one_volume(parent, attributes.inode)
+            and self._exclusive.is_valid()
         )
 
     def _remove(self, request: Unlink | RemoveDirectory, process: int) -> MaybeAwaitable[None]:
-        parent, name = request.parent, request.name
+        parent = request.parent
+        name = request.name
 
         def learn(reply: Removed) -> None:
             self._metadata.absorb(reply.parent, own=True)
@@ -442,7 +445,8 @@ class Names:
         self._metadata.absorb(reply.new_parent, own=changes)
         if (cached := self._metadata.absorb(reply.attributes, own=True)) is not None:
             cached.parent = new_parent
-        moved, displaced = reply.attributes.inode, reply.displaced
+        moved = reply.attributes.inode
+        displaced = reply.displaced
         both_stay = displaced is not None and displaced.inode == moved
         exchanged = displaced if flags & RenameFlags.EXCHANGE or both_stay else None
         if displaced is not None and exchanged is None:

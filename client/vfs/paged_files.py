@@ -132,7 +132,8 @@ class PagedFiles:
         file.kernel_version = file.version
         if (known := self._attributes.peek(file.inode)) is not None:
             file.changes_in_parts = known.changes_in_parts
-        append, no_atime = bool(flags & os.O_APPEND), bool(flags & os.O_NOATIME)
+        append = bool(flags & os.O_APPEND)
+        no_atime = bool(flags & os.O_NOATIME)
         # Under leases, a writer bypasses the page cache: the kernel would keep pages locked while
         # the write waits for its lease.
         past_pages = os.O_ACCMODE | os.O_APPEND | os.O_DIRECT
@@ -203,7 +204,8 @@ class PagedFiles:
     async def _read_through(self, file: File, offset: int, length: int) -> Buffer:
         """Read from the servers. Mappings then show no older data than this read."""
         data = await self._reader.read_through(file, offset, length)
-        version, caches = file.version, self._kernel.caches
+        version = file.version
+        caches = self._kernel.caches
         if file.kernel_version != version and caches is not None:
             await caches.invalidate_unlocked_pages(file.inode)
             file.kernel_version = version
@@ -311,16 +313,16 @@ class PagedFiles:
     ) -> MaybeAwaitable[None]:
         """Continue an fsync after a synced push. If the data is on stable storage, at most its
         Commit remains."""
-        file, write_back = opened.file, self._write_back
+        file = opened.file
         if synced is SyncedParts.NOT_ALL or opened.lost:
             return self._flush(opened, sync=True)
         if synced is SyncedParts.DATA_AND_SIZE or (
-            data_only and write_back.is_prepared(file.inode)
+            data_only and self._write_back.is_prepared(file.inode)
         ):
             return None
-        if not write_back.is_any:
+        if not self._write_back.is_any:
             return self._after_batch(opened, True)
-        committed = write_back.start_flush()
+        committed = self._write_back.start_flush()
         return committed.add_step(partial(self._after_batch, opened), partial(self._failed, opened))
 
     def _after_batch(self, opened: OpenFile, is_sent: bool) -> MaybeAwaitable[None]:

@@ -102,7 +102,8 @@ class ParkedData:
             await self._writer.committer.invalidate_others(file)
 
     async def store(self, size: int | None = None) -> None:
-        file, retry = self._file, self._backend.retry()
+        file = self._file
+        retry = self._backend.retry()
         await self._backend.write_back.flush()
         if not file.modified or (size is not None and not file.pinned_ranges(0, size)):
             await self._drop(None)
@@ -120,7 +121,8 @@ class ParkedData:
                     raise
 
     async def _attempt(self, retry: Retry) -> None:
-        file, meta = self._file, self._backend.meta
+        file = self._file
+        meta = self._backend.meta
         if not meta.is_linked:
             raise TideError(self.error.code, self.error.detail)
         if not self._table.may_finish(file.inode):
@@ -136,15 +138,16 @@ class ParkedData:
                 raise
 
     async def _send(self, session: int, retry: Retry) -> None:
-        file, writer = self._file, self._writer
+        file = self._file
         await self._revalidate(session)
         redone = file.writes.changes.redone
-        writer.pusher.void_reservations(file)
-        await writer.push_all(file)
+        self._writer.pusher.void_reservations(file)
+        await self._writer.push_all(file)
         await self._revalidate(session)
         if file.writes.changes.redone != redone:
             return
-        staged, stored = await writer.committer.stage(file, self._base.data_version, retry), None
+        staged = await self._writer.committer.stage(file, self._base.data_version, retry)
+        stored = None
         if staged is None:
             return
         request = replace(staged.request, mtime_ns=self._mtime_ns or self._base.mtime_ns)
@@ -156,7 +159,8 @@ class ParkedData:
 
     async def _revalidate(self, session: int) -> None:
         """Raise an error of ``_FINAL`` if the data must never be stored."""
-        file, base = self._file, self._base
+        file = self._file
+        base = self._base
         file.check_not_lost()
         now = (await self._backend.meta.call(GetAttributes(file.inode), session=session)).attributes
         if not (now.links or file.openings):

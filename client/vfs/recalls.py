@@ -150,7 +150,8 @@ class Recalls:
     async def _run(self, recall: _Recall, work: Work | None) -> None:
         try:
             while work is not None:
-                scope, deadline_ns = trio.CancelScope(), recall.state.deadline_ns
+                scope = trio.CancelScope()
+                deadline_ns = recall.state.deadline_ns
                 if deadline_ns is not None:
                     left_ns = deadline_ns - self._clock.monotonic_ns()
                     scope.deadline = trio.current_time() + left_ns / 1e9
@@ -284,7 +285,8 @@ class Recalls:
         """Send the lock releases, the changes and the opens. Changes whose session has expired
         are not RETURNING: they wait for a new lease, and so for this answer. The log is not sent
         for the sake of a reader, since the data of another file may block the log."""
-        inodes, state = recall.inodes, recall.state
+        inodes = recall.inodes
+        state = recall.state
         if recall.has_unsent and not self._write_back.session_has_expired:
             # Until its release is reported, other clients see a cached lock as held.
             for inode in inodes:
@@ -316,7 +318,8 @@ class Recalls:
     async def _send_changes(self) -> None:
         """Send the write-back log. While the servers cannot accept it, as when a metaserver's disk
         is full, the recall is not answered: other clients would otherwise miss the changes."""
-        connection, logged = self._table.connection, ""
+        connection = self._table.connection
+        logged = ""
         while connection == self._table.connection:
             try:
                 await self._write_back.flush()
@@ -333,7 +336,8 @@ class Recalls:
         return partial(_wait_reads, reading) if reading else None
 
     def _caches_to_invalidate(self, recall: _Recall) -> Work | None:
-        first, recall.invalidating = recall.invalidating, None
+        first = recall.invalidating
+        recall.invalidating = None
         has_waited = recall.has_unsent or recall.busy  # the kernel may have cached more meanwhile
         again = self._kernel.invalidate(recall.inodes) if has_waited else None
         return self._invalidation(first, again)

@@ -53,7 +53,8 @@ class TimedRevalidation:
     def if_resumed(self) -> None:
         """Revalidate if the machine was suspended. Attributes expire immediately, because requests
         in progress may wait for the network."""
-        before_ns, self._asleep_ns = self._asleep_ns, self._clock.asleep_ns()
+        before_ns = self._asleep_ns
+        self._asleep_ns = self._clock.asleep_ns()
         if self._asleep_ns - before_ns > SUSPENSION_MIN_MS * NS_PER_MS:
             self.expire()
             if self.kernel is not None:

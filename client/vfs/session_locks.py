@@ -167,7 +167,8 @@ class SessionLocks:
                 file.lock_losses += 1
                 error = TideError(Code.DEVICE_ERROR, f"inode {inode}: its locks are lost")
                 self._writer.lose(file, error, reported=True)
-        handles, caches = self._open_files.handles.by_handle(), self._kernel.caches
+        handles = self._open_files.handles.by_handle()
+        caches = self._kernel.caches
         self._processes.lose(locked, handles)
         for lost in self.on_loss:
             lost()
@@ -179,7 +180,8 @@ class SessionLocks:
 
     def discard(self, inode: int) -> None:
         """Drop the uncommitted data of a process that has lost a lock, and report the loss."""
-        file, error = self._files.peek(inode), fenced(f"a write to inode {inode}")
+        file = self._files.peek(inode)
+        error = fenced(f"a write to inode {inode}")
         if file is None:
             return
         file.lock_losses += 1

@@ -96,7 +96,8 @@ def export(core: Core, *, files: bool, directories: bool) -> VfsRecord:
 
 
 def _export_file(core: Core, file: File) -> FileRecord:
-    cached, unsynced = core.metadata.attributes.peek(file.inode), file.writes.unsynced
+    cached = core.metadata.attributes.peek(file.inode)
+    unsynced = file.writes.unsynced
     return FileRecord(
         file.inode,
         file.server_size,
@@ -154,7 +155,8 @@ def inherit(core: Core, record: VfsRecord, reopen: Reopen = reopen_paged) -> Non
 
 
 def _inherit_file(core: Core, record: FileRecord) -> File:
-    size, mtime_ns = record.size, record.mtime_ns
+    size = record.size
+    mtime_ns = record.mtime_ns
     file = core.files.get(
         Attributes(
             record.inode,
@@ -173,8 +175,10 @@ def _inherit_file(core: Core, record: FileRecord) -> File:
             record.version,
         )
     )
-    file.kernel_version, file.inline = record.kernel_version, record.inline
-    file.is_removed_locally, file.is_linkable = record.is_removed_locally, record.is_linkable
+    file.kernel_version = record.kernel_version
+    file.inline = record.inline
+    file.is_removed_locally = record.is_removed_locally
+    file.is_linkable = record.is_linkable
     file.locks = LockState(record.lock_session, record.fence)
     if record.unsynced_chunks:
         chunks = [UnsyncedChunk(*chunk) for chunk in record.unsynced_chunks]

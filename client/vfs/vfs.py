@@ -74,36 +74,59 @@ class Vfs:
         self.counters = core.meta.counters
         self.locking_processes: LockingProcesses | None = core.locking_processes
         self.revalidation: Revalidating | None = core.revalidation
-        names, directories, xattrs = core.names, core.directories, core.xattrs
-        self.lookup, self.forget, self.readlink = names.lookup, names.forget, names.readlink
-        self.mknod, self.mkdir, self.symlink = names.mknod, names.mkdir, names.symlink
-        self.link, self.unlink, self.rmdir = names.link, names.unlink, names.rmdir
-        self.rename, self.lookup_pinned = names.rename, names.lookup_pinned
-        self.opendir, self.readdir = directories.opendir, directories.readdir
-        self.releasedir, self.fsyncdir = directories.releasedir, directories.fsyncdir
-        self.open_listing, self.listing_state = directories.open_listing, directories.listing_state
-        self.sync_directory = directories.sync_directory
-        self.getattr, self.setattr = contents.getattr, contents.setattr
-        self.getxattr, self.listxattr = xattrs.getxattr, xattrs.listxattr
-        self.setxattr, self.removexattr = xattrs.setxattr, xattrs.removexattr
+        self._bind_namespace(core)
+        xattrs = core.xattrs
+        self.getattr = contents.getattr
+        self.setattr = contents.setattr
+        self.getxattr = xattrs.getxattr
+        self.listxattr = xattrs.listxattr
+        self.setxattr = xattrs.setxattr
+        self.removexattr = xattrs.removexattr
         self.statfs = core.free_space.statfs
         locks = FileLocks(core, contents)
-        self.getlk, self.setlk, self.unlock = locks.getlk, locks.setlk, locks.unlock
+        self.getlk = locks.getlk
+        self.setlk = locks.setlk
+        self.unlock = locks.unlock
         self.wait_lock_queued = core.locks.manager.wait_queued
         files = self.file_operations = FileOperations(core, contents, locks)
         opens = files if gate is None else GatedOpens(files, core, gate)
-        self.open, self.create, self.tmpfile = opens.open, opens.create, opens.tmpfile
-        self.read, self.write, self.fsync = files.read, files.write, files.fsync
+        self.open = opens.open
+        self.create = opens.create
+        self.tmpfile = opens.tmpfile
+        self.read = files.read
+        self.write = files.write
+        self.fsync = files.fsync
         self.begin_read = files.begin_read
-        self.flush, self.flush_unreported, self.release = (
-            files.flush,
-            files.flush_unreported,
-            files.release,
-        )
+        self.flush = files.flush
+        self.flush_unreported = files.flush_unreported
+        self.release = files.release
         ranges = Ranges(core.open_files, contents)
-        self.fallocate, self.lseek = ranges.fallocate, ranges.lseek
+        self.fallocate = ranges.fallocate
+        self.lseek = ranges.lseek
         self.copy_file_range = ranges.copy_file_range
         core.meta.listen(self)
+
+    def _bind_namespace(self, core: Core) -> None:
+        names = core.names
+        directories = core.directories
+        self.lookup = names.lookup
+        self.forget = names.forget
+        self.readlink = names.readlink
+        self.mknod = names.mknod
+        self.mkdir = names.mkdir
+        self.symlink = names.symlink
+        self.link = names.link
+        self.unlink = names.unlink
+        self.rmdir = names.rmdir
+        self.rename = names.rename
+        self.lookup_pinned = names.lookup_pinned
+        self.opendir = directories.opendir
+        self.readdir = directories.readdir
+        self.releasedir = directories.releasedir
+        self.fsyncdir = directories.fsyncdir
+        self.open_listing = directories.open_listing
+        self.listing_state = directories.listing_state
+        self.sync_directory = directories.sync_directory
 
     @cached_property
     def cached_opens(self) -> UnsettledOpens | None:
@@ -134,7 +157,8 @@ class Vfs:
     def unsent(self, root: int, above: Places | None = None) -> Unsent:
         """Describe the changes that no server has. ``root`` is the inode at the mount point.
         ``above``: further entries, which are not in this cluster."""
-        files, (changes, inodes) = self.core.files, self.core.write_back.unsent()
+        files = self.core.files
+        (changes, inodes) = self.core.write_back.unsent()
         copies = (file for file in files.all_open() if file.is_cached_whole and file.writers)
         inodes += (file.inode for file in (*files.modified(), *copies))
         paths = self.core.metadata.names.paths(set(inodes), root, above)

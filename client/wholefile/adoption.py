@@ -91,7 +91,8 @@ def inherit(cache: Containers, record: StoreRecord) -> None:
     index.abandoned = {listed[path]: reason for path, reason in record.abandoned.items()}
     cache.files.replaced = record.replaced
     cache.files.unsynced_quarantined = record.unsynced_quarantined
-    cache.files.number, cache.files.is_renamed = record.number, True
+    cache.files.number = record.number
+    cache.files.is_renamed = True
 
 
 def take_directory(cache: Containers) -> None:

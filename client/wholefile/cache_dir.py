@@ -89,7 +89,8 @@ def cache_directory(
 def salvage_directory(directory: str | None, point: str) -> Callable[[], str]:
     """The ``locate`` of a mount's ``SalvageStore``. The paths are resolved now, because a process
     must not access its own mount."""
-    own, default = directory_of(directory, point), ""
+    own = directory_of(directory, point)
+    default = ""
     if directory is not None:
         with suppress(RuntimeError):  # Path.home: the user has no home directory
             default = parent_directory(None)

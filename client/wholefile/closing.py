@@ -62,7 +62,8 @@ class Closing:
         return self._release(opened)
 
     def _release(self, opened: OpenContainer) -> Awaitable[None] | None:
-        file, container = opened.file, opened.container
+        file = opened.file
+        container = opened.container
         is_last = container.openings == 1
         if container.changed and (is_last or opened.emptied or opened.writers):
             is_wanted = not (self._metadata.is_unlinked(file.inode) or opened.lost)
@@ -82,7 +83,8 @@ class Closing:
     async def _release_changed(self, opened: OpenContainer) -> None:
         """Publish the writes that no close(2) has published (see ``flush``), and later changes
         through a mapping."""
-        file, container = opened.file, opened.container
+        file = opened.file
+        container = opened.container
         try:
             if not self._metadata.is_unlinked(file.inode) and not opened.lost:
                 if opened.refusal and file.writes.error_reported and not container.kept:

@@ -340,9 +340,12 @@ def inherited_container(space: Space, record: ContainerRecord) -> Container:
     """The container of a predecessor. It does not count as open."""
     container = Container(space, record.inode, record.version, record.size, record.path)
     container.version_size, container.checksum = record.version_size, int(record.checksum, 16)
-    container.data, container.mtime_ns = IntervalSet(record.data), record.mtime_ns
-    container.changed, container.kept = record.changed, record.kept
-    container.verified, container.written_ns = record.verified, record.written_ns
+    container.data = IntervalSet(record.data)
+    container.mtime_ns = record.mtime_ns
+    container.changed = record.changed
+    container.kept = record.kept
+    container.verified = record.verified
+    container.written_ns = record.written_ns
     return container
 
 

@@ -21,7 +21,9 @@ from ..cache_format import LOCAL_VERSIONS, QUARANTINE, CopyId
 from .container import Container, Space
 
 DIRECTORY = "c"
-NEW, KEPT, OPEN = f"{DIRECTORY}/new", f"{DIRECTORY}/kept", f"{DIRECTORY}/open"
+NEW = f"{DIRECTORY}/new"
+KEPT = f"{DIRECTORY}/kept"
+OPEN = f"{DIRECTORY}/open"
 QUARANTINE_PREFIX = "inode-"
 
 

@@ -52,7 +52,8 @@ class Copies:
 
     def move(self, opened: OpenContainer, container: Container | None) -> None:
         """Make a handle use another container, or none."""
-        before, opened.copy = opened.copy, container
+        before = opened.copy
+        opened.copy = container
         if container is not None:
             self.containers.enter(container)
         if before is not None:

@@ -103,10 +103,13 @@ async def sync(cache: Containers) -> Callable[[], None]:
     """See ``ExternalContents.sync`` of the journal."""
     await cache.files.sync_quarantine()
     # Copies, because later entries belong to log records that this sync may not cover.
-    named, named_later = _still_named(cache), list(cache.files.named_later)
+    named = _still_named(cache)
+    named_later = list(cache.files.named_later)
     replaced = [path for path in cache.files.replaced if path not in named]
-    unsynced, cache.index.unsynced = cache.index.unsynced, {}
-    is_renamed, cache.files.is_renamed = cache.files.is_renamed or bool(unsynced), False
+    unsynced = cache.index.unsynced
+    cache.index.unsynced = {}
+    is_renamed = cache.files.is_renamed or bool(unsynced)
+    cache.files.is_renamed = False
     failures: list[TideError] = []
 
     async def sync_one(container: Container) -> None:

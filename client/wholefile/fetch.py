@@ -188,7 +188,8 @@ class Fetcher:
     async def _run_rounds(self, file: File, download: _Download) -> bool:
         """Return whether the download, and no other container, has become the current one. Raises
         BUSY if writers have outlasted all holds."""
-        container, rounds = download.container, _Rounds()
+        container = download.container
+        rounds = _Rounds()
         if not container.data:
             await self._catch_up.copy_previous(file, container)
         identity = self._emulation.to_remote(file.inode), file.version

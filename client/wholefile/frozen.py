@@ -36,8 +36,10 @@ class Frozen(Container):
         self.is_spoiled = False
         self.modified = IntervalSet()
         """The ranges of the original that have changed since."""
-        self.version_size, self.checksum = original.version_size, original.checksum
-        self.changed, self.mtime_ns = original.changed, original.mtime_ns
+        self.version_size = original.version_size
+        self.checksum = original.checksum
+        self.changed = original.changed
+        self.mtime_ns = original.mtime_ns
         self.written_ns = original.written_ns
         self.data = IntervalSet(original.data)
         self._saved = saved

@@ -63,7 +63,8 @@ class OpenContainer(OpenFile):
 
     @property
     def is_outdated(self) -> bool:
-        file, container = self.file, self.container
+        file = self.file
+        container = self.container
         return not (
             container.changed or file.has_deferred or file.version in (0, container.version)
         )

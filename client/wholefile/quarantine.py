@@ -49,7 +49,8 @@ class Quarantine:
 
     def add_refused(self, container: Container, reason: str) -> None:
         """Quarantine and report writes that were abandoned."""
-        inode, path = container.inode, self.add(container)
+        inode = container.inode
+        path = self.add(container)
         cause = f"writes could not be published ({reason})"
         if self._offline is None:
             log.warning("inode %d: %s; they are in the cache, as %s", inode, cause, path)

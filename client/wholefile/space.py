@@ -156,7 +156,9 @@ class CacheSpace:
         Return False if its data must be read from the device: see ``read_ancestor``."""
         if container.changed or self._ancestors is None or not self.is_offline():
             return True
-        inode, version, size = container.inode, container.version, container.size
+        inode = container.inode
+        version = container.version
+        size = container.size
         if not self._ancestors.lacks(inode, version, size) or not is_named_whole(container):
             return True
         content = container.content()

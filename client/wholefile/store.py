@@ -308,7 +308,8 @@ class Containers:
             self.index.abandoned.pop(container, None)
         is_sent = is_local_only(container) and 0 < version < LOCAL_VERSIONS
         keeps_name = is_sent and is_named_whole(container) and checksum == container.checksum
-        container.version, container.version_size = version, container.size
+        container.version = version
+        container.version_size = container.size
         if is_local_only(container):
             self.index.unsynced[container] = None
         container.changed = container.kept = False
@@ -370,7 +371,8 @@ class Containers:
     def rebase(self, container: Container, version: int, size: int) -> None:
         """Rebase a container that is being changed on the version and size that the servers now
         have."""
-        container.version, container.version_size = version, size
+        container.version = version
+        container.version_size = size
         if container.kept:
             container.kept = False
             # Its name contains the version.

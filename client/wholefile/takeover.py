@@ -41,7 +41,9 @@ def obstacle(core: Core, contents: WholeFiles) -> str:
 
 def export(core: Core, contents: WholeFiles) -> tuple[StoreRecord, WholeFilesRecord]:
     """The containers, and how they are used."""
-    handles, appends, publisher = open_containers_of(core), contents.appends, contents.publisher
+    handles = open_containers_of(core)
+    appends = contents.appends
+    publisher = contents.publisher
     uses = {
         handle: ContainerUseRecord(
             opened.container.path,
@@ -61,7 +63,9 @@ def export(core: Core, contents: WholeFiles) -> tuple[StoreRecord, WholeFilesRec
 def inherit(contents: WholeFiles, record: WholeFilesRecord) -> Reopen:
     """Restore the state of a predecessor, whose containers are inherited already. The result
     restores one handle."""
-    cache, appends, publisher = contents.containers, contents.appends, contents.publisher
+    cache = contents.containers
+    appends = contents.appends
+    publisher = contents.publisher
     containers = cache.index.by_path()
     for path in record.tails.keys() & containers.keys():
         appends.inherit(containers[path], *record.tails[path])
@@ -81,7 +85,8 @@ def inherit(contents: WholeFiles, record: WholeFilesRecord) -> Reopen:
         reopened.is_appender = opened.append and contents.appender_flag != 0
         if use is None:
             return reopened
-        reopened.writers, reopened.is_passthrough = set(use.writers), use.is_passthrough
+        reopened.writers = set(use.writers)
+        reopened.is_passthrough = use.is_passthrough
         reopened.attributes = use.attributes
         cache.enter(reopened.container)
         file.is_cached_whole = True

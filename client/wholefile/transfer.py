@@ -125,10 +125,12 @@ class Transfers:
         ``sync``: sync the data first. InDoubtError: the new contents may have been published.
         """
         retry = self._backend.retry()
-        losses, known = file.lock_losses, file.version
+        losses = file.lock_losses
+        known = file.version
         in_doubt: InDoubtError | None = None
         while True:
-            session, locked_in = self._backend.meta.session, self._backend.session_for(file)
+            session = self._backend.meta.session
+            locked_in = self._backend.session_for(file)
             try:
                 request = Publish(
                     file.inode, 0, container.size, container.mtime_ns, base, container.written_ns
@@ -147,7 +149,8 @@ class Transfers:
                     raise  # the lock for these changes is lost
                 if isinstance(error, InDoubtError):
                     # A later version may have replaced these contents: they must not reappear.
-                    in_doubt, base = error, base or known
+                    in_doubt = error
+                    base = base or known
                 await retry.pause(error)
 
     async def _replace(

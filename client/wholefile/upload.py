@@ -134,7 +134,8 @@ class Uploader:
     async def _send_appended(self, upload: Upload, appended: AppendedData) -> None:
         """Add the appended data to the remote file. If other clients have changed the file
         too, the container then has no version; otherwise it has the new one."""
-        file, container = upload.file, upload.container
+        file = upload.file
+        container = upload.container
         checksum = await self._unsent_appends.checksum(container)
         if file.lost is not None:
             await file.lost.over.wait()
@@ -142,7 +143,8 @@ class Uploader:
             session = self._meta.session
             await self._leases.acquire_write_lease(file)
             is_exclusive = (file.version, file.size) == (container.version, appended.start)
-            at, base = file.size, file.version
+            at = file.size
+            base = file.version
             self._attempts.begin(container, appended.start, at)
             try:
                 await self._write_appended(upload, appended.start, at)
@@ -178,7 +180,8 @@ class Uploader:
             piece = await exactly(container, start, stop)
             if not self._writer.has_space(len(piece)):
                 await self._writer.wait_space(len(piece))
-            offset, mtime_ns = at + start - begin, container.mtime_ns or self._clock.wall_ns()
+            offset = at + start - begin
+            mtime_ns = container.mtime_ns or self._clock.wall_ns()
             offset = self._attempts.append(upload, offset, piece, mtime_ns)
             self._writer.written(upload.file, offset)
 

@@ -63,7 +63,8 @@ class WholeFiles:
         self.appends = Appends(core, copies, publisher)
         self.recovery = self._recovery = Recovery(core, containers, copies.fetcher, publisher)
         self._closing = Closing(core, containers, publisher, self.recovery)
-        self._index, self._space = containers.index, containers.space
+        self._index = containers.index
+        self._space = containers.space
         self._pages = pages
         self._copies = copies
         self._opening = copies.opening
@@ -273,14 +274,16 @@ class WholeFiles:
         return self._unsent_appends.of(found) is not None and self.publisher.sends_appends
 
     async def _open_later(self, file: File, flags: int, *, kills: bool = False) -> OpenedFile:
-        container, empties = None, bool(flags & os.O_TRUNC)
+        container = None
+        empties = bool(flags & os.O_TRUNC)
         try:
             await self._recovery.ended(file.inode)
             if kills:
                 await self._privileges.kill(file.inode)
             if empties and flags & self.appender_flag:  # see ``_truncate_log``
                 await self._truncate_by_name(file.inode, NewAttributes(size=0), 0)
-                flags, empties = flags & ~os.O_TRUNC, False
+                flags = flags & ~os.O_TRUNC
+                empties = False
             if self._unsent_appends and not empties:
                 await self.appends.send(file)
             # The hoard wants only the files on its list.
@@ -303,7 +306,8 @@ class WholeFiles:
     def _begin(self, file: File, container: Container | None, flags: int) -> OpenedFile:
         """Create the handle for a container that already counts as open. With O_TRUNC, the times
         change even if the file was empty (open(3p))."""
-        emptied, no_atime = bool(flags & os.O_TRUNC), bool(flags & os.O_NOATIME)
+        emptied = bool(flags & os.O_TRUNC)
+        no_atime = bool(flags & os.O_NOATIME)
         known = self._attributes.peek(file.inode)
         if container is not None:
             self.publisher.opened(container, flags)
@@ -314,7 +318,8 @@ class WholeFiles:
             is_known = known is not None and known.attributes.data_version == container.version
             if known is not None and is_known and not container.changed:
                 container.mtime_ns = known.attributes.mtime_ns
-        append, writable = bool(flags & os.O_APPEND), bool(flags & os.O_ACCMODE)
+        append = bool(flags & os.O_APPEND)
+        writable = bool(flags & os.O_ACCMODE)
         opened = OpenContainer(
             file, container, emptied=emptied, no_atime=no_atime, append=append, writable=writable
         )

@@ -92,7 +92,8 @@ class AdminConnection:
     async def files(self) -> AsyncIterator[trees.ConnectedTree]:
         """Provide a client that also copies file data. It holds no leases, and updates no atime."""
         await self._check_reachable()
-        ports, memory = real_ports()._replace(network=self._client.network), self.target.memory()
+        ports = real_ports()._replace(network=self._client.network)
+        memory = self.target.memory()
         identity = file_client.Identity(
             self._addresses(), os.uname().nodename, os.getpid(), memory=memory
         )

@@ -42,7 +42,8 @@ _STATES = {
 async def reports(leader: RequestSender) -> list[results.Volume]:
     """Report all volumes. The first one contains the root of the file system."""
     found = (await leader.call(ListVolumes())).volumes
-    directories, sees_root = Directories(leader, ROOT), _sees_root(found)
+    directories = Directories(leader, ROOT)
+    sees_root = _sees_root(found)
     return [
         await _described(leader, volume, await _path(directories, volume, sees_root=sees_root))
         for volume in found
@@ -144,7 +145,8 @@ async def reopen(
 ) -> results.Volume:
     """Make a retained copy readable; with ``writable`` make it or a retired volume active, and with
     ``force`` also a moving volume. ``source``: the cluster, as a word of suggested commands."""
-    volume, writable = await named(session, name), writable or force
+    volume = await named(session, name)
+    writable = writable or force
     has_roles = session.meta.cluster_version >= ROLES_VERSION
     if volume.state is VolumeState.MOVED and not (writable or has_roles):
         raise Failure(Exit.FAILURE, _why_retained(shlex.quote(source), name))

@@ -132,7 +132,8 @@ class Commands(click.Group):
         except TideError as error:
             raise _with_remedy(error) from error
         except BaseExceptionGroup as group:
-            first, (_, unexpected) = first_error(group), group.split((TideError, Failure))
+            first = first_error(group)
+            (_, unexpected) = group.split((TideError, Failure))
             if unexpected is None and isinstance(first, TideError | Failure):
                 raise _with_remedy(first) from group
             raise

@@ -122,7 +122,8 @@ def polled(query: Callable[[Feed], Awaitable[Any]]) -> Producer:
             began = trio.current_time()
             value = await feed.in_time(lambda: query(feed))
             took_s = trio.current_time() - began
-            wanted_s, previous_s = PAUSE_PER_QUERY * min(took_s, previous_s), took_s
+            wanted_s = PAUSE_PER_QUERY * min(took_s, previous_s)
+            previous_s = took_s
             pause_s = next((pause_s for pause_s in PAUSES_S if pause_s >= wanted_s), PAUSES_S[-1])
             feed.publish(value, pause_s=pause_s)
             await feed.pause(pause_s)

@@ -111,7 +111,8 @@ class Guard:
             await send({"type": "websocket.close"})
 
     def _refusal(self, request: Request) -> Response | None:
-        headers, path = request.headers, request.scope["path"]
+        headers = request.headers
+        path = request.scope["path"]
         reads = request.method in ("GET", "HEAD")
         if not _LOOPBACK.fullmatch(headers.get("host", "")):  # DNS rebinding
             return refusal(403, OTHER_HOST)

@@ -87,14 +87,17 @@ class Overview:
             await self._publish_status(feed, MemberClusters(nursery))
 
     async def _publish_status(self, feed: Feed, others: MemberClusters) -> None:
-        connection, peak, leader = self._context.connection, 0, None
+        connection = self._context.connection
+        peak = 0
+        leader = None
         while True:
             status, view, domains = await feed.in_time(partial(self._query_status, others))
             planned = [int(server, 16) for server in status.in_maintenance]
             group = group_report(connection.target, view, planned)
             if leader not in (None, group.leader):
                 self._context.feeds.refresh()
-            leader, self._sessions = group.leader, status.sessions
+            leader = group.leader
+            self._sessions = status.sessions
             if status.reachable:
                 missing = status.under_replicated_chunks
                 peak = max(peak, missing) if missing else 0
@@ -108,7 +111,8 @@ class Overview:
         connection = self._context.connection
         observer = connection.observer()
         status, _, view = await observe_status(connection.target, observer, others.latest)
-        listed, (reason, retry_at) = None, self._refusal
+        listed = None
+        (reason, retry_at) = self._refusal
         if status.reachable and view.leader is not None and trio.current_time() >= retry_at:
             try:
                 listed = await observer.client.call(view.leader.addresses, ListChunkservers())
@@ -132,7 +136,8 @@ class Overview:
             interval = await watch.measure(seconds)
             if interval.interrupted:
                 self._mark_gap()
-            now_s, rates = round(_clock.wall_ns() / 1e9, 1), interval.total()
+            now_s = round(_clock.wall_ns() / 1e9, 1)
+            rates = interval.total()
             if self._samples and now_s < self._samples[-1][0]:
                 self._samples.clear()  # the clock was set back
             self._samples.append((now_s, rates))

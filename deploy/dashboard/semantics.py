@@ -28,7 +28,9 @@ from .web import body, get, message_of, post
 
 log = logging.getLogger(__name__)
 
-COMPARE, RUN, CANCEL = "/api/semantics/compare", "/api/semantics/run", "/api/semantics/cancel"
+COMPARE = "/api/semantics/compare"
+RUN = "/api/semantics/run"
+CANCEL = "/api/semantics/cancel"
 TESTS = {name: test for name, test in BUILT_IN.items() if not test.kills}
 """The temporary cluster has only one metaserver."""
 
@@ -148,7 +150,9 @@ class Runs:
 
 def _figure(result: dict[str, Any]) -> dict[str, Any]:
     """A result with the description and the timeline of its most significant run."""
-    test, mode, run = TESTS[result["test"]], result["mode"], run_of(result)
+    test = TESTS[result["test"]]
+    mode = result["mode"]
+    run = run_of(result)
     outcome = test.description(run.outcome)
     svg = drawn(lay_out(run, test.mounts, mode), f"{test.question} In mode {mode}: {outcome}.")
     return result | {"outcome": outcome, "timeline": _tree(ElementTree.fromstring(svg))}

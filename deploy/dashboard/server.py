@@ -49,7 +49,8 @@ async def run(
     source: str, listener: socket.socket, *, allow_changes: bool, on_ready: Callable[[str], None]
 ) -> None:
     """Serve until SIGINT, SIGTERM or SIGHUP. ``on_ready`` receives the URL with the secret."""
-    secret, address = DashboardSecret(RealRandomness(), RealClock()), listener.getsockname()
+    secret = DashboardSecret(RealRandomness(), RealClock())
+    address = listener.getsockname()
     config = Config()
     config.errorlog = logging.getLogger(__name__)
     config.include_server_header = False

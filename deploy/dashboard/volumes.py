@@ -83,7 +83,8 @@ def routes(context: Context) -> list[Route]:
         return post(f"/api/volumes/{name}", handle)
 
     async def create(form: _Creation) -> Any:
-        path, options = form.path, form.options()
+        path = form.path
+        options = form.options()
         return await admin.create_volume(form.name, path=path, detached=form.detached, **options)
 
     async def set_retention(form: _Retention) -> None:

@@ -49,7 +49,8 @@ class Secrets:
 
     def update(self, secret: Secret, changes: dict[str, bytes]) -> bool:
         """Change some keys of a Secret. Return False if it has changed since it was read."""
-        path, new = f"/{secret.metadata['name']}", Secret(secret.metadata, secret.data | changes)
+        path = f"/{secret.metadata['name']}"
+        new = Secret(secret.metadata, secret.data | changes)
         return self._request("PUT", path, new, HTTPStatus.CONFLICT) is not None
 
     def _request(

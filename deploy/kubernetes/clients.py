@@ -45,7 +45,8 @@ FILES = (AUTHORITY, CERTIFICATE, KEY)
 
 def become_owner(secret: ClusterSecret, addresses: Sequence[str]) -> str:
     """Store an owner identity for these addresses in the keyring. Returns the cluster's id."""
-    record, key = patiently(secret.existing), new_key()
+    record = patiently(secret.existing)
+    key = new_key()
     principal = Principal(record.cluster, CLIENT, OWNER)
     enrolled = Enrolled(record.cluster, issue(record.authority, principal, public_key_of(key)))
     Keyring(keyring_directory()).store(enrolled, key, record.authority.certificate, addresses)

@@ -24,7 +24,8 @@ from ..terminal.exits import Exit, Failure
 from .api import Secret, Secrets
 from .patience import not_yet
 
-CLUSTER, FOUNDERS = "cluster", "founders"
+CLUSTER = "cluster"
+FOUNDERS = "founders"
 
 
 class Founder(msgspec.Struct, frozen=True):

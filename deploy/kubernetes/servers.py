@@ -54,7 +54,8 @@ from ..terminal.exits import Exit, Failure
 from .cluster_secret import ClusterSecret, Founder, SecretRecord, pod_of
 from .patience import not_yet, patiently
 
-NUMBER, PUBLISHED = "number", "published.pem"
+NUMBER = "number"
+PUBLISHED = "published.pem"
 
 
 class Claim:
@@ -149,7 +150,8 @@ class Pod(NamedTuple):
 def prepare_chunkserver(pod: Pod, node: str) -> str:
     """Prepare a chunkserver, which formats its data directory itself. Returns a message."""
     claim = Claim(pod.claim, CHUNKSERVER)
-    owner, what = claim.owner(), "uses its existing data"
+    owner = claim.owner()
+    what = "uses its existing data"
     if owner is None:
         owner = Principal(patiently(pod.secret.existing).cluster, CHUNKSERVER, new_server_id())
         what = "is new, because its claim is empty"
@@ -162,7 +164,8 @@ def prepare_metaserver(pod: Pod, *, may_format: bool = True) -> str:
     """Prepare a metaserver, and return a message. Without ``may_format``, an empty claim gets only
     an identity, as ``tidefs backup restore`` needs it."""
     claim = Claim(pod.claim, METASERVER)
-    owner, founders = claim.owner(), None
+    owner = claim.owner()
+    founders = None
     is_empty = owner is None
     if owner is None:
         number = claim.number()
@@ -172,7 +175,8 @@ def prepare_metaserver(pod: Pod, *, may_format: bool = True) -> str:
     _configure(pod, claim, owner, {"host": own.host}, ["[[members]]", *toml_lines(asdict(own))])
     if is_empty and not may_format:
         return f"{_name(owner)} has no data, and its claim stays unformatted"
-    data, identity = str(claim.data), Identity(owner.cluster, METASERVER, owner.number)
+    data = str(claim.data)
+    identity = Identity(owner.cluster, METASERVER, owner.number)
     if is_empty:
         with locked(data, METASERVER):
             trio.run(format_directory, RealDisk(data), identity, data, founders)
@@ -248,7 +252,8 @@ def _publish_authority(secret: ClusterSecret, claim: Claim, cluster: str) -> Non
         elif record.cluster != cluster:
             raise _other_cluster(secret, record, cluster)
         elif record.authority.certificate == own.certificate:
-            is_shared, done = True, ""
+            is_shared = True
+            done = ""
         else:
             # A member that has missed a replacement must not put the old authority back.
             is_newer = record.authority.certificate == claim.published()

@@ -128,7 +128,8 @@ def identify(directory: Path, cluster: str, member: Member) -> None:
 def identify_owner(directory: Path, cluster: str, sockets: Path) -> None:
     """Store an owner identity beside the sockets, so that users who may use the sockets can also
     reach metaservers on other machines."""
-    joined, identity_directory = directory / ACCESS / cluster, sockets / IDENTITY
+    joined = directory / ACCESS / cluster
+    identity_directory = sockets / IDENTITY
     own = _needed(
         directory,
         Principal(cluster, CLIENT, OWNER),
@@ -149,7 +150,8 @@ def _needed(
     """Issue a certificate and key to replace ``files``; None if they are valid or nothing can be
     issued. The key is reused if possible, because the cluster has recorded it."""
     try:
-        standing, key = files.read(), (files.directory / KEY).read_bytes()
+        standing = files.read()
+        key = (files.directory / KEY).read_bytes()
     except (TideError, OSError):
         return issued(directory, principal)
     own = standing.own()

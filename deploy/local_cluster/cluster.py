@@ -185,7 +185,8 @@ class Cluster:
     def running_with_old_access(self) -> list[str]:
         """The running members of a secured cluster that were started without TLS, or on other
         addresses."""
-        running, found = self.running(), []
+        running = self.running()
+        found = []
         for member in (member for member in self.file.members if member.name in running):
             config = {}
             with suppress(OSError, ValueError):

@@ -159,7 +159,8 @@ def check_owner(directory: Path) -> None:
 
 def _open_lock(directory: Path, file: str) -> int:
     """Open a lock file. A new one belongs to the owner of the cluster."""
-    path, flags = directory / file, os.O_RDWR | os.O_CLOEXEC
+    path = directory / file
+    flags = os.O_RDWR | os.O_CLOEXEC
     with os_failures(directory):
         try:
             lock = os.open(path, flags | os.O_CREAT | os.O_EXCL, 0o600)

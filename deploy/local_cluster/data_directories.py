@@ -93,7 +93,8 @@ def format_chunkserver(
     member_directory: Path, cluster: str, member: Member, *, had_disk: bool = False
 ) -> list[str]:
     """Format the empty or missing data directory of a chunkserver: see ``format_data``."""
-    data, identity = str(member_directory / DATA), Identity(cluster, CHUNKSERVER, member.server)
+    data = str(member_directory / DATA)
+    identity = Identity(cluster, CHUNKSERVER, member.server)
     with os_failures(member_directory):
         member_directory.mkdir(mode=0o700, exist_ok=True)
         table = str(member_directory / TABLE_FILE)
@@ -129,7 +130,8 @@ def rename_new(directory: Path, members: Sequence[Member]) -> None:
 
 def _move_into(made: Path, member_directory: Path) -> None:
     """Move a new data directory into an existing directory. Can be repeated after a crash."""
-    source, data = made / DATA, member_directory / DATA
+    source = made / DATA
+    data = member_directory / DATA
     if local_paths.exists(source / IDENTITY):
         data.mkdir(exist_ok=True)
         for directory in (data, member_directory):
@@ -168,7 +170,8 @@ def remove_unused(directory: Path, members: Sequence[Member]) -> None:
 def retire(directory: Path, name: str) -> Path | None:
     """Rename the directory of a former member to preserve it. Returns the new path; None if it is
     missing, or must stay in place."""
-    old, points = directory / name, {mount.point for mount in mountinfo.mounts()}
+    old = directory / name
+    points = {mount.point for mount in mountinfo.mounts()}
     with os_failures(directory):
         is_fixed = any(
             str(path) in points or local_paths.is_symlink(path) for path in (old, old / DATA)

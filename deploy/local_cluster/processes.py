@@ -86,7 +86,9 @@ def spawn(
 
 def spawn_server(role: str, name: str, directory: Path) -> Spawned:
     """Start a server with the ``config.toml`` in its directory, and write its process id there."""
-    ready, log, config = directory / "ready", directory / "log", directory / "config.toml"
+    ready = directory / "ready"
+    log = directory / "log"
+    config = directory / "config.toml"
     ballast.refill(str(directory.parent))
     with os_failures(directory):
         ready.unlink(missing_ok=True)

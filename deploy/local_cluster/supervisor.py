@@ -248,10 +248,13 @@ class Supervisor:
         return any(self._server(member).pid or self._is_due(member) for member in missing)
 
     def _note_running(self, member: Member, pid: int) -> None:
-        server, now_ms = self._server(member), self._now_ms()
+        server = self._server(member)
+        now_ms = self._now_ms()
         if server.pid != pid:
             self._echo(f"adopted {member.name} (pid {pid})")
-            server.pid, server.child, server.ready_ms = pid, None, None
+            server.pid = pid
+            server.child = None
+            server.ready_ms = None
             server.progress = StartProgress(pid, now_ms)
         if server.ready_ms is None and local_paths.exists(
             self.cluster.member_directory(member) / "ready"
@@ -288,24 +291,30 @@ class Supervisor:
             if server.pid:
                 self._note_end(member)
             if not self._should_run(member):
-                server.failures, server.retry_ms = None, 0
+                server.failures = None
+                server.retry_ms = 0
             elif self._is_due(member):
                 self._start(member)
 
     def _note_end(self, member: Member) -> None:
-        server, directory = self._server(member), self.cluster.member_directory(member)
+        server = self._server(member)
+        directory = self.cluster.member_directory(member)
         child = server.child
-        server.pid, server.child, server.ready_ms = 0, None, None
+        server.pid = 0
+        server.child = None
+        server.ready_ms = None
         if self._is_fenced(member):
             self._echo(self.cluster.fenced_message(member))
         elif has_pid_file(directory):
             self._note_failure(member, cause_of_end(directory, child))
         else:
             self._echo(f"{member.name} was stopped by a command")
-            server.failures, server.retry_ms = None, 0
+            server.failures = None
+            server.retry_ms = 0
 
     def _start(self, member: Member) -> None:
-        cluster, server = self.cluster, self._server(member)
+        cluster = self.cluster
+        server = self._server(member)
         try:
             data_directories.rename_new(self._directory, cluster.file.members)
             if pid := adopt_server(member.role, cluster.member_directory(member)):
@@ -325,7 +334,8 @@ class Supervisor:
     def _note_failure(self, member: Member, cause: str) -> None:
         server = self._server(member)
         count = 1 + (0 if server.failures is None else server.failures.count)
-        server.failures, server.has_settled = Failures(count, cause), True
+        server.failures = Failures(count, cause)
+        server.has_settled = True
         server.retry_ms = self._now_ms() + backoff_ms(count)
         delay_s = math.ceil(backoff_ms(count) / 1000)
         self._echo(f"{member.name} has failed, next start within {delay_s} s: {cause}")

@@ -69,7 +69,8 @@ def install_backup_timer(
     """Write the units of a daily file backup, and return the messages for the administrator.
     ``directory``: that of the source, if it has one."""
     job = _job_for("backup", source, unit_directory)
-    service, timer = unit_directory / job.service, unit_directory / job.timer
+    service = unit_directory / job.service
+    timer = unit_directory / job.timer
     # The runs of two clusters have the same tags, so each needs its own repository.
     environment = f"/etc/tidefs/backup{job.suffix}.env"
     check_ours(timer)
@@ -99,7 +100,8 @@ def install_mirror_service(
     that of the target, if it has one."""
     source, target, *options = arguments
     job = _job_for("mirror", target, unit_directory)
-    path, user = unit_directory / job.service, owner_of(directory)[0] if directory else "root"
+    path = unit_directory / job.service
+    user = owner_of(directory)[0] if directory else "root"
     write_unit(path, mirror_unit_text(directory, user, source, target, options))
     # `enable --now` does not restart a service that runs (systemctl(1)).
     restart = f" && systemctl restart {job.service}" if job.arguments else ""
@@ -129,7 +131,8 @@ def remove_mirror_service(target: str | None, unit_directory: Path) -> list[str]
 
 
 def _installed(kind: Kind, unit_directory: Path) -> list[SystemdJob]:
-    marker, jobs = MARKER.replace("--systemd", f"--{kind}"), []
+    marker = MARKER.replace("--systemd", f"--{kind}")
+    jobs = []
     with os_failures(unit_directory):
         for path in sorted(unit_directory.glob(f"{kind}-tidefs*.service")):
             name = re.fullmatch(rf"{kind}-tidefs(-\d+|)\.service", path.name)

@@ -251,7 +251,8 @@ _MARKERS = MARKER.encode(), SLEEP_MARKER.encode(), BACKUP_MARKER.encode(), MIRRO
 def install_service(directory: Path, unit_directory: Path) -> list[str]:
     """Write the unit file, and return the messages for the administrator."""
     cluster = open_cluster(directory)
-    directory, members = cluster.directory, map(cluster.member_directory, cluster.file.members)
+    directory = cluster.directory
+    members = map(cluster.member_directory, cluster.file.members)
     disks = [disk for member in members for disk in disks_of(member)]
     path = unit_directory / unit_name(directory)
     user, group = owner_of(directory)

@@ -182,7 +182,8 @@ def loop_devices() -> Obstacle | None:
     """Format an image with ext4, and mount it through a loop device."""
 
     def trial(directory: Path) -> Obstacle | None:
-        what, image = "mount an ext4 image", directory / "image"
+        what = "mount an ext4 image"
+        image = directory / "image"
         try:  # mount(8) would not give the reason
             os.close(os.open(LOOP_CONTROL, os.O_RDWR | os.O_CLOEXEC))
         except OSError as error:

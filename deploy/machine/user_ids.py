@@ -10,7 +10,8 @@ MADE_UP = 61_001, 61_002
 _INVALID = -1
 
 _libc = ctypes.CDLL(None)
-_set_user, _set_group = _libc.setfsuid, _libc.setfsgid
+_set_user = _libc.setfsuid
+_set_group = _libc.setfsgid
 
 
 @contextmanager

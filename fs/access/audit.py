@@ -108,7 +108,8 @@ class Audit:
             for name, count in self._lines.items():
                 if count > LINES_PER_MINUTE:
                     log.warning("audit: %s: %d lines are left out", name, count - LINES_PER_MINUTE)
-            self._minute, self._lines = minute, {}
+            self._minute = minute
+            self._lines = {}
         if machine not in self._lines and len(self._lines) >= MACHINES_MAX:
             del self._lines[next(iter(self._lines))]
         count = self._lines[machine] = self._lines.get(machine, 0) + 1

@@ -84,7 +84,8 @@ class AccessGuard:
         return checked
 
     def _check(self, principal: Principal, peer: Peer) -> None:
-        role, server = peer.remote.role, peer.remote.server
+        role = peer.remote.role
+        server = peer.remote.server
         if principal is UNAUTHENTICATED:
             if role != CLIENT:
                 raise TideError(Code.ACCESS_DENIED, f"a {role} needs an identity of this cluster")

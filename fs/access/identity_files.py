@@ -50,7 +50,9 @@ class AuthorityFiles:
             file.close()
 
 
-CERTIFICATE, KEY, PINS = "certificate.pem", "key.pem", "pins"
+CERTIFICATE = "certificate.pem"
+KEY = "key.pem"
+PINS = "pins"
 COMMAND_IDENTITIES = "command-identities"
 """A file beside the authority of a cluster directory. It lists, separated by NUL, the directories
 of the identities that the servers renew for commands and mounts."""

@@ -134,7 +134,8 @@ class IdentityNetwork:
         """
         failed_s, failure = self._failures.get(address, (-math.inf, None))
         if trio.current_time() - failed_s >= CATCH_UP_PAUSE_S:
-            before, failure = self._trust_state, None
+            before = self._trust_state
+            failure = None
             with (
                 not_counted(CATCH_UP_TIMEOUT_MS),
                 measured_timeout(CATCH_UP_TIMEOUT_MS, FIRST_CALL_ROUND_TRIPS) as scope,

@@ -25,7 +25,8 @@ from .one_request import with_peer
 
 PAUSE_S = 0.1
 """The pause between two reports, so that a disagreement cannot become a busy loop."""
-RETRY_FIRST_MS, RETRY_MAX_MS = 250, 5_000
+RETRY_FIRST_MS = 250
+RETRY_MAX_MS = 5_000
 COMMAND_RETRY_S = 1.0
 """The pause after the renewal of a command identity has failed."""
 _NEEDS_ATTENTION = (Code.ACCESS_DENIED, Code.BAD_CONFIG, Code.WRONG_CLUSTER)
@@ -88,7 +89,8 @@ class Renewer:
         """Report and apply the reply repeatedly, until a TideError or until a command identity
         fails. Only a waiting request detects an outdated member, so the caller then tries the next
         member."""
-        files, wait = self._network.files, False
+        files = self._network.files
+        wait = False
         while True:
             request = files.request(wait=wait)
             self._network.reload()  # the reported state must be in effect
@@ -101,7 +103,8 @@ class Renewer:
 
     async def _renew_command_identities(self, send: SendRenew) -> bool:
         """Renew the command identities. Return False if one of them needs a retry soon."""
-        files, is_done = self._network.files, True
+        files = self._network.files
+        is_done = True
         role = files.read().own().principal.role
         for other in files.command_identities() if role != CLIENT else ():
             try:

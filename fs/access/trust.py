@@ -75,7 +75,8 @@ class TrustState(NamedTuple):
         """Return the identity after a Renew reply. A replayed or outdated reply never restores
         trust in an authority. Raises WRONG_CLUSTER unless the newest trusted authority vouches for
         the reply."""
-        trust, newest = renewal.trust, self.authorities[-1]
+        trust = renewal.trust
+        newest = self.authorities[-1]
         if trust.authorities == self.authorities[:-1]:
             return self  # another process has stored a later phase
         for succession in renewal.successions:
@@ -98,7 +99,8 @@ class TrustState(NamedTuple):
         )
         if not renewal.certificate:
             return changed
-        own, offered = changed.own(), examine(renewal.certificate, trust.authorities)
+        own = changed.own()
+        offered = examine(renewal.certificate, trust.authorities)
         if not offered.issuer or (offered.principal, offered.key) != (own.principal, own.key):
             raise TideError(Code.WRONG_CLUSTER, "the metaserver sent a foreign certificate")
         if own.issuer in (newest, offered.issuer):

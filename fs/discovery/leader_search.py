@@ -227,7 +227,8 @@ class MemberLinks:
 
     def _register(self, peer: Peer, address: str) -> Peer:
         """Store a new connection, unless one to the same server exists."""
-        cluster, server = peer.remote.cluster, peer.remote.server
+        cluster = peer.remote.cluster
+        server = peer.remote.server
         if self.cluster == ANY_CLUSTER:
             self._identity = self._identity._replace(cluster=cluster)
         elif cluster != self.cluster:
@@ -318,7 +319,8 @@ class Watch:
     def _is_stuck(self, now_ns: int) -> bool:
         """Whether a call has been pending since the last tick and for a round trip, or the last
         status query failed."""
-        before, self._oldest_call = self._oldest_call, self._leader.peer.oldest_call
+        before = self._oldest_call
+        self._oldest_call = self._leader.peer.oldest_call
         if self._oldest_call != before:
             self._oldest_since_ns = now_ns
         pending_ms = (now_ns - self._oldest_since_ns) / NS_PER_MS
@@ -364,16 +366,17 @@ class Watch:
         tasks.start_soon(ask_all)
         with trio.move_on_after(timeout_ms / 1000):
             await decided.wait()
-        statuses, self._statuses = self._statuses, {}
+        statuses = self._statuses
+        self._statuses = {}
         return statuses
 
     def _judge(self, statuses: dict[int, MemberStatus], now_ns: int) -> None:
-        leader, members = self._leader, self._members
-        its_own = statuses.pop(leader.server, None)
-        silence_max_ms = leader.peer.round_trip.timeout_ms(LEADER_UNRESPONSIVE_MAX_MS)
+        members = self._members
+        its_own = statuses.pop(self._leader.server, None)
+        silence_max_ms = self._leader.peer.round_trip.timeout_ms(LEADER_UNRESPONSIVE_MAX_MS)
         if not statuses:  # there is no member to turn to, and the link may have just become slow
             silence_max_ms = max(silence_max_ms, ROUND_TRIP_MAX_MS)
-        if members.leader_term > leader.term:
+        if members.leader_term > self._leader.term:
             who = server_name(ServerId(members.leader_id))
             self._leave(f"{who} leads in term {members.leader_term}")
         elif its_own is not None and not members.leads(its_own):

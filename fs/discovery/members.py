@@ -74,7 +74,8 @@ class Members:
     def record_status(self, status: MemberStatus) -> None:
         """Update the view from the status that a member sent."""
         if status.leader and status.term > self.leader_term:
-            self.leader_term, self.leader_id = status.term, status.leader
+            self.leader_term = status.term
+            self.leader_id = status.leader
         # A higher commit index is newer, whichever member reports it. In a tie the leader wins.
         known_at = (status.commit_index, status.role == LEADER)
         if status.configuration.places and known_at >= self._known_at:

@@ -128,7 +128,8 @@ def _trimmed(kind: Any, value: Any, known: Callable[[Any], Sequence[Any]], embed
     ``convert`` to reject."""
     if type(value) not in (list, dict):
         return value
-    origin, arguments = get_origin(kind), get_args(kind)
+    origin = get_origin(kind)
+    arguments = get_args(kind)
     if origin in (Annotated, Union, UnionType):  # msgspec allows one array type in a union
         for argument in arguments:
             value = _trimmed(argument, value, known, embedded)
@@ -143,7 +144,8 @@ def _trimmed(kind: Any, value: Any, known: Callable[[Any], Sequence[Any]], embed
     elif isinstance(kind, _Frozen) and not issubclass(kind, StrictMessage):
         types = list(known(kind))
         if embedded and issubclass(kind, Embedded):
-            types[1], embedded = METHODS.get(value[0]), False
+            types[1] = METHODS.get(value[0])
+            embedded = False
     else:
         return value
     return [

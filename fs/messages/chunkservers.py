@@ -2,7 +2,9 @@
 
 from .base import Done, Message, Request, Since2, method
 
-UP, DOWN, REPORTING = "up", "down", "reporting"
+UP = "up"
+DOWN = "down"
+REPORTING = "reporting"
 
 
 class Chunkserver(Message):

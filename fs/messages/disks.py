@@ -6,8 +6,14 @@ stores its disks itself; the replicated state has no record of them.
 
 from .base import Message, Request, Since2, method
 
-OK, DRAINING, FAILED = "ok", "draining", "failed"
-ADD, ADOPT, DRAIN, UNDO_DRAIN, REMOVE = "add", "adopt", "drain", "undo-drain", "remove"
+OK = "ok"
+DRAINING = "draining"
+FAILED = "failed"
+ADD = "add"
+ADOPT = "adopt"
+DRAIN = "drain"
+UNDO_DRAIN = "undo-drain"
+REMOVE = "remove"
 ONLY_DISK = ""
 """In place of a disk id, for a chunkserver that has not reported its disks."""
 

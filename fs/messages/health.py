@@ -3,7 +3,9 @@
 from ..escapes import on_one_line
 from .base import Message
 
-ERROR, WARNING, NOTICE = "error", "warning", "notice"
+ERROR = "error"
+WARNING = "warning"
+NOTICE = "notice"
 SHOWN_MAX = 1_000
 FREE_INODES = "delete files on that disk; `df -i` shows its inodes"
 

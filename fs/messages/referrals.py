@@ -7,7 +7,8 @@ from .meta import Change
 from .volumes import VolumeState
 
 MOVE_ID_BYTES = 16
-COPY_ENDING, STATE_ENDING = ".incoming", ".migration"
+COPY_ENDING = ".incoming"
+STATE_ENDING = ".migration"
 """Of the names of the two volumes that a migration creates in its target."""
 MEMBER_XATTR = b"user.tidefs.member"
 """Below a referral, a mount shows an ``InMember`` in this attribute."""

@@ -65,7 +65,8 @@ async def serve_readiness(network: Network, address: str, obstacle: Obstacle) ->
 
 
 async def _serve(network: Network, address: str, endpoint: _Endpoint, what: str) -> None:
-    parsed, once = parse_metrics_address(address), WarningLimiter(log)
+    parsed = parse_metrics_address(address)
+    once = WarningLimiter(log)
     while True:
         try:
             with closing(await without_tls(network).listen(f"tcp:{parsed}")) as listener:
@@ -158,7 +159,8 @@ class _Metrics:
 
 async def _receive_head(stream: Stream) -> bytes:
     """Receive the request head, up to HEAD_MAX_BYTES. Empty if the client has disconnected."""
-    buffer, length = memoryview(bytearray(HEAD_MAX_BYTES)), 0
+    buffer = memoryview(bytearray(HEAD_MAX_BYTES))
+    length = 0
     while length < HEAD_MAX_BYTES and not _END_OF_HEAD.search(buffer[:length]):
         await stream.wait_readable()
         count = stream.receive_nowait(buffer[length:])

@@ -155,10 +155,12 @@ class RealCacheFiles:
         return b""
 
     def _write(self, part: Part, offset: int, data: bytes) -> Stored:
-        blocks, due = blocks_below(len(data)), self._size_bytes // EVICTION_PARTS // BLOCK_BYTES
+        blocks = blocks_below(len(data))
+        due = self._size_bytes // EVICTION_PARTS // BLOCK_BYTES
         with self._top(create=True) as top, _counter(top) as counter:
             written = os.fstat(counter).st_size
-            space, needed = os.fstatvfs(top), _Amount(len(data), WRITE_INODES)
+            space = os.fstatvfs(top)
+            needed = _Amount(len(data), WRITE_INODES)
             is_over_size = written and written + blocks > 2 * due
             if is_over_size or _shortage(space, 1, needed).is_any:
                 return Stored(is_done=False, needs_eviction=True)
@@ -185,8 +187,10 @@ class RealCacheFiles:
             closing.callback(fcntl.flock, counter, fcntl.LOCK_UN)
             written = os.fstat(counter).st_size
             directories = list(_marked_directories(top, closing))
-            space, size_bytes = os.fstatvfs(top), self._size_bytes
-            refusal, self._refusal = self._refusal, None
+            space = os.fstatvfs(top)
+            size_bytes = self._size_bytes
+            refusal = self._refusal
+            self._refusal = None
             if refusal is not None:
                 used_bytes = sum(part.size_bytes for part in _cached_files(directories))
                 if not used_bytes:
@@ -200,7 +204,8 @@ class RealCacheFiles:
 
 def _shortage(space: os.statvfs_result, reserves: float, needed: _Amount) -> _Amount:
     """What a disk lacks for ``needed`` beside this many reserves. An unknown figure is no limit."""
-    total_bytes, free_inodes = space.f_blocks * space.f_frsize, free_inodes_of(space)
+    total_bytes = space.f_blocks * space.f_frsize
+    free_inodes = free_inodes_of(space)
     reserve_bytes = min(DISK_CACHE_RESERVE_BYTES, total_bytes // FREE_SPACE_RESERVE_PARTS)
     reserve_inodes = min(DISK_CACHE_RESERVE_INODES, space.f_files // FREE_SPACE_RESERVE_PARTS)
     wanted = _Amount(
@@ -236,7 +241,8 @@ def _opened(name: str, flags: int, directory: int | None) -> Iterator[int]:
     """Open a file or directory of this user. Without O_NONBLOCK, a FIFO would block (fifo(7))."""
     opened = os.open(name, flags | os.O_NOFOLLOW | os.O_NONBLOCK, 0o600, dir_fd=directory)
     try:
-        found, subject = os.fstat(opened), "it" if directory is None else name
+        found = os.fstat(opened)
+        subject = "it" if directory is None else name
         if found.st_uid != os.geteuid():
             raise TideError(Code.INVALID, f"{subject} belongs to user {found.st_uid}")
         if found.st_mode & stat.S_IWOTH:
@@ -268,7 +274,8 @@ def _write_blocks(file: int, offset: int, data: bytes) -> None:
     rest = memoryview(data)[: max(len(data) - padding, os.fstat(file).st_size - offset)]
     while rest:
         count = os.pwrite(file, rest, offset)
-        offset, rest = offset + count, rest[count:]
+        offset = offset + count
+        rest = rest[count:]
 
 
 def _marked_directories(top: int, closing: ExitStack) -> Iterator[int]:

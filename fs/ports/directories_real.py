@@ -59,7 +59,8 @@ class RealDirectoryLock:
 
     def release(self) -> None:
         with self._guard:
-            descriptor, self._descriptor = self._descriptor, None
+            descriptor = self._descriptor
+            self._descriptor = None
         if descriptor is not None:
             # The duplicate of an abandoned probe would keep the lock after the close (flock(2)).
             with suppress(OSError):

@@ -270,7 +270,8 @@ class RealFile:
     def _sync(self) -> None:
         if self._failed_sync is not None:
             raise self._failed_sync
-        unsynced_bytes, self._unsynced_bytes = self._unsynced_bytes, 0
+        unsynced_bytes = self._unsynced_bytes
+        self._unsynced_bytes = 0
         try:
             if unsynced_bytes <= INLINE_MAX_BYTES:
                 self._device.syncs.measure(os.fdatasync, self._descriptor)
@@ -399,7 +400,8 @@ class RealDisk:
             self.make_directory(path)
 
     def rename(self, path: str, new_path: str) -> None:
-        full, new_full = self._full(path), self._full(new_path)
+        full = self._full(path)
+        new_full = self._full(new_path)
         try:
             os.rename(full, new_full)
         except OSError as error:

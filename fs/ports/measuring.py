@@ -39,7 +39,8 @@ def one_round_trip() -> Iterator[None]:
 @contextmanager
 def measured_timeout(allowance_ms: int, round_trips: int) -> Iterator[trio.CancelScope]:
     """Like ``trio.move_on_after``, plus round trips as they are measured within the block."""
-    round_trip, added_ms = RoundTrip(), 0
+    round_trip = RoundTrip()
+    added_ms = 0
 
     def extend(sample_ms: float) -> None:
         nonlocal added_ms

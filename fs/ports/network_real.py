@@ -347,7 +347,8 @@ def _tune(connected: socket.socket) -> None:
 def _listen_on_all(parsed: Address, found: Found, tries: int = PORT_TRIES) -> list[socket.socket]:
     """Listen on each address of a host that this machine has, with the same port."""
     listening: list[socket.socket] = []
-    port, failure = parsed.port, OSError(errno.EADDRNOTAVAIL, "")
+    port = parsed.port
+    failure = OSError(errno.EADDRNOTAVAIL, "")
     for family, (host, _, *rest) in found:
         try:
             listening.append(_listen(family, (host, port, *rest), beside_others=len(found) > 1))

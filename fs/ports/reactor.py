@@ -103,7 +103,8 @@ class _Reactor:
 
     def _leave_last(self) -> None:
         assert self._last is not None
-        (descriptor, watch), self._last = self._last, None
+        (descriptor, watch) = self._last
+        self._last = None
         assert watch.before_others is not None
         try:
             watch.before_others()

@@ -82,7 +82,9 @@ def connect_timeout(timeout_ms: int, round_trips: int = 0) -> Iterator[None]:
 @contextmanager
 def not_counted(allowed_ms: int) -> Iterator[None]:
     """Suspend the enclosing connect timeouts during the block, for at most this time."""
-    scopes, began_s, allowed_s = _timeouts.get(), trio.current_time(), allowed_ms / 1000
+    scopes = _timeouts.get()
+    began_s = trio.current_time()
+    allowed_s = allowed_ms / 1000
     for scope in scopes:
         scope.deadline += allowed_s
     try:

@@ -13,7 +13,8 @@ from ..limits import LOG_FILE_MAX_BYTES
 PATH_VARIABLE = "TIDEFS_LOG_FILE"
 """The absolute path of the file to which the standard output and error of the process go."""
 PREVIOUS_SUFFIX = ".1"
-_STDOUT, _STDERR = 1, 2
+_STDOUT = 1
+_STDERR = 2
 
 
 class _Rotation(logging.Handler):

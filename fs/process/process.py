@@ -127,7 +127,8 @@ async def stop_at_signal(
     A second signal ends the process immediately, except for SIGHUP, which systemd sends after
     SIGTERM at the end of a login.
     """
-    signalled, token = trio.Event(), trio.lowlevel.current_trio_token()
+    signalled = trio.Event()
+    token = trio.lowlevel.current_trio_token()
 
     def begin(number: int) -> None:
         if not signalled.is_set():

@@ -18,7 +18,8 @@ class Work(NamedTuple):
 
 def work_of(pid: int) -> Work:
     """The counters of proc_pid_stat(5) and proc_pid_io(5); 0 for those that cannot be read."""
-    ticks, read_bytes = sum(map(int, stat_fields(f"/proc/{pid}")[11:13])), 0
+    ticks = sum(map(int, stat_fields(f"/proc/{pid}")[11:13]))
+    read_bytes = 0
     with suppress(OSError):
         for line in Path(f"/proc/{pid}/io").read_bytes().splitlines():
             if line.startswith(b"read_bytes:"):
@@ -36,7 +37,8 @@ class StartProgress:
 
     def has_advanced(self) -> bool:
         """Whether the process has made progress since the last call that said so."""
-        work, before = work_of(self._pid), self._work
+        work = work_of(self._pid)
+        before = self._work
         has_computed = work.cpu_ms - before.cpu_ms >= START_PROGRESS_CPU_MS
         if has_computed or work.read_bytes > before.read_bytes:
             self._work = work

@@ -46,7 +46,8 @@ class Frame(msgspec.Struct, eq=False):
 def encode(header: object, payload: Sequence[Buffer] = ()) -> list[Buffer]:
     """Encode one frame as a list of buffers. Raises TOO_LARGE if the peer would refuse it."""
     packed = pack(header)
-    header_bytes, payload_bytes = len(packed), sum(map(len, payload)) if payload else 0
+    header_bytes = len(packed)
+    payload_bytes = sum(map(len, payload)) if payload else 0
     seed = header_bytes << 32 | payload_bytes
     if header_bytes + payload_bytes <= LARGE_FRAME_BYTES:
         body = b"".join((packed, *payload)) if payload else packed
@@ -119,12 +120,14 @@ class FrameReader:
         if self._body is not None:
             self._body_filled += count
             if self._body_filled == len(self._body):
-                body, self._body = self._body, None
+                body = self._body
+                self._body = None
                 yield _open_frame(self._body_prefix, body, body)
             return
         pool = self._pool
         assert pool is not None, "the bytes were received into the buffer"
-        start, end = 0, len(self._rest) + count
+        start = 0
+        end = len(self._rest) + count
         try:
             while end - start >= PREFIX.size:
                 magic, header_bytes, payload_bytes, digest = PREFIX.unpack_from(pool, start)

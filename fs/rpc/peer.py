@@ -207,7 +207,8 @@ class Peer:
         timeout_ms: int = CALL_TIMEOUT_MS,
     ) -> tuple[R, memoryview]:
         """Like ``call``; also returns the payload of the reply."""
-        waiter, estimate_ms = Waiter(self._connection), self.round_trip.estimate_ms
+        waiter = Waiter(self._connection)
+        estimate_ms = self.round_trip.estimate_ms
         waiter.call = self._connection.request(
             self._clock.monotonic_ns(),
             request,

@@ -91,7 +91,8 @@ class TlsNetwork:
         to_servers = credentials.context(is_server=False)
         if self._to_clients is not None:
             self._to_clients = credentials.context(is_server=True)
-        self._to_servers, self._credentials = to_servers, credentials
+        self._to_servers = to_servers
+        self._credentials = credentials
         self._authorities = certificates_in(credentials.authority.encode())
 
     def review(self) -> None:

@@ -90,7 +90,9 @@ class TlsStream:
         return ssl.DER_cert_to_PEM_cert(found).encode() if found else b""
 
     def receive_nowait(self, buffer: memoryview) -> int | None:
-        count, taken, has_ended = 0, 0, False
+        count = 0
+        taken = 0
+        has_ended = False
         while count < len(buffer) and not has_ended:
             try:
                 got = self._tls.read(len(buffer) - count, buffer[count:])
@@ -124,7 +126,8 @@ class TlsStream:
             raise HungUpError(Code.DISCONNECTED, f"{self.remote} has closed the connection")
         if not self._flush():
             return 0
-        accepted, self._encrypted_unsent = self._encrypted_unsent, 0
+        accepted = self._encrypted_unsent
+        self._encrypted_unsent = 0
         for piece in _pieces(buffers, accepted):
             try:
                 self._tls.write(piece)
@@ -207,6 +210,7 @@ def _pieces(buffers: Sequence[Buffer], start: int) -> Iterator[Buffer]:
             space -= len(piece[-1])
             if not space:
                 yield piece[0] if len(piece) == 1 else b"".join(piece)
-                piece, space = [], ENCRYPTED_AT_ONCE_BYTES
+                piece = []
+                space = ENCRYPTED_AT_ONCE_BYTES
     if piece:
         yield piece[0] if len(piece) == 1 else b"".join(piece)

@@ -169,7 +169,8 @@ class ChunkManager:
         if another process has the same id.
         """
         address = request.place
-        known, recorded = self.servers.get(address.server), self._recorded_address(address.server)
+        known = self.servers.get(address.server)
+        recorded = self._recorded_address(address.server)
         self._duplicates.admit(address, request.pid, known, recorded, self._clock.now_ns())
         logged = self.reverted.logged(address.server)
         if request.generation is not None and request.generation < logged:
@@ -205,10 +206,8 @@ class ChunkManager:
 
     def all_servers(self) -> list[Chunkserver]:
         """All chunkservers. Those that have not registered in this term come last, and are down."""
-        found, draining = (
-            {chunkserver.server: chunkserver for chunkserver in self.servers.all()},
-            self._state.draining(),
-        )
+        found = {chunkserver.server: chunkserver for chunkserver in self.servers.all()}
+        draining = self._state.draining()
         for server, record in self._state.chunkservers().items():
             if server not in found:
                 address = ServerAddress(server, record.host, record.addresses)

@@ -35,7 +35,8 @@ async def compare_replicas(
         return [holder.server for holder in chunks.servers.intact(handle, chunk.version)]
 
     async def compare(handle: int, chunk: ChunkRecord) -> None:
-        servers, was_at_rest = holders(handle, chunk), is_at_rest(handle, chunk)
+        servers = holders(handle, chunk)
+        was_at_rest = is_at_rest(handle, chunk)
         if len(servers) < 2:
             return
         if was_at_rest:  # a write would then change the record of the chunk

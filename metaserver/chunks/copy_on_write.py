@@ -135,7 +135,8 @@ class ChunkCloner:
         if len(sources) < (needed := self._choice.minimum(handle)):
             detail = f"{len(sources)} of its replicas can be copied, a write needs {needed}"
             raise TideError(Code.UNAVAILABLE, f"{name_of(source)} is shared: {detail}")
-        copy, copy_version = self._handles.take(), self._versions.next()
+        copy = self._handles.take()
+        copy_version = self._versions.next()
         self._reservations.reserve(LEADER, chunk.inode, chunk.index, copy, chunk.volume)
         try:
             length = self._length(chunk)
@@ -240,10 +241,8 @@ class PendingTruncations:
                 await trio.lowlevel.checkpoint()
 
     def _hides_bytes(self, handle: int, chunk: ChunkRecord) -> bool:
-        cut, file = (
-            self._state.pending_truncation_of(handle),
-            self._state.tables.inodes.get(chunk.inode),
-        )
+        cut = self._state.pending_truncation_of(handle)
+        file = self._state.tables.inodes.get(chunk.inode)
         return cut != NO_CUT and file is not None and file.size > chunk.index * CHUNK_BYTES + cut
 
     async def _apply_one(self, handle: int, chunk: ChunkRecord, *, with_path: bool) -> None:

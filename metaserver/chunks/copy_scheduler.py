@@ -108,7 +108,8 @@ class CopyScheduler:
         """Return the copies to start now, and whether a further call may find more."""
         orders: list[CopyOrder] = []
         reserved: set[int] = set()
-        planned, ranks = 0, self._queue.ranks(servers_up)
+        planned = 0
+        ranks = self._queue.ranks(servers_up)
         for rank in sorted({*ranks, *self._blocked}):
             blocked = self._blocked.setdefault(rank, {})
             unblocked = (

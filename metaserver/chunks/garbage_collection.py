@@ -74,7 +74,8 @@ def _is_surplus(server: Chunkserver, handle: int, record: ChunkRecord, view: Chu
     A stale, damaged or unclean replica is deleted only then; until then re-replication decides
     about it. Surplus good replicas are deleted one at a time, as chosen by ``choose_surplus``.
     """
-    good, wanted = view.servers.intact(handle, record.version), view.wanted(handle, record)
+    good = view.servers.intact(handle, record.version)
+    wanted = view.wanted(handle, record)
     if any(holder.is_report_incomplete for holder in good):
         return False  # it may have returned without a disk, which another holder has adopted
     if server not in good:

@@ -23,11 +23,13 @@ class HandleSet:
     def __init__(self, handles: Iterable[int] = ()) -> None:
         """Construction is fastest if the handles are sorted, or nearly so."""
         self._pages: dict[int, int] = {}
-        page, bits = 0, 0
+        page = 0
+        bits = 0
         for handle in handles:
             if handle >> _PAGE_BITS != page:
                 self._join(page, bits)
-                page, bits = handle >> _PAGE_BITS, 0
+                page = handle >> _PAGE_BITS
+                bits = 0
             bits |= 1 << (handle & _IN_PAGE)
         self._join(page, bits)
         self._count = sum(bits.bit_count() for bits in self._pages.values())
@@ -44,14 +46,16 @@ class HandleSet:
             yield from _handles_in(page, bits)
 
     def add(self, handle: int) -> None:
-        page, bit = handle >> _PAGE_BITS, 1 << (handle & _IN_PAGE)
+        page = handle >> _PAGE_BITS
+        bit = 1 << (handle & _IN_PAGE)
         bits = self._pages.get(page, 0)
         if not bits & bit:
             self._pages[page] = bits | bit
             self._count += 1
 
     def discard(self, handle: int) -> None:
-        page, bit = handle >> _PAGE_BITS, 1 << (handle & _IN_PAGE)
+        page = handle >> _PAGE_BITS
+        bit = 1 << (handle & _IN_PAGE)
         bits = self._pages.get(page, 0)
         if bits & bit:
             self._put(page, bits ^ bit)

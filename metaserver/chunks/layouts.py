@@ -84,7 +84,8 @@ class Layouts:
             draft = self._draft_to_write(request, session)
             right = Right.WRITE_ONLY if write_only else Right.READ_WRITE
         else:
-            draft, right = self._draft_to_read(request), Right.READ
+            draft = self._draft_to_read(request)
+            right = Right.READ
         if draft.unready:
             return self._get_slowly(request, session, right)
         return Answer(self._layout(request, draft, right))
@@ -242,7 +243,8 @@ class Layouts:
         for index in range(request.first, request.first + request.count):
             chunk = chunks.get(index)
             if chunk is not None and chunk.alias:  # a grant of the base would write other files
-                handle, grant = chunk.alias, None
+                handle = chunk.alias
+                grant = None
             elif chunk is not None:
                 handle = chunk.handle
                 is_unrecorded = self._state.writers.lacks(handle, session)
@@ -262,21 +264,21 @@ class Layouts:
 
     def _reservation(self, request: GetLayout, index: int, session: int) -> Reservation:
         """The reservation for a missing chunk. A new one replaces any that cannot be committed."""
-        inode, reservations = request.inode, self._reservations
-        found = reservations.at(session, inode, index)
+        inode = request.inode
+        found = self._reservations.at(session, inode, index)
         if self._state.is_preallocated(inode):
             if found is not None:
                 return found
             volume = request.volume if self._state.is_mount_point(request.volume) else ROOT
-            return reservations.reserve(session, inode, index, self._handles.take(), volume)
+            return self._reservations.reserve(session, inode, index, self._handles.take(), volume)
         if found is not None and found.handle > self._state.dropped_handle(inode, index):
             return found
         self._check_space(inode)
         handle = self._handles.take()
         if found is not None:
-            reservations.drop(found.handle)
+            self._reservations.drop(found.handle)
         volume = self._state.volume_of(inode).root
-        return reservations.reserve(session, inode, index, handle, volume)
+        return self._reservations.reserve(session, inode, index, handle, volume)
 
     def _check_space(self, inode: int) -> None:
         """Refuse a client that is over quota before it sends data that it cannot commit. While
@@ -303,7 +305,8 @@ class Layouts:
 
     def report_failure(self, request: ReportFailure, session: int, *, limited: bool) -> Answer:
         """Answer a ``ReportFailure``. ``limited``: the sender has limited access."""
-        handle, servers = request.handle, request.servers
+        handle = request.handle
+        servers = request.servers
         if servers or not self._chunks.release(handle, session):
             if limited:
                 self._capabilities.check(handle, request.capability)

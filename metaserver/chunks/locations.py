@@ -157,7 +157,8 @@ class Chunkserver:
             return HandleSet()
         gone = self.replicas.handles - self._reported
         self._reported = None
-        self.reported, self.unindexed_chunks = True, 0
+        self.reported = True
+        self.unindexed_chunks = 0
         return gone
 
 
@@ -226,14 +227,16 @@ class Chunkservers:
 
     def heartbeat(self, server: int, total_bytes: int, free_bytes: int, now_ns: int) -> None:
         found = self._servers[server]
-        found.total_bytes, found.free_bytes = total_bytes, free_bytes
+        found.total_bytes = total_bytes
+        found.free_bytes = free_bytes
         found.heard_ns = now_ns
 
     def set_disks(self, server: int, disks: Sequence[DiskStatus]) -> bool:
         """Record the state of a server's disks. Return whether ``has_failed_disk`` has changed."""
         found = self._servers[server]
         before = found.has_failed_disk
-        found.disks, found.has_reported_disks = disks, True
+        found.disks = disks
+        found.has_reported_disks = True
         return found.has_failed_disk != before
 
     def report(self, server: int, reports: Iterable[ChunkReport], *, last: bool) -> None:
@@ -262,7 +265,8 @@ class Chunkservers:
         """The connected servers that have been silent for too long."""
         for server in self._servers.values():
             if server.is_reporting:
-                server.is_reporting, server.heard_ns = False, now_ns
+                server.is_reporting = False
+                server.heard_ns = now_ns
         return [
             server.server
             for server in self._servers.values()
@@ -273,7 +277,8 @@ class Chunkservers:
         """Record that the server holds this replica."""
         found = self._servers[server]
         found.mark_reported(handle)
-        stored, holders = found.replicas, self._table.holders(handle)
+        stored = found.replicas
+        holders = self._table.holders(handle)
         if stored.get(handle) == replica:
             return
         self.changed.add(handle)
@@ -299,7 +304,8 @@ class Chunkservers:
 
     def drops_all(self, server: int, handles: Iterable[int]) -> None:
         """Remove the server's replicas of these chunks from the table."""
-        found, dropped = self._servers[server], HandleSet(handles)
+        found = self._servers[server]
+        dropped = HandleSet(handles)
         stored = found.replicas
         found.mark_all_reported(dropped)
         gone = dropped - (dropped - stored.handles)

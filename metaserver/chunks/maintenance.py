@@ -200,9 +200,11 @@ class Maintenance:
 
     async def _scan_all(self) -> None:
         """Scan all chunks. Chunks that change during the scan are examined again afterwards."""
-        known, changed_before = HandleSet(), self._changed.copy()
+        known = HandleSet()
+        changed_before = self._changed.copy()
         self._changed.clear()
-        last, is_over = 0, False
+        last = 0
+        is_over = False
         while not is_over:
             records, last = self._state.tables.chunks.some(last, CHUNKS_PER_SLICE)
             for handle, chunk in records:
@@ -217,7 +219,8 @@ class Maintenance:
 
     def _examine(self, handle: int, chunk: ChunkRecord | None) -> None:
         """Queue the work that a chunk needs."""
-        servers, under_replicated = self._servers, self._rereplicator.under_replicated
+        servers = self._servers
+        under_replicated = self._rereplicator.under_replicated
         self._truncations.examine(handle, chunk)
         self._waiting.discard(handle)
         if chunk is None:
@@ -226,7 +229,8 @@ class Maintenance:
             if servers.holders(handle):
                 self._sweeper.suspect(handle)
             return
-        wanted, holders = self._state.replica_count_for(handle, chunk), servers.holders(handle)
+        wanted = self._state.replica_count_for(handle, chunk)
+        holders = servers.holders(handle)
         self._newer.examine(handle, chunk)
         need = None
         if not servers.is_fully_replicated(handle, chunk.version, wanted):
@@ -369,10 +373,10 @@ class GarbageSweeper:
         return found_any
 
     def _collect_some(self, handles: list[int]) -> bool:
-        servers, now_ns = self._servers, self._clock.now_ns()
+        now_ns = self._clock.now_ns()
         chunks = {handle: self._state.chunk(handle) for handle in handles}
         view = ChunkView(
-            servers,
+            self._servers,
             chunks.get,
             self._reservations.__contains__,
             self._in_use,
@@ -383,7 +387,7 @@ class GarbageSweeper:
             if chunks[handle] is None and self._state.tables.recoveries.holds(handle):
                 self.retained.add(handle)
                 continue
-            up = [server for server in servers.holders(handle) if server.connected]
+            up = [server for server in self._servers.holders(handle) if server.connected]
             for server in up:
                 if found := self._garbage.garbage_on(server, [handle], view, now_ns):
                     garbage.setdefault(server.server, []).extend(found)

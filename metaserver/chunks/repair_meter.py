@@ -41,7 +41,8 @@ class RepairMeter:
     def progress(self, now_ns: int, remaining_copies: int) -> RepairProgress:
         """The current rate, and the time that the remaining copies take at that rate."""
         first = self._samples[0]
-        copies, elapsed_s = self._copies - first.copies, (now_ns - first.time_ns) / 1e9
+        copies = self._copies - first.copies
+        elapsed_s = (now_ns - first.time_ns) / 1e9
         if not copies or elapsed_s <= 0:
             return RepairProgress(0.0, 0, None)
         bytes_per_s = round((self._copied_bytes - first.copied_bytes) / elapsed_s)

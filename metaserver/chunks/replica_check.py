@@ -161,7 +161,8 @@ def _suspects(state: State, servers: Chunkservers, leaving_ids: set[int]) -> Ite
             assert server is not None
             yield from server.replicas.handles.copy()
         return
-    last, is_over = 0, False
+    last = 0
+    is_over = False
     while not is_over:
         records, last = state.tables.chunks.some(last, CHUNKS_PER_SLICE)
         yield from (handle for handle, _ in records)

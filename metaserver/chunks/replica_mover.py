@@ -327,12 +327,12 @@ class ReplicaMover:
         """Move a replica of a locked chunk. Return whether the move is done or has become
         unnecessary."""
         handle, source, target = move
-        servers, chunk = self._servers, self._state.chunk(handle)
+        chunk = self._state.chunk(handle)
         if chunk is None:
             return True
         wanted = self._state.replica_count_for(handle, chunk)
         version, sources = await self._settler.fence(handle, chunk.version)
-        target_server = servers.get(target)
+        target_server = self._servers.get(target)
         if (
             source not in sources
             or len(sources) < wanted
@@ -344,7 +344,7 @@ class ReplicaMover:
             return False
         if not await self._settler.copy_fenced(handle, version, sources, target):
             return False
-        if len(servers.good(handle, version)) <= wanted:
+        if len(self._servers.good(handle, version)) <= wanted:
             return False  # another replica was lost meanwhile, so the source is needed
         await self._driver.confirm()
         await self._replicas.delete(handle, version, [source])

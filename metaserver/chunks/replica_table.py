@@ -82,7 +82,8 @@ class ReplicaTable:
         entered: list[int] = []
         left: list[ChunkReport] = []
         joined: dict[Holders, Holders] = {}
-        number, page = -1, _Page()
+        number = -1
+        page = _Page()
         for report in reports:
             handle = report.handle
             if handle >> _PAGE_BITS != number:
@@ -109,7 +110,8 @@ class ReplicaTable:
         """Remove the server from the holders of these chunks. It must hold each of them."""
         left: dict[Holders, Holders] = {}
         for handle in handles:
-            number, at = handle >> _PAGE_BITS, handle & _IN_PAGE
+            number = handle >> _PAGE_BITS
+            at = handle & _IN_PAGE
             page = self._pages[number]
             holders = page.holders[at]
             if (others := left.get(holders)) is None:

@@ -81,11 +81,9 @@ def due_need(
 
     A server in maintenance that has not registered with this leader may hold any chunk.
     """
-    holders, listing, planned = (
-        servers.holders(handle),
-        servers.with_incomplete_report(),
-        servers.in_maintenance,
-    )
+    holders = servers.holders(handle)
+    listing = servers.with_incomplete_report()
+    planned = servers.in_maintenance
     if not planned:
         return need_of(handle, version, holders, wanted, is_expected_back, listing)
 

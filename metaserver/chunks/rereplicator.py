@@ -121,15 +121,15 @@ class Rereplicator:
 
     def _plan(self, handle: int) -> CopyPlan | None:
         """The next copy of a chunk that lacks replicas even if all expected servers return."""
-        chunk, servers = self._state.chunk(handle), self._servers
+        chunk = self._state.chunk(handle)
         if chunk is None:
             return None
         wanted = self._state.replica_count_for(handle, chunk)
-        need = due_need(handle, chunk.version, servers, wanted, self._is_expected_back)
+        need = due_need(handle, chunk.version, self._servers, wanted, self._is_expected_back)
         if need is None:
             return None
-        sources = frozenset(server.server for server in servers.good(handle, chunk.version))
-        candidates = [server.candidate for server in servers.up()]
+        sources = frozenset(server.server for server in self._servers.good(handle, chunk.version))
+        candidates = [server.candidate for server in self._servers.up()]
         possible = possible_targets(need, sources, candidates)
         if not possible:
             return None

@@ -105,7 +105,8 @@ class RevertedServers:
         return chunk is not None and replica.version >= chunk.version
 
     async def _judge(self, replica: ReplicaDigest) -> _Verdict:
-        handle, chunk = replica.handle, self._state.chunk(replica.handle)
+        handle = replica.handle
+        chunk = self._state.chunk(replica.handle)
         if chunk is None or not self._is_current(replica):
             return _Verdict.HARMLESS
         others = [holder.server for holder in self._servers.best(handle, chunk.version)]

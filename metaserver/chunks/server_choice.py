@@ -62,8 +62,10 @@ class ServerChoice:
     def choose(self, handle: int, avoided: set[int]) -> list[int]:
         """The servers for a new chunk. The ``avoided`` servers, and then the draining ones, are
         used only if the others are too few. Raises UNAVAILABLE or NO_SPACE."""
-        wanted, minimum = self.wanted(handle), self.minimum(handle)
-        up, remaining = self._servers.up(), self._servers.not_draining()
+        wanted = self.wanted(handle)
+        minimum = self.minimum(handle)
+        up = self._servers.up()
+        remaining = self._servers.not_draining()
         others = [server for server in remaining if server.server not in avoided]
         for candidates in (others, remaining, up):
             chosen = place(

@@ -69,7 +69,8 @@ class Settler:
     def _note_origin(self, handle: int, version: int) -> None:
         """Only the restore of a backup needs an origin. During a recovery hold, the logged version
         may not be that of the last write."""
-        chunk, tables = self._state.chunk(handle), self._state.tables
+        chunk = self._state.chunk(handle)
+        tables = self._state.tables
         if chunk and tables.pins.covers(handle) and not tables.recoveries.lost_versions:
             self._replicas.note_origin(handle, Origin(version, chunk.version))
 

@@ -27,14 +27,17 @@ class SnapshotSync:
         return self._chunks.settled and not self._behind()
 
     def _behind(self) -> list[int]:
-        floor, servers = self._state.tables.history.floor, self._connections.servers()
+        floor = self._state.tables.history.floor
+        servers = self._connections.servers()
         return [server for server in servers if self._floors.get(server, 0) < floor]
 
     async def perform(self) -> None:
         """Sync the snapshots that exist now. UNAVAILABLE: a chunkserver does not answer."""
         await self._chunks.wait_settled()
-        floor, connections = self._state.tables.history.floor, self._connections
-        outcomes = await connections.call_all(self._behind(), SyncAllChunks(), SYNC_TIMEOUT_MS)
+        floor = self._state.tables.history.floor
+        outcomes = await self._connections.call_all(
+            self._behind(), SyncAllChunks(), SYNC_TIMEOUT_MS
+        )
         for server, outcome in outcomes.items():
             if isinstance(outcome, TideError):
                 detail = f"chunkserver {server:016x} has not synced the snapshot: {outcome}"

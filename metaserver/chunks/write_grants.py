@@ -284,7 +284,8 @@ class Grants:
     def place_fresh(self, reservation: Reservation) -> Grant:
         """Choose the servers of a reserved chunk that is still unwritten."""
         grant = self._place(reservation.handle)
-        reservation.version, reservation.servers = grant.version, grant.servers
+        reservation.version = grant.version
+        reservation.servers = grant.servers
         self.record(reservation.handle, grant)
         return grant
 
@@ -343,7 +344,8 @@ class Grants:
         grant = Grant(version, tuple(accepted[rotation:] + accepted[:rotation]))
         if reservation is not None:
             # Set before the entry is logged: a Commit proposed after it is given this version.
-            reservation.version, reservation.servers = grant.version, grant.servers
+            reservation.version = grant.version
+            reservation.servers = grant.servers
         return grant if await self.log_version(request, writer) else None
 
     async def _cut_uncommitted(self, handle: int) -> None:
@@ -431,7 +433,8 @@ class Grants:
         Then advance the version until no unresponsive server can have it. Every server at a version
         must have all writes at that version.
         """
-        handle, chunk = request.handle, self._state.chunk(request.handle)
+        handle = request.handle
+        chunk = self._state.chunk(request.handle)
         if chunk is not None and (is_unclean or chunk.in_doubt or self._state.writers.of(handle)):
             version, accepted = await self._replicas.reconcile(
                 handle, ChunkVersion(request.version), self._versions.next(), accepted

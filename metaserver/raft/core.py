@@ -163,7 +163,8 @@ class Member(Core):
         return sender == state.leader_id
 
     def _check_contradictions(self, envelope: Envelope) -> None:
-        state, message = self._state, envelope.message
+        state = self._state
+        message = envelope.message
         terms_ahead = message.term - state.hard_state.term
         if isinstance(message, Append | Heartbeat):
             if terms_ahead >= 0:
@@ -211,7 +212,8 @@ class Member(Core):
     def _answer_stale(self, sender: int, message: RaftMessage) -> None:
         """Reply with the current term to a sender in an older one, which then steps down (section
         5.1)."""
-        term, send = self._state.term, self._state.outbox.send
+        term = self._state.term
+        send = self._state.outbox.send
         match message:
             case RequestVote():
                 send(sender, VoteReply(term, message.pre, False))
@@ -243,7 +245,8 @@ class Member(Core):
         self._own_leadership().transfer(server, now_ns)
 
     def _own_leadership(self) -> Leadership:
-        leadership, leader_id = self._state.leadership, self._state.leader_id
+        leadership = self._state.leadership
+        leader_id = self._state.leader_id
         if leadership is None:
             detail = f"{leader_id:016x} leads" if leader_id else "the leader is unknown"
             raise TideError(Code.NOT_LEADER, detail)
@@ -289,7 +292,9 @@ class Member(Core):
 
     def ready(self) -> Ready | None:
         assert self._ready is None, "advance or abandon the previous Ready first"
-        state, log, outbox = self._state, self._state.log, self._state.outbox
+        state = self._state
+        log = self._state.log
+        outbox = self._state.outbox
         if state.leadership is not None:
             state.leadership.prepare(state.now_ns)
         else:
@@ -318,7 +323,8 @@ class Member(Core):
     def advance(self, ready: Ready, now_ns: int) -> None:
         assert ready is self._ready, "not the outstanding Ready"
         self._ready = None
-        state, log = self._state, self._state.log
+        state = self._state
+        log = self._state.log
         state.now_ns = now_ns
         if ready.hard_state is not None:
             state.stored_hard_state = ready.hard_state
@@ -337,7 +343,8 @@ class Member(Core):
     def abandon(self, ready: Ready, now_ns: int) -> None:
         assert ready is self._ready, "not the outstanding Ready"
         self._ready = None
-        state, membership = self._state, self._state.membership
+        state = self._state
+        membership = self._state.membership
         state.now_ns = now_ns
         state.outbox.reads = [*ready.reads, *state.outbox.reads]
         state.outbox.messages = []  # messages queued meanwhile may refer to discarded records

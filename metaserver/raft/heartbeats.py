@@ -135,7 +135,8 @@ class Heartbeats:
         if late_ns < 0:
             return False
         if late_ns > self._timing.heartbeat_ns and heard_ns != self._grace_heard_ns:
-            self._grace_start_ns, self._grace_heard_ns = now_ns, heard_ns
+            self._grace_start_ns = now_ns
+            self._grace_heard_ns = heard_ns
             return False
         return True
 

@@ -69,7 +69,8 @@ class Leadership:
     def propose(self, bodies: Sequence[bytes]) -> Sequence[Record]:
         """See ``Core.propose``."""
         self._transfer.check_not_in_progress()
-        first, term = self._log.last_index + 1, self._term
+        first = self._log.last_index + 1
+        term = self._term
         records = [Record(term, index, body) for index, body in enumerate(bodies, first)]
         self._log.append(records)
         return records
@@ -86,7 +87,8 @@ class Leadership:
     def _send_appends(self) -> None:
         # A sole voter may still have to discard records that do not fit on its disk, so it sends
         # only durable records.
-        log, sole = self._log, self._membership.is_sole
+        log = self._log
+        sole = self._membership.is_sole
         last_index = log.stable_index if sole else log.last_index
         last_round = self._heartbeats.last_round
         for server, follower in self._followers.items():
@@ -107,7 +109,8 @@ class Leadership:
             or self._membership.index > follower.match_index
         ):
             return False
-        rank, voters = self._rank(server), self._membership.voters
+        rank = self._rank(server)
+        voters = self._membership.voters
         ahead = [self._server, *(other for other in self._followers if self._rank(other) > rank)]
         return server in voters and len(voters.intersection(ahead)) * 2 > len(voters)
 

@@ -32,7 +32,8 @@ class RaftLog:
         """Append records that follow the last record and whose terms do not decrease."""
         if not records:
             return
-        first, last = records[0], records[-1]
+        first = records[0]
+        last = records[-1]
         assert first.index == self.last_index + 1, (first.index, self.last_index)
         if first.term == last.term:  # terms never decrease, so all records have this term
             self.terms.append(first.term, len(records))

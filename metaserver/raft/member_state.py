@@ -96,7 +96,8 @@ class MemberState:
 
     def check_invariants(self) -> None:
         """Assert the invariants that the docstrings of the fields state."""
-        log, term = self.log, self.term
+        log = self.log
+        term = self.term
         assert log.applied_index <= log.commit_index <= log.last_index
         assert log.last_index == log.terms.last_index
         assert log.stable_index + len(log.unstable) == log.last_index

@@ -41,7 +41,9 @@ class Outbox:
     def take_all(self) -> tuple[list[Envelope], list[Envelope], list[ReadReady]]:
         """Remove and return ``early``, ``messages`` and ``reads``."""
         taken = self.early, self.messages, self.reads
-        self.early, self.messages, self.reads = [], [], []
+        self.early = []
+        self.messages = []
+        self.reads = []
         return taken
 
     def __bool__(self) -> bool:

@@ -22,11 +22,13 @@ class Patience:
 
     def heard(self, sender: int, now_ns: int) -> None:
         """Record a message of a sender that sends at least one in each heartbeat interval."""
-        timing, gap_ns = self._timing, now_ns - self._heard_ns
+        timing = self._timing
+        gap_ns = now_ns - self._heard_ns
         if sender == self._sender and gap_ns > 0:
             delay_ns = min(gap_ns - timing.heartbeat_ns, timing.patience_ns / FACTOR)
             self._delay_ns = max(delay_ns, self._delay_ns * 0.5 ** (gap_ns / HALF_LIFE_NS))
-        self._sender, self._heard_ns = sender, now_ns
+        self._sender = sender
+        self._heard_ns = now_ns
         wanted_ns = timing.election_min_ns + int(FACTOR * self._delay_ns)
         self.extra_ns = min(timing.patience_ns, wanted_ns)
 

@@ -75,7 +75,8 @@ class ConfigurationChanges:
     def settle(self, now_ns: int) -> bool:
         """Continue a change whose configuration is committed. Return whether it removed the
         leader."""
-        membership, log = self._membership, self._log
+        membership = self._membership
+        log = self._log
         if self._settled_index == membership.index:
             return False
         if membership.index > log.commit_index or not log.has_committed(self._term):

@@ -118,12 +118,14 @@ class Follower:
             if self.next_index < self._log.terms.first_index:
                 self._flow = Flow.SNAPSHOT
             elif not self._probing:
-                self._probing, self._probe_round = True, round_
+                self._probing = True
+                self._probe_round = round_
                 append = self._append(self.next_index - 1, term, last_index)
                 self._probe_last = append.previous_index + append.count
                 yield append
         elif self._trial_index is not None:
-            index, self._trial_index = self._trial_index, None
+            index = self._trial_index
+            self._trial_index = None
             yield self._append(index, term, index)
 
     def _append(self, previous: int, term: int, last_index: int) -> Append:
@@ -137,7 +139,8 @@ class Follower:
     def heartbeat(self, term: int, round_: int) -> Heartbeat:
         """The heartbeat of a new round."""
         if self._checked_round <= self.round:
-            self._checked_round, self._checked_next = round_, self.next_index
+            self._checked_round = round_
+            self._checked_next = self.next_index
         return self.commit_heartbeat(term, round_)
 
     def commit_heartbeat(self, term: int, round_: int) -> Heartbeat:
@@ -201,10 +204,8 @@ class Follower:
         are sent again.
         """
         self.round = max(self.round, reply.round)
-        previous_vote_timeout_ns, self.vote_timeout_ns = (
-            self.vote_timeout_ns,
-            reply.vote_timeout_ms * NS_PER_MS,
-        )
+        previous_vote_timeout_ns = self.vote_timeout_ns
+        self.vote_timeout_ns = reply.vote_timeout_ms * NS_PER_MS
         common_index = min(reply.last_index, self._log.last_index)
         if self._flow is Flow.SNAPSHOT:
             if common_index >= self._log.terms.first_index - 1:

@@ -78,12 +78,14 @@ class Terms:
         if at and index <= self._last_index:
             retained.insert(0, TermRun(index, self._runs[at - 1].term))
         self._runs = retained
-        self._first_index, self._term_before = index, term_before
+        self._first_index = index
+        self._term_before = term_before
 
     def copy(self) -> "Terms":
         """An independent copy."""
         clone = Terms(self._first_index, self._term_before)
-        clone._last_index, clone._runs = self._last_index, list(self._runs)
+        clone._last_index = self._last_index
+        clone._runs = list(self._runs)
         return clone
 
     def _run_of(self, index: int) -> int:

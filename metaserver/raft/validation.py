@@ -51,7 +51,8 @@ def _check_append(sender: int, message: Append, records: Sequence[Record]) -> No
             f"{sender:016x} says that record {message.previous_index} is of term "
             f"{message.previous_term}"
         )
-    index, term = message.previous_index, message.previous_term
+    index = message.previous_index
+    term = message.previous_term
     for record in records:
         index += 1
         if record.index != index:
@@ -124,14 +125,17 @@ def check_follows(envelope: Envelope, log: RaftLog, leader: int) -> None:
             )
         return
     assert isinstance(message, Append)
-    index, term, rest = message.previous_index, message.previous_term, iter(records)
+    index = message.previous_index
+    term = message.previous_term
+    rest = iter(records)
     while index <= log.commit_index:
         if log.terms.at(index) not in (None, term):
             raise _invalid(f"{sender:016x} would replace the committed record {index}")
         following = next(rest, None)
         if following is None:
             break
-        index, term = following.index, following.term
+        index = following.index
+        term = following.term
 
 
 def check_reply(envelope: Envelope, last_index: int, last_round: int) -> None:

@@ -125,7 +125,9 @@ class Applier:
     def replace(self, store: Store, state: State) -> None:
         """Close the old store, and continue with this fully committed store and state."""
         self.store.close()
-        self.store, self.state, self._changed = store, state, store.changed
+        self.store = store
+        self.state = state
+        self._changed = store.changed
         self.replaced_count += 1
         self._unapplied.clear()
         self._uncommitted = 0

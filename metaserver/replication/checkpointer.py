@@ -90,11 +90,13 @@ class Checkpointer:
         at the same time."""
         voters = sorted(self._driver.core.configuration.voters)
         position = voters.index(self._server) if self._server in voters else 0
-        every, offset = self._every_entries, position * self._every_entries // max(1, len(voters))
+        every = self._every_entries
+        offset = position * self._every_entries // max(1, len(voters))
         self._due_index = offset + ((self.checkpoint_index - offset) // every + 1) * every
         replay_ns = CHECKPOINT_REPLAY_MS * 10**6
         self._replay_max_ns = replay_ns + position * replay_ns // max(1, len(voters))
-        self._planned_count, self._planned_ns = self._driver.applied_count, self._driver.applied_ns
+        self._planned_count = self._driver.applied_count
+        self._planned_ns = self._driver.applied_ns
 
     def _is_due(self) -> bool:
         index = self._driver.state.totals.applied_index
@@ -170,10 +172,13 @@ class Checkpointer:
 
     async def _free_unused_space(self) -> None:
         """Free the space of a state that has shrunk."""
-        store, now_ns = self._driver.store, self._clock.monotonic_ns()
+        store = self._driver.store
+        now_ns = self._clock.monotonic_ns()
         if now_ns < self._measured_ns + SHRINKING_MS * 10**6:
             return
-        before_bytes, self._measured_ns, self._measured_bytes = self._measured_bytes, now_ns, 0
+        before_bytes = self._measured_bytes
+        self._measured_ns = now_ns
+        self._measured_bytes = 0
         if max(self._retained_bytes(), store.unused_bytes()) <= WASTE_MIN_BYTES:
             return
         copy_bytes = self._measured_bytes = store.copy_bytes()
@@ -206,13 +211,15 @@ class Checkpointer:
     async def _add_changes(self) -> bool:
         """Append the changes to the newest checkpoint. Return False if a full copy is needed
         instead."""
-        store, space = self._driver.store, self._checkpoints.space()
+        store = self._driver.store
+        space = self._checkpoints.space()
         copy_bytes = store.copy_bytes()
         if self._is_log_long(copy_bytes) or space.spare_bytes < copy_bytes + space.reserve_bytes:
             return False
         store.commit()
         totals = self._driver.state.totals
-        index, term = totals.applied_index, totals.applied_term
+        index = totals.applied_index
+        term = totals.applied_term
         if not await self._checkpoints.add_changes(store, index, term, self._driver.oplog):
             return False
         self._note_newest(index)
@@ -227,11 +234,14 @@ class Checkpointer:
         halfway would have filled the disk for all its users.
         """
         await self._find_space()
-        totals, store = self._driver.state.totals, self._driver.store
+        totals = self._driver.state.totals
+        store = self._driver.store
         store.commit()
-        index, term = totals.applied_index, totals.applied_term
+        index = totals.applied_index
+        term = totals.applied_term
         needed_index = await self._checkpoints.make(store, index, term)
-        self._copy_index, self._largest_bytes = index, 0
+        self._copy_index = index
+        self._largest_bytes = 0
         self._note_newest(index)
         needed_from = self._shorten_log(needed_index + 1)
         log.info("checkpoint at %d; the log is kept from %d on", index, needed_from)

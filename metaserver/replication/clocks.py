@@ -40,7 +40,8 @@ class Clocks(NamedTuple):
     def error_ns(self, server: int) -> int | None:
         """How far a member's clock is ahead of the correct time (negative: behind); 0 if it agrees,
         None if unknown."""
-        reference_ns, offset = self.reference_ns, self.offsets.get(server)
+        reference_ns = self.reference_ns
+        offset = self.offsets.get(server)
         if reference_ns is None or offset is None:
             return None
         error_ns = offset - reference_ns

@@ -46,7 +46,8 @@ class Fencing:
 
     def check_greeting(self, peer: Peer) -> None:
         """Raise FENCED if the peer is a member of an earlier group."""
-        recovery, server = self._recovery, peer.remote.server
+        recovery = self._recovery
+        server = peer.remote.server
         if recovery is None or peer.remote.role != METASERVER:
             return
         if server in self._stale or any(member.server == server for member in recovery.fenced):
@@ -115,11 +116,13 @@ class Fencing:
 
     def answer(self, incoming: Incoming) -> None:
         """Answer a ``FenceMember``."""
-        request, remote = incoming.request, incoming.peer.remote
+        request = incoming.request
+        remote = incoming.peer.remote
         assert isinstance(request, FenceMember)
         if remote.role != METASERVER:
             raise TideError(Code.WRONG_ROLE, "only a metaserver can fence another one")
-        recovery, term = self._recovery, self._driver.term
+        recovery = self._recovery
+        term = self._driver.term
         # A member that waits to join has term 0, and then a term of the group that adds it.
         own = recovery.term if recovery is not None else term
         is_fenced = request.term >= FIRST_TERM and 0 < own < request.term

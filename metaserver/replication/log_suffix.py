@@ -174,7 +174,8 @@ def split(envelope: Envelope, message: Append, records: Sequence[Record]) -> lis
     """Split an Append with its records into parts of at most APPEND_MAX_BYTES. A larger record
     forms a part of its own."""
     pieces: list[Envelope] = []
-    previous_index, previous_term = message.previous_index, message.previous_term
+    previous_index = message.previous_index
+    previous_term = message.previous_term
     ends = list(accumulate(len(record.body) for record in records))
     start = 0
     while start < len(records):
@@ -188,7 +189,8 @@ def split(envelope: Envelope, message: Append, records: Sequence[Record]) -> lis
             count=len(piece),
         )
         pieces.append(envelope._replace(message=part, records=piece))
-        previous_index, previous_term = piece[-1].index, piece[-1].term
+        previous_index = piece[-1].index
+        previous_term = piece[-1].term
         start = stop
     return pieces
 

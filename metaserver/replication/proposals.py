@@ -79,7 +79,8 @@ class Proposals:
         """Timestamp and pack an entry. The entry that raises the cluster version uses the format of
         the new version, so a member that wrongly claimed to support that version cannot read it,
         and stops."""
-        request, origin = proposal.request, proposal.origin
+        request = proposal.request
+        origin = proposal.origin
         with_wall = totals.rules.wall_times or isinstance(request, RaiseVersion)
         time_ns, wall_ns = self._stamper.stamp(term, totals, with_wall=with_wall)
         fields = to_wire(request) if totals.rules.protocol_2_fields else to_version_1(request)
@@ -124,7 +125,8 @@ class Proposals:
 
     def fail_all(self, error: TideError) -> None:
         """Fail all logged proposals after a loss of leadership. Their outcome is unknown."""
-        pending, self._pending = self._pending, {}
+        pending = self._pending
+        self._pending = {}
         for proposal in pending.values():
             _answer(proposal, error, 0)
 

@@ -190,14 +190,16 @@ class ReadyLoop:
         paused reads its messages before it starts an election."""
         core = self._core
         if self._inbox:
-            inbox, self._inbox = self._inbox, []
+            inbox = self._inbox
+            self._inbox = []
             for envelope in inbox:
                 self._step(envelope, now_ns)
         deadline_ns = core.deadline_ns
         if deadline_ns is not None and deadline_ns <= now_ns:
             core.tick(now_ns)
         if self._calls:
-            calls, self._calls = self._calls, []
+            calls = self._calls
+            self._calls = []
             for call in calls:
                 call(now_ns)
         self._read_index.ask(core, now_ns)
@@ -209,7 +211,8 @@ class ReadyLoop:
             self._core.step(envelope, now_ns)
         except TideError as error:
             self.has_lost_records |= isinstance(error, LostRecordsError)
-            sender, what = server_name(ServerId(envelope.sender)), type(envelope.message).__name__
+            sender = server_name(ServerId(envelope.sender))
+            what = type(envelope.message).__name__
             self._once.warn(
                 f"{sender} {what} {error.code}", "%s of %s is refused: %s", what, sender, error
             )
@@ -222,17 +225,17 @@ class ReadyLoop:
 
     def _propose_waiting(self, now_ns: int) -> None:
         """Move waiting proposals into the core, as many as fit in one batch."""
-        core, proposals = self._core, self._proposals
+        core = self._core
         if self.leads():
             self._group_clock.compare(core.configuration, core.leader)
         totals = self.applier.state.totals
-        bodies = proposals.next_batch(core.next_index, core.term, totals)
+        bodies = self._proposals.next_batch(core.next_index, core.term, totals)
         if not bodies:
             return
         try:
-            proposals.accepted(core.propose(bodies, now_ns))
+            self._proposals.accepted(core.propose(bodies, now_ns))
         except TideError as error:
-            proposals.refuse(len(bodies), error)
+            self._proposals.refuse(len(bodies), error)
 
     def _note_leading(self) -> None:
         """Detect a change of leadership, which any call of the core may cause, before an entry of
@@ -348,7 +351,8 @@ class ReadyLoop:
     async def _install(self, checkpoint: Checkpoint, store: Store, installed: trio.Event) -> None:
         """Install a received checkpoint. Called between two Readies."""
         state = State(store.kv)
-        index, term = state.totals.applied_index, state.totals.applied_term
+        index = state.totals.applied_index
+        term = state.totals.applied_term
         if self.leads():
             store.close()  # elected meanwhile; the checkpoint remains on disk in case it is needed
         elif not self._core.wants_snapshot(index, term):
@@ -365,7 +369,8 @@ class ReadyLoop:
         installed.set()
 
     async def _shorten_log(self) -> None:
-        needed_from, self._log_needed_from = self._log_needed_from, 0
+        needed_from = self._log_needed_from
+        self._log_needed_from = 0
         before = self._log.first_index
         await self._log.truncate_prefix(needed_from)
         if self._log.first_index > before:

@@ -151,7 +151,8 @@ class Admission:
 
     async def _identify(self, incoming: Incoming) -> None:
         """Answer an ``Identify``."""
-        request, principal = incoming.request, incoming.peer.principal
+        request = incoming.request
+        principal = incoming.peer.principal
         assert isinstance(request, Identify)
         await self._driver.confirm()
         check_no_replacement(self._driver.state.tables)

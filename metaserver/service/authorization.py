@@ -193,7 +193,8 @@ class Authorization:
         access = self.limits(peer)
         if access is None or access.uid == ANY_USER or access.read_only or is_in_snapshot(inode):
             return False
-        reading, changing = meta.GetContent(inode, 0), meta.SetAttributes(inode)
+        reading = meta.GetContent(inode, 0)
+        changing = meta.SetAttributes(inode)
         return not self._may(access, reading) and self._may(access, changing)
 
     def _may(self, access: Access, request: Request[Any]) -> bool:
@@ -302,7 +303,8 @@ class PathAuthorization:
         unverified."""
         if not self._applies or not access.is_limited_by_path:
             return
-        session, paths = request.session, PathRights(self._state, access)
+        session = request.session
+        paths = PathRights(self._state, access)
         is_new_leader = not self._open_files.settled
 
         def is_verified(number: int) -> bool:
@@ -339,9 +341,11 @@ class PathAuthorization:
     def note_reply(self, access: Access, reply: Message) -> None:
         """Remember where the machine has found inodes with more links than a check examines."""
         if isinstance(reply, meta.EntryReply):
-            directory, found = reply.parent.inode, [reply.attributes]
+            directory = reply.parent.inode
+            found = [reply.attributes]
         elif isinstance(reply, meta.Listing):
-            directory, found = reply.directory.inode, [entry.attributes for entry in reply.entries]
+            directory = reply.directory.inode
+            found = [entry.attributes for entry in reply.entries]
         else:
             return
         directory = split(directory)[1] if is_in_snapshot(directory) else directory
@@ -372,7 +376,8 @@ class PathAuthorization:
         current state."""
         validate(request)
         log = self._state.tables.write_back_logs.require(request.log)
-        changes, overwritten = request.changes, request.overwritten
+        changes = request.changes
+        overwritten = request.overwritten
         new = range(log.next_inode, log.end_inode)
 
         def has_path(inode: int) -> bool:

@@ -43,7 +43,8 @@ class _Backup:
     def read(self) -> BackupPiece:
         self.next_piece += 1
         self.requested_s = trio.current_time()
-        pairs, size = [], 0
+        pairs = []
+        size = 0
         for pair in self._pairs:
             pairs.append(pair)
             size += len(pair[0]) + len(pair[1])
@@ -131,13 +132,15 @@ class Backups:
         self._begun.set()
 
     def _end(self) -> None:
-        backup, self._backup = self._backup, None
+        backup = self._backup
+        self._backup = None
         if backup is not None:
             backup.close()
 
     async def change(self, incoming: Incoming) -> None:
         """Answer a ``RecordBackup``, ``ReleaseBackup`` or ``AcceptRecovery``, as the leader."""
-        request, totals = incoming.request, self._driver.state.totals
+        request = incoming.request
+        totals = self._driver.state.totals
         entry: NoteBackup | EndPins | EndHold = EndHold()
         if isinstance(request, RecordBackup):
             entry = NoteBackup(request.run)

@@ -37,14 +37,16 @@ class ChunkserverRequests:
 
     def register(self, request: chunk_messages.Register, caller: Caller) -> Answer:
         """Answer a ``Register``."""
-        remote, place = caller.peer.remote, request.place
+        remote = caller.peer.remote
+        place = request.place
         if remote.role != CHUNKSERVER or remote.server != place.server:
             raise TideError(
                 Code.WRONG_ROLE,
                 f"{remote.role} {remote.server:016x} cannot register {place.server:016x}",
             )
         later = self._chunks.register(caller.peer, request)
-        keys, retired = self._capabilities.keys, self._capabilities.retired
+        keys = self._capabilities.keys
+        retired = self._capabilities.retired
         floor = self._state.write_floor
         return Answer(
             chunk_messages.Registered(self._heartbeat_ms, self._term, keys, floor, retired, later)
@@ -62,7 +64,8 @@ class ChunkserverRequests:
 
     def report_bad(self, request: chunk_messages.ReportBad, caller: Caller) -> Answer:
         """Answer a ``ReportBad``."""
-        server, handle = self._chunkserver(caller), request.handle
+        server = self._chunkserver(caller)
+        handle = request.handle
         for offset in (request.offset, *request.others):
             log.warning("chunkserver %016x: bad block in chunk %016x at %d", server, handle, offset)
             self._incidents.note(Incident(self._clock.now_ns(), handle, server, offset))

@@ -74,11 +74,11 @@ class ChunkserverAdministration:
 
     def _is_down(self, number: int) -> bool:
         """A server that has just lost its connection, or its leader, may be about to register."""
-        leader, server = self._leader, self._servers.get(number)
+        server = self._servers.get(number)
         if server is None:
-            return leader.chunks.knows_space()
-        silent_ms = (leader.clock.now_ns() - server.heard_ns) // 10**6
-        return not server.connected and silent_ms >= leader.config.chunkserver_dead
+            return self._leader.chunks.knows_space()
+        silent_ms = (self._leader.clock.now_ns() - server.heard_ns) // 10**6
+        return not server.connected and silent_ms >= self._leader.config.chunkserver_dead
 
     # --- draining ----------------------------------------------------------------------------
 
@@ -109,7 +109,8 @@ class ChunkserverAdministration:
 
     async def _check_removable(self, number: int, request: ForgetChunkservers) -> None:
         """Raise IN_USE if the server is still running, or if data would be lost with it."""
-        server, name = self._servers.get(number), _names([number])
+        server = self._servers.get(number)
+        name = _names([number])
         if server is not None and server.connected:
             if not request.check_only:
                 raise TideError(Code.IN_USE, f"{name} still runs: stop it first")
@@ -164,7 +165,8 @@ SAMPLE = 200
 
 def obstacle(leader: Leader, leaving: Collection[int]) -> str:
     """Why ``leaving`` and the servers already draining cannot be drained; empty if they can."""
-    servers, state = leader.chunkservers, leader.state
+    servers = leader.chunkservers
+    state = leader.state
     departing = [
         chunkserver
         for chunkserver in servers.all()
@@ -248,8 +250,10 @@ class DiskRequests:
         outcomes = await self._connections.call_all(wanted, GetDisks(), LIST_TIMEOUT_MS)
         found = []
         for server in wanted:
-            outcome, known = outcomes[server], self._servers.get(server)
-            is_up, error = self._servers.is_up(server), ""
+            outcome = outcomes[server]
+            known = self._servers.get(server)
+            is_up = self._servers.is_up(server)
+            error = ""
             disks = [] if known is None else list(known.disks)
             if isinstance(outcome, Disks):
                 disks = outcome.disks

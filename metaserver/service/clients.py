@@ -61,7 +61,8 @@ class ClientAdministration:
     def list_all(self, request: ListClients) -> Answer:
         """Answer a ``ListClients``."""
         count = max(1, min(request.count, CLIENTS_LISTED_MAX))
-        table, after = self._leader.state.tables.sessions, min(request.after, NUMBER_MAX)
+        table = self._leader.state.tables.sessions
+        after = min(request.after, NUMBER_MAX)
         records = heapq.merge(
             table.all(after), (silent.record for silent in table.silent.all(after))
         )
@@ -71,18 +72,20 @@ class ClientAdministration:
 
     def list_for_file(self, request: ListFileClients) -> Answer:
         """Answer a ``ListFileClients``."""
-        state, inode = self._leader.state, request.inode
+        state = self._leader.state
+        inode = request.inode
         if len(request.name) > NAME_MAX_BYTES:
             raise TideError(Code.INVALID, "the name is too long")
         if request.name:
             inode = state.resolve(inode, request.name)
-        leases, opened = self._leases, {*self._open_files.holders(inode)}
-        recalled = {recall.session: recall for recall in leases.pending(NO_SESSION, (inode,))}
-        leased = {*leases.holders(inode), *recalled}
+        opened = {*self._open_files.holders(inode)}
+        recalled = {recall.session: recall for recall in self._leases.pending(NO_SESSION, (inode,))}
+        leased = {*self._leases.holders(inode), *recalled}
         found = sorted(session for session in leased | opened if session > request.after)
         clients = []
         for session in found[:CLIENTS_LISTED_MAX]:
-            record, recall = state.tables.sessions.holder(session), recalled.get(session)
+            record = state.tables.sessions.holder(session)
+            recall = recalled.get(session)
             is_exclusive = recall is not None and inode in recall.exclusive
             clients.append(
                 FileClient(
@@ -90,7 +93,7 @@ class ClientAdministration:
                     host="" if record is None else record.host,
                     pid=0 if record is None else record.pid,
                     has_lease=session in leased,
-                    has_write_lease=is_exclusive or leases.is_exclusive_to(session, inode),
+                    has_write_lease=is_exclusive or self._leases.is_exclusive_to(session, inode),
                     recalled=recall is not None,
                     is_open=session in opened,
                 )
@@ -138,9 +141,12 @@ class ClientAdministration:
         self._refused_on.pop(peer, None)
 
     def _described(self, record: SessionRecord) -> ClientSession:
-        leader, session = self._leader, record.session
-        sessions, tables, now_ns = self._sessions, leader.state.tables, leader.clock.now_ns()
-        peer, session_leases = leader.connections.peer_of(session), sessions.session_leases
+        leader = self._leader
+        session = record.session
+        tables = leader.state.tables
+        now_ns = leader.clock.now_ns()
+        peer = leader.connections.peer_of(session)
+        session_leases = self._sessions.session_leases
         principal = None if peer is None else peer.principal
         number = tables.sessions.machine(session) if principal is None else principal.number
         access = leader.state.access(number) if number else None
@@ -158,11 +164,12 @@ class ClientAdministration:
             open_files=self._open_files.count_of(session),
             ending=not session_leases.is_alive(session),
             lease_left_ms=session_leases.left_ns(session, now_ns) // _MS,
-            release=sessions.client_release(session),
+            release=self._sessions.client_release(session),
         )
         if session not in tables.sessions.silent:
             return described
-        silent_ms, is_ending = self._silence.age_ms(session), self._silence.is_ending(session)
+        silent_ms = self._silence.age_ms(session)
+        is_ending = self._silence.is_ending(session)
         return replace(
             described,
             idle_ms=described.idle_ms + silent_ms,
@@ -183,7 +190,8 @@ NAME_BYTES = 16
 
 async def check_history(leader: Leader, request: CheckHistory) -> Answer:
     """Answer ``CheckHistory``."""
-    tables, totals = leader.state.tables, leader.state.totals
+    tables = leader.state.tables
+    totals = leader.state.totals
     if totals.rules.named_terms and tables.terms.last_in(totals.applied_term) is None:
         try:
             await leader.driver.perform(NameTerm(leader.ports.randomness.bytes(NAME_BYTES)))

@@ -84,7 +84,8 @@ class CloneRemains:
         snapshots = self._tables.history.list
         new = snapshots.live[bisect_right(snapshots.live, self._examined_epoch) :]
         self._examined_epoch = max(new, default=self._examined_epoch)
-        known, self._temporary = [*self._temporary, *map(snapshots.at, new)], []
+        known = [*self._temporary, *map(snapshots.at, new)]
+        self._temporary = []
         for snapshot in filter(self._exists, filter(_session_of, known)):
             if self._tables.sessions.get(_session_of(snapshot)) is not None:
                 self._temporary.append(snapshot)
@@ -116,14 +117,16 @@ class CloneRemains:
 
     async def _purge_tree(self, top: int) -> None:
         """The deletion of the clone may continue meanwhile, and then reports the top again."""
-        tree, path = self._tables.trash.tree, [top]
+        tree = self._tables.trash.tree
+        path = [top]
         while path:
             directory = tree.directory(path[-1])
             if directory is None or not directory.entries:
                 path.pop()
             elif full := await self._purge_entries(directory):
                 path.append(full)
-        directory, cookie = tree.directory(top), 0
+        directory = tree.directory(top)
+        cookie = 0
         while directory is not None and (parent := tree.directory(directory.parent)) is not None:
             page = [*islice(tree.listing(parent, cookie), NAMES_AT_ONCE)]
             names = [name for name, entry in page if entry.is_directory and entry.target == top]
@@ -135,7 +138,10 @@ class CloneRemains:
 
     async def _purge_entries(self, directory: TrashDirectory) -> int:
         """Purge some entries. Return a subdirectory that must be emptied first, or 0."""
-        tree, files, empty, full = self._tables.trash.tree, [], [], 0
+        tree = self._tables.trash.tree
+        files = []
+        empty = []
+        full = 0
         for name, entry in islice(tree.listing(directory, 0), NAMES_AT_ONCE):
             if not entry.is_directory:
                 files.append((directory.number, entry.cookie))

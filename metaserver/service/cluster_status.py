@@ -43,7 +43,8 @@ async def _space_when_known(leader: Leader, request: GetSpace) -> Answer:
 def space(leader: Leader, request: GetSpace) -> Space:
     """The free space. It includes what the trash, the pins of backups and absent clients give up
     on demand."""
-    tables, trash = leader.state.tables, leader.state.tables.trash
+    tables = leader.state.tables
+    trash = leader.state.tables.trash
     number = live_inode_for(leader.state, request.inode)
     volume = tables.volumes.without_trash(leader.state.volume_of(number))
     replica_count = max(1, leader.state.replica_count_of(volume.root))
@@ -54,7 +55,9 @@ def space(leader: Leader, request: GetSpace) -> Space:
     in_volume = retained.of(Owner(volume.root, OwnerKind.VOLUME, 0))
     spare_bytes = trash.stored_bytes() + tables.pins.held_bytes + retained.stored_bytes
     free_bytes = min(total_bytes, free_bytes + spare_bytes)
-    free_inodes, quota_free_bytes, by_quota = -1, -1, False
+    free_inodes = -1
+    quota_free_bytes = -1
+    by_quota = False
     if volume.bytes_max and not request.without_quotas:
         total_bytes = volume.bytes_max
         quota_free_bytes = max(0, total_bytes - volume.stored_bytes + in_volume.stored_bytes)
@@ -67,7 +70,8 @@ def space(leader: Leader, request: GetSpace) -> Space:
         elif (
             left := free_bytes_of_owners(tables, inode, retained.of)
         ) is not None and left <= free_bytes:
-            free_bytes, by_quota = left, True
+            free_bytes = left
+            by_quota = True
     inodes = volume.inodes - in_volume.inodes
     if volume.inodes_max:
         free_inodes = max(0, volume.inodes_max - inodes)
@@ -79,7 +83,8 @@ def space(leader: Leader, request: GetSpace) -> Space:
 
 def _makes_space(leader: Leader) -> bool:
     """Whether full disks are about to have space. The trash gives it up before silent sessions."""
-    state, full = leader.state, [*filter(is_full, leader.chunkservers.up())]
+    state = leader.state
+    full = [*filter(is_full, leader.chunkservers.up())]
 
     def helps(inode: Inode) -> bool:
         return any(
@@ -92,7 +97,8 @@ def _makes_space(leader: Leader) -> bool:
 
 def status(leader: Leader, *, limited: bool) -> Status:
     """The reply for `tidefs status`. ``limited``: the requesting machine has limited access."""
-    totals, trash = leader.state.totals, leader.state.tables.trash
+    totals = leader.state.totals
+    trash = leader.state.tables.trash
     found = alerts(leader, limited=limited)
     notes = [*([] if limited else _all_quota_notes(leader)), *_notes(leader)]
     servers = all_servers(leader)

@@ -182,7 +182,8 @@ class FeedKeeper:
         self._is_maintaining = False
 
     async def _maintain(self, volume: int) -> None:
-        tables, now_ns = self._state.tables, self._state.totals.time_ns
+        tables = self._state.tables
+        now_ns = self._state.totals.time_ns
         before_ns = now_ns - FEED_RETENTION_MS * 10**6
         while (feed := self._feeds.records.get(volume)) is not None:
             is_watched = volume in self._watched and feed.is_on and self._is_live(volume)

@@ -89,7 +89,8 @@ class FileRequests:
     def _open_now(self, request: meta.Open, session: int) -> Answer:
         self._sessions.check_alive(session)  # the session may have ended during a recall
         open_files = self._open_files
-        inode, tables = request.inode, self._state.tables
+        inode = request.inode
+        tables = self._state.tables
         if request.writes and tables.volume_roles.restrict:
             check_role(tables, volume_of(tables, inode), request, session)
         if open_files.settled and not open_files.is_open(inode) and self._state.has_no_name(inode):

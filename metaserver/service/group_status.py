@@ -101,7 +101,8 @@ class GroupView(NamedTuple):
         return name_of(server, hosts.get(server, ""))
 
     def _alerts_of(self, server: int) -> Iterator[Alert]:
-        name, is_planned = self._name(server), server in self.in_maintenance
+        name = self._name(server)
+        is_planned = server in self.in_maintenance
         severity = NOTICE if is_planned else WARNING
         if self.is_down(server):
             seconds = self._silent_ns(server) // _SECOND_NS

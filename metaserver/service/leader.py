@@ -96,7 +96,8 @@ class Leader:
         self.silence = self.sessions.silence
         self.retained_files = self.sessions.retained_files
         self.orphans = self.sessions.orphans
-        leases, grace_period = self.sessions.leases, self.sessions.grace_period
+        leases = self.sessions.leases
+        grace_period = self.sessions.grace_period
         arbiter = Arbiter(
             leases,
             grace_period,

@@ -49,7 +49,8 @@ class MaintenanceMode:
         unreachable = set(await self._leader.reachability.probe(live_addresses(self._leader)))
         async with self._deciding:
             before = set(self._windows.remaining_ms())
-            new, absent = set(request.servers) - before, before | unreachable
+            new = set(request.servers) - before
+            absent = before | unreachable
             risks = [*self._majority_risks(new, absent), *await self._data_risks(new, absent)]
             if risks:
                 risks += self._unreachable_risks(unreachable - before - new)
@@ -78,11 +79,13 @@ class MaintenanceMode:
                 yield f"{left} of {len(voters)} metaservers would be left, which is not a majority"
 
     async def _data_risks(self, new: set[int], before: set[int]) -> list[str]:
-        state, servers = self._leader.state, self._leader.chunkservers
+        state = self._leader.state
+        servers = self._leader.chunkservers
         chunkservers = {chunkserver.server for chunkserver in self._leader.chunks.all_servers()}
         if new.isdisjoint(chunkservers):
             return []
-        absent, risks = (new | before) & chunkservers, []
+        absent = (new | before) & chunkservers
+        risks = []
         left = sum(chunkserver.server not in absent for chunkserver in servers.up())
         wanted = highest_count(state)
         needed = min(wanted, self._leader.config.replicas_min)

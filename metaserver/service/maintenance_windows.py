@@ -38,7 +38,8 @@ class MaintenanceWindows:
         self._logging = trio.Lock()
         self._changed = trio.Event()
         self._once = WarningLimiter(log)
-        now_ns, logged = clock.now_ns(), maintenance_windows(state.tables.kv)
+        now_ns = clock.now_ns()
+        logged = maintenance_windows(state.tables.kv)
         self._ends_ns = {server: now_ns + left_ms * _MS for server, left_ms in logged.items()}
         chunks.set_maintenance(self._ends_ns)
 

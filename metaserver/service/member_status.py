@@ -63,7 +63,8 @@ class MemberView:
 
     def status(self) -> MemberStatus:
         """The current status of this member."""
-        driver, core = self._driver, self._driver.core
+        driver = self._driver
+        core = self._driver.core
         return MemberStatus(
             cluster=self._config.cluster,
             server=self.server,
@@ -113,7 +114,8 @@ class MemberView:
 
     def metrics(self) -> Metrics:
         """The metrics of this process, as described in `fs/metrics/catalog.py`."""
-        core, totals = self._driver.core, self._driver.state.totals
+        core = self._driver.core
+        totals = self._driver.state.totals
         behind = [core.next_index - 1 - found.match_index for found in core.progress().values()]
         age_ns = self._clock.wall_ns() - self._checkpointer.checkpoint_ns
         values: dict[str, float] = {
@@ -143,7 +145,8 @@ class MemberView:
         return Metrics([(name, float(value)) for name, value in values.items()])
 
     def _role(self) -> str:
-        core, now = self._driver.core, self._driver.core.configuration
+        core = self._driver.core
+        now = self._driver.core.configuration
         if self.server in now.removed:
             return REMOVED
         if core.role is not Role.LEADER and not now.voters:

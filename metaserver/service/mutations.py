@@ -310,10 +310,10 @@ class Mutations:
     def _make_space_for_batch(self, session: int, batch: Reintegrate, payload: Buffer) -> None:
         """Raise BUSY while absent clients give up space for a batch that no budget covers, because
         its reply is final."""
-        tables, retained = self._state.tables, self._retained_files
-        log = tables.write_back_logs.get(batch.log) if retained.may_exist else None
+        tables = self._state.tables
+        log = tables.write_back_logs.get(batch.log) if self._retained_files.may_exist else None
         is_uncovered = log is not None and (batch.guards is not None or log.session != session)
-        if is_uncovered and retained.is_under_quota():
+        if is_uncovered and self._retained_files.is_under_quota():
             for error in foreseen_errors(tables, batch, payload, session):
                 if self._makes_space(error):
                     raise TideError(Code.BUSY, error.detail, delay_ms=BUSY_DELAY_MS)
@@ -321,7 +321,8 @@ class Mutations:
     def _may_fit_soon(self, mutation: Mutation) -> bool:
         """Whether recently deleted files are about to release space, which a local file system does
         immediately. A mutation waits for that only once, and briefly."""
-        now_ns, slot = self._clock.now_ns(), (mutation.session, mutation.slot)
+        now_ns = self._clock.now_ns()
+        slot = (mutation.session, mutation.slot)
         sequence, since_ns = self._over_quota.get(slot, (0, 0))
         if sequence != mutation.sequence:
             self._over_quota[slot] = mutation.sequence, now_ns

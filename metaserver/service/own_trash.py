@@ -37,7 +37,8 @@ async def redirected(
     leader: Leader, request: meta.Change[Any], access: Access | None
 ) -> meta.Change[Any]:
     """The same change, addressed to the real directory. ``access``: the client's limits, if any."""
-    state, field = leader.state, _DIRECTORY_FIELD[type(request)]
+    state = leader.state
+    field = _DIRECTORY_FIELD[type(request)]
     volume = split(getattr(request, field))[1]
     root = state.attributes(volume)
     if not state.resolve(volume, TRASH_NAME):

@@ -44,7 +44,8 @@ class Prefetches:
         may_read = self._authorization.reader(peer, session)
         listings: list[Listing] = []
         stack = request.inodes[:TREE_ROOTS_MAX][::-1]
-        left, leases = min(request.size_max, TREE_SIZE_MAX), 0
+        left = min(request.size_max, TREE_SIZE_MAX)
+        leases = 0
         count_max = READDIR_ENTRIES_MAX
         while stack and count_max > 0:
             listing = self._listing(ReadDirectory(stack[-1], 0, count_max), may_read)
@@ -83,7 +84,8 @@ class Prefetches:
 
     def contents(self, request: GetContents, session: int) -> Answer:
         """Answer a ``GetContents``."""
-        found, pieces = Contents([], []), []
+        found = Contents([], [])
+        pieces = []
         for inode in request.inodes[:GET_CONTENTS_FILES_MAX]:
             if not self._leases.may_lease(session, (inode,)):
                 continue

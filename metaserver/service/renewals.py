@@ -129,7 +129,8 @@ class Renewals:
 
     def _records_of(self, holder: ParsedCertificate) -> list[KeyRecord]:
         """The records with the key of a certificate. An owner has one for each sponsor."""
-        records, principal = self._driver.state.tables.key_records, holder.principal
+        records = self._driver.state.tables.key_records
+        principal = holder.principal
         is_owner = _role_of(principal) == OWNER_ROLE
         found = (
             records.of(OWNER_ROLE) if is_owner else [records.get(principal.role, principal.number)]
@@ -140,7 +141,8 @@ class Renewals:
 
     async def answer(self, incoming: Incoming) -> None:
         """Answer a ``Renew``."""
-        request, peer = incoming.request, incoming.peer
+        request = incoming.request
+        peer = incoming.peer
         assert isinstance(request, Renew)
         if peer.principal is UNAUTHENTICATED:
             request = replace(request, wait=False)
@@ -173,7 +175,8 @@ class Renewals:
     async def _renew(self, request: Renew, origin: str, *, may_forward: bool) -> Renewal:
         async with self._signing:  # a change wakes all machines: sign once per event loop iteration
             await trio.lowlevel.checkpoint()
-            signed, changed = self._refresh(), self._changed
+            signed = self._refresh()
+            changed = self._changed
             if signed is None:
                 raise TideError(Code.UNAVAILABLE, "this metaserver has no authority yet")
             view, reply = signed
@@ -249,7 +252,8 @@ class Renewals:
         self, request: Renew, holder: ParsedCertificate, view: _View, origin: str
     ) -> list[RecordKey]:
         """The entries that record a report. Raises ACCESS_DENIED if its key is not accepted."""
-        principal, role = holder.principal, _role_of(holder.principal)
+        principal = holder.principal
+        role = _role_of(holder.principal)
         is_open = (
             view.rotation.phase is Phase.STEADY and holder.issuer == view.authority.certificate
         )
@@ -310,7 +314,9 @@ class Renewals:
         return sponsor.principal.number
 
     def _issue(self, holder: ParsedCertificate, view: _View) -> bytes:
-        authority, rotation, principal = view.authority, view.rotation, holder.principal
+        authority = view.authority
+        rotation = view.rotation
+        principal = holder.principal
         if rotation.phase is Phase.REISSUING:
             authority = Authority(rotation.successions[-1].certificate, rotation.next_key)
         if principal.role != CLIENT and not principal.machine:

@@ -102,9 +102,11 @@ class AuthorityReplacement:
         """Answer a ``Readmit``."""
         request = incoming.request
         assert isinstance(request, Readmit)
-        role, number = request.role, request.number
+        role = request.role
+        number = request.number
         found = await self._confirmed(b"")
-        holders, is_replacing = found.holders, found.phase is not Phase.STEADY
+        holders = found.holders
+        is_replacing = found.phase is not Phase.STEADY
         own = (
             holder
             for holder in holders
@@ -145,7 +147,8 @@ class AuthorityReplacement:
 
     async def run(self) -> None:
         """Advance a replacement whenever this member leads, until cancelled."""
-        seen, since_s = None, 0.0
+        seen = None
+        since_s = 0.0
         while True:
             await self._driver.wait_leading()
             await trio.sleep(POLL_S)
@@ -153,7 +156,8 @@ class AuthorityReplacement:
             if rotation.phase is Phase.STEADY or not self._driver.leads():
                 continue
             if seen != (step := (self._driver.term, rotation.generation, rotation.phase)):
-                seen, since_s = step, trio.current_time()
+                seen = step
+                since_s = trio.current_time()
             is_overdue = rotation.is_forced and trio.current_time() - since_s >= FORCED_PHASE_S
             try:
                 await self._advance(is_overdue=is_overdue)
@@ -225,7 +229,8 @@ def replacement_in(state: State, group: Configuration, now_s: int, owner: bytes)
     would also renew."""
     rotation = state.tables.key_records.rotation()
     trust = trust_in(state, rotation)
-    stage, members = wanted_stage(trust), members_of(group)
+    stage = wanted_stage(trust)
+    members = members_of(group)
     records = {
         (record.role, record.number): record for record in state.tables.key_records.of(*ROLES)
     }

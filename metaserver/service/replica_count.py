@@ -24,7 +24,8 @@ def highest_count(state: State) -> int:
 
 
 def _with_data(state: State) -> list[VolumeRecord]:
-    volumes, states = state.tables.volumes.all(), state.tables.volume_states
+    volumes = state.tables.volumes.all()
+    states = state.tables.volume_states
     return [volume for volume in volumes if states.of(volume.root) is not VolumeState.REFERRAL]
 
 
@@ -54,7 +55,8 @@ def _chunkservers(state: State) -> list[ServerRecord]:
 
 async def set_replica_count(leader: Leader, request: SetReplicaCount) -> Answer:
     """Answer a ``SetReplicaCount``."""
-    state, entry = leader.state, ChooseReplicaCount(request.replicas)
+    state = leader.state
+    entry = ChooseReplicaCount(request.replicas)
     state.precheck(entry)
     await leader.chunks.wait_settled()
     before = state.totals.replicas
@@ -67,7 +69,8 @@ async def set_replica_count(leader: Leader, request: SetReplicaCount) -> Answer:
 
 
 def _check_possible(leader: Leader, replicas: int) -> None:
-    known, up = len(_chunkservers(leader.state)), len(leader.chunkservers.up())
+    known = len(_chunkservers(leader.state))
+    up = len(leader.chunkservers.up())
     if known < replicas:
         raise TideError(
             Code.IN_USE,
@@ -83,7 +86,8 @@ def _check_possible(leader: Leader, replicas: int) -> None:
 
 
 def _warnings(leader: Leader, replicas: int) -> Iterator[str]:
-    state, up = leader.state, leader.chunkservers.not_draining()
+    state = leader.state
+    up = leader.chunkservers.not_draining()
     if len(up) < replicas:
         yield f"only {len(up)} chunkservers are up: chunks lack replicas until {replicas} are up"
     if (machines := machine_count(state)) < replicas:

@@ -363,7 +363,8 @@ def _session_handlers(
 def _lease_handlers(leader: Leader, authorization: Authorization, layouts: Layouts) -> Handlers:
     write_leases = WriteLeaseRequests(leader, authorization)
     prefetches = Prefetches(leader, authorization, layouts)
-    recalls, session_on = leader.recalls, leader.sessions.live_session_on
+    recalls = leader.recalls
+    session_on = leader.sessions.live_session_on
     return {
         Claim: write_leases.acquire,
         ClaimFree: write_leases.acquire_free,
@@ -393,7 +394,8 @@ def _file_handlers(files: FileRequests) -> Handlers:
 def _volume_handlers(
     leader: Leader, authorization: Authorization, owners: SnapshotOwners
 ) -> Handlers:
-    state, watchers = leader.state, Watchers(leader, authorization)
+    state = leader.state
+    watchers = Watchers(leader, authorization)
     return {
         meta.GetSpace: lambda request, caller: answer_space(leader, request),
         ListQuotas: lambda request, caller: Answer(list_quotas(state.tables, request)),
@@ -405,7 +407,9 @@ def _volume_handlers(
 
 
 def _move_handlers(leader: Leader) -> Handlers:
-    state, home, moves = leader.state, leader.coordinator, leader.participant
+    state = leader.state
+    home = leader.coordinator
+    moves = leader.participant
     return {
         referrals.KeepMove: lambda request, caller: Answer(home.keep(request.id)),
         referrals.ReportMove: lambda request, caller: _awaited(home.report(request)),

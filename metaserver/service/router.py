@@ -210,7 +210,8 @@ class Router:
             self._term.service.disconnected(peer)
 
     def _not_leader(self) -> TideError:
-        core, server = self._driver.core, self._view.server
+        core = self._driver.core
+        server = self._view.server
         if core.role is Role.LEADER:
             return TideError(
                 Code.UNAVAILABLE,

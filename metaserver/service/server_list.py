@@ -37,7 +37,8 @@ def file_list(
 
 def group_of(leader: Leader) -> GroupView:
     """The leader's current view of its group."""
-    core, clock = leader.driver.core, leader.ports.clock
+    core = leader.driver.core
+    clock = leader.ports.clock
     return GroupView(
         server=leader.config.server,
         configuration=core.configuration,
@@ -66,11 +67,13 @@ def live_addresses(leader: Leader) -> list[ServerAddress]:
 def _members(leader: Leader) -> list[ServerStatus]:
     """The status of the metaservers. Only the leader's has process and disk figures; the other
     members report their own."""
-    disk, group = leader.ports.disk.space(), group_of(leader)
+    disk = leader.ports.disk.space()
+    group = group_of(leader)
     places = {member.server: member for member in leader.view.configuration().places}
     found = []
     for server in group.members():
-        member, own = places.get(server), server == group.server
+        member = places.get(server)
+        own = server == group.server
         found.append(
             ServerStatus(
                 role=METASERVER,

@@ -162,7 +162,8 @@ class WriteLeaseRequests:
 
     async def acquire(self, request: Claim, caller: Caller) -> Answer:
         """Answer a ``Claim``."""
-        session, inode = self._leasing_session(caller), request.inode
+        session = self._leasing_session(caller)
+        inode = request.inode
         # Raises if the inode does not exist, before anything is recalled.
         self._state.attributes(inode)
         check_change(self._state.tables, request, session)
@@ -182,8 +183,10 @@ class WriteLeaseRequests:
         """Answer a ``ClaimFree``."""
         # The reply cannot say ``limited``, and a limited machine must not write back changes.
         is_limited = self._authorization.limits(caller.peer) is not None
-        inodes, scoped = [] if is_limited else request.inodes[:LEASE_BATCH_MAX], request.scoped
-        session, now_ns = self._leasing_session(caller), self._clock.now_ns()
+        inodes = [] if is_limited else request.inodes[:LEASE_BATCH_MAX]
+        scoped = request.scoped
+        session = self._leasing_session(caller)
+        now_ns = self._clock.now_ns()
         claimed = self._coherence.grant_free_write_leases(session, inodes, scoped=scoped)
         scopes = [scope_of(self._state.tables, inode) for inode in claimed if scoped]
         shared_ms = self._changers.shared_ms

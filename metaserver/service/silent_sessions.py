@@ -26,7 +26,8 @@ class SilentRequests:
 
     def get_reply(self, request: GetReply, peer: Peer) -> Answer:
         """Answer ``GetReply``."""
-        table, session = self._state.tables.sessions, request.session
+        table = self._state.tables.sessions
+        session = request.session
         self._check_silent(session, peer)
         if table.replies_for(session) != self._machine(peer):
             return Answer(StoredReply(is_known=False))
@@ -47,7 +48,8 @@ class SilentRequests:
         self._authorization.check_continues(peer, request.session)
         self._sessions.renew(request.session)
         self._check_silent(request.silent, peer)
-        table, silent = self._state.tables.sessions, request.silent
+        table = self._state.tables.sessions
+        silent = request.silent
         is_own = silent in table.silent and table.machine(silent) == self._machine(peer)
         if is_own and not self._silence.is_ending(request.silent):
             self._authorization.reclaiming(peer, request)

@@ -149,8 +149,10 @@ class SnapshotScheduler:
             self._running = None
 
     async def _apply_schedule(self, directory: int) -> None:
-        state, wall_ns = self._state, self._clock.wall_ns()
-        schedule, inode = schedule_of(state, directory), state.tables.inodes.get(directory)
+        state = self._state
+        wall_ns = self._clock.wall_ns()
+        schedule = schedule_of(state, directory)
+        inode = state.tables.inodes.get(directory)
         if not (schedule.hourly or schedule.daily):
             return
         if inode is None or not inode.links:
@@ -235,7 +237,8 @@ GAP_MAX = timedelta(days=30)
 """A longer gap between two dates ends a series."""
 _EPOCH = datetime(1970, 1, 1)
 
-HOURLY, DAILY = b"hourly-", b"daily-"
+HOURLY = b"hourly-"
+DAILY = b"daily-"
 _FORMATS = {HOURLY: "%Y-%m-%dT%HZ", DAILY: "%Y-%m-%dZ"}
 
 
@@ -290,7 +293,8 @@ def _dates(kind: bytes, names: Iterable[bytes]) -> dict[bytes, datetime]:
 
 def _current_series(dates: dict[bytes, datetime], now: datetime) -> list[bytes]:
     """The names in the current series, the oldest first."""
-    series, later = [], now
+    series = []
+    later = now
     for name in sorted(dates, key=dates.__getitem__, reverse=True):
         if dates[name] <= now:
             if later - dates[name] > GAP_MAX:

@@ -129,7 +129,8 @@ class Corrections:
     async def apply(self, changes: Sequence[Change[Any]]) -> int:
         """Apply the corrections, and return how many succeeded. Records that have changed since the
         check are skipped. Raises NOT_SUPPORTED while a metaserver runs an earlier release."""
-        applied, refused = 0, []
+        applied = 0
+        refused = []
         for start in range(0, len(changes), PROPOSED_AT_ONCE):
             outcomes: list[TideError | None] = []
             async with trio.open_nursery() as nursery:

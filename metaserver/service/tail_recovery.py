@@ -109,7 +109,8 @@ class TailRecovery:
     async def _attempt(self, attempt: _Attempt) -> None:
         """Make one attempt. The first that fails also repeats the attempts until one succeeds."""
         tail = attempt.tail
-        reason, is_lost = stuck_reason(tail), False
+        reason = stuck_reason(tail)
+        is_lost = False
         try:
             is_lost = await self._recover(attempt)
         except TideError as error:

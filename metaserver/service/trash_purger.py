@@ -132,7 +132,8 @@ class TrashPurger:
     async def _purge(self, oldest: Oldest) -> None:
         """Purge the oldest hour. If it is recent and space is short, purge only the files of the
         user with the most trash, so that one user cannot displace the deletions of all others."""
-        tables, purge = self._state.tables, oldest.purge
+        tables = self._state.tables
+        purge = oldest.purge
         if not (
             isinstance(purge, PurgeHour)
             and self._state.totals.rules.protocol_2_fields
@@ -150,12 +151,14 @@ class TrashPurger:
     async def _set_default(self) -> None:
         """Set the default retention. An older cluster gets it once all members support the
         trash."""
-        trash, rules = self._state.tables.trash, self._state.totals.rules
+        trash = self._state.tables.trash
+        rules = self._state.totals.rules
         if self._retention_s and trash.retention_s(DEFAULT) is None and rules.snapshots:
             await self._driver.perform(SetTrash(DEFAULT, self._retention_s))
 
     def _is_idle(self) -> bool:
-        index, now_s = self._state.totals.applied_index, trio.current_time()
+        index = self._state.totals.applied_index
+        now_s = trio.current_time()
         if index != self._applied[0]:
             self._applied = index, now_s
         return now_s - self._applied[1] >= TICK_S
@@ -163,7 +166,8 @@ class TrashPurger:
     def _oldest(self) -> list[Oldest]:
         """The oldest hour of each volume. Hours in the older format (``bins``) have only a wall
         time, and precede all others."""
-        trash, found = self._state.tables.trash, {}
+        trash = self._state.tables.trash
+        found = {}
         for volume in trash.tree.volumes():
             hours = trash.tree.hours(volume)
             if (hour := next(hours, None)) is not None:
@@ -204,7 +208,8 @@ class TrashPurger:
 
     def _is_purging(self) -> bool:
         """Whether a purge has yet to take effect. Until it has, the need for another is unknown."""
-        before, tables = len(self._releasing), self._state.tables
+        before = len(self._releasing)
+        tables = self._state.tables
         self._releasing = list(filter(tables.inodes.is_trashed, self._releasing))
         if tables.trash.has_removed or tables.pins.has_ended or len(self._releasing) < before:
             self._purged_s = trio.current_time()
@@ -212,7 +217,8 @@ class TrashPurger:
 
     def _is_over_quota(self, number: int) -> bool:
         """Whether the volume exceeds its quota when its trash is included."""
-        volume, trash = self._state.tables.volumes.get(number), self._state.tables.trash.of(number)
+        volume = self._state.tables.volumes.get(number)
+        trash = self._state.tables.trash.of(number)
         return bool(
             (trash.stored_bytes and 0 < volume.bytes_max < volume.stored_bytes)
             or (trash.inodes and 0 < volume.inodes_max < volume.inodes)
@@ -260,7 +266,9 @@ class _File(NamedTuple):
 
 async def largest_share(tables: Tables, oldest: PurgeHour, *, by_count: bool) -> Choice:
     """Choose the oldest hour of files of the owner with the most bytes, or the most files."""
-    files, shares, examined = [], Counter[int](), 0
+    files = []
+    shares = Counter[int]()
+    examined = 0
     names = islice(_walk(tables.trash.tree, oldest.volume), EXAMINED_MAX)
     for examined, (hour, directory, entry) in enumerate(names, 1):
         inode = None if entry.is_directory else tables.inodes.get(entry.target)

@@ -30,14 +30,14 @@ class Watchers:
 
     async def open(self, request: OpenFeed, peer: Peer) -> Answer:
         """Answer an ``OpenFeed``."""
-        state, watcher = self._state, self._watcher(request, request.inode, peer)
-        volume = watched_volume(state, watcher)
+        watcher = self._watcher(request, request.inode, peer)
+        volume = watched_volume(self._state, watcher)
         if request.cursor:
-            check_resumable(state, watcher, volume, request.cursor)
+            check_resumable(self._state, watcher, volume, request.cursor)
         since_s = trio.current_time() - request.ago_ms / 1000
         since_ns = self._clock.wall_ns() - request.ago_ms * 10**6 if request.ago_ms else None
         feed = await self._feeds.start(volume)
-        cursor = request.cursor or cursor_since(state, feed, since_ns)
+        cursor = request.cursor or cursor_since(self._state, feed, since_ns)
         is_late = bool(request.ago_ms) and self._feeds.may_lack(volume, peer, since_s)
         return Answer(FeedOpened(volume, cursor, is_late))
 

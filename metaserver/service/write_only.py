@@ -64,7 +64,8 @@ class WriteOnlyFiles:
             attributes, inline = self._state.content(inode)
             if not inline:
                 return
-            handle, volume = self._handles.take(), self._state.volume_of(inode).root
+            handle = self._handles.take()
+            volume = self._state.volume_of(inode).root
             reservation = self._reservations.reserve(MOVER, inode, 0, handle, volume)
             try:
                 grant = self._grants.place_fresh(reservation)
@@ -72,7 +73,8 @@ class WriteOnlyFiles:
                 for server in grant.servers:
                     await self._write(server, write, inline)
                 written = NewChunk(0, handle, grant.version)
-                base, mtime_ns = attributes.data_version, attributes.mtime_ns
+                base = attributes.data_version
+                mtime_ns = attributes.mtime_ns
                 await self._commit(Commit(inode, 0, mtime_ns, [], [written], base, False), session)
                 self._chunks.committed(written)
             except TideError as error:

@@ -136,15 +136,17 @@ class Arbiter:
     ) -> Obstacle | None:
         """A change waits for the sessions that may rely on what it writes, or may have changed what
         it reads. ``of_all``: it concerns every write lease, as a snapshot does."""
-        grace_period, leases = self._grace_period, self._leases
         if (
-            grace_period.others_may_have_leases(session)
-            or grace_period.others_may_have_changes(session)
+            self._grace_period.others_may_have_leases(session)
+            or self._grace_period.others_may_have_changes(session)
         ) and (
-            of_all or grace_period.may_hold_lease(session, filter(self._exists, (*written, *read)))
+            of_all
+            or self._grace_period.may_hold_lease(session, filter(self._exists, (*written, *read)))
         ):
             return Obstacle.MISSING
-        if leases.conflicts(session, written) or leases.is_exclusive_elsewhere(session, read):
+        if self._leases.conflicts(session, written) or self._leases.is_exclusive_elsewhere(
+            session, read
+        ):
             return Obstacle.LEASES
         return None
 

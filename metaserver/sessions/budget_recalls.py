@@ -83,7 +83,8 @@ class BudgetRecalls:
 
     def recall_budgets(self, error: ReservedError) -> TideError:
         """Start to recall the budgets that caused ``error``. Return the error to send instead."""
-        now_ns, before = self._clock.now_ns(), self._withheld_until_ns.items()
+        now_ns = self._clock.now_ns()
+        before = self._withheld_until_ns.items()
         self._withheld_until_ns = {owners: end_ns for owners, end_ns in before if end_ns > now_ns}
         self._withheld_until_ns[error.owners] = now_ns + WITHHELD_MS * 10**6
         for session in self._tables.quotas.budgets.sessions(error.owners):

@@ -210,7 +210,8 @@ class Coherence:
 
     async def recall_volume(self, volume: int) -> None:
         """Wait until no session has a lease in a volume, in which none is granted any more."""
-        leased, inodes = self._leases.leased(), []
+        leased = self._leases.leased()
+        inodes = []
         for start in range(0, len(leased), RECALLED_AHEAD):
             part = leased[start : start + RECALLED_AHEAD]
             inodes += [inode for inode in part if volume_of(self._state.tables, inode) == volume]
@@ -278,7 +279,8 @@ class Coherence:
         return obstacle
 
     def _tails_of(self, pending: PendingChange) -> list[TailRecord]:
-        change, inodes = pending.change, (*pending.inodes, *read_set(self._state, pending.change))
+        change = pending.change
+        inodes = (*pending.inodes, *read_set(self._state, pending.change))
         of_all = isinstance(change, _OF_ALL)
         return self._tails.of_change(pending.session, change, inodes, of_all=of_all)
 
@@ -370,7 +372,8 @@ class Coherence:
         under write leases of other sessions are skipped, because committing their changes may take
         long.
         """
-        change, before = pending.change, self._recalled_in
+        change = pending.change
+        before = self._recalled_in
         if not isinstance(change, Unlink | Rename):
             return []
         self._recalled_in = pending.session, change.parent
@@ -400,7 +403,8 @@ class Coherence:
         return (*written, *self._leases.exclusive) if isinstance(change, _OF_ALL) else written
 
     def _extend_write_set(self, pending: PendingChange) -> None:
-        written, known = self._write_set(pending.change), set(pending.inodes)
+        written = self._write_set(pending.change)
+        known = set(pending.inodes)
         more = tuple(inode for inode in written if inode not in known)
         self._leases.changing.add(pending.marked_for, more)
         pending.inodes += more
@@ -519,7 +523,8 @@ class Coherence:
     ) -> bool:
         """Grant a write lease, in order of arrival. Return False on a timeout, if the lease table
         is full, or if the session has left the connection."""
-        inodes, ticket = (inode,), object()
+        inodes = (inode,)
+        ticket = object()
         queue = self._write_lease_queues.setdefault(inode, [])
         queue.append(ticket)
         # The mark withholds new shared leases, so that readers cannot starve the writer.

@@ -79,7 +79,8 @@ class FailedWriters:
 
     async def _doubt_unrecorded(self, session: int) -> None:
         """Doubt the files that the session may have written under grants of cluster version 3."""
-        writers, handles = self._state.writers, []
+        writers = self._state.writers
+        handles = []
         inodes = set(self._state.overwritten_in(session))
         if not writers.are_recorded:
             inodes.update(self._leases.exclusive_to(session))
@@ -109,7 +110,8 @@ class FailedWriters:
 
     async def _doubt_ended(self) -> None:
         for session in list(self._state.writers.sessions()):
-            after, has_ended = (0, 0), self._state.tables.sessions.get(session) is None
+            after = (0, 0)
+            has_ended = self._state.tables.sessions.get(session) is None
             while has_ended and (chunks := self._state.writers.some(session, after)):
                 after = chunks[-1]
                 await self._doubt(session, [handle for _, handle in chunks], recalls=True)

@@ -63,8 +63,10 @@ class LockPollers:
         """Raise BUSY if a request would take a free lock that is reserved for an earlier poll."""
         if request.inode not in self._polls or not _is_poll(request):
             return
-        wanted, now_ns = requested(request, session), self._now_ns()
-        arbiter, is_reserved = LockArbiter(self._state.tables.locks), False
+        wanted = requested(request, session)
+        now_ns = self._now_ns()
+        arbiter = LockArbiter(self._state.tables.locks)
+        is_reserved = False
         for poll in self._current(request.inode):
             if poll.is_for(wanted):
                 break
@@ -81,7 +83,8 @@ class LockPollers:
         """Record a WOULD_BLOCK."""
         if not _is_poll(request):
             return
-        wanted, now_ns = requested(request, session), self._now_ns()
+        wanted = requested(request, session)
+        now_ns = self._now_ns()
         self._sweep(now_ns)
         polls = self._current(request.inode)
         own = next((poll for poll in polls if poll.is_for(wanted)), None)
@@ -89,7 +92,9 @@ class LockPollers:
             self._polls[request.inode] = [*polls, _Poll(wanted, now_ns, now_ns)]
         elif own is not None:
             own.interval_ns = max(own.interval_ns, now_ns - own.last_ns)
-            own.lock, own.last_ns, own.reserved_until_ns = wanted, now_ns, None
+            own.lock = wanted
+            own.last_ns = now_ns
+            own.reserved_until_ns = None
 
     def granted(self, session: int, request: SetLock) -> None:
         """End the poll that has succeeded. Those that it blocks keep their places."""

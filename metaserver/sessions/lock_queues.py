@@ -28,7 +28,8 @@ async def end_long_waits(state: State, driver: Driver) -> None:
     while True:
         await trio.sleep(LOCK_ORDER_MS / 1000)
         free = _free_waits(state)
-        due, earlier = sorted(free & earlier), free
+        due = sorted(free & earlier)
+        earlier = free
         try:
             if due:
                 await driver.perform(GrantOutOfOrder(due[:GRANTED_AT_ONCE]))

@@ -160,7 +160,8 @@ class OrphanReaper:
             with trio.move_on_after(LEFTOVER_CHECK_MS / 1000):
                 await self._work.wait()
             self.reap(self._uploads.expire(self._now_ns()))
-            self._work, self._is_urgent = trio.Event(), False
+            self._work = trio.Event()
+            self._is_urgent = False
             has_orphans = bool(self._waiting)
             while self._waiting or self._state.has_leftovers():
                 await self._reap_some()

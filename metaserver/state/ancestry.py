@@ -113,7 +113,8 @@ class Ancestry:
 def may_be_in_snapshot(tables: Tables, inode: int, directory: int) -> bool:
     """Whether a snapshot of the directory, if created now, could contain the file. Before the
     migration, nothing tells where a file is, except its volume."""
-    file, top = tables.inodes.get(inode), tables.inodes.get(directory)
+    file = tables.inodes.get(inode)
+    top = tables.inodes.get(directory)
     if file is None or top is None or file.volume != top.volume or not file.links:
         return False
     ancestry = Ancestry(tables, directory, volume=top.volume)

@@ -266,7 +266,8 @@ class Past:
         if not prefix or prefix[0] not in _PRESERVED:
             yield from self._kv.scan(prefix, after)
             return
-        stop, last = self._stop(prefix), None
+        stop = self._stop(prefix)
+        last = None
         preserved = self._history.versions.since(self._epoch, prefix, after, stop)
         present = (Version(key, keys.NUMBER_MAX, now) for key, now in self._kv.scan(prefix, after))
         for key, _, value in heapq.merge(preserved, present):

@@ -48,7 +48,8 @@ class AuthorityChoice(NamedTuple):
 
 def adopt_authority(tables: Tables, choice: AuthorityChoice) -> None:
     """Install the chosen authority in the state. Afterwards no replacement is in progress."""
-    records, rotation = tables.key_records, tables.key_records.rotation()
+    records = tables.key_records
+    rotation = tables.key_records.rotation()
     if tables.accesses.authority() != (choice.certificate, choice.key):
         tables.accesses.put_authority(choice.certificate, choice.key)
         records.put_rotation(
@@ -124,7 +125,8 @@ def clock_term(now_ns: int) -> int:
 def begin_new_history(state: State, founding: Founding, progress: Callable[[], None]) -> None:
     """Rewrite the state; afterwards no log continues it. ``progress`` is called whenever the store
     may be committed."""
-    tables, totals = state.tables, state.totals
+    tables = state.tables
+    totals = state.totals
     _apply(state, RaiseVersion(NEWEST))
     _end_sessions(state, progress)
     tables.pins.end(tables.pins.live, 0)  # the lost history may have deleted their chunks
@@ -138,7 +140,8 @@ def begin_new_history(state: State, founding: Founding, progress: Callable[[], N
     age_s = max(0, founding.now_ns - (totals.wall_ns or totals.time_ns)) // 10**9
     inode_jump = NUMBER_GAP + age_s * INODES_PER_S % INODE_CYCLE
     tables.terms.end()
-    totals.applied_term, totals.applied_index = term, index
+    totals.applied_term = term
+    totals.applied_index = index
     totals.next_handle = _above(by_clock << HANDLE_BITS, totals.next_handle, NUMBER_GAP)
     totals.next_inode += inode_jump
     totals.trash_directory += inode_jump
@@ -203,8 +206,10 @@ def _raised(packed: bytes, positions: Sequence[int], jump: int) -> bytes:
 
 
 def _replace_group(state: State, founding: Founding, term: int) -> None:
-    tables, own = state.tables, founding.own
-    group, before = tables.servers.group(), tables.recoveries.last
+    tables = state.tables
+    own = founding.own
+    group = tables.servers.group()
+    before = tables.recoveries.last
     former = [
         *founding.former,
         *(group.places if group else ()),
@@ -217,7 +222,8 @@ def _replace_group(state: State, founding: Founding, term: int) -> None:
     removed = sorted({*places, *(group.removed if group else ())} - {own.server})
     tables.servers.put_group(Configuration([own.server], [], [], [own], removed))
     fenced = list(places.values())[:FENCED_MAX]
-    first_handle, last_version = state.totals.next_handle, _highest_chunk_version(state)
+    first_handle = state.totals.next_handle
+    last_version = _highest_chunk_version(state)
     if before is not None:  # older versions on replicas are from a history that was lost earlier
         last_version = max(last_version, version_of(before.term, 0) - 1)
     tables.recoveries.put(
@@ -226,7 +232,8 @@ def _replace_group(state: State, founding: Founding, term: int) -> None:
 
 
 def _highest_chunk_version(state: State) -> int:
-    highest, after = 0, 0
+    highest = 0
+    after = 0
     while True:
         records, after = state.tables.chunks.some(after, RECORDS_AT_ONCE)
         highest = max([highest, *(chunk.version for _, chunk in records)])

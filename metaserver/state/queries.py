@@ -155,7 +155,8 @@ class Queries:
         found = self.tables.inodes.file(inode)
         if offset < 0:
             raise TideError(Code.INVALID, f"offset {offset}")
-        attributes, size = found.attributes(), found.size
+        attributes = found.attributes()
+        size = found.size
         if not found.chunks:
             end = min(len(self.tables.inline.get(inode)), size)
             return meta.Extents(attributes, [(offset, end)] if offset < end else [], size, True)
@@ -248,7 +249,8 @@ class Queries:
 
     def files_with(self, handle: int, after: bytes = b"") -> ChunkFiles:
         """Answer a ``ListChunkFiles``. The file that wrote a base may have lost it long ago."""
-        retention, chunk = self.tables.retention, self.chunk(handle)
+        retention = self.tables.retention
+        chunk = self.chunk(handle)
         if chunk is None:
             return ChunkFiles([], b"")
         inodes, last = self.tables.aliases.files_of(handle, READDIR_ENTRIES_MAX, after)

@@ -27,7 +27,8 @@ def require_volume(tables: Tables, volume: int) -> None:
 
 def quota_of(tables: Tables, owner: Owner) -> Quota:
     """The usage and the limits of a user or a group."""
-    used, limit = tables.quotas.used(owner), tables.quotas.limit(owner)
+    used = tables.quotas.used(owner)
+    limit = tables.quotas.limit(owner)
     return Quota(
         owner.kind, owner.id, used.stored_bytes, limit.stored_bytes, used.inodes, limit.inodes
     )

@@ -139,7 +139,8 @@ def _get_referral(state: State, request: referrals.GetReferral) -> Answer:
     record = state.tables.volume_states.get(request.inode)
     if record is None or record.location is None:
         raise moved_error()
-    name, root = state.volume_of(record.root).name, state.attributes(record.root)
+    name = state.volume_of(record.root).name
+    root = state.attributes(record.root)
     return Answer(referrals.Referral(name, referral_epoch(root), record.location))
 
 
@@ -217,7 +218,8 @@ def get_tree_size(state: State, request: GetTreeSize) -> TreeTotals:
         raise TideError(Code.NOT_SUPPORTED, "snapshots and the trash have no recursive sizes")
     check_read(tables, request.inode, of_entries=True)
     top = tables.inodes.directory(request.inode).number
-    sizes, subtree = tables.sizes, Ancestry(tables, top)
+    sizes = tables.sizes
+    subtree = Ancestry(tables, top)
     total = list(sizes.of(top))
     unreported = sizes.unreported(UNREPORTED_MAX + 1)
     is_exact = len(unreported) <= UNREPORTED_MAX

@@ -168,7 +168,8 @@ class Totals(msgspec.Struct):
 
     def complete_migration(self, index: int) -> None:
         """Record that the entry with this index has completed the migration."""
-        self.migration, self.migrated_index = b"", index
+        self.migration = b""
+        self.migrated_index = index
         self._derive_rules()
 
     def _derive_rules(self) -> None:

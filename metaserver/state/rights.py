@@ -376,7 +376,8 @@ class Rights:
     def _find(self, number: int) -> tuple[Inode | None, bytes | None]:
         """An inode and its ACL, also in a snapshot or in the trash. ``.snapshots`` and ``.trash``
         have the permissions of their parent directory."""
-        tables, shown = self._tables, number
+        tables = self._tables
+        shown = number
         where, number = split(number) if is_in_snapshot(number) else (DIRECTORY, number)
         if where in (DIRECTORY, TRASH):
             return _stored(tables.kv, number)
@@ -422,7 +423,8 @@ class Rights:
             _require(directory.gid in self._user.groups, f"a program of group {directory.gid}")
 
     def _check_attributes(self, request: meta.SetAttributes) -> None:
-        inode, groups = self._tables.inodes.get(request.inode), self._user.groups
+        inode = self._tables.inodes.get(request.inode)
+        groups = self._user.groups
         if inode is None:
             return
         _require(request.uid in (None, inode.uid), "another owner")

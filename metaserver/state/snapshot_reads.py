@@ -257,7 +257,8 @@ def _attributes(state: State, directory: int) -> Attributes:
     epochs = snapshots.of_directory(directory)
     is_removed = bool(epochs) and state.tables.inodes.get(directory) is None
     tables = state.at(snapshots.at(epochs[-1])).tables if is_removed else state.tables
-    above, count = tables.inodes.require(directory).attributes(), len(epochs)
+    above = tables.inodes.require(directory).attributes()
+    count = len(epochs)
     return msgspec.structs.replace(
         above,
         inode=inode_in(DIRECTORY, directory),
@@ -319,19 +320,23 @@ _WRITTEN = itemgetter(*map(_FIELD, ("size", "mtime_ns", "data_version")))
 
 def list_changes(state: State, request: ListChanges) -> Changes:
     """Answer ``ListChanges``."""
-    since, until = snapshot_with(state, request.since), snapshot_with(state, request.until)
+    since = snapshot_with(state, request.since)
+    until = snapshot_with(state, request.until)
     if since.directory != until.directory or since.epoch > until.epoch:
         raise TideError(Code.INVALID, "name two snapshots of one directory, the older one first")
-    old, new = _Subtree(state, since), _Subtree(state, until)
+    old = _Subtree(state, since)
+    new = _Subtree(state, until)
     newer = state.at(until).tables.kv
     names: list[ChangedName] = []
     inodes: set[int] = set()
     tables = (*_COMPARED, keys.MAP) if request.exact else _COMPARED
-    count, cursor = 0, request.behind
+    count = 0
+    cursor = request.behind
     for key, before in _preserved_between(state, since, until, cursor, tables):
         if count == NAMES_SCANNED_MAX or old.steps + new.steps >= _STEPS_PER_REQUEST:
             return Changes(names, sorted(inodes), cursor, end=False)
-        count, cursor = count + 1, key
+        count = count + 1
+        cursor = key
         after = newer.get(key)
         if before == after:
             continue
@@ -416,7 +421,8 @@ def _is_changed(key: bytes, before: bytes | None, after: bytes | None, *, exact:
         return not (exact and key[:1] == keys.XATTR and keys.name_in(key) in UNLISTED_XATTRS)
     if before is None or after is None:
         return False
-    old, new = unpack(before), unpack(after)
+    old = unpack(before)
+    new = unpack(after)
     if exact and old[_KIND] == Kind.DIRECTORY:
         return bool(_OF_DIRECTORY(Inode(*old)) != _OF_DIRECTORY(Inode(*new)))
     is_written = _WRITTEN(old) != _WRITTEN(new) and old[_KIND] != Kind.DIRECTORY

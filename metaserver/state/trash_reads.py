@@ -54,7 +54,8 @@ def look_up_trash(state: State, request: meta.Lookup) -> meta.EntryReply:
 
 def read_trash(state: State, request: Request[Any], number: int) -> tuple[Message, Buffer]:
     """Answer a read of an inode in the trash."""
-    tables, (view, own) = state.tables, split(number)
+    tables = state.tables
+    (view, own) = split(number)
     if view == TRASH:
         attributes = trash_view.of_top(tables, own)
     elif trash_view.is_in_tree(tables, number):
@@ -139,7 +140,8 @@ def _xattr(tables: Tables, number: int, name: bytes) -> bytes:
 
 
 def _index(tables: Tables, number: int, cookie: int) -> TrashIndex:
-    tree, (view, own) = tables.trash.tree, split(number)
+    tree = tables.trash.tree
+    (view, own) = split(number)
     if view == TRASH and tree.top(own) is None:
         return TrashIndex([], end=True)
     listing = tree.listing(trash_view.directory_at(tables, number), cookie)

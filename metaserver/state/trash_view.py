@@ -90,7 +90,8 @@ def _of_file(tables: Tables, number: int) -> Attributes:
     """The attributes of a file in the trash. Its ctime is the time of its deletion. If the file has
     changed since, through another name or while it was open, only its owner has access."""
     tree = tables.trash.tree
-    inode, deleted = tables.inodes.get(number), tree.deleted(number)
+    inode = tables.inodes.get(number)
+    deleted = tree.deleted(number)
     if inode is None or deleted is None:
         raise _stale()
     is_unchanged = inode.kind is Kind.SYMLINK or tree.is_unchanged(inode, deleted)

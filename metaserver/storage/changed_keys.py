@@ -40,7 +40,8 @@ class ChangedKeys:
             return
         self._keys.update(dict.fromkeys(keys))
         if len(self._keys) > most:
-            self._keys, self._sources = None, {}
+            self._keys = None
+            self._sources = {}
 
     def add_large(self, key: bytes, length: int) -> None:
         """Record a key whose new value has at least LARGE_BYTES."""
@@ -53,5 +54,6 @@ class ChangedKeys:
     def take(self) -> Changes | None:
         """Return the changes since the last call, or None if they are unknown, and start again."""
         changes = None if self._keys is None else Changes(self._keys, self._sources)
-        self._keys, self._sources = {}, {}
+        self._keys = {}
+        self._sources = {}
         return changes

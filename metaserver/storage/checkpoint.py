@@ -115,7 +115,8 @@ class Checkpoints:
             data = await file.read(0, file.size())
         finally:
             file.close()
-        digest, packed = data[:_CHECKSUM_BYTES], data[_CHECKSUM_BYTES:]
+        digest = data[:_CHECKSUM_BYTES]
+        packed = data[_CHECKSUM_BYTES:]
         if digest != checksum(packed).to_bytes(_CHECKSUM_BYTES, "little"):
             raise TideError(Code.CORRUPT, f"{path} does not match its checksum")
         manifest = decode(Manifest, packed)
@@ -188,7 +189,8 @@ class Checkpoints:
         False: the changed keys are unknown, or the log is damaged, and nothing was done.
         TideError: nothing was added.
         """
-        baseline, self._baseline = self._baseline, None
+        baseline = self._baseline
+        self._baseline = None
         if baseline is None or store.changed is not baseline.changed:
             return False
         changes = store.changed.take()

@@ -62,7 +62,8 @@ async def load_survivor(scratch: Store, survivor: Recovered) -> State:
         for block in in_blocks(survivor.store.kv.scan(b"")):
             yield block
 
-    state, oplog = await load(scratch, pieces()), survivor.oplog
+    state = await load(scratch, pieces())
+    oplog = survivor.oplog
     while state.totals.applied_index < oplog.last_index:
         for record in await oplog.read(state.totals.applied_index + 1, oplog.last_index):
             state.apply(entry_of(record, state.totals.time_ns))
@@ -87,7 +88,8 @@ async def found_group(
 
     begin_new_history(state, founding, commit)
     scratch.commit()
-    totals, staged = state.totals, f"{SCRATCH}/{_STAGED}"
+    totals = state.totals
+    staged = f"{SCRATCH}/{_STAGED}"
     disk.make_directory(staged)
     await disk.sync_directory(SCRATCH)
     await scratch.copy_to(f"{_STAGED}/{checkpoint.STATE}")

@@ -59,7 +59,8 @@ class Increment:
     async def read(self, use: Callable[[Sequence[Pair]], None]) -> None:
         """Call ``use`` with all pairs, a block at a time. CORRUPT, naming file and offset, if the
         file is damaged, or naming the record, if the log lacks a value."""
-        file, values = self._disk.open(self._path), LogValues(self._log)
+        file = self._disk.open(self._path)
+        values = LogValues(self._log)
         try:
             _, offset = await _read_frame(file, self._path, 0)
             while True:
@@ -99,7 +100,8 @@ async def write_increment(
 ) -> None:
     """Write an increment to stable storage. ``sources``: by key, the record of ``oplog`` that may
     contain the value. TideError: none was created."""
-    temporary, values = temporary_path(path), LogValues(oplog)
+    temporary = temporary_path(path)
+    values = LogValues(oplog)
     file = disk.open(temporary, create=True)
     try:
         try:
@@ -138,7 +140,8 @@ def in_blocks(pairs: Iterable[P]) -> Iterator[list[P]]:
         size += len(pair[1] or b"")
         if len(block) == _BLOCK_PAIRS or size >= _BLOCK_BYTES:
             yield block
-            block, size = [], 0
+            block = []
+            size = 0
     if block:
         yield block
 

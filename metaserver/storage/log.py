@@ -243,7 +243,8 @@ class Log:
 
     async def _write(self, records: Sequence[Record], synced_index: int) -> None:
         segment = self._segments[-1]
-        begin, done = segment.end, 0
+        begin = segment.end
+        done = 0
         buffers: list[Buffer] = []
         for at, record in enumerate(records):
             length = record_bytes(record.body)
@@ -254,7 +255,9 @@ class Log:
                 self.syncs += 1
                 synced_index = record.index - 1
                 segment = await self._add_segment(record.index)
-                begin, done, buffers = segment.end, at, []
+                begin = segment.end
+                done = at
+                buffers = []
             buffers += pack_record(record, synced_index, segment.salt, segment.end)
             segment.add(length)
         self._put(segment, begin, buffers, records[done:])
@@ -292,7 +295,8 @@ class Log:
         """Rename the prepared segment to ``path``, with ``content`` as its first bytes."""
         async with self._preparing:
             await self._prepare()
-            file, self._prepared = self._prepared, None
+            file = self._prepared
+            self._prepared = None
             assert file is not None
             try:
                 file.write(0, [content])

@@ -40,17 +40,23 @@ def scan_segment(data: bytes, salt: int, first_index: int, term_min: int) -> Sca
     starts = array("Q")
     runs: list[tuple[int, int]] = []
     members: list[tuple[int, bytes]] = []
-    end, index, term, of_term = SEGMENT_HEADER_BYTES, first_index, term_min, 0
+    end = SEGMENT_HEADER_BYTES
+    index = first_index
+    term = term_min
+    of_term = 0
     while stored := find_record(view, end, salt):
         if stored.index != index or stored.term < term:
             break
         if stored.term != term:
             runs.append((term, of_term))
-            term, of_term = stored.term, 0
+            term = stored.term
+            of_term = 0
         if stored.kind is Kind.MEMBERS:
             members.append((index, bytes(view[stored.body : stored.end])))
         starts.append(end)
-        index, of_term, end = index + 1, of_term + 1, stored.end
+        index = index + 1
+        of_term = of_term + 1
+        end = stored.end
     runs.append((term, of_term))
     return Scan(starts, [run for run in runs if run[1]], members, end)
 

@@ -66,7 +66,9 @@ class Segment:
         header = SegmentHeader(SEGMENT_FORMAT, "", self.first_index, None, self.salt)
         clone = Segment(self.path, file, header)
         clone.may_grow = self.may_grow
-        clone.next_index, clone.end, clone._starts = self.next_index, self.end, self._starts
+        clone.next_index = self.next_index
+        clone.end = self.end
+        clone._starts = self._starts
         return clone
 
     def defer_scan(self, next_index: int) -> None:
@@ -89,7 +91,8 @@ class Segment:
             data = await self.file.read(0, self.file.size())
         found = self.scan(data, 0)
         if self.next_index < wanted:
-            bad, self.next_index = self.next_index, wanted
+            bad = self.next_index
+            self.next_index = wanted
             self._starts = None
             raise damage(self.path, found.end, bad, f"the log continues to record {wanted - 1}")
         if self.next_index > wanted:

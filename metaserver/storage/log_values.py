@@ -46,11 +46,12 @@ class LogValues:
 
     async def _body(self, index: int) -> bytes:
         """The body of a record; empty if the log does not have the record."""
-        records, oplog = self._records, self._log
+        records = self._records
         if not (records and records[0].index <= index <= records[-1].index):
             records = []
-            if oplog.first_index <= index <= oplog.last_index:
-                last = min(index + RECORDS_AT_ONCE - 1, oplog.last_index)
-                records = await oplog.read(index, last, bytes_max=BYTES_AT_ONCE)
-            self._records, self._found_end = records, 0
+            if self._log.first_index <= index <= self._log.last_index:
+                last = min(index + RECORDS_AT_ONCE - 1, self._log.last_index)
+                records = await self._log.read(index, last, bytes_max=BYTES_AT_ONCE)
+            self._records = records
+            self._found_end = 0
         return records[index - records[0].index].body if records else b""

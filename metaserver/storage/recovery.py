@@ -133,7 +133,8 @@ async def _finish_installing(
 ) -> tuple[Checkpoint, Store | None]:
     """Finish an installation that a crash interrupted. The working copy may be the new one
     already."""
-    index, term = checkpoint.manifest.index, checkpoint.manifest.term
+    index = checkpoint.manifest.index
+    term = checkpoint.manifest.term
     if oplog.first_index > index + 1 or oplog.terms.at(index) == term:
         return await checkpoints.update_manifest(checkpoint, index, term, received=False), store
     log.info("installing the received checkpoint in %s", checkpoint.directory)
@@ -153,7 +154,8 @@ async def restart_log(
 
     The checkpoint stays marked as received until the end, so after a crash recovery repeats this.
     """
-    index, term = state.totals.applied_index, state.totals.applied_term
+    index = state.totals.applied_index
+    term = state.totals.applied_term
     checkpoint = await checkpoints.update_manifest(checkpoint, index, term, received=True)
     if oplog.terms.at(index) != term:
         await oplog.reset(index, term)

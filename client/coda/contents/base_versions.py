@@ -73,12 +73,14 @@ class BaseVersions:
     async def current(self, container: Container) -> int:
         """The data version that the container may replace; raises LAYOUT_CHANGED if another client
         has changed the file."""
-        inode, attributes = container.inode, self._metadata.attributes
+        inode = container.inode
+        attributes = self._metadata.attributes
         if attributes.get_valid(inode) is None:
             await self._metadata.fetch(inode)
         if container.version > LOCAL_VERSIONS:  # a later offline version has superseded it
             container.version = 0
-        cached, before = attributes.peek(inode), self._known.get(container)
+        cached = attributes.peek(inode)
+        before = self._known.get(container)
         now = None if cached is None else cached.attributes
         if container.version and (now is None or now.data_version == container.version):
             return container.version

@@ -51,7 +51,9 @@ class SentBatches:
     def answered(self, accepted: Iterable[Record]) -> None:
         """Replace the stored batch by its effects, in one commit. ``accepted``: the changes that
         the servers have applied as predicted."""
-        records, contents, self._contents = list(accepted), self._contents, {}
+        records = list(accepted)
+        contents = self._contents
+        self._contents = {}
         self._in_flight.end_batch()
         for record in records:
             self._updates.learn(record.whole_file_request, record.reply)

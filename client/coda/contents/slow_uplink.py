@@ -28,7 +28,8 @@ async def watch_uplink(
     while True:
         await trio.sleep(SAMPLE_S)
         waiting_bytes = _waiting_bytes(files)
-        before_bytes, delivered_bytes = delivered_bytes, chunks.paced_bytes
+        before_bytes = delivered_bytes
+        delivered_bytes = chunks.paced_bytes
         if not waiting_bytes:
             samples.clear()
         elif delivered_bytes > before_bytes:

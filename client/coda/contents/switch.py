@@ -264,7 +264,8 @@ class SwitchingPublisher:
         the next fetch."""
         if self._servers.emulates:
             return True
-        newest, known = self._containers.newest(inode), self._core.metadata.attributes.peek(inode)
+        newest = self._containers.newest(inode)
+        known = self._core.metadata.attributes.peek(inode)
         if newest is None or known is None or newest.version != known.attributes.data_version:
             return False
         is_small = max(size, newest.size) <= BUFFERED_FILE_MAX_BYTES

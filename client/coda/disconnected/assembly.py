@@ -66,7 +66,8 @@ def assemble(
     move the locks, which wait for the connection; and an exclusive creation and a remote read each
     send requests through the router that calls them.
     """
-    clock, changes = ports.clock, parts.log
+    clock = ports.clock
+    changes = parts.log
     session = MountSession(remote, connectivity)
     emulator = Emulator(storage, parts, clock, ports.disk, session.granted_locally, edited)
     orphans = Orphans(parts.tree, parts.tree.opened)

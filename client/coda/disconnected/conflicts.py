@@ -184,7 +184,8 @@ class Conflicts:
             self._kv.put(records.REPORTED + path.encode(), b"")
         number = self._superseded(conflict)
         if not number:
-            number, self._next = self._next, self._next + 1
+            number = self._next
+            self._next = self._next + 1
         self.put(number, conflict)
         for watcher in self.watchers:
             watcher(number, conflict)

@@ -84,7 +84,8 @@ class Connection:
 
     async def _probe(self, nursery: trio.Nursery) -> None:
         """The request outlives its timeout: only its reply tells a slow link from a dead one."""
-        connectivity, began_ns = self._connectivity, self._clock.monotonic_ns()
+        connectivity = self._connectivity
+        began_ns = self._clock.monotonic_ns()
         if not self._remote.is_linked:
             connectivity.lost()
             return
@@ -114,11 +115,13 @@ class Connection:
 
     def decide(self) -> None:
         """Enter the phase that the link and the log call for."""
-        now_ns, phase = self._clock.monotonic_ns(), self._connectivity.phase
+        now_ns = self._clock.monotonic_ns()
+        phase = self._connectivity.phase
         first = self._first_sendable()
         is_idle = first == self._log.end and not phase.delays_writers
         if is_idle or self._sent != self._log.done_count:
-            self._sent, self._progress_ns = self._log.done_count, now_ns
+            self._sent = self._log.done_count
+            self._progress_ns = now_ns
         left = self._left(first)
         if left is Left.BLOCKED:  # the blocked changes are old when they are released
             self._old_until = self._log.end
@@ -164,7 +167,8 @@ class Connection:
         return round(fixed_ms + ROUND_TRIPS * self._connectivity.round_trip_ms) * NS_PER_MS
 
     def _enter(self, after: ConnectionPhase) -> None:
-        before, now_ns = self._connectivity.phase, self._clock.monotonic_ns()
+        before = self._connectivity.phase
+        now_ns = self._clock.monotonic_ns()
         if after is before:
             return
         log.debug("phase %s, was %s", after.name, before.name)

@@ -73,7 +73,8 @@ class Connectivity:
 
     def start(self, now_ns: int, state: State) -> None:
         """Begin in a state, without an order or measurements."""
-        self.phase, self.state = first_phase(state), state
+        self.phase = first_phase(state)
+        self.state = state
         self.since_ns = now_ns
         self.order = Order.NONE
         self.is_flushing = False
@@ -94,7 +95,8 @@ class Connectivity:
 
     def answered(self, now_ns: int, round_trip_ms: float) -> None:
         """Record a reply from a server."""
-        self._last_reply_ns, self.is_missing = now_ns, False
+        self._last_reply_ns = now_ns
+        self.is_missing = False
         if self._steady_since_ns is None:
             self._steady_since_ns = now_ns
         self._last_round_trip_ms = round_trip_ms
@@ -105,7 +107,8 @@ class Connectivity:
 
     def answered_late(self, now_ns: int, round_trip_ms: float) -> None:
         """Record the reply to a probe that has counted as missed. The next one waits longer."""
-        self._last_reply_ns, self._last_round_trip_ms = now_ns, round_trip_ms
+        self._last_reply_ns = now_ns
+        self._last_round_trip_ms = round_trip_ms
 
     def missed(self, now_ns: int, waited_ms: float) -> None:
         """Record that no reply arrived within ``waited_ms``."""
@@ -114,7 +117,8 @@ class Connectivity:
                 self._steady_since_ns = None
             self.is_missing = True
             return
-        self.is_missing, self._missed_ns = True, now_ns
+        self.is_missing = True
+        self._missed_ns = now_ns
         before = self.round_trip_ms
         self.round_trip_ms = before + GAIN * (max(waited_ms, before) - before)
 
@@ -149,7 +153,8 @@ class Connectivity:
 
     def enter(self, phase: ConnectionPhase, now_ns: int) -> None:
         """Switch to a phase."""
-        self.phase, state = phase, phase.state
+        self.phase = phase
+        state = phase.state
         if state is self.state:
             return
         if state is State.DISCONNECTED and self._is_silent(now_ns):
@@ -159,7 +164,9 @@ class Connectivity:
             self.round_trip_ms = 0.0  # the next link may be a different one
         elif self.state is State.DISCONNECTED:
             self._back_ns = now_ns
-        self.state, self.since_ns, self.was_connected = state, now_ns, False
+        self.state = state
+        self.since_ns = now_ns
+        self.was_connected = False
 
     def _is_silent(self, now_ns: int) -> bool:
         fixed_ms = SILENT_WEAK_MS if self.state is State.WEAK else SILENT_MS

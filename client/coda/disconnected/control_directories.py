@@ -103,7 +103,8 @@ class ControlDirectories:
     of Git's submodules, the outermost counts. A conflict copy is a control directory of its own."""
 
     def __init__(self, log: OfflineLog) -> None:
-        self._log, self._tree = log, log.tree
+        self._log = log
+        self._tree = log.tree
         self._places: dict[int, Place | None] = {}
 
     def of_entry(self, entry: EntryKey) -> Place | None:

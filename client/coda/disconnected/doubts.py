@@ -137,7 +137,8 @@ class Doubts:
             if isinstance(outcome, Message):
                 self._learn(request, self._numbers.from_servers(outcome))
             self.in_flight.commit()
-        attempt, stored = self._awaited.pop(mutation, None), self._logged.pop(mutation, None)
+        attempt = self._awaited.pop(mutation, None)
+        stored = self._logged.pop(mutation, None)
         if attempt is None or outcome is None:
             return
         attempt.reply = _stored(outcome)

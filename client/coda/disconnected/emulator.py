@@ -124,7 +124,8 @@ class Emulator:
         self._edited = edited
         self.tree = tree = parts.tree
         self.log = parts.log
-        self._sets, self._undo = parts.log.sets, tree.undo
+        self._sets = parts.log.sets
+        self._undo = tree.undo
         self.locks = LocalLocks(tree.tables.inodes, self._sets.locked, granted)
         self._volumes = VolumeBoundaries(tree)
         self.unnamed = self._volumes.unnamed
@@ -355,7 +356,8 @@ class Emulator:
         self, request: Rename, left: Attributes, now_ns: int, target: int, displaced: int
     ) -> None:
         """A rename that leaves a whiteout is logged as a rename, and the creation of a device."""
-        parent, name = request.parent, request.name
+        parent = request.parent
+        name = request.name
         moved = replace(request, flags=request.flags & ~RenameFlags.WHITEOUT)
         self.log.add(moved, now_ns, target=target, displaced=displaced)
         self._record_entries(moved, target)
@@ -369,7 +371,8 @@ class Emulator:
         """Undo the logged change of a request that has given an inode a free name. Return False if
         the changes from ``end`` on rely on it."""
         change = self.log.change(number)
-        subject, entries = records.subject_of(change, request), records.entries_of(request)
+        subject = records.subject_of(change, request)
+        entries = records.entries_of(request)
         inode = self.tree.require(subject)
         is_same = change.method == request.METHOD or (change.made and isinstance(request, Link))
         if change.displaced or not is_same:  # the request has only cancelled a rename
@@ -453,7 +456,8 @@ class Emulator:
         if inode is None or not self.log.touches(remote.inode):
             self._merger.update_inode(remote)
             return remote
-        inode.size, inode.data_version = remote.size, remote.data_version
+        inode.size = remote.size
+        inode.data_version = remote.data_version
         self.tree.put(inode)
         return inode.attributes()
 
@@ -475,7 +479,8 @@ class Emulator:
         that may have sent the data."""
         self.log.check_space()
         self._storage.reserve(accepted=True)
-        now_ns, end = self._clock.wall_ns(), self.log.end
+        now_ns = self._clock.wall_ns()
+        end = self.log.end
         reply = self._store(
             number,
             size,
@@ -510,7 +515,8 @@ class Emulator:
             raise _not_cached(f"inode {number}")
         if inode.links:
             self._record_base(number, base, is_append=is_append)
-        inode.size, inode.chunks = size, 1
+        inode.size = size
+        inode.chunks = 1
         self._inodes.set_stored(inode, stored_bytes)
         if inode.data_version < LOCAL_VERSIONS:
             inode.data_version += LOCAL_VERSIONS
@@ -540,7 +546,8 @@ class Emulator:
         self._agree_with(changes)
         # they have reserved numbers
         self.tree.count += sum(bool(change.created_inode) for change in changes)
-        numbers, lost = [], []
+        numbers = []
+        lost = []
         for at, change in enumerate(changes):
             end = self.log.end
             try:
@@ -560,7 +567,8 @@ class Emulator:
         return lost
 
     def _replay(self, change: Record, *, is_sent: bool) -> None:
-        request, after = change.whole_file_request, change.after[0]
+        request = change.whole_file_request
+        after = change.after[0]
         if isinstance(request, Publish):
             self._store(
                 after.inode,
@@ -610,10 +618,10 @@ class Emulator:
             self._entries.check_name(attributes.inode)
 
     def _record_base(self, number: int, origin: Origin | None, *, is_append: bool) -> None:
-        is_first, unread = not self.log.stores(number), self._unread
+        is_first = not self.log.stores(number)
         self._bases.record([number])
-        if (earlier := unread.origin(number)) is not None:
-            unread.note(number)  # the conflict of this change tells the user
+        if (earlier := self._unread.origin(number)) is not None:
+            self._unread.note(number)  # the conflict of this change tells the user
             if origin is None or (not is_append and earlier < origin):
                 origin = earlier
         base = self._bases.of(number)
@@ -633,7 +641,8 @@ class Emulator:
 
 def _names_before(change: Record) -> list[tuple[tuple[int, bytes], Named | None]]:
     """The entries that a change uses, with their previous values."""
-    request, before = change.request, change.before
+    request = change.request
+    before = change.before
     own = None if before is None else Named(before.inode, before.kind)
     match request:
         case Unlink() | RemoveDirectory():

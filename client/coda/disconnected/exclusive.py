@@ -83,7 +83,8 @@ class ExclusiveCreations:
         self._numbers = numbers
         self._clock = clock
         self._call = call
-        self._emulator, self._log = emulator, emulator.log
+        self._emulator = emulator
+        self._log = emulator.log
         self._tree = emulator.tree
         self._orphans = orphans
         self._mount = mount
@@ -158,14 +159,14 @@ class ExclusiveCreations:
     async def _wait(self, number: int, creation: _Creation) -> None:
         self.awaited[number] = creation
         self._names.append(entries_of(creation.request)[-1])
-        connection, directory = self._connection, excludes_in(creation.request)
+        directory = excludes_in(creation.request)
         try:
-            await connection.wait_for_change(number)
-            if connection.is_blocked(number) and self._is_shared(directory):
+            await self._connection.wait_for_change(number)
+            if self._connection.is_blocked(number) and self._is_shared(directory):
                 await self._outlast_hold(number)
         finally:
             self.awaited.pop(number, None)
-        if connection.is_unsent(number) and creation.error is None:
+        if self._connection.is_unsent(number) and creation.error is None:
             self._overdue = number
             path = self._tree.path(directory)
             log.warning("new names in %s exclude no other machine until the log is sent", path)
@@ -173,15 +174,16 @@ class ExclusiveCreations:
     async def _outlast_hold(self, number: int) -> None:
         """Wait until a blocked change is sent or withdrawn, or the mount is disconnected. The
         sender plans no blocked change, so such a change is not in flight."""
-        connection, connectivity = self._connection, self._connectivity
         while number in self.awaited and self._log.has(number):
-            if connectivity.phase is ConnectionPhase.DISCONNECTED:
+            if self._connectivity.phase is ConnectionPhase.DISCONNECTED:
                 return
-            if connection.is_blocked(number) and (error := self._mount().lack_of_space(number)):
+            if self._connection.is_blocked(number) and (
+                error := self._mount().lack_of_space(number)
+            ):
                 detail = "the name cannot reach the servers while changes wait for space"
                 self.withdraw(number, TideError(error.code, detail))
             else:
-                await connection.wait_for_decision()
+                await self._connection.wait_for_decision()
 
     async def _updated(self, request: Request[Any], reply: Message) -> Message:
         """The reply after a transaction, which has replaced the local versions of its inodes."""

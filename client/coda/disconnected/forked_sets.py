@@ -19,7 +19,8 @@ class ForkedSets:
 
     def __init__(self, conflicts: Conflicts, log: OfflineLog, numbers: InodeNumbers) -> None:
         self._conflicts = conflicts
-        self._log, self._tree = log, log.tree
+        self._log = log
+        self._tree = log.tree
         self._numbers = numbers
 
     @property

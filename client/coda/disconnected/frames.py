@@ -84,7 +84,8 @@ def chain(content: Buffer, at: int = START) -> Iterator[Frame]:
     last = 0
     while (frame := frame_at(content, at)) is not None and frame.before == last:
         yield frame
-        at, last = frame.end, frame.checksum
+        at = frame.end
+        last = frame.checksum
 
 
 def valid_frames_from(content: bytes, at: int) -> Iterator[Frame]:

@@ -22,7 +22,8 @@ class HoardedCopies:
 
     def __init__(self, storage: Storage, tree: Tree) -> None:
         self._storage = storage
-        self._tree, self._undo = tree, tree.undo
+        self._tree = tree
+        self._undo = tree.undo
 
     @property
     def exist(self) -> bool:

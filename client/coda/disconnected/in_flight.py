@@ -157,10 +157,12 @@ class InFlight:
             data = await file.read(0, header.changes_bytes + sum(size for _, size in header.sizes))
         if checksum_of([data]) != header.checksum:
             return None
-        offset, contents = header.changes_bytes, {}
+        offset = header.changes_bytes
+        contents = {}
         changes = decode(list[_BatchedChange], data[:offset])
         for inode, size in header.sizes:
-            contents[inode], offset = bytes(data[offset : offset + size]), offset + size
+            contents[inode] = bytes(data[offset : offset + size])
+            offset = offset + size
         records = [
             Record(
                 _request(change.method, change.fields),

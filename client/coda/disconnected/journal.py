@@ -223,7 +223,8 @@ class Journal:
 
     async def _sync(self, file: FrameFile) -> Callable[[], None]:
         self.commit()
-        end, contents = file.end, self._contents()
+        end = file.end
+        contents = self._contents()
         synced = _nothing if contents is None else await contents.sync()
         file.append(Mark(self._boot if self.is_settled else "", end, self._mount))
         self._synced_end = file.end
@@ -285,8 +286,12 @@ class Journal:
                     synced = await self._sync(file)
                     self._require(file)
                     self._disk.rename(path, self._path)
-                    before, self._file, self._next = self._file, file, None
-                    self._is_named, self._is_intact, self._tried_end = False, True, 0
+                    before = self._file
+                    self._file = file
+                    self._next = None
+                    self._is_named = False
+                    self._is_intact = True
+                    self._tried_end = 0
                     if before is not None:
                         before.close()
                     await self._sync_name()
@@ -329,7 +334,8 @@ class Journal:
         self.is_same_boot = bool(self._boot) and mark.boot == self._boot
         self.is_same_boot &= mark.mount in ("", self._mount)
         pairs: dict[bytes, bytes] = {}
-        end, last = START, 0
+        end = START
+        last = 0
         for frame in frames:
             found = frame.writes()
             if frame.end > mark.end and found:
@@ -340,7 +346,8 @@ class Journal:
                 del found[key]
                 pairs.pop(key, None)
             pairs.update(cast("dict[bytes, bytes]", found))
-            end, last = frame.end, frame.checksum
+            end = frame.end
+            last = frame.checksum
         del frames
         self._pairs = MemoryKeyValue(pairs)
         self._live_bytes = sum(map(len, pairs)) + sum(map(len, pairs.values()))
@@ -364,7 +371,8 @@ class Journal:
         lost_bytes = len(content[end:].rstrip(b"\0"))
         if not lost_bytes and content.startswith(FIRST_LINE):
             return
-        kept, changes = "", len(written_from(content, end, records.LOGGED))
+        kept = ""
+        changes = len(written_from(content, end, records.LOGGED))
         if changes or written_from(content, end, records.CONFLICT):
             kept = quarantine_path(end, checksum(content))
             self._disk.make_directory(QUARANTINE)

@@ -175,7 +175,8 @@ def stored_files(writes: Writes, before: Writes) -> list[tuple[int, int]]:
     for key, packed in writes.items():
         if key[:1] != keys.INODE or packed is None:
             continue
-        inode, known = decoded(packed), before.get(key)
+        inode = decoded(packed)
+        known = before.get(key)
         if inode.kind is not FileKind.FILE or inode.data_version <= LOCAL_VERSIONS:
             continue
         if known is None or decoded(known).data_version != inode.data_version:
@@ -232,7 +233,8 @@ async def check_cluster(disk: Disk, known: str, found: str) -> None:
     if found == known or not disk.exists(JOURNAL):
         return
     local = await load_local(disk, lambda: None)
-    changes, conflicts = len(local.log), len(list(local.conflicts.all()))
+    changes = len(local.log)
+    conflicts = len(list(local.conflicts.all()))
     if changes or conflicts:
         raise TideError(
             Code.FOREIGN_FOLDER,

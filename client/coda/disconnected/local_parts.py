@@ -34,7 +34,9 @@ class LocalParts:
     """The table of these parts. A component takes those that it needs when it is created."""
 
     def __init__(self, kv: KeyValue, *, optimises: bool = True) -> None:
-        trails, versions, settings = Trails(), EntryVersions(), StoredSettings(kv)
+        trails = Trails()
+        versions = EntryVersions()
+        settings = StoredSettings(kv)
         self.tree = tree = Tree(kv, trails)
         self.refreshes = PendingRefreshes(tree)
         self.xattrs = XattrEditor(tree)

@@ -93,7 +93,9 @@ class LockTransfer:
     ) -> None:
         self._locks = locks
         self._remote = remote
-        self._emulator, self._local, self._log = emulator, emulator.locks, emulator.log
+        self._emulator = emulator
+        self._local = emulator.locks
+        self._log = emulator.log
         self._tree = emulator.tree
         self._connection = connection
         self._revalidation = revalidation
@@ -115,8 +117,10 @@ class LockTransfer:
 
     def take(self, session: int) -> None:
         """Move the locks to the emulator."""
-        held, to_servers = self._locks().held(), self._numbers.to_servers
-        self._agreed, self._emulates = None, True
+        held = self._locks().held()
+        to_servers = self._numbers.to_servers
+        self._agreed = None
+        self._emulates = True
         self._local.begin(session, held)
         self._remote_locks = {
             request: _Remote(request) for request in to_servers(held + self._locks().wanted())
@@ -125,7 +129,9 @@ class LockTransfer:
 
     def give(self, session: int) -> None:
         """Move the locks back to the servers."""
-        agreed, self._agreed, self._remote_locks = self._agreed, None, {}
+        agreed = self._agreed
+        self._agreed = None
+        self._remote_locks = {}
         self._emulates = False
         self._keep_local(session)
         answers = [] if agreed is None else zip(agreed.held, agreed.answers, strict=True)
@@ -154,7 +160,8 @@ class LockTransfer:
         """Whether exactly the locally held locks have been requested from the servers."""
         if not self._emulates:
             return True
-        held, agreed = self._locks().held(), self._agreed
+        held = self._locks().held()
+        agreed = self._agreed
         if self._changing.locked():
             return False
         if agreed is None:
@@ -176,7 +183,8 @@ class LockTransfer:
         async with self._changing:
             if self._log or not self._emulates:
                 return
-            session, held = self._remote.session, self._locks().held()
+            session = self._remote.session
+            held = self._locks().held()
             requests = self._numbers.to_servers(held)
             in_use = _table(requests)
             unused = [
@@ -206,7 +214,8 @@ class LockTransfer:
             return None
 
     async def _request(self, session: int, lock: _Remote) -> LockAnswer:
-        self._agreed, self._remote_locks[lock.request] = None, lock
+        self._agreed = None
+        self._remote_locks[lock.request] = lock
         try:
             answer = await self._remote.call(lock.request, session=session)
         except TideError as error:
@@ -278,23 +287,24 @@ class LockTransfer:
             return False
         if not self._connection.has_sent(lock.released):
             return True
-        changes, tree = self._log, self._tree
-        volume = volume_root(tree, self._numbers.to_local(lock.request.inode))
+        volume = volume_root(self._tree, self._numbers.to_local(lock.request.inode))
         under = (
-            number for number in changes.written_since(lock.since) if number < lock.released.end
+            number for number in self._log.written_since(lock.since) if number < lock.released.end
         )
         return any(
-            volume_root(tree, inode) == volume
-            for change in map(changes.change, under)
+            volume_root(self._tree, inode) == volume
+            for change in map(self._log.change, under)
             for inode in inodes_of(change, request_of(change))
         )
 
     async def _release(self, session: int, locks: list[_Remote], in_use: LockTable) -> None:
         for lock in locks:
-            self._agreed, request = None, lock.request
+            self._agreed = None
+            request = lock.request
             if lock.may_wait:
                 await self._withdraw(session, lock)
-            was_granted, lock.is_granted = lock.is_granted, False
+            was_granted = lock.is_granted
+            lock.is_granted = False
             for start, end, exclusive in in_use.pieces(
                 _holder(request), request.start, request.end
             ):
@@ -437,7 +447,8 @@ class LockTransfer:
 
     async def _waits(self, request: GetSessionLocks) -> SessionLocks:
         """The manager repeats a wait whose ticket is missing, as it must behind a retained lock."""
-        session, to_local = self._remote.session, self._numbers.to_local
+        session = self._remote.session
+        to_local = self._numbers.to_local
         found = await self._remote.call(GetSessionLocks(session), session=session)
         tickets = [
             lock.ticket
@@ -448,7 +459,8 @@ class LockTransfer:
 
     async def _test(self, request: TestLock) -> Any:
         await self._finish_releases(request.inode)
-        found, session = self._locally(request), self._remote.session
+        found = self._locally(request)
+        session = self._remote.session
         if found.locks or not self._is_shared(request):
             return found
         remote = replace(self._numbers.to_servers(request), session=session)

@@ -28,7 +28,8 @@ class LogBases:
     """
 
     def __init__(self, tree: Tree, unread: UnreadVersions) -> None:
-        self._tree, self._kv = tree, tree.kv
+        self._tree = tree
+        self._kv = tree.kv
         self._unread = unread
 
     def of(self, inode: int) -> Base | None:
@@ -81,7 +82,8 @@ class LogBases:
         inode = attributes.inode
         base = self.of(inode) or Base(attributes, *(self._tree.entry(inode) or (0, b"")))
         parent, name = dentry or (base.parent, base.name)
-        before, key = base.attributes, keys.numbered(records.COMMON_SIZE, inode)
+        before = base.attributes
+        key = keys.numbered(records.COMMON_SIZE, inode)
         if attributes.data_version > before.data_version:
             self._kv.delete(key)
         elif (

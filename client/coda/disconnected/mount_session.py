@@ -40,7 +40,8 @@ class MountSession:
         return self._listener
 
     def listen(self, events: SessionEvents) -> SessionEvents | None:
-        before, self._listener = self._listener, events
+        before = self._listener
+        self._listener = events
         return before
 
     def invalidate_all(self) -> None:

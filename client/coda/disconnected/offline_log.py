@@ -131,7 +131,9 @@ class OfflineLog:
         optimises: bool,
     ) -> None:
         """``trails``: empty, and the tree's view of the changed inodes."""
-        self.tree, self._kv, self._undo = tree, tree.kv, tree.undo
+        self.tree = tree
+        self._kv = tree.kv
+        self._undo = tree.undo
         self._trails = trails
         self._settings = settings
         self._bases = bases
@@ -330,9 +332,11 @@ class OfflineLog:
 
     def skip_superseded(self) -> None:
         """Apply ``optimise.skip_superseded`` to the deleted files. No change may be in flight."""
-        deleted, self._deleted = self._deleted, set()
+        deleted = self._deleted
+        self._deleted = set()
         for inode in sorted(deleted) if self._optimises else ():
-            base, known = self._bases.of(inode), self.tree.inode(inode)
+            base = self._bases.of(inode)
+            known = self.tree.inode(inode)
             is_file = known is not None and known.kind is Kind.FILE
             if is_file and (base is None or not base.attributes.size):
                 with self._superseding():
@@ -341,7 +345,8 @@ class OfflineLog:
     @contextmanager
     def _superseding(self) -> Iterator[None]:
         """Enclose an optimisation, which may move the effect of a change to a later one."""
-        self._first_changed, revision = self.end, self.revision
+        self._first_changed = self.end
+        revision = self.revision
         yield
         for barrier in self._barriers:
             if self._first_changed < barrier.end:
@@ -386,7 +391,8 @@ class OfflineLog:
 
     def take_rewritten(self) -> set[int]:
         """Return and reset the changes that ``put`` has stored."""
-        rewritten, self._rewritten = self._rewritten, set()
+        rewritten = self._rewritten
+        self._rewritten = set()
         return rewritten
 
     def remove(self, number: int) -> None:

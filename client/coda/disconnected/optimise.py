@@ -412,7 +412,8 @@ def skip_superseded(log: Log, number: int) -> None:
     ]
     if not later or not (log.is_open(at) and log.is_open(min(later))) or _is_exchange(rename):
         return
-    change, deletion = log.change(at), log.change(min(later))
+    change = log.change(at)
+    deletion = log.change(min(later))
     request = request_of(deletion)
     if not change.displaced or _is_exchange(request) or deletion.target == change.displaced:
         return
@@ -431,7 +432,8 @@ def withdraw(log: Log, at: int, inverse: Change[Any], time_ns: int) -> None:
 
     The inodes retain a change each, whose arrival replaces their local versions.
     """
-    change, request = log.change(at), request_of(log.change(at))
+    change = log.change(at)
+    request = request_of(log.change(at))
     subject = subject_of(change, request)
     if change.made:
         for number in list(log.trail(subject).own):
@@ -508,7 +510,8 @@ def _move_before(log: Log, at: int, change: LoggedChange, request: Rename) -> Re
     """The rename ``at``, if a later rename can be merged with it."""
     if not at or not log.is_open(at):
         return None
-    first, before = log.change(at), request_of(log.change(at))
+    first = log.change(at)
+    before = request_of(log.change(at))
     if not isinstance(before, Rename) or first.target != change.target or first.displaced:
         return None
     if (before.new_parent, before.new_name) != (request.parent, request.name):

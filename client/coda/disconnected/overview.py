@@ -27,7 +27,9 @@ class Overview:
         obstacle: Callable[[], str],
         paused: Callable[[], tuple[str, bool]],
     ) -> None:
-        self._tree, self._log, self._conflicts = local.tree, local.log, local.conflicts
+        self._tree = local.tree
+        self._log = local.log
+        self._conflicts = local.conflicts
         self._servers = servers
         self._clock = clock
         self._trouble = trouble

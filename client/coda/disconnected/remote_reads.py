@@ -59,7 +59,9 @@ class RemoteReads:
         self._entries = parts.entries
         self._merger = parts.merger
         self._remote = remote
-        self._emulator, self._log, self._tree = emulator, parts.log, parts.tree
+        self._emulator = emulator
+        self._log = parts.log
+        self._tree = parts.tree
         self._numbers = numbers
         self._connectivity = connectivity
         self._revalidation = revalidation
@@ -116,7 +118,9 @@ class RemoteReads:
     async def _merged_listing(self, request: Any) -> Any:
         """List an incompletely cached directory that has local changes, by merging the remote
         entries with the local ones."""
-        directory, cookie, found = request.inode, 0, list[DirectoryEntry]()
+        directory = request.inode
+        cookie = 0
+        found = list[DirectoryEntry]()
         log = self._log
 
         def remains(entry: DirectoryEntry) -> bool:

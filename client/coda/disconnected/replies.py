@@ -101,16 +101,15 @@ class TreeUpdater:
 
     def _made(self, request: Any, reply: Any) -> None:
         """Add a change by this mount to the complete state of the hoard."""
-        tree, undo = self._tree, self._undo
         displaced = reply.displaced if isinstance(reply, RenameDone) else None
-        undo.made(request, reply.attributes.inode, displaced.inode if displaced else 0)
+        self._undo.made(request, reply.attributes.inode, displaced.inode if displaced else 0)
         for directory, names in self._named:
             for name, found in names.items():
                 entry = directory.inode, name
-                undo.named(entry, found.inode if found else 0, tree.find(*entry) or 0)
-            known = tree.inode(directory.inode)
-            if known and undo.covers(known.number) and not tree.is_listed(known):
-                undo.save(known)  # another client has changed it too
+                self._undo.named(entry, found.inode if found else 0, self._tree.find(*entry) or 0)
+            known = self._tree.inode(directory.inode)
+            if known and self._undo.covers(known.number) and not self._tree.is_listed(known):
+                self._undo.save(known)  # another client has changed it too
 
     def refused(self, request: Request[Any], error: TideError) -> None:
         """Handle an error reply, which carries no version."""
@@ -165,7 +164,9 @@ class TreeUpdater:
         self._one(request, Node(reply.attributes))
 
     def _renamed(self, request: Any, reply: RenameDone) -> None:
-        moved, displaced, stays = reply.attributes, reply.displaced, reply.whiteout
+        moved = reply.attributes
+        displaced = reply.displaced
+        stays = reply.whiteout
         for attributes in (moved, reply.whiteout):
             if attributes is not None:
                 self._merger.update_inode(attributes)

@@ -70,7 +70,8 @@ class _Pins:
 
     def __init__(self, changes: OfflineLog, written: Collection[int], *, forks: bool) -> None:
         """``forks``: open file sets are not protected by the servers' locks."""
-        self._log, self._tree = changes, changes.tree
+        self._log = changes
+        self._tree = changes.tree
         self._written = written
         self._unprotected = written if forks else ()
         self._offline_until = changes.end if forks else changes.offline_until
@@ -91,13 +92,14 @@ class _Pins:
     def _repositories(self) -> set[int]:
         """The control directories with offline changes. The attributes of directories do not
         count: each lock file that comes and goes leaves a time in the log."""
-        changes, tree, directories = self._log, self._tree, set[int]()
-        for inode in changes.touched():
-            trail, known = changes.trail(inode), tree.inode(inode)
-            if known is None or min(trail.own, default=changes.end) >= self._offline_until:
+        directories = set[int]()
+        for inode in self._log.touched():
+            trail = self._log.trail(inode)
+            known = self._tree.inode(inode)
+            if known is None or min(trail.own, default=self._log.end) >= self._offline_until:
                 continue
-            entry = tree.entry(inode)
-            if entry and (known.kind is not Kind.DIRECTORY or changes.changes_at(entry)):
+            entry = self._tree.entry(inode)
+            if entry and (known.kind is not Kind.DIRECTORY or self._log.changes_at(entry)):
                 directories.add(entry[0])
         places = map(self._controls.of_directory, directories)
         return {place.top for place in places if place is not None}
@@ -112,7 +114,8 @@ class _Pins:
         place = self._controls.of_entry(entry) if self.has_directory(entry[0]) else None
         if place is not None and place.role in (Role.DATA, Role.CACHE):
             return True
-        changes, files = self._log, self._log.file_set(entry)
+        changes = self._log
+        files = self._log.file_set(entry)
         if changes.changes_at(entry) or (changes and changes.remote_name(*entry) != entry[1]):
             return True
         members = (
@@ -142,7 +145,8 @@ class Revalidation:
         self._unread = parts.unread
         self._xattrs = parts.xattrs
         self._remote = remote
-        self._log, self._tree = parts.log, parts.tree
+        self._log = parts.log
+        self._tree = parts.tree
         self._numbers = numbers
         self._connectivity = connectivity
         self._users = users
@@ -209,7 +213,8 @@ class Revalidation:
                 due_s = trio.current_time() + INTERVAL_S - RECALLED_S
                 continue
             try:
-                recalled, self._recalled = self._recalled, set()
+                recalled = self._recalled
+                self._recalled = set()
                 await self.refresh(recalled)
                 if trio.current_time() >= due_s:
                     await self._pass()
@@ -323,18 +328,20 @@ class Revalidation:
         return not (referral_epoch(now) or self._tree.was_listed(now.inode, now.data_version))
 
     async def _names(self, leased: set[int], changed: list[int], now: Attributes) -> None:
-        tree, directory = self._tree, now.inode
+        directory = now.inode
         if self._log.has_doubts:
             leased.discard(directory)
             return
-        remote: dict[bytes, Attributes | None] = {name: None for name, _ in tree.names(directory)}
+        remote: dict[bytes, Attributes | None] = {
+            name: None for name, _ in self._tree.names(directory)
+        }
 
         async def look_up(name: bytes) -> None:
             entry = await self._ask(Lookup(directory, name))
             remote[name] = entry and entry.attributes
 
         listing: dict[bytes, Dentry] | None = None
-        if not tree.is_complete(directory):
+        if not self._tree.is_complete(directory):
             await each(look_up, list(remote), AT_ONCE)
         elif (listing := await self._list(directory, remote)) is None:
             return
@@ -348,10 +355,12 @@ class Revalidation:
     async def _list(
         self, directory: int, remote: dict[bytes, Attributes | None]
     ) -> dict[bytes, Dentry] | None:
-        listing, cookie = {}, 0
+        listing = {}
+        cookie = 0
         while page := await self._ask(ReadDirectory(directory, cookie, READDIR_ENTRIES_MAX)):
             for entry in page.entries:
-                remote[entry.name], cookie = entry.attributes, entry.cookie
+                remote[entry.name] = entry.attributes
+                cookie = entry.cookie
                 listing[entry.name] = Dentry(entry.attributes.inode, entry.attributes.kind, cookie)
             if page.end:
                 return listing
@@ -364,14 +373,16 @@ class Revalidation:
         listing: dict[bytes, Dentry] | None,
     ) -> bool:
         """Adopt the remote entries that are not pinned. Return whether there were any."""
-        tree, directory, pins = self._tree, now.inode, self._pins()
-        new, is_exact = {}, True
+        directory = now.inode
+        pins = self._pins()
+        new = {}
+        is_exact = True
         for name, theirs in remote.items():
-            both = {tree.find(directory, name) or 0, theirs.inode if theirs else 0}
+            both = {self._tree.find(directory, name) or 0, theirs.inode if theirs else 0}
             is_own = theirs is None or self._log.touches(theirs.inode)
             if len(both) == 1 or (is_own and self._log.changes_at((directory, name))):
                 continue
-            is_ancestor = not both.isdisjoint(tree.upwards(directory))
+            is_ancestor = not both.isdisjoint(self._tree.upwards(directory))
             if is_ancestor or pins.has_entry((directory, name)) or both & pins.places:
                 is_exact = False
             else:

@@ -187,7 +187,8 @@ class DisconnectableServers:
             return self._reads.fetch(request)
         if self.emulates:
             return then(resolved(lambda: self._emulated(request)), lambda reply: (reply, empty))
-        learn, instead = self.updates.learner(request), self._instead(request)
+        learn = self.updates.learner(request)
+        instead = self._instead(request)
 
         def answer(error: TideError) -> Any:
             reply = instead(error)
@@ -210,7 +211,8 @@ class DisconnectableServers:
             # The mount may have connected during the wait, which can replace the session.
             if self.state is State.CONNECTED and session not in (None, self.session):
                 raise TideError(Code.SESSION_EXPIRED, "the mount has connected")
-        was_sent, doubt = not (self.emulates or self._orphans.concern(request)), None
+        was_sent = not (self.emulates or self._orphans.concern(request))
+        doubt = None
         is_write_back = isinstance(request, BeginLog | Reintegrate | ReserveBudgets)
         if is_write_back and not was_sent:  # the write-back sender has not yet noticed the takeover
             raise TideError(Code.NOT_CACHED, "write-back is suspended while offline")

@@ -28,7 +28,8 @@ class Succession:
         clock: Clock,
     ) -> None:
         self._remote = remote
-        self._emulator, self._tree = emulator, emulator.tree
+        self._emulator = emulator
+        self._tree = emulator.tree
         self._connectivity = connectivity
         self._session = session
         self._orphans = orphans
@@ -39,24 +40,25 @@ class Succession:
     def export(self) -> OfflineRecord:
         """Commit the journal, and return the state that is not in it."""
         self._storage.commit()
-        connectivity, emulator = self._connectivity, self._emulator
         return OfflineRecord(
             self._connectivity.state.value,
-            connectivity.is_flushing,
-            connectivity.round_trip_ms,
+            self._connectivity.is_flushing,
+            self._connectivity.round_trip_ms,
             self._session.emulated_id,
             self._locks.export(),
             list(self._tree.guessed),
-            emulator.unnamed,
+            self._emulator.unnamed,
             list(self._orphans),
         )
 
     def inherit(self, record: OfflineRecord) -> None:
         """Adopt the state of a predecessor, before the vfs is created."""
-        order, now_ns = self._connectivity.order, self._clock.monotonic_ns()
+        order = self._connectivity.order
+        now_ns = self._clock.monotonic_ns()
         connectivity = self._connectivity
         connectivity.start(now_ns, State(record.state))
-        connectivity.order, connectivity.is_flushing = order, record.is_flushing
+        connectivity.order = order
+        connectivity.is_flushing = record.is_flushing
         connectivity.round_trip_ms = record.round_trip_ms
         self._session.emulated_id = record.session
         self._tree.guess(*record.guessed)

@@ -109,7 +109,8 @@ class Transitions:
         self._sets.clear()
         self._unread.connected()
         self._opens.restore()
-        session, self._session.emulated_id = self._session.emulated_id, self._remote.session
+        session = self._session.emulated_id
+        self._session.emulated_id = self._remote.session
         self._locks.give(self._session.emulated_id)
         if session == self._session.emulated_id:
             self._session.events.linked()

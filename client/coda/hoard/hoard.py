@@ -154,7 +154,8 @@ class Hoard:
 
     def _adopt(self, walk: Walk) -> None:
         """Adopt the result of a complete walk: files that it has not found can be evicted."""
-        self._members, self._unfinished = walk.members, None
+        self._members = walk.members
+        self._unfinished = None
         self._earlier = self._states.earlier_inodes()
         self._containers.release_earlier_versions()
         self._index.hoard_changed(self)
@@ -181,7 +182,8 @@ class Hoard:
         fetched = fetched_bytes = 0
         for _ in range(ATTEMPTS):
             walked, behind = await self._fetch(on_progress, hurries=True)
-            fetched, fetched_bytes = fetched + walked.fetched, fetched_bytes + walked.fetched_bytes
+            fetched = fetched + walked.fetched
+            fetched_bytes = fetched_bytes + walked.fetched_bytes
             if not behind or walked.missing:
                 break
         try:
@@ -235,7 +237,8 @@ class Hoard:
 
     async def _compare(self, walk: Walk, *, hurries: bool) -> tuple[Walked, list[Group]]:
         """Run a walk that queries the servers, and record its time if all queries succeeded."""
-        began_ns, state_changed = self._clock.wall_ns(), self._servers.changed
+        began_ns = self._clock.wall_ns()
+        state_changed = self._servers.changed
         await self.refresher.send_own_changes()
         entries = self.all()
         behind = await self._advance(walk, entries, hurries=hurries)
@@ -322,7 +325,8 @@ class Hoard:
 
     def _take_reads(self) -> bool:
         """See ``CompleteStates.note_reads``."""
-        read, self._read = self._read, set()
+        read = self._read
+        self._read = set()
         return bool(self._undo) and self._states.note_reads(read, self.all())
 
     async def _follow_reads(self) -> None:
@@ -349,21 +353,20 @@ class Hoard:
         self._cached.show()
 
     def _roll_back(self) -> None:
-        core, containers = self._core, self._containers
         self._take_reads()
-        opened = core.files.all_open()
+        opened = self._core.files.all_open()
         in_use = [file.inode for file in opened if file.writers]
-        in_use += [lock.inode for lock in core.locks.held()]
+        in_use += [lock.inode for lock in self._core.locks.held()]
         in_use += [container.inode for container in (*self._index.all_changed(), *self._index.left)]
-        rollback = Rollback(self._parts, containers)
+        rollback = Rollback(self._parts, self._containers)
         changed = rollback.run(in_use)
         self._hidden |= rollback.hidden
         self._states.rolled_back()
         if changed:
             log.info("%d hoarded inodes return to the last complete state", len(changed))
             self._commit()
-            core.metadata.forget(changed)
-            core.kernel.invalidate_all(opened)
+            self._core.metadata.forget(changed)
+            self._core.kernel.invalidate_all(opened)
             self._list_changed.set()
 
     async def wait_shown_again(self) -> list[bytes]:
@@ -371,7 +374,8 @@ class Hoard:
         paths, relative to the mount point."""
         while not self._hidden or self._servers.emulates:
             await self._servers.changed.wait()
-        hidden, self._hidden = self._hidden, set()
+        hidden = self._hidden
+        self._hidden = set()
         return sorted(hidden)
 
     # --- automatic walks
@@ -429,7 +433,8 @@ class Hoard:
             was_due = self._changed.is_set() or bool(self._undo)  # more changes may follow
 
     async def _walk_quietly(self) -> None:
-        self._fetching_s, self._is_urgent = 0, False
+        self._fetching_s = 0
+        self._is_urgent = False
         if not self.all():
             return
         try:

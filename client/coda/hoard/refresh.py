@@ -54,7 +54,8 @@ class Refresher:
         self._revalidation = servers.revalidation
         self._tree = parts.tree
         self._vfs = vfs
-        self._write_back, self._pages = vfs.core.write_back, vfs.core.pages
+        self._write_back = vfs.core.write_back
+        self._pages = vfs.core.pages
         self._changes = vfs.core.changes
         self._metadata = vfs.core.metadata
         self._attributes = vfs.core.metadata.attributes
@@ -266,7 +267,8 @@ class UsedInodes:
                 nursery.start_soon(work)
 
     async def _fetch(self, wanted: Wanted) -> None:
-        number, began = wanted.inode.number, trio.current_time()
+        number = wanted.inode.number
+        began = trio.current_time()
         is_too_long = wanted.names and wanted.inode.size > PREFETCHED_ENTRIES_MAX
         try:
             if is_too_long:

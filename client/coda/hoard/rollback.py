@@ -31,7 +31,8 @@ class Rollback:
     def run(self, in_use: Iterable[int]) -> list[int]:
         """Apply and delete all undo records, and return the affected inodes. ``in_use``: the files
         that must stay as they are. The caller commits the journal."""
-        undo, in_use = self._undo, set(in_use)
+        undo = self._undo
+        in_use = set(in_use)
         for number in sorted(in_use):
             undo.keep(number)
             undo.rewritten(number)
@@ -51,11 +52,12 @@ class Rollback:
     # --- entries
 
     def _restore_entries(self) -> None:
-        tree, undo = self._tree, self._undo
         wanted = {
-            entry: record.inode for entry, record in undo.entries.items() if record.inode != UNKNOWN
+            entry: record.inode
+            for entry, record in self._undo.entries.items()
+            if record.inode != UNKNOWN
         }
-        removed = {entry: tree.find(*entry) or 0 for entry in wanted}
+        removed = {entry: self._tree.find(*entry) or 0 for entry in wanted}
         self.hidden = {self._path(inode) for inode in removed.values() if self._is_directory(inode)}
         restored = {
             entry: inode for entry, inode in wanted.items() if self._may_restore(entry, inode)
@@ -71,8 +73,10 @@ class Rollback:
         # A change by this mount may have taken the earlier name of an inode, or moved the earlier
         # inode of a name. The new entry is then better than none.
         for entry, number in removed.items():
-            is_wanted = number in undo.inodes or (wanted.get(entry) and self._is_readable(number))
-            if is_wanted and not tree.find(*entry) and not tree.names_of(number):
+            is_wanted = number in self._undo.inodes or (
+                wanted.get(entry) and self._is_readable(number)
+            )
+            if is_wanted and not self._tree.find(*entry) and not self._tree.names_of(number):
                 self._link(entry, number)
 
     def _is_directory(self, number: int) -> bool:
@@ -85,14 +89,16 @@ class Rollback:
         return b"/".join(reversed([name for _, name in filter(None, map(tree.entry, below))]))
 
     def _may_restore(self, entry: EntryKey, number: int) -> bool:
-        directory, earlier = self._tree.inode(entry[0]), self._undo.earlier(number)
+        directory = self._tree.inode(entry[0])
+        earlier = self._undo.earlier(number)
         if directory is None or not (directory.links or entry[0] in self._undo.inodes):
             return False
         return earlier is not None and entry in earlier.names
 
     def _names_elsewhere(self, number: int) -> list[EntryKey]:
         """The entries outside the hoard to which an inode was moved: those beyond its links."""
-        names, earlier = self._tree.names_of(number), self._undo.inodes[number]
+        names = self._tree.names_of(number)
+        earlier = self._undo.inodes[number]
         if earlier.inode.kind is Kind.DIRECTORY:
             return names
         outside = [entry for entry in names if self._undo.group_at(entry) is None]
@@ -117,7 +123,8 @@ class Rollback:
     # --- inodes
 
     def _restore_inode(self, number: int) -> None:
-        inode, record = self._tree.inode(number), self._undo.earlier(number)
+        inode = self._tree.inode(number)
+        record = self._undo.earlier(number)
         if inode is None:
             return
         earlier = inode if record is None else record.inode
@@ -127,7 +134,8 @@ class Rollback:
             if inode.kind is Kind.FILE:
                 self._restore_contents(inode, earlier)
             else:
-                inode.mtime_ns, inode.ctime_ns = earlier.mtime_ns, earlier.ctime_ns
+                inode.mtime_ns = earlier.mtime_ns
+                inode.ctime_ns = earlier.ctime_ns
         self._merger.restore(inode)
 
     def _restore_contents(self, inode: KnownInode, earlier: KnownInode) -> None:
@@ -135,6 +143,8 @@ class Rollback:
             if earlier.size and not self._index.has(inode.number, earlier.data_version):
                 return
             self._containers.revert(inode.number, earlier.data_version)
-            inode.data_version, inode.mtime_ns = earlier.data_version, earlier.mtime_ns
-            inode.size, inode.stored_bytes = earlier.size, earlier.stored_bytes
+            inode.data_version = earlier.data_version
+            inode.mtime_ns = earlier.mtime_ns
+            inode.size = earlier.size
+            inode.stored_bytes = earlier.stored_bytes
         inode.ctime_ns = earlier.ctime_ns

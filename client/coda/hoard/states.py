@@ -81,7 +81,8 @@ class CompleteStates:
     """The complete states of one hoard. The caller commits the journal."""
 
     def __init__(self, tree: Tree, containers: Containers, refresher: Refresher) -> None:
-        self._tree, self._undo = tree, tree.undo
+        self._tree = tree
+        self._undo = tree.undo
         self._containers = containers
         self._refresher = refresher
         self._behind_since_s: dict[Group, float] = {}
@@ -115,7 +116,8 @@ class CompleteStates:
 
     def follow(self, entries: list[HoardEntry]) -> None:
         """Forget the states of paths that have left the list."""
-        undo, groups = self._undo, set(_outermost(entries))
+        undo = self._undo
+        groups = set(_outermost(entries))
         others = (undo.groups() | set(undo.covered.values())) - groups
         gone = {other for other in others if not any(contains(group, other) for group in groups)}
         if groups:
@@ -134,7 +136,8 @@ class CompleteStates:
         undo = self._undo
         groups: set[Group] = set()
         for number in inodes:
-            earlier, cached = undo.inodes.get(number), self._as_cached(number)
+            earlier = undo.inodes.get(number)
+            cached = self._as_cached(number)
             if earlier and cached and earlier.inode.data_version < cached.data_version:
                 undo.take_version(cached)
             if undo.entries:
@@ -214,17 +217,16 @@ class CompleteStates:
         quiet_ms: int,
     ) -> set[Group]:
         """Return the groups that have advanced."""
-        undo, refresher = self._undo, self._refresher
-        with undo.observing() as seen, refresher.uninterrupted():
+        with self._undo.observing() as seen, self._refresher.uninterrupted():
             await trio.sleep(quiet_ms / 1000)
-            await refresher.send_own_changes()
-            covered = dict(undo.covered)
+            await self._refresher.send_own_changes()
+            covered = dict(self._undo.covered)
             found = [await self._inspect(group, walk.excluded) for group in sorted(groups)]
             parents = {
                 candidate.path[-1][0] if candidate.path else candidate.root for candidate in found
             }
             inodes = {inode for candidate in found for inode in candidate.inodes}
-            seen.update(await refresher.confirm(sorted(inodes), sorted(parents)))
+            seen.update(await self._refresher.confirm(sorted(inodes), sorted(parents)))
         # If the names have not changed since the walk began, it has cached each file at a version
         # that existed together with these names.
         lenient = urgent | {
@@ -238,7 +240,7 @@ class CompleteStates:
             if walk.fetches and not any(contains(candidate.group, other) for other in existing):
                 self._adopt(candidate, covered, ())
                 if (root := self._tree.inode(candidate.root)) is not None:
-                    undo.save(root)
+                    self._undo.save(root)
         return advanced
 
     def _complete(
@@ -303,13 +305,13 @@ class CompleteStates:
 
     def _is_cached(self, inode: KnownInode) -> bool:
         """Whether an inode is no less usable than in the complete state."""
-        number, tree = inode.number, self._tree
+        number = inode.number
         if inode.kind is Kind.DIRECTORY:
-            return self._refresher.has_names(inode) and tree.has_xattrs(inode)
-        has_data = inode.kind is not Kind.SYMLINK or tree.has_target(number)
+            return self._refresher.has_names(inode) and self._tree.has_xattrs(inode)
+        has_data = inode.kind is not Kind.SYMLINK or self._tree.has_target(number)
         if inode.kind is Kind.FILE and inode.size:
             has_data = self._containers.cached_version(number) >= inode.data_version
-        if has_data and tree.has_xattrs(inode):
+        if has_data and self._tree.has_xattrs(inode):
             return True
         if self._containers.changed(number) or self._refresher.is_changed_here(number):
             return True
@@ -317,7 +319,8 @@ class CompleteStates:
 
     def _as_cached(self, number: int) -> KnownInode | None:
         """A file at its newest cached version, if there is one."""
-        inode, container = self._tree.inode(number), self._containers.newest(number)
+        inode = self._tree.inode(number)
+        container = self._containers.newest(number)
         if inode is None or container is None or not container.version:
             return None
         if container.changed or container.version >= inode.data_version:
@@ -341,7 +344,8 @@ class CompleteStates:
         self, found: _Candidate, before: dict[EntryKey, Group], changing: Iterable[int]
     ) -> None:
         """``before``: what was covered before the inspection."""
-        undo, group = self._undo, found.group
+        undo = self._undo
+        group = found.group
         self._containers.mark_hoard()
         undo.drop({other for other in undo.groups() if contains(group, other)})
         undo.uncover(entry for entry in before.keys() - found.covered if self._has(group, entry))

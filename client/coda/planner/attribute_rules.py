@@ -19,7 +19,9 @@ _SET = {"mode": "the permissions were", "uid": "the owner was", "gid": "the grou
 
 def change_attributes(draft: Draft, item: Item) -> None:
     """SetAttributes, SetXattr and RemoveXattr."""
-    inode, request, now = item.subject, item.request, draft.remote(item.subject)
+    inode = item.subject
+    request = item.request
+    now = draft.remote(item.subject)
     if now is None:
         is_revived = not all(pending.sets_attributes for pending in draft.pending(inode))
         is_wanted = draft.local.is_linked(inode) and not is_directory_time(draft, item)
@@ -68,7 +70,8 @@ def _after(permissions: Permissions, item: Item) -> Permissions:
 def _exposure(draft: Draft, item: Item) -> str:
     """Why a change of permissions would expose data; empty if it would not."""
     inode = item.subject
-    ours, theirs = draft.last_permissions(inode), draft.permissions(draft.existing(inode))
+    ours = draft.last_permissions(inode)
+    theirs = draft.permissions(draft.existing(inode))
     if ours.exceeds(theirs):
         if (risk := risk_of_opening(draft, inode)) is Risk.UNVERIFIED:
             return UNVERIFIED
@@ -90,11 +93,13 @@ def is_directory_time(draft: Draft, item: Item) -> bool:
 
 
 def _set_attributes(draft: Draft, request: SetAttributes) -> list[str]:
-    before, now = draft.base(request.inode).attributes, draft.existing(request.inode)
+    before = draft.base(request.inode).attributes
+    now = draft.existing(request.inode)
     dropped: dict[str, Any] = {}
     causes = []
     for field in (*_SET, "atime_ns", "mtime_ns"):
-        ours, theirs = getattr(request, field), getattr(now, field)
+        ours = getattr(request, field)
+        theirs = getattr(now, field)
         if ours is None or theirs == getattr(before, field):
             continue
         dropped[field] = None
@@ -112,9 +117,11 @@ def _set_attributes(draft: Draft, request: SetAttributes) -> list[str]:
 
 
 def _set_xattr(draft: Draft, request: SetXattr | RemoveXattr) -> list[str]:
-    base, now = draft.base(request.inode), draft.existing(request.inode)
+    base = draft.base(request.inode)
+    now = draft.existing(request.inode)
     ours = request.value if isinstance(request, SetXattr) else None
-    before, theirs = base.xattrs.get(request.name), draft.xattrs(now).get(request.name)
+    before = base.xattrs.get(request.name)
+    theirs = draft.xattrs(now).get(request.name)
     is_same_mode = request.name != acl.ACCESS or base.attributes.mode == now.mode
     if theirs == ours and request.name != MODE_XATTR:
         return []

@@ -32,9 +32,11 @@ class ContentRules:
 
     def publish(self, item: Item) -> None:
         """Publish."""
-        draft, inode = self._draft, item.subject
+        draft = self._draft
+        inode = item.subject
         lasting = (entry for entry in draft.entries(inode) if entry in self._tree.names_of(inode))
-        entry, now = next(lasting, None) or entry_of(draft, inode), draft.remote(inode)
+        entry = next(lasting, None) or entry_of(draft, inode)
+        now = draft.remote(inode)
         if not self._local.is_linked(inode):
             return
         if draft.contents(inode) is None:
@@ -66,7 +68,8 @@ class ContentRules:
 
     def _obstacle(self, inode: int, now: Attributes) -> tuple[ConflictKind, str] | None:
         """Why the local data must not go to its remote inode."""
-        draft, entries = self._draft, self._draft.entries(inode)
+        draft = self._draft
+        entries = self._draft.entries(inode)
         is_moved = not any(draft.is_at(inode, entry) for entry in entries)
         is_superseded = is_moved and any(map(draft.lookup, entries))  # it may be a backup now
         if is_superseded or (draft.is_changed(inode) and not self._may_append(inode, now)):
@@ -90,12 +93,14 @@ class ContentRules:
         """Whether the local calls were appends, the remote file still has what they follow, and
         they commute with its additions."""
         draft = self._draft
-        cached, base = draft.contents(inode), draft.base(inode).attributes
+        cached = draft.contents(inode)
+        base = draft.base(inode).attributes
         if cached is None or not self._is_append(inode) or draft.change in self._contended:
             return False
         if base.size > min(cached.size, now.size) or cached.size + now.size > MERGED_MAX_BYTES:
             return False
-        common_size, ask = self._local.common_size(base), self._facts.ask
+        common_size = self._local.common_size(base)
+        ask = self._facts.ask
         # The local data between the two sizes has arrived already. While it ends the remote file,
         # the rest only continues it.
         theirs = ask((Ask.THEIR_ADDITION, now.inode, inode, common_size, base.size), Shape.OTHER)
@@ -154,32 +159,33 @@ class ContentRules:
 
     def _is_unchanged(self, inode: int, entry: EntryKey, files: FileSet) -> bool:
         """A companion that both sides have removed does not count, nor does equal data."""
-        draft, theirs = self._draft, self._draft.lookup(entry)
+        theirs = self._draft.lookup(entry)
         if theirs is None:
-            return not draft.number(inode) or (
+            return not self._draft.number(inode) or (
                 entry != files.main and not self._local.is_linked(inode)
             )
-        if not draft.is_at(inode, entry):
+        if not self._draft.is_at(inode, entry):
             return False
         is_written = self._log.stores(inode) and not self._is_append(inode)
-        return not draft.is_changed(inode) or (
+        return not self._draft.is_changed(inode) or (
             is_written and self._placement.is_equal(inode, theirs)
         )
 
     def _fork(self, files: FileSet, ours: dict[EntryKey, int]) -> None:
         """Copy the local set to free names. Its logged changes then apply to the copy."""
-        draft, placement = self._draft, self._placement
-        theirs, is_taken = draft.lookup(files.main), any(map(draft.lookup, files.entries))
+        draft = self._draft
+        theirs = draft.lookup(files.main)
+        is_taken = any(map(draft.lookup, files.entries))
         remains = any(self._tree.find(*entry) for entry in files.entries)
         if is_taken:
-            name = placement.conflict_name(files.main, files.suffixes)
+            name = self._placement.conflict_name(files.main, files.suffixes)
             for entry in files.entries:
                 draft.set_remote_name(entry, name + entry[1].removeprefix(files.name))
             draft.effects.forked += files.entries
         for entry, inode in ours.items():
-            if self._local.is_linked(inode) and placement.can_copy(inode):
-                placement.make_writable(files.directory)
-                placement.copy(inode, entry)
+            if self._local.is_linked(inode) and self._placement.can_copy(inode):
+                self._placement.make_writable(files.directory)
+                self._placement.copy(inode, entry)
             else:
                 draft.bind(inode, None)
         if not remains:
@@ -189,7 +195,8 @@ class ContentRules:
                 " it is kept"
             )
         elif not is_taken:
-            kind, detail = ConflictKind.UPDATE_REMOVE, REMOVED
+            kind = ConflictKind.UPDATE_REMOVE
+            detail = REMOVED
         else:
             kind = ConflictKind.UPDATE_UPDATE if files.main in ours else ConflictKind.NAME_NAME
             detail = "another client changed it or its journal too; each version has its journal"
@@ -207,7 +214,9 @@ class ContentRules:
     def complete_sets(self) -> bool:
         """Send the writes to open members too, so that each set is that of one instant. Return
         whether the last unit had a set."""
-        draft, sets, self._sets = self._draft, self._sets, []
+        draft = self._draft
+        sets = self._sets
+        self._sets = []
         for inode in (draft.occupant(entry) for files in sets for entry in files.entries):
             cached = draft.contents(inode)
             is_sent = any(

@@ -223,7 +223,9 @@ class Draft:
         facts: Facts,
         progress: PlannedEffects,
     ) -> None:
-        self.local, self.log, self.tree = local, local.log, local.tree
+        self.local = local
+        self.log = local.log
+        self.tree = local.tree
         self.contents = contents
         self.facts = facts
         self.progress = progress
@@ -247,7 +249,8 @@ class Draft:
     def finish(self) -> None:
         """Complete an outcome. Its effects are recorded together with its last step."""
         for inode in self._rebased:
-            now, base = self.remote(inode), self.base(inode)
+            now = self.remote(inode)
+            base = self.base(inode)
             parent, name = self.entry(inode) or (base.parent, base.name)
             is_same = now is not None and self.permissions(now) == self.base_permissions(inode)
             self.effects.bases.append((replace(base, parent=parent, name=name), is_same))
@@ -316,7 +319,8 @@ class Draft:
     def base(self, inode: int) -> Base:
         """The state of an inode on which its remaining changes are based."""
         if inode not in self.progress.bases:
-            base, now = _stored_base(self.local, self.contents(inode), inode), self.remote(inode)
+            base = _stored_base(self.local, self.contents(inode), inode)
+            now = self.remote(inode)
             if now is not None and was_only_invalidated(base.attributes, now):
                 base = replace(
                     base, attributes=replace(base.attributes, data_version=now.data_version)
@@ -447,7 +451,8 @@ class Draft:
 
     def guard_entry(self, entry: EntryKey) -> None:
         """Rely on the remote inode at an entry, and on its contents."""
-        directory, found = self.existing(entry[0]), self.lookup(entry)
+        directory = self.existing(entry[0])
+        found = self.lookup(entry)
         self.guard(directory)
         if found is not None:
             self.guard(found, contents=True)
@@ -463,7 +468,8 @@ class Draft:
 
     def state_deletion(self, inode: int, directory: int) -> None:
         """Let the last step, which deletes a name of an inode, state the local permissions."""
-        deletions, packed = self.log.deletions, self.local.item(self.change).change.ancestors
+        deletions = self.log.deletions
+        packed = self.local.item(self.change).change.ancestors
         seen: list[Ancestor] = decoded(list[Ancestor], packed) if packed else []
         if not seen or seen[0].inode != directory:
             seen = deletions.ancestors(directory)
@@ -496,7 +502,8 @@ class Draft:
 
     def add_links(self, inode: int, count: int) -> None:
         """Describe a step that gives an inode a name (1), moves one (0) or removes one (-1)."""
-        now, before = self.existing(inode), self.base(inode).attributes
+        now = self.existing(inode)
+        before = self.base(inode).attributes
         is_gone = now.kind is Kind.DIRECTORY and count < 0
         self.rebase(inode, links=0 if is_gone else max(0, before.links + count))
         self._update_remote(now, links=0 if is_gone else now.links + count)
@@ -515,10 +522,13 @@ class Draft:
     def create(self, inode: int, entry: EntryKey, request: Any) -> None:
         """Create the remote inode for a local one, with the permissions that the servers derive
         (``make_inode`` in `metaserver/state/operations/`)."""
-        directory, made = self.existing(entry[0]), self.last(inode)[0]
-        number, self.progress.next_inode = self.progress.next_inode, self.progress.next_inode + 1
+        directory = self.existing(entry[0])
+        made = self.last(inode)[0]
+        number = self.progress.next_inode
+        self.progress.next_inode = self.progress.next_inode + 1
         self.step(replace(request, parent=directory.inode, name=self.remote_name(entry)), number)
-        is_directory, inherited = made.kind is Kind.DIRECTORY, directory.mode & acl.SET_GROUP_ID
+        is_directory = made.kind is Kind.DIRECTORY
+        inherited = directory.mode & acl.SET_GROUP_ID
         initial = acl.InitialPermissions(made.mode, None, None)
         if made.kind is not Kind.SYMLINK:
             default = self.xattrs(directory).get(acl.DEFAULT)
@@ -550,7 +560,9 @@ class Draft:
     def set_attributes(self, request: SetAttributes) -> None:
         """Change attributes. Only an owner may state a time, so the time of the change is sent as
         "now" (utimensat(2))."""
-        inode, mode, xattrs = request.inode, request.mode, self.xattrs(self.existing(request.inode))
+        inode = request.inode
+        mode = request.mode
+        xattrs = self.xattrs(self.existing(request.inode))
         values = {
             attribute: getattr(request, attribute)
             for attribute in ("mode", "uid", "gid", "atime_ns", "mtime_ns")
@@ -570,7 +582,9 @@ class Draft:
 
     def set_xattr(self, request: SetXattr | RemoveXattr) -> None:
         """Set or remove an extended attribute."""
-        inode, mode, value = request.inode, self.existing(request.inode).mode, None
+        inode = request.inode
+        mode = self.existing(request.inode).mode
+        value = None
         self.update(inode)
         if isinstance(request, SetXattr):
             request, value = replace(request, flags=0), request.value
@@ -586,18 +600,17 @@ class Draft:
                 key: stored for key, stored in {**xattrs, name: value}.items() if stored is not None
             }
 
-        now, base = self.existing(inode), self.base(inode)
+        now = self.existing(inode)
+        base = self.base(inode)
         self.progress.xattrs[now.inode] = updated(self.xattrs(now))
         self.progress.bases[inode] = replace(base, xattrs=updated(base.xattrs))
 
     def publish(self, inode: int, *, appends: bool = False) -> None:
         """Send the newest data of a file, which completes all its logged writes. ``appends``: add
         the unsent data to another client's version, which the base then still lacks."""
-        now, cached, mtime_ns = (
-            self.existing(inode),
-            self.contents(inode),
-            self.last(inode)[0].mtime_ns,
-        )
+        now = self.existing(inode)
+        cached = self.contents(inode)
+        mtime_ns = self.last(inode)[0].mtime_ns
         assert cached is not None, f"inode {inode} is cached"
         if cached.changed and cached.mtime_ns is not None:
             mtime_ns = cached.mtime_ns

@@ -48,7 +48,8 @@ def _has_moved(draft: Draft, inode: int) -> bool:
 def report_moved(draft: Draft, item: Item, redo: Callable[[Item, EntryKey], Redo | None]) -> bool:
     """List a change. A new or written inode is listed once, under its last name, with ``redo``.
     Return whether data is retained."""
-    inode, entries = item.subject, entries_of(item.request)
+    inode = item.subject
+    entries = entries_of(item.request)
     draft.effects.diverged += [directory for directory, _ in entries]
     what = in_full(draft.tree, item.change)
     if not (item.change.made or isinstance(item.request, Publish)):
@@ -70,7 +71,8 @@ def report_moved(draft: Draft, item: Item, redo: Callable[[Item, EntryKey], Redo
 def _report(
     draft: Draft, entry: EntryKey, what: str, redo: Redo | None = None, retained: int = 0
 ) -> None:
-    above, path = entry_by_path(draft.tree, entry[0]), path_of(draft.tree, entry)
+    above = entry_by_path(draft.tree, entry[0])
+    path = path_of(draft.tree, entry)
     at = replace(above, name=b"/".join(filter(None, (above.name, entry[1]))))
     if not path.startswith("/") and at.directory in draft.tree.volume_roots():
         path = "/" + at.name.decode(errors="backslashreplace")  # it was the root of this mount

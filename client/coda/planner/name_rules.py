@@ -72,7 +72,8 @@ class NameRules:
     """The rules, for one plan."""
 
     def __init__(self, draft: Draft, placement: Placement) -> None:
-        self._draft, self._local = draft, draft.local
+        self._draft = draft
+        self._local = draft.local
         self._log = draft.log
         self._tree = draft.tree
         self._placement = placement
@@ -83,7 +84,8 @@ class NameRules:
     def _examine(self, inode: int, entry: EntryKey) -> Former:
         draft = self._draft
         self._placement.find_directory(entry[0])
-        base, now = draft.base(inode).attributes, draft.remote(inode)
+        base = draft.base(inode).attributes
+        now = draft.remote(inode)
         if not draft.number(inode):
             fate = Fate.ABSENT
         elif now is not None and draft.is_at(inode, entry):
@@ -105,17 +107,17 @@ class NameRules:
 
     def create(self, item: Item) -> None:
         """Create, MakeDirectory and MakeSymlink."""
-        draft, placement, inode = self._draft, self._placement, item.subject
+        inode = item.subject
         request: Any = item.request
         entry = request.parent, request.name
-        placement.make_writable(request.parent)
+        self._placement.make_writable(request.parent)
         if self._stays(inode, entry) and (self._opens(item, entry) or self._joins(inode, entry)):
             return
-        is_taken = placement.make_free(entry)
-        if item.change.is_copy or placement.needs_copy(inode, request.parent):
-            placement.copy(inode, entry)
+        is_taken = self._placement.make_free(entry)
+        if item.change.is_copy or self._placement.needs_copy(inode, request.parent):
+            self._placement.copy(inode, entry)
         else:
-            draft.create(
+            self._draft.create(
                 inode,
                 entry,
                 replace(request, exclusive=True, open=False)
@@ -126,7 +128,9 @@ class NameRules:
 
     def link(self, item: Item) -> None:
         """Link."""
-        draft, request, inode = self._draft, item.request, item.subject
+        draft = self._draft
+        request = item.request
+        inode = item.subject
         assert isinstance(request, Link)
         entry = request.parent, request.name
         saved = self._local.saved_entry(item)
@@ -173,24 +177,28 @@ class NameRules:
 
     def _opens(self, item: Item, entry: EntryKey) -> bool:
         """Adopt a remote file that nobody has written, if open(2) would have opened it."""
-        draft, request, theirs = self._draft, item.request, self._draft.lookup(entry)
+        request = item.request
+        theirs = self._draft.lookup(entry)
         if theirs is None or not isinstance(request, Create) or request.exclusive:
             return False
         is_blank = (theirs.kind, theirs.data_version) == (Kind.FILE, FIRST_VERSION)
-        if not is_blank or draft.permissions(theirs).exceeds(draft.last_permissions(item.subject)):
+        if not is_blank or self._draft.permissions(theirs).exceeds(
+            self._draft.last_permissions(item.subject)
+        ):
             return False
-        draft.bind(item.subject, theirs)
+        self._draft.bind(item.subject, theirs)
         return True
 
     def _joins(self, inode: int, entry: EntryKey, source: EntryKey | None = None) -> bool:
         """Let an existing remote inode stand for one that gets a name: an equal inode under that
         name, or the saved file if another client has moved it. ``source``: the name to remove."""
-        draft, theirs, former = self._draft, self._draft.lookup(entry), self._former.get(entry)
+        theirs = self._draft.lookup(entry)
+        former = self._former.get(entry)
         follows = theirs is None and former is not None and self._may_follow(inode, former)
         target = former.now if former and follows else theirs
         if target is None or not (follows or self._placement.is_equal(inode, target)):
             return False
-        is_former = former is not None and draft.number(former.inode) == target.inode
+        is_former = former is not None and self._draft.number(former.inode) == target.inode
         if former is not None and not self._set_aside(former.inode, entry) and is_former:
             return False
         if source is not None:
@@ -198,13 +206,14 @@ class NameRules:
         self._placement.adopt(inode, target)
         self._former.pop(entry, None)
         if former is not None and follows:
-            draft.publish(inode)
-            if target.mode == former.base.mode != (mode := draft.last(inode)[0].mode):
-                draft.set_attributes(SetAttributes(inode, mode=mode))
+            self._draft.publish(inode)
+            if target.mode == former.base.mode != (mode := self._draft.last(inode)[0].mode):
+                self._draft.set_attributes(SetAttributes(inode, mode=mode))
         return True
 
     def _may_follow(self, inode: int, former: Former) -> bool:
-        draft, now = self._draft, former.now
+        draft = self._draft
+        now = former.now
         if former.fate is not Fate.MOVED or now is None or draft.remote(former.inode) is None:
             return False
         return (
@@ -221,7 +230,7 @@ class NameRules:
     def _set_aside(self, inode: int, entry: EntryKey) -> bool:
         """Part the former file of a save from its remote inode, unless it has a name other than
         that of its backup. A backup becomes a new file."""
-        draft, placement = self._draft, self._placement
+        draft = self._draft
         names = [other for other in draft.entries(inode) if other != entry]
         names.sort(key=lambda name: draft.is_at(inode, name))
         if len(names) > (inode in self._backups):
@@ -230,14 +239,16 @@ class NameRules:
             return False
         draft.bind(inode, None)
         self._backups.discard(inode)
-        if names and self._local.is_linked(inode) and placement.can_copy(inode):
-            placement.revive(inode, names[0])
+        if names and self._local.is_linked(inode) and self._placement.can_copy(inode):
+            self._placement.revive(inode, names[0])
         return True
 
     def _arrived(self, inode: int, entry: EntryKey, *, is_taken: bool) -> None:
         """Report the conflict of an inode that has got a name, if there is one."""
-        draft, former = self._draft, self._former.pop(entry, None)
-        later, now = self._local.next_at(entry, draft.change), draft.existing(inode)
+        draft = self._draft
+        former = self._former.pop(entry, None)
+        later = self._local.next_at(entry, draft.change)
+        now = draft.existing(inode)
         is_shared = isinstance(self._local.item(draft.change).request, Rename) and not (
             now.inode in draft.progress.created
             or self._tree.was_written_locally(inode, now.data_version)
@@ -286,7 +297,8 @@ class NameRules:
         }
         if not theirs or not self._log.stores(inode):
             return
-        ours, last = draft.last_permissions(inode), draft.last(inode)[0]
+        ours = draft.last_permissions(inode)
+        last = draft.last(inode)[0]
         merged = ours._replace(**theirs)
         if merged.exceeds(ours) or (merged.readers and opened_ancestor(draft, inode)):
             detail = (
@@ -338,14 +350,15 @@ class NameRules:
 
     def remove(self, item: Item) -> None:
         """Unlink and RemoveDirectory."""
-        draft, request, inode = self._draft, item.request, item.subject
+        request = item.request
+        inode = item.subject
         assert isinstance(request, Unlink | RemoveDirectory)
         entry = request.parent, request.name
         if self._is_rescued(request.parent) or (
-            inode in self._backups and not draft.is_at(inode, entry)
+            inode in self._backups and not self._draft.is_at(inode, entry)
         ):
             return
-        if isinstance(request, RemoveDirectory) and draft.number(inode):
+        if isinstance(request, RemoveDirectory) and self._draft.number(inode):
             self._placement.find_directory(inode)
         former = self._examine(inode, entry)
         if self._lacks_successor(inode, entry):
@@ -353,7 +366,7 @@ class NameRules:
         if former.fate is Fate.NOTHING:
             self._unlink(inode, entry)
         elif former.fate is Fate.REMOVED and former.now is not None:
-            draft.rebase(inode, links=former.base.links - 1)
+            self._draft.rebase(inode, links=former.base.links - 1)
         if self._is_reused(entry):
             self._await_successor(entry, former._replace(was_deleted=True))
         else:
@@ -366,7 +379,8 @@ class NameRules:
             self._draft.diverge(entry[0])
 
     def _unlink(self, inode: int, entry: EntryKey) -> None:
-        draft, now = self._draft, self._draft.existing(inode)
+        draft = self._draft
+        now = self._draft.existing(inode)
         self._placement.make_writable(entry[0])
         draft.guard(now, contents=True)
         draft.step(
@@ -380,7 +394,8 @@ class NameRules:
 
     def _lacks_successor(self, inode: int, entry: EntryKey) -> bool:
         """Keep a file that was deleted to make way for one that another client has moved."""
-        draft, later = self._draft, self._local.next_at(entry, self._draft.change)
+        draft = self._draft
+        later = self._local.next_at(entry, self._draft.change)
         if later is None or not isinstance(later.request, Rename) or self._local.is_linked(inode):
             return False
         if not (
@@ -417,7 +432,8 @@ class NameRules:
     def _report_kept(self, entry: EntryKey, former: Former) -> None:
         theirs = former.now
         if former.fate is Fate.REPLACED:
-            cause, theirs = "replaced it: the new one is kept", self._draft.lookup(entry)
+            cause = "replaced it: the new one is kept"
+            theirs = self._draft.lookup(entry)
         elif former.fate is Fate.MOVED:
             cause = "moved it: it is kept"
         elif former.fate is not Fate.CHANGED:
@@ -438,14 +454,19 @@ class NameRules:
 
     def rename(self, item: Item) -> None:
         """Rename."""
-        draft, request, inode = self._draft, item.request, item.subject
+        draft = self._draft
+        request = item.request
+        inode = item.subject
         assert isinstance(request, Rename)
-        old, new = (request.parent, request.name), (request.new_parent, request.new_name)
+        old = (request.parent, request.name)
+        new = (request.new_parent, request.new_name)
         if self._local.is_kind(inode, Kind.DIRECTORY) and draft.number(inode):
             self._placement.find_directory(inode)
         self._placement.find_directory(new[0])
-        source, displaced = self._examine(inode, old), item.change.displaced
-        is_here, is_linked = draft.is_at(inode, old), self._local.is_linked(inode)
+        source = self._examine(inode, old)
+        displaced = item.change.displaced
+        is_here = draft.is_at(inode, old)
+        is_linked = self._local.is_linked(inode)
         is_intact = is_here and not (source.base.kind is Kind.FILE and draft.is_changed(inode))
         if request.flags & RenameFlags.EXCHANGE:
             self._exchange(inode, old, displaced, new)
@@ -491,7 +512,7 @@ class NameRules:
 
     def _make_way(self, former: Former, old: EntryKey, displaced: int, new: EntryKey) -> None:
         """Rename the former file of a save. If others have used it, its backup is a copy."""
-        draft, inode = self._draft, former.inode
+        inode = former.inode
         self._await_successor(old, former)
         if former.fate is Fate.NOTHING:
             self._move(inode, old, displaced, new)
@@ -499,7 +520,7 @@ class NameRules:
             # The copy cannot wait for the successor: the write would reach the remote file.
             self._displace(displaced, new)
             if former.now is not None:
-                draft.bind(inode, None)
+                self._draft.bind(inode, None)
             self._placement.revive(inode, new)
         else:
             self._backups.add(inode)
@@ -519,11 +540,11 @@ class NameRules:
             self._former[entry] = former
 
     def _move(self, inode: int, old: EntryKey, displaced: int, new: EntryKey) -> None:
-        draft, placement = self._draft, self._placement
+        draft = self._draft
         if self._exposes(inode, old, new):
             return
-        placement.make_writable(old[0])
-        placement.make_writable(new[0])
+        self._placement.make_writable(old[0])
+        self._placement.make_writable(new[0])
         if draft.is_at(inode, new):  # rename(2) would leave both names
             self._unlink(inode, old)
             return
@@ -535,7 +556,7 @@ class NameRules:
         is_ours = now.kind is Kind.FILE and now.links == 1 and not draft.is_changed(inode)
         if not replaces and is_ours and self._stays(inode, new) and self._joins(inode, new, old):
             return
-        is_taken = not replaces and placement.make_free(new)
+        is_taken = not replaces and self._placement.make_free(new)
         if replaces:
             draft.guard_entry(new)
         flags = 0 if replaces else RenameFlags.NOREPLACE
@@ -546,7 +567,7 @@ class NameRules:
         if replaces:
             draft.state_deletion(displaced, new[0])
             draft.add_links(displaced, -1)
-        placement.vacated(old, new)
+        self._placement.vacated(old, new)
         self._arrived(inode, new, is_taken=is_taken)
 
     def _exchange(self, inode: int, old: EntryKey, other: int, new: EntryKey) -> None:

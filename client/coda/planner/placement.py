@@ -62,7 +62,8 @@ def report(
 ) -> None:
     """List a conflict. ``has_ours``: the local version has the remote name of the entry. For the
     rest, see ``Listed`` and ``Conflict``."""
-    path, at = path_of(draft.tree, entry), remote_entry(draft, entry)
+    path = path_of(draft.tree, entry)
+    at = remote_entry(draft, entry)
     conflict = Conflict(
         kind, path, "", detail, draft.time_ns, entry=at, until=draft.log.end, **fields
     )
@@ -129,9 +130,9 @@ class Placement:
     def find_directory(self, directory: int, *, creates: bool = False) -> bool:
         """Whether a directory is on the servers. A directory that has taken the place of a removed
         one, as after a restore from the trash, stands for it. ``creates``: recreate it if not."""
-        draft, missing = self._draft, list[tuple[int, EntryKey]]()
-        while draft.remote(directory) is None:
-            entry = draft.entry(directory)
+        missing = list[tuple[int, EntryKey]]()
+        while self._draft.remote(directory) is None:
+            entry = self._draft.entry(directory)
             if entry is None or len(missing) == DEPTH_MAX or self._tree.inode(directory) is None:
                 return False
             missing.append((directory, entry))
@@ -158,18 +159,23 @@ class Placement:
 
     def is_equal(self, inode: int, theirs: Attributes) -> bool:
         """Whether a remote inode can stand for a local one, with no loss and no new readers."""
-        draft, ours = self._draft, self._draft.last(inode)[0]
+        ours = self._draft.last(inode)[0]
         if (theirs.kind, theirs.device) != (ours.kind, ours.device) or referral_epoch(theirs):
             return False
         if ours.kind is Kind.DIRECTORY:
-            remote, other = draft.permissions(theirs), draft.last_permissions(inode)
+            remote = self._draft.permissions(theirs)
+            other = self._draft.last_permissions(inode)
             return not (remote.exceeds(other) or other.exceeds(remote))
         if ours.kind is Kind.SYMLINK:
             return self._facts.ask((Ask.TARGET, theirs.inode), b"") == self._target(inode)
-        cached = draft.contents(inode)
+        cached = self._draft.contents(inode)
         if cached is None:
             return not (ours.size or theirs.size)
-        if cached.changed or cached.size != theirs.size or theirs.inode in draft.progress.inodes:
+        if (
+            cached.changed
+            or cached.size != theirs.size
+            or theirs.inode in self._draft.progress.inodes
+        ):
             return False
         return self._facts.ask(
             (Ask.STARTS_ALIKE, theirs.inode, inode, cached.version, cached.size), False
@@ -194,14 +200,14 @@ class Placement:
 
     def conflict_name(self, entry: EntryKey, suffixes: tuple[bytes, ...] = ()) -> bytes:
         """A name that is free on both sides, also with each suffix."""
-        draft, reserved = self._draft, max(map(len, suffixes), default=0)
+        reserved = max(map(len, suffixes), default=0)
 
         def is_used(name: bytes) -> bool:
             is_local = self._tree.find(entry[0], name) or self._log.changes_at((entry[0], name))
-            return bool(is_local or draft.lookup(entry, name))
+            return bool(is_local or self._draft.lookup(entry, name))
 
         is_ref = self._local.controls.of_entry(entry) is not None
-        date = conflict_date(draft.time_ns, is_ref=is_ref)
+        date = conflict_date(self._draft.time_ns, is_ref=is_ref)
         names = (
             conflict_name(entry[1], self._host, date, attempt, reserved=reserved, is_ref=is_ref)
             for attempt in count(1)
@@ -219,7 +225,8 @@ class Placement:
 
     def vacated(self, entry: EntryKey, to: EntryKey | None = None) -> None:
         """End the use of a conflict name whose inode was removed, or moved ``to`` another entry."""
-        draft, name = self._draft, self._draft.remote_name(entry)
+        draft = self._draft
+        name = self._draft.remote_name(entry)
         if name == entry[1] or self._local.next_at(entry, draft.change):
             return
         if (files := self._local.set_of(entry)) is not None and entry != files.main:
@@ -233,10 +240,12 @@ class Placement:
 
     def can_copy(self, inode: int) -> bool:
         """Whether an inode is completely cached."""
-        draft, ours = self._draft, self._draft.last(inode)[0]
+        ours = self._draft.last(inode)[0]
         if ours.kind is Kind.SYMLINK:
             return self._tree.has_target(inode)
-        return ours.kind is not Kind.FILE or not ours.size or draft.contents(inode) is not None
+        return (
+            ours.kind is not Kind.FILE or not ours.size or self._draft.contents(inode) is not None
+        )
 
     def _target(self, link: int) -> bytes:
         return self._tree.target(link)
@@ -244,7 +253,8 @@ class Placement:
     def needs_copy(self, inode: int, parent: int) -> bool:
         """Whether the logged creation of an inode would give it other readers than it has."""
         draft = self._draft
-        base, now = draft.base(parent), draft.existing(parent)
+        base = draft.base(parent)
+        now = draft.existing(parent)
         inherited = [
             (
                 attributes.gid if attributes.mode & acl.SET_GROUP_ID else None,
@@ -265,7 +275,8 @@ class Placement:
     def copy(self, inode: int, entry: EntryKey) -> None:
         """Create a remote inode at a free entry, with the last local contents and attributes."""
         draft = self._draft
-        (ours, xattrs), names = draft.last(inode), draft.entries(inode)
+        (ours, xattrs) = draft.last(inode)
+        names = draft.entries(inode)
         if owner := self._owners.get(draft.change):
             before = draft.last_permissions(inode)
             mode = before._replace(gid=owner[1]).within(before) & ~(
@@ -303,7 +314,8 @@ class Placement:
     def revive(self, inode: int, entry: EntryKey) -> None:
         """Recreate an inode that was changed locally, and that the servers do not have."""
         draft = self._draft
-        was_removed, ancestor = bool(draft.number(inode)), draft.base(inode).attributes
+        was_removed = bool(draft.number(inode))
+        ancestor = draft.base(inode).attributes
         if not self.can_copy(inode):
             detail = "another client removed it" if was_removed else "the servers do not have it"
             report(draft, ConflictKind.UPDATE_REMOVE, entry, f"{detail}, and it is not cached")

@@ -119,20 +119,24 @@ class _Planner:
         self.draft = draft = Draft(local, setting.numbers, setting.contents, facts, before.copy())
         placement = Placement(draft, setting.host, setting.owners)
         self.contents = ContentRules(draft, placement, setting.contended)
-        self._setting, self._placement = setting, placement
+        self._setting = setting
+        self._placement = placement
         self._failed: tuple[int, TideError] | None = None
         self._names = NameRules(draft, placement)
         self._refusals = Refusals(draft, refusals)
 
     def add(self, at: int, unit: Unit) -> None:
-        draft, setting, refused = self.draft, self._setting, self._refusals.spread(unit)
+        draft = self.draft
+        refused = self._refusals.spread(unit)
         draft.unit = at
         for item in sorted(unit, key=draft.local.position):
             if item.number in draft.progress.done:
                 continue
             draft.change, draft.time_ns = item.number, item.change.time_ns
-            draft.may_watch = setting.has_watches and item.number not in setting.contended
-            if item.number in setting.exclusive and (error := self._error_of(item, refused)):
+            draft.may_watch = (
+                self._setting.has_watches and item.number not in self._setting.contended
+            )
+            if item.number in self._setting.exclusive and (error := self._error_of(item, refused)):
                 self._failed = self._failed or (item.number, error)
             if is_in_moved_volume(draft, item):
                 self._refusals.refuse_moved(item)

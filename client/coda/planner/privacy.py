@@ -102,7 +102,8 @@ def may_receive(draft: Draft, inode: int, holder: int) -> bool:
 
 def lacks_protection(draft: Draft, inode: int, holder: int) -> bool:
     """Whether a private directory above a local inode does not protect the remote ``holder``."""
-    private, now = _private(draft, draft.local.above(inode)), draft.existing(holder)
+    private = _private(draft, draft.local.above(inode))
+    now = draft.existing(holder)
     return bool(opened_ancestor(draft, inode)) or has_escaped(
         _enclosing(draft, directory, holder, now) for _, directory in private
     )
@@ -119,10 +120,8 @@ def leaves_private(draft: Draft, inode: int, parent: int, new_parent: int) -> bo
 
 def _leaves(draft: Draft, inode: int, above: list[int], new_above: list[int]) -> bool:
     new_above = _still_enclosing(draft, new_above)
-    left, own = (
-        [directory for directory in above if directory not in new_above],
-        draft.permissions(draft.existing(inode)),
-    )
+    left = [directory for directory in above if directory not in new_above]
+    own = draft.permissions(draft.existing(inode))
     new = [own, *(_widest(draft, directory) for directory in new_above)] if left else []
     before = [
         draft.permissions(now)
@@ -198,7 +197,8 @@ def conceal_superseded(draft: Draft, top: int) -> None:
         now = None if draft.local.is_linked(inode) else draft.remote(inode)
         if now is None or not (theirs := draft.permissions(now)).readers:
             continue
-        base, last = draft.base(inode).attributes, draft.last(inode)[0]
+        base = draft.base(inode).attributes
+        last = draft.last(inode)[0]
         if now.kind is Kind.FILE and now.links > base.links:  # it remains, under another's name
             continue
         is_written = now.kind is Kind.FILE and last.data_version != base.data_version
@@ -209,7 +209,8 @@ def conceal_superseded(draft: Draft, top: int) -> None:
 
 def _subtree(draft: Draft, top: int) -> list[int]:
     """An inode and the cached inodes below it, including those that the log takes out of it."""
-    inodes, found = [top], {top}
+    inodes = [top]
+    found = {top}
     for inode in inodes:
         if draft.local.is_kind(inode, Kind.DIRECTORY):
             changes = [draft.local.item(number).change for number in draft.log.trail(inode).entries]

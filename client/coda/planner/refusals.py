@@ -55,7 +55,8 @@ class Refusals:
     """The rules, for one plan. ``errors``: the refusals, by change."""
 
     def __init__(self, draft: Draft, errors: Mapping[int, TideError]) -> None:
-        self._draft, self._local = draft, draft.local
+        self._draft = draft
+        self._local = draft.local
         self._log = draft.log
         self._tree = draft.tree
         self._errors = errors
@@ -91,16 +92,16 @@ class Refusals:
 
     def withholds(self, item: Item) -> bool:
         """List a removal that follows refused data, because the data may have been its copy."""
-        draft, entry = self._draft, entry_freed_by(item.request)
+        entry = entry_freed_by(item.request)
         if item.number >= self._refused_until or not isinstance(item.request, Unlink):
             return False
-        if entry is None or self._tree.find(*entry) or not draft.is_at(item.subject, entry):
+        if entry is None or self._tree.find(*entry) or not self._draft.is_at(item.subject, entry):
             return False
-        if self._local.is_linked(item.subject) or not draft.existing(item.subject).size:
+        if self._local.is_linked(item.subject) or not self._draft.existing(item.subject).size:
             return False
         detail = "it is not removed, because the servers have refused data that was written earlier"
         report(
-            draft,
+            self._draft,
             ConflictKind.REFUSED,
             entry,
             detail,
@@ -116,8 +117,11 @@ class Refusals:
 
     def refuse(self, item: Item, error: TideError, refused: Mapping[int, TideError]) -> None:
         """List a refused change."""
-        draft, inode, request = self._draft, item.subject, item.request
-        detail, entries = f"{_MESSAGES[type(request)]}: {error}", entries_of(request)
+        draft = self._draft
+        inode = item.subject
+        request = item.request
+        detail = f"{_MESSAGES[type(request)]}: {error}"
+        entries = entries_of(request)
         draft.diverge(*directories_of(request))
         if item.change.made or isinstance(request, Publish):
             self._retain(item, detail)
@@ -186,7 +190,8 @@ class Refusals:
 
     def _retain(self, item: Item, detail: str) -> None:
         """List a new inode or written data once, under its last name."""
-        draft, inode = self._draft, item.subject
+        draft = self._draft
+        inode = item.subject
         entry = entry_of(draft, inode)
         draft.diverge(*(other[0] for other in draft.entries(inode) if other != entry))
         pending = [other for other in draft.pending(inode) if not other.is_exchange]
@@ -218,7 +223,8 @@ class Refusals:
 
     def _creation(self, item: Item, entry: EntryKey) -> Redo | None:
         """One file of a set must not be sent again without the others."""
-        ours, files = self._draft.last(item.subject)[0], self._local.set_of(entry)
+        ours = self._draft.last(item.subject)[0]
+        files = self._local.set_of(entry)
         companions = files.companions if files else ()
         if ours.kind not in _ACTIONS or any(
             self._tree.find(*companion) for companion in companions

@@ -91,7 +91,8 @@ class LocalState:
     """Queries of the log and the local tree, valid until either changes."""
 
     def __init__(self, local: LocalFacts) -> None:
-        self.log, self.tree = local.log, local.tree
+        self.log = local.log
+        self.tree = local.tree
         self.controls = ControlDirectories(local.log)
         self._conflicts = local.conflicts
         self._bases = local.parts.bases
@@ -300,7 +301,8 @@ def _run(numbers: list[int], beyond: int, reach: Callable[[int], int]) -> list[i
 
 
 def _closure(state: LocalState, first: int, limit: int, is_left: Callable[[int], bool]) -> Unit:
-    found, todo = {first}, [first]
+    found = {first}
+    todo = [first]
     while todo:
         item = state.item(todo.pop())
         removes_directory = isinstance(item.request, RemoveDirectory) or state.is_kind(

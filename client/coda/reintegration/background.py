@@ -114,13 +114,15 @@ class Background:
             return True
         if not isinstance(item.request, Publish):
             return False
-        uploader, inode = self._uploader, item.subject
+        inode = item.subject
         if self._rounds.is_running(inode):
             return True
-        container, entry = self._containers.newest(inode), self._tree.entry(inode)
+        container = self._containers.newest(inode)
+        entry = self._tree.entry(inode)
         if (
             container is None
-            or uploader.unsent_bytes(container, uploader.prefix_bytes(container)) <= LARGE_BYTES
+            or self._uploader.unsent_bytes(container, self._uploader.prefix_bytes(container))
+            <= LARGE_BYTES
         ):
             return False
         return self.is_full or any(

@@ -72,7 +72,8 @@ class BlockedChanges:
     def has_any_before(self, end: int) -> bool:
         """Whether all changes below ``end`` must wait, and none for an upload of its own. That
         includes those that are not classified yet, as after each change of the causes."""
-        state, uploads = LocalState(self._local), self.obstacles.uploads
+        state = LocalState(self._local)
+        uploads = self.obstacles.uploads
         log = state.log
         earlier = takewhile(end.__gt__, (number for number, _ in log.all(self._skipped)))
         others = list(
@@ -145,7 +146,8 @@ class BlockedChanges:
         closed, uploads = self.obstacles
         if closed and volume_of(state, item) in closed:
             return True
-        found, todo = {item.number}, [item]
+        found = {item.number}
+        todo = [item]
         for needed in todo:
             if uploads is not None and uploads.delays(needed):
                 return True

@@ -20,7 +20,8 @@ from ..planner.units import LocalState
 from .blocked import Obstacles, Uploading, volume_of
 from .queries import AT_ONCE, Queries
 
-RETRY_MIN_S, RETRY_MAX_S = 0.5, 30
+RETRY_MIN_S = 0.5
+RETRY_MAX_S = 30
 HOPELESS_RETRY_S = 600
 """The interval while the free space is less than the size of the file, which may have holes."""
 
@@ -93,7 +94,7 @@ class Causes:
 
     async def follow_moves(self, gate: OpenGate) -> None:
         """Block the changes in frozen volumes, behind which the others would wait."""
-        tree, frozen = self._tree, set[int]()
+        frozen = set[int]()
 
         async def ask(root: int) -> None:
             with suppress(TideError):  # the sender handles it
@@ -101,7 +102,9 @@ class Causes:
                     frozen.add(root)
 
         if gate.is_switching:
-            await each(ask, list(filter(tree.inode, sorted(tree.volume_roots()))), AT_ONCE)
+            await each(
+                ask, list(filter(self._tree.inode, sorted(self._tree.volume_roots()))), AT_ONCE
+            )
         if frozen != self._frozen:
             self._frozen = frozen
             self._changed()
@@ -113,7 +116,8 @@ class Causes:
 
     def pause(self, change: int, near: int, error: TideError, began_s: float) -> None:
         """Pause the volume of a change, whose attempt began at ``began_s``."""
-        state, now_s = LocalState(self._local), trio.current_time()
+        state = LocalState(self._local)
+        now_s = trio.current_time()
         item = state.item(change)
         volume = volume_of(state, item)
         before = self._paused.get(volume)
@@ -142,7 +146,8 @@ class Causes:
     def begin_attempt(self) -> None:
         """Release all volumes if ``resume`` was called. No attempt may be in progress."""
         if self._is_resumed:
-            self._is_resumed, self._retried = False, set(self._paused)
+            self._is_resumed = False
+            self._retried = set(self._paused)
             self._changed()
 
     async def retry_due(self, queries: Queries) -> None:

@@ -76,7 +76,8 @@ class Ledger:
         self._merger = local.parts.merger
         self._send_progress = local.parts.send_progress
         self._queries = queries
-        self._log, self._tree = local.log, local.tree
+        self._log = local.log
+        self._tree = local.tree
         self._journal = local.journal
         self._conflicts = local.conflicts
         self._numbers = servers.numbers
@@ -121,10 +122,8 @@ class Ledger:
         self.settle(settled, copied=numbers)
 
     async def _completed(self, listed: Listed) -> Conflict:
-        conflict, ancestor = (
-            await with_versions(self._queries.meta, listed.conflict),
-            listed.ancestor,
-        )
+        conflict = await with_versions(self._queries.meta, listed.conflict)
+        ancestor = listed.ancestor
         if ancestor is not None and ancestor.kind is Kind.FILE:
             conflict = replace(
                 conflict, base=await durability.ancestor(self._containers, ancestor.inode, ancestor)
@@ -174,7 +173,8 @@ class Ledger:
 
     def _rebase(self, base: Base, now: Attributes | None) -> dict[int, Base | None]:
         """Store a base, or return it if the log has no change of its inode."""
-        attributes, entry = base.attributes, (base.parent, base.name)
+        attributes = base.attributes
+        entry = (base.parent, base.name)
         if now is not None:
             at = RemoteEntry(self._numbers.to_remote(base.parent), self._log.remote_name(*entry))
             if at.name != base.name:
@@ -191,13 +191,15 @@ class Ledger:
     ) -> dict[int, Base | None]:
         """Give a forked set its conflict name locally too, so that a program which has the set open
         notices that before it creates the next journal."""
-        log, tree = self._log, self._tree
+        log = self._log
         if not entries or any(map(log.changes_at, entries)):
             return {}
         directory = entries[0][0]
-        before = Base(tree.require(directory).attributes())
+        before = Base(self._tree.require(directory).attributes())
         for entry in entries:
-            self._entries.set_own_name(directory, log.remote_name(*entry), tree.find(*entry) or 0)
+            self._entries.set_own_name(
+                directory, log.remote_name(*entry), self._tree.find(*entry) or 0
+            )
             if log.remote_name(*entry) != entry[1]:
                 self._entries.set_own_name(*entry, 0)
                 log.renamed(*entry, entry[1])
@@ -208,7 +210,8 @@ class Ledger:
         """Adopt the bases of inodes that have no further changes in the log, and commit.
         ``copied``: those with a new remote inode, whose versions are counted afresh."""
         for inode, base in inodes.items():
-            known, remote = self._tree.inode(inode), self._numbers.to_remote(inode)
+            known = self._tree.inode(inode)
+            remote = self._numbers.to_remote(inode)
             if base is None or known is None or remote >= FIRST_LOCAL_INODE:
                 continue
             attributes = replace(base.attributes, inode=inode)
@@ -312,7 +315,8 @@ class Channel:
         self._send_progress = local.parts.send_progress
         self._listing = listing
         self._meta = queries.meta
-        self._log, self._journal = local.log, local.journal
+        self._log = local.log
+        self._journal = local.journal
         self._ledger = ledger
         self._batches = BatchSender(queries.meta)
 

@@ -54,7 +54,8 @@ Applied = list[tuple[Attempt, Any]]
 async def settle(meta: MetaServers, local: Local, numbers: InodeNumbers) -> dict[int, Base | None]:
     """Leave no change in doubt. Return the merged results of ``OfflineLog.done``; the caller adopts
     them and commits. An error leaves the log unchanged."""
-    log, bases = local.log, local.parts.bases
+    log = local.log
+    bases = local.parts.bases
     doubts: dict[int, Doubt] = {}
     linked = set()
     while unasked := log.in_doubt - doubts.keys():
@@ -64,7 +65,8 @@ async def settle(meta: MetaServers, local: Local, numbers: InodeNumbers) -> dict
                 linked.add(number)
     settled: dict[int, Base | None] = {}
     for number, doubt in sorted(doubts.items()):
-        change, applied = log.change(number), _applied(doubt)
+        change = log.change(number)
+        applied = _applied(doubt)
         request = request_of(change)
         if number in linked and change.sent_as is not None:
             numbers.add(change.made, change.sent_as.attributes.inode)
@@ -137,7 +139,9 @@ def _was_sent(bases: LogBases, request: Publish, doubt: Doubt, applied: Applied)
     writes = [
         (attempt.end, reply.attributes) for attempt, reply in applied if isinstance(reply, Node)
     ]
-    base, origin, at = bases.of(request.inode), doubt.origin, doubt.append_at
+    base = bases.of(request.inode)
+    origin = doubt.origin
+    at = doubt.append_at
     if not writes or base is None or origin is None:
         return False
     now: Attributes = writes[-1][1]
@@ -155,7 +159,8 @@ def _was_made(bases: LogBases, numbers: InodeNumbers, change: LoggedChange, repl
         return False
     if change.made:
         numbers.add(change.made, reply.attributes.inode)
-    reply, entries = numbers.from_servers(reply), entries_of(request)
+    reply = numbers.from_servers(reply)
+    entries = entries_of(request)
     moved = {change.made: entries[0]} if change.made else {}
     if isinstance(request, Rename):
         moved[change.target] = entries[1]

@@ -121,12 +121,11 @@ class LostHistory:
         return self._connectivity.order is not Order.DISCONNECT
 
     async def _compare(self, history: int) -> None:
-        local, numbers = self._local, self._numbers
         async with self._open_session() as core:
             for inode in self._containers.inodes():
                 if (container := self._cached(inode)) is None:
                     continue
-                now = await _find(core, RemoteEntry(numbers.to_remote(inode), b""))
+                now = await _find(core, RemoteEntry(self._numbers.to_remote(inode), b""))
                 is_same = await self._is_same(core, container.path, now)
                 if not self._may_compare() or self._history() != history:
                     return
@@ -135,7 +134,7 @@ class LostHistory:
                     self._mount_session.corrected([inode])
                     self._journal.commit()
         await self._journal.sync()
-        local.store_history(history)
+        self._local.store_history(history)
         self._journal.commit()
         self._connection.decide()
 
@@ -156,7 +155,8 @@ class LostHistory:
 
     async def _compare_one(self, core: Core, number: int, entry: RemoteEntry) -> None:
         conflicts = self._conflicts
-        now, conflict = await _find(core, entry), conflicts.get(number)
+        now = await _find(core, entry)
+        conflict = conflicts.get(number)
         if conflict is None:
             return
         if await self._is_same(core, conflict.kept, now):
@@ -186,7 +186,8 @@ class LostHistory:
 
     def _cached(self, inode: int) -> Container | None:
         """The container of a file, unless its data is unsent, and so left to reintegration."""
-        container, known = self._containers.newest(inode), self._tree.inode(inode)
+        container = self._containers.newest(inode)
+        known = self._tree.inode(inode)
         if container is None or known is None or known.kind is not Kind.FILE or not known.links:
             return None
         if container.changed or not container.version or is_local_only(container):
@@ -201,18 +202,19 @@ class LostHistory:
             self._container_files.protect(container, synced=True)
             self._containers.abandon(container, cause)
             return
-        tree, kept = self._tree, self._quarantine.add(container)
-        conflict = preserved(tree, container.inode, kept, cause, self._clock.wall_ns())
-        entry = entry_by_path(tree, container.inode)
-        if entry.directory == tree.mounted:
-            top = self._numbers.to_remote(tree.mounted)
+        kept = self._quarantine.add(container)
+        conflict = preserved(self._tree, container.inode, kept, cause, self._clock.wall_ns())
+        entry = entry_by_path(self._tree, container.inode)
+        if entry.directory == self._tree.mounted:
+            top = self._numbers.to_remote(self._tree.mounted)
             conflict = replace(conflict, entry=replace(entry, directory=top))
         self._conflicts.add(replace(conflict, their_version=now))
 
 
 def preserved(tree: Tree, inode: int, kept: str, cause: str, now_ns: int) -> Conflict:
     """The conflict of a cached file that is quarantined as ``kept``."""
-    known, redo = tree.inode(inode), None
+    known = tree.inode(inode)
+    redo = None
     if known is not None:
         redo = Redo(Action.WRITE, known.mode, known.uid, known.gid, mtime_ns=known.mtime_ns)
     detail = f"{cause}. The cached version is preserved as {kept}"

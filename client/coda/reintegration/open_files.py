@@ -23,7 +23,8 @@ class OpenFileReview:
     def __init__(
         self, local: Local, servers: DisconnectableServers, containers: Containers
     ) -> None:
-        self._log, self._tree = local.log, local.tree
+        self._log = local.log
+        self._tree = local.tree
         self._local = local
         self._servers = servers
         self._opens = servers.opens
@@ -38,14 +39,16 @@ class OpenFileReview:
         if not self._servers.emulates:
             return {}
         if self._state is not self._servers.changed:
-            self._state, self._reviewed = self._servers.changed, set()
+            self._state = self._servers.changed
+            self._reviewed = set()
         pending: dict[int, FileSet | None] = {}
         # The loss of a lock would drop what was written since the last review.
         self._reviewed -= {
             inode for inode in self._refused_locks() if self._containers.changed(inode)
         }
         for inode in set(self._opens.inodes()) - self._reviewed:
-            known, dentry = self._tree.inode(inode), self._tree.entry(inode)
+            known = self._tree.inode(inode)
+            dentry = self._tree.entry(inode)
             if known is None or not known.links or dentry is None:
                 continue
             files = self._log.file_set(dentry)
@@ -60,10 +63,12 @@ class OpenFileReview:
 
     async def run(self, queries: Queries, sender: Sender) -> None:
         """Review the pending files. This may add changes to the log."""
-        pending, reviewed = self.pending(), self._reviewed
+        pending = self.pending()
+        reviewed = self._reviewed
         for files in sorted({files for files in pending.values() if files is not None}):
             await sender.compare_open(files)
-        numbers, log_writes = self._servers.numbers, self._servers.mount().log_writes
+        numbers = self._servers.numbers
+        log_writes = self._servers.mount().log_writes
         written = [inode for inode in pending if self._containers.changed(inode)]
         now = await queries.attributes({numbers.to_remote(inode): inode for inode in written})
         for inode in written:

@@ -23,7 +23,9 @@ class ConflictForecast:
     """Runs the planner over the log, as the sender would, and retains only the conflicts."""
 
     def __init__(self, local: Local, setting: Setting) -> None:
-        self._local, self._log, self._tree = local, local.log, local.tree
+        self._local = local
+        self._log = local.log
+        self._tree = local.tree
         self._setting = setting
         self._progress = PlannedEffects(FIRST_LOCAL_INODE // 2)
         self._planned = 0
@@ -52,7 +54,8 @@ class ConflictForecast:
         last = max(islice(window, REINTEGRATED_AT_ONCE_MAX))
 
         def planner(facts: Facts) -> Plan:
-            state, numbers = LocalState(self._local), list(filter(self._log.has, window))
+            state = LocalState(self._local)
+            numbers = list(filter(self._log.has, window))
             units = units_of(state, numbers, REINTEGRATED_AT_ONCE_MAX, self._progress.done)
             return plan(
                 self._setting,
@@ -69,7 +72,8 @@ class ConflictForecast:
         for outcome in planned.outcomes:
             if details := [listed.conflict.detail for listed in outcome.effects.conflicts]:
                 self._conflicts[min(outcome.effects.changes)] = "; ".join(details)
-        self._progress, self._planned = planned.progress, last
+        self._progress = planned.progress
+        self._planned = last
         return True
 
     def _path_then(self, change: LoggedChange) -> str:

@@ -119,11 +119,14 @@ class Reintegration:
         round_trips = 2 * LINK_ROUND_TRIPS  # half of them for the queries
         with trio.move_on_after(self._servers.round_trip().timeout_s(PLAN_TIMEOUT_MS, round_trips)):
             async with self._open_session() as core:
-                local, numbers, prediction = self._local, self._servers.numbers, self._prediction
+                numbers = self._servers.numbers
+                prediction = self._prediction
                 if prediction is None or not after:
-                    prediction = ConflictForecast(local, self._setting(core))
+                    prediction = ConflictForecast(self._local, self._setting(core))
                 self._prediction = prediction if after + count < len(self._log) else None
-                survey = Survey(Queries(core.meta), Uploads(core, self._uploader), local, numbers)
+                survey = Survey(
+                    Queries(core.meta), Uploads(core, self._uploader), self._local, numbers
+                )
                 return await prediction.describe(survey, after, count)
         raise TideError(Code.DISCONNECTED, "a plan needs the servers, to check for conflicts")
 
@@ -143,7 +146,8 @@ class Reintegration:
             if not self.is_suspended:
                 await self._locks.update(self._connectivity)
             if not self._log:
-                self._connectivity.is_flushing, self.failure = False, ""
+                self._connectivity.is_flushing = False
+                self.failure = ""
             if not self._may_send():
                 if self._servers.state is State.CONNECTED:
                     with suppress(TideError):  # it is retried
@@ -166,10 +170,12 @@ class Reintegration:
                 self._connection.decide()
 
     async def _run_session(self, core: Core) -> None:
-        local, queries = self._local, Queries(core.meta)
+        local = self._local
+        queries = Queries(core.meta)
         ledger = Ledger(queries, local, self._servers, self._containers, self._metadata.forget)
         channel = Channel(queries, local, ledger, self._revalidation.listing)
-        setting, withdraw = self._setting(core), self._exclusive.withdraw
+        setting = self._setting(core)
+        withdraw = self._exclusive.withdraw
         repositories = Repositories(
             queries, local, self._servers, self._containers, ledger, setting
         )
@@ -252,7 +258,8 @@ class Reintegration:
 
     def _report_failure(self, error: BaseException) -> None:
         """Report why changes could not be sent. They stay in the log."""
-        text, count = "%d changes cannot be sent yet: %s", len(self._log)
+        text = "%d changes cannot be sent yet: %s"
+        count = len(self._log)
         self.failure = str(error) if isinstance(error, TideError) else f"internal error: {error!r}"
         if isinstance(error, TideError):
             log.warning(text, count, error)

@@ -52,9 +52,12 @@ class Repositories:
         self._bases = local.parts.bases
         self._queries = queries
         self._meta = queries.meta
-        self._local, self._log, self._tree = local, local.log, local.tree
+        self._local = local
+        self._log = local.log
+        self._tree = local.tree
         self._connectivity = local.connectivity
-        self._servers, self._numbers = servers, servers.numbers
+        self._servers = servers
+        self._numbers = servers.numbers
         self._revalidation = servers.revalidation
         self._containers = containers
         self._ledger = ledger
@@ -77,7 +80,9 @@ class Repositories:
     def rejects(self, plan: Plan) -> bool:
         """Whether a plan needs a comparison first. It does if it has a conflict in a control
         directory, which another client must have changed since the last comparison."""
-        state, planned, conflicted = LocalState(self._local), [], set[int]()
+        state = LocalState(self._local)
+        planned = []
+        conflicted = set[int]()
         for outcome in plan.outcomes:
             items = [state.item(number) for number in outcome.effects.changes]
             planned += items
@@ -175,7 +180,8 @@ class Repositories:
                 return RemoteEntry(0, name), None
             directory = above[0]
             names.insert(0, self._log.remote_name(*above))
-        number, found = self._numbers.existing(directory), None
+        number = self._numbers.existing(directory)
+        found = None
         remote = RemoteEntry(number, b"/".join(names))
         for part in filter(None, names):
             if (found := await self._queries.lookup(number, part)) is None:
@@ -229,6 +235,7 @@ class Repositories:
         return is_own and ours.place(entry).role is Role.LOCK
 
     def _free_name(self, listing: dict[bytes, Attributes], time_ns: int) -> bytes:
-        host, date = self._setting.host, conflict_date(time_ns, is_ref=True)
+        host = self._setting.host
+        date = conflict_date(time_ns, is_ref=True)
         names = (conflict_name(WRAPPER_STEM, host, date, at, is_ref=True) for at in count(1))
         return next(name for name in names if name not in listing)

@@ -22,7 +22,8 @@ class LocalRepository:
     the tree changes."""
 
     def __init__(self, state: LocalState, top: Place) -> None:
-        self.state, self.top = state, top
+        self.state = state
+        self.top = top
         self.directories = {top.top: top}
         """Including those that the log removes. Parents come first."""
         self.inodes = dict.fromkeys([top.top])
@@ -111,7 +112,8 @@ class RemoteChanges:
         self.has_changed_data = False
         self.caches: dict[EntryKey, RewrittenCache] = {}
         self.missing: set[int] = set()
-        self._local, self._state = local, local.state
+        self._local = local
+        self._state = local.state
         self._numbers = numbers
         self._contents = contents
         self._is_current = is_current
@@ -123,7 +125,8 @@ class RemoteChanges:
 
     def _compare(self, directory: int, number: int) -> None:
         """Compare a local directory with a remote one; 0: with none."""
-        log, tree = self._state.log, self._state.tree
+        log = self._state.log
+        tree = self._state.tree
         cached = dict(tree.names(directory))
         is_same = number and number == self._numbers.existing(directory)
         if is_same and all(map(self._is_current, [directory, *cached.values()])):
@@ -139,7 +142,8 @@ class RemoteChanges:
         if tree.is_complete(directory) or not self._state.is_linked(directory):
             names |= remote.keys()
         for entry in ((directory, name) for name in sorted(names)):
-            before, theirs = log.inode_before(entry), remote.get(log.remote_name(*entry))
+            before = log.inode_before(entry)
+            theirs = remote.get(log.remote_name(*entry))
             if not self._is_same(before, theirs):
                 self._note(entry, before, theirs)
             if (below := before or cached.get(entry[1], 0)) in self._local.directories:

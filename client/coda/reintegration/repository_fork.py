@@ -72,14 +72,17 @@ class Separation:
         self._entries = local.parts.entries
         self._merger = local.parts.merger
         self._refreshes = local.parts.refreshes
-        self._log, self._tree, self._conflicts = local.log, local.tree, local.conflicts
+        self._log = local.log
+        self._tree = local.tree
+        self._conflicts = local.conflicts
         self._numbers = servers.numbers
         self._mount_session = servers.mount_session
         self._revalidation = servers.revalidation
         self._containers = containers
         self._index = containers.index
         self._ledger = ledger
-        self._repository, self._state = repository, repository.state
+        self._repository = repository
+        self._state = repository.state
         self._top = repository.top.top
         self._time_ns = time_ns
         self._settled: dict[int, Base | None] = {}
@@ -121,7 +124,8 @@ class Separation:
         """``listings``: those of the remote version and of the host, with all below them."""
         entry = self._tree.entry(self._top)
         assert entry is not None, "the top of the mount is not forked"
-        host, path = destination.host, path_of(self._tree, entry)
+        host = destination.host
+        path = path_of(self._tree, entry)
         conflict = Conflict(
             ConflictKind.REMOVE_UPDATE,
             path,
@@ -198,12 +202,14 @@ class Separation:
         """The inodes to create, parents first, and the entries that share remote inodes. Any
         other entry leaves the tree."""
         remote = {now.inode: now for listing in listings.values() for now in listing.values()}
-        copies, links = dict.fromkeys([self._top]), []
+        copies = dict.fromkeys([self._top])
+        links = []
         todo = [(self._top, self._repository.top)]
         for directory, above in todo:
             self._complete(directory, listings, remote)
             for name, inode in self._tree.names(directory):
-                place, now = above.below(name), remote.get(self._numbers.existing(inode))
+                place = above.below(name)
+                now = remote.get(self._numbers.existing(inode))
                 self._log.renamed(directory, name, name)
                 is_foreign_lock = place.role is Role.LOCK and not self._is_own(inode)
                 if place.role is Role.WRAPPER or is_foreign_lock:
@@ -274,9 +280,11 @@ class Separation:
 
     def _drop_changes(self, whole: set[int]) -> None:
         """Drop the changes inside the control directory, and all those of ``whole`` inodes."""
-        repository, dropped = self._repository, []
+        repository = self._repository
+        dropped = []
         for item in repository.items:
-            entries, displaced = entries_of(item.request), item.change.displaced
+            entries = entries_of(item.request)
+            displaced = item.change.displaced
             if item.subject in whole or item.subject in repository.made:
                 is_inside = True
             elif entries:
@@ -312,8 +320,8 @@ class Separation:
 
     def _make_wrapper(self, entry: EntryKey, host: Attributes, name: bytes) -> int:
         """Log the creation of a wrapper, and return its local number."""
-        tree, host = self._tree, self._numbers.from_servers(host)
-        ours = tree.require(self._top).attributes()
+        host = self._numbers.from_servers(host)
+        ours = self._tree.require(self._top).attributes()
         self._merger.update_inode(host)
         self._entries.set_former_entry(host.inode, *entry)
         self._record_bases([host.inode])
@@ -348,11 +356,14 @@ class Separation:
 
     def _log_creation(self, inode: int, entry: EntryKey) -> None:
         self._record_bases([inode, entry[0]])
-        container, known = self._containers.newest(inode), self._tree.require(inode)
+        container = self._containers.newest(inode)
+        known = self._tree.require(inode)
         if not self._tree.has_xattrs(known):  # an uncached ACL may deny what the mode grants
-            known.mode, known.xattrs = known.mode & OWNER_ONLY, 0
+            known.mode = known.mode & OWNER_ONLY
+            known.xattrs = 0
         if container is not None and not container.changed and container.version:
-            known.data_version, known.size = container.version, container.size
+            known.data_version = container.version
+            known.size = container.size
         self._tree.put(known)
         request = creation_of(self._tree, known.attributes(), entry)
         self._log.add(request, self._time_ns, made=inode, is_copy=True)

@@ -160,7 +160,8 @@ class PartialUploads:
 
     def resume(self, view: Frozen) -> StagingState | None:
         """The progress of an earlier upload of the same container, if it is usable."""
-        progress, record = self._live.get(view.inode), self._records.get(view.inode)
+        progress = self._live.get(view.inode)
+        record = self._records.get(view.inode)
         if progress is None and record is not None and record.content == _content_of(view):
             done = IntervalSet(record.done)
             progress = self._live[view.inode] = StagingState(view.original, record.source, done)
@@ -319,8 +320,11 @@ class ResumingUploader:
         self.containers = containers
         self.local = local
         self._log = local.log
-        self.tree, self.log = local.tree, local.log
-        self.numbers, self.work, self.connection = servers.numbers, servers.work, servers.connection
+        self.tree = local.tree
+        self.log = local.log
+        self.numbers = servers.numbers
+        self.work = servers.work
+        self.connection = servers.connection
         self._bases = local.parts.bases
         self._spoiled: set[int] = set()
         """Inodes whose last frozen view was spoiled."""
@@ -532,7 +536,8 @@ class ResumingTransfers(Transfers):
     async def _write_in_steps(
         self, view: Frozen, source: File, progress: StagingState, remaining: list[Range]
     ) -> None:
-        began_ns, dentry = self._clock.monotonic_ns(), self._tree.entry(view.inode)
+        began_ns = self._clock.monotonic_ns()
+        dentry = self._tree.entry(view.inode)
         is_short = sum(end - start for start, end in remaining) <= SHORT_GROWTH_BYTES
         renewal_ns = began_ns
         remaining.reverse()
@@ -542,7 +547,8 @@ class ResumingTransfers(Transfers):
             if step := _take(remaining, max(STEP_MIN_BYTES, self._step_size.bytes // writers)):
                 with self._step_size.step(writers * sum(end - start for start, end in step)):
                     await self._write_step(view, source, progress, step)
-            now_ns, is_kept = self._clock.monotonic_ns(), self._partial.has(view.inode)
+            now_ns = self._clock.monotonic_ns()
+            is_kept = self._partial.has(view.inode)
             is_long = not is_short and now_ns - began_ns >= RESUMABLE_AFTER_MS * NS_PER_MS
             if is_kept or is_long or self._rounds.is_running(view.inode):
                 self._partial.note(view, progress)

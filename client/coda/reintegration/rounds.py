@@ -29,7 +29,8 @@ class Rounds:
 
     def __init__(self, log: OfflineLog) -> None:
         self._running: set[int] = set()
-        self._log, self._tree = log, log.tree
+        self._log = log
+        self._tree = log.tree
         self._complete: dict[int, Round] = {}
 
     def previous(self, inode: int) -> Round | None:

@@ -112,7 +112,8 @@ class Sender:
         """``withdraw``: called with ``Plan.failed``."""
         self._send_progress = local.parts.send_progress
         self._core = core
-        self._local, self._containers = local, uploads.containers
+        self._local = local
+        self._containers = uploads.containers
         self._log = local.log
         self._channel = channel
         self._repositories = repositories
@@ -132,7 +133,8 @@ class Sender:
             BACKGROUND_AFTER_MS,
             round_trips=UPLOAD_ROUND_TRIPS + 2,
         )
-        self._units_max, self._changes_max = UNITS_MAX, CHANGES_MAX
+        self._units_max = UNITS_MAX
+        self._changes_max = CHANGES_MAX
         self._attempts: Counter[int] = Counter()
         self._postponed = 0
         self._background: Background | None = None
@@ -174,7 +176,8 @@ class Sender:
             # Locked before the survey, so that no append falls between the plan and its sending.
             if items[0].change.is_append and self._attempts[items[0].number]:
                 await self._stop_appends(items[0].subject, locks)
-            made, lost_race = await self._survey.plan(inodes, planner), self._survey.lost_race
+            made = await self._survey.plan(inodes, planner)
+            lost_race = self._survey.lost_race
             if self._repositories.rejects(made):
                 return True
             if made.failed is not None:
@@ -203,21 +206,21 @@ class Sender:
     async def _stop_appends(self, inode: int, locks: AsyncExitStack) -> None:
         """Try to take the append lock for a merge, which would lose every race with a busy
         appender. The guards make the transaction safe without the lock too."""
-        core, remote = self._core, self._setting.numbers.to_remote(inode)
-        wait_ms = core.meta.round_trip().timeout_ms(APPEND_LOCK_TIMEOUT_MS, APPEND_LOCK_ROUND_TRIPS)
+        remote = self._setting.numbers.to_remote(inode)
+        wait_ms = self._core.meta.round_trip().timeout_ms(
+            APPEND_LOCK_TIMEOUT_MS, APPEND_LOCK_ROUND_TRIPS
+        )
         with trio.move_on_after(wait_ms / 1000), suppress(TideError):
-            file = core.files.get((await core.metadata.fetch(remote)).attributes)
-            await locks.enter_async_context(core.locks.appender.stopped(file))
+            file = self._core.files.get((await self._core.metadata.fetch(remote)).attributes)
+            await locks.enter_async_context(self._core.locks.appender.stopped(file))
 
     async def compare_open(self, files: FileSet) -> None:
         """Fork an open set at once if it has changed remotely, because the program's next write
         would mix the two versions."""
         for _ in range(ATTEMPTS_MAX):
             await self._channel.recover()
-            before, now_ns = (
-                PlannedEffects(await self._channel.first_inode()),
-                self._core.clock.wall_ns(),
-            )
+            before = PlannedEffects(await self._channel.first_inode())
+            now_ns = self._core.clock.wall_ns()
             planner = partial(self._plan_open, files, before, now_ns)
             if await self._attempt(await self._survey.plan([files.directory], planner)):
                 return
@@ -338,7 +341,8 @@ class Sender:
 
     async def _blame(self, plan: Plan, step: Step | None, error: TideError, began_s: float) -> None:
         """React to the refusal of a step; None: of the first unit."""
-        change, setting = (step or plan.steps[0]).change, self._setting
+        change = (step or plan.steps[0]).change
+        setting = self._setting
         if error.code in OUTDATED:
             self._attempts[change] += 1
             attempts = self._attempts[change]

@@ -42,7 +42,8 @@ class Survey:
         self._queries = queries
         self._meta = queries.meta
         self._uploads = uploads
-        self._log, self._tree = local.log, local.tree
+        self._log = local.log
+        self._tree = local.tree
         self._numbers = numbers
         self._versions: dict[int, int] = {}
         self._trusts_cache = True
@@ -68,7 +69,8 @@ class Survey:
                     return plan
 
     async def _plan(self, inodes: Iterable[int], planner: Callable[[Facts], Plan]) -> Plan:
-        facts, self.lost_race = self.facts, None
+        facts = self.facts
+        self.lost_race = None
         facts.answers.clear()
         await self._fetch(filter(None, map(self._numbers.existing, inodes)))
         local_reads = 0

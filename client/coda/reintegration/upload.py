@@ -70,7 +70,9 @@ class _PlanData:
             raise RefusedError(pair[0], error.code, error.detail) from error
 
     async def _add(self, step: Step, view: Frozen) -> None:
-        request, start, original = step.request, step.appended_from, view.original
+        request = step.request
+        start = step.appended_from
+        original = view.original
         assert isinstance(request, Publish)
         if not (view.changed or original.verified or await self.containers.verify(original)):
             raise TideError(Code.CORRUPT, "the cached data")
@@ -109,7 +111,8 @@ class Uploads:
         self._partial = uploader.partial
         self._tree = uploader.tree
         self._upload_rounds = uploader.rounds
-        self._numbers, self._log = uploader.numbers, uploader.log
+        self._numbers = uploader.numbers
+        self._log = uploader.log
         self.containers = uploader.containers
         self._transfers = ResumingTransfers(core, uploader)
         self._background: Background | None = None
@@ -168,7 +171,8 @@ class Uploads:
     def _rounds(self, plan: Plan, prefixes: dict[int, Attributes | None]) -> dict[int, Round]:
         """The uploads that may continue in the background. They must be resumable, and belong to
         logged changes."""
-        uploader, background, steps = self._uploader, self._background, plan.steps
+        background = self._background
+        steps = plan.steps
         if background is None or not all(step.change for step in steps):
             return {}
         background.join(plan)
@@ -176,7 +180,7 @@ class Uploads:
         for step in () if background.is_full else steps:
             if step.appended_from is None and (container := self.containers.newest(step.source)):
                 prefix = prefixes[step.source]
-                size_bytes = uploader.unsent_bytes(container, prefix.size if prefix else 0)
+                size_bytes = self._uploader.unsent_bytes(container, prefix.size if prefix else 0)
                 if next_round := self._upload_rounds.next(step.source, size_bytes):
                     found[step.source] = next_round
         return found
@@ -184,7 +188,8 @@ class Uploads:
     def _prefix(self, step: Step, remote: dict[int, Attributes]) -> Attributes | None:
         """The remote version that a Publish replaces, if the local writes have only extended it."""
         assert isinstance(step.request, Publish)
-        now, container = remote.get(step.request.inode), self.containers.newest(step.source)
+        now = remote.get(step.request.inode)
+        container = self.containers.newest(step.source)
         return (
             now
             if now and container and now.size == self._uploader.prefix_bytes(container)
@@ -231,6 +236,6 @@ class Uploads:
     def _is_merge(self, container: Container, remote: Attributes) -> bool:
         """Whether a comparison is about logged appends to a remote file. Any other can make the
         planner drop local data, so it must not rely on fingerprints."""
-        uploader, inode = self._uploader, container.inode
+        inode = container.inode
         is_own = self._numbers.to_remote(inode) == remote.inode
-        return is_own and self._log.stores(inode) and uploader.is_append(container)
+        return is_own and self._log.stores(inode) and self._uploader.is_append(container)

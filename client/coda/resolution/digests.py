@@ -55,7 +55,8 @@ class Digests:
 
     async def of_tree(self, top: int) -> int:
         """The digest of everything below a directory."""
-        total, left = 0, [top]
+        total = 0
+        left = [top]
         while left:
             directory = left.pop()
             for entry in await entries(self._meta, directory):
@@ -91,11 +92,13 @@ async def read_repository(queries: Queries, top: int, listings: Listings) -> Non
 
 def of_repository(listings: Listings, top: int, tool: Tool, to_remote: Callable[[int], int]) -> int:
     """The digest of the data in a control directory. Commands that only read do not change it."""
-    total, left = 0, [(top, b"")]
+    total = 0
+    left = [(top, b"")]
     while left:
         directory, above = left.pop()
         for name, found in listings[directory].items():
-            path, is_file = above + name, found.kind is Kind.FILE
+            path = above + name
+            is_file = found.kind is Kind.FILE
             if tool.role(path) is not Role.DATA:
                 continue
             version = found.data_version if is_file else 0
@@ -176,7 +179,8 @@ async def _direct(meta: MetaServers, dentry: RemoteEntry | None) -> tuple[int, b
     """Resolve a conflict's entry to its parent directory and last path component."""
     if dentry is None:
         return None
-    directory, (*parents, name) = dentry.directory, dentry.name.split(b"/")
+    directory = dentry.directory
+    (*parents, name) = dentry.name.split(b"/")
     for parent in parents:
         found = await lookup(meta, directory, parent)
         if found is None:

@@ -59,7 +59,8 @@ class Guarded:
         self._work = servers.work
         self._log_writer = servers.log_writer
         self._containers = containers
-        self._tree, self._undo = tree, tree.undo
+        self._tree = tree
+        self._undo = tree.undo
         self._recall = vfs.recalled
         self._disk = disk
         self._open_session = open_session
@@ -130,10 +131,8 @@ class Guarded:
         a refusal leaves nothing behind."""
         if self._servers.emulates:
             return False
-        dentry, owner = (
-            (self._numbers.to_remote(name.directory), name.name),
-            (redo.uid, redo.gid),
-        )
+        dentry = (self._numbers.to_remote(name.directory), name.name)
+        owner = (redo.uid, redo.gid)
         request: Change[Any]
         if redo.action == Action.MKDIR:
             request = MakeDirectory(*dentry, redo.mode, *owner)
@@ -190,7 +189,8 @@ class Guarded:
 
 
 def _request(change: NameChange, number: Callable[[int], int]) -> Change[Any]:
-    source, target = change.source, change.target
+    source = change.source
+    target = change.target
     dentry = number(source.directory), source.name
     if target is None:
         return RemoveDirectory(*dentry) if source.kind == Kind.DIRECTORY else Unlink(*dentry)

@@ -149,7 +149,8 @@ class Locator:
         return self._names[directory].get(inode)
 
 
-THEIRS, OURS = "the remote version", "the local version"
+THEIRS = "the remote version"
+OURS = "the local version"
 UNVERIFIED = "the record has only a path, so {} may not be the file that was in conflict"
 
 
@@ -229,7 +230,8 @@ class Inspector:
                 changes.append(f"{shown(name.path)} or its copy has a database journal now")
         if conflict.is_edited and not changes:
             changes.append(f"{OURS} has changed since the conflict")
-        refused, redo = None, conflict.redo
+        refused = None
+        redo = conflict.redo
         if redo is not None:
             to = Found() if redo.to is None else await self._locator.find(redo.to, None)
             if to.attributes is not None:
@@ -280,7 +282,8 @@ class Inspector:
         return []
 
     async def _changes_of_sets(self, conflict: Conflict, versions: ConflictVersions) -> list[str]:
-        (name, copy), changes = versions, []
+        (name, copy) = versions
+        changes = []
         sides = [] if copy is None else [(OURS, copy, conflict.our_digest)]
         if copy != name:
             sides.append((THEIRS, name, conflict.their_digest))
@@ -297,7 +300,8 @@ class Inspector:
         return (await self._locator.below(main.directory, main.name + suffix)).located()
 
     async def _changes_of_both(self, conflict: Conflict, versions: ConflictVersions) -> list[str]:
-        (name, copy), theirs = versions, conflict.their_version
+        (name, copy) = versions
+        theirs = conflict.their_version
         action = None if conflict.redo is None else conflict.redo.action
         if copy is None and theirs is None and action is None and not conflict.kept:
             return []  # no version is at stake

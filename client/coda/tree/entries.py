@@ -17,7 +17,10 @@ class EntryEditor:
     """Adds and removes entries, and keeps the records that describe them in step (see ``Tree``)."""
 
     def __init__(self, tree: Tree, refreshes: PendingRefreshes, versions: EntryVersions) -> None:
-        self._tree, self._kv, self._names, self._undo = tree, tree.kv, tree.tables.names, tree.undo
+        self._tree = tree
+        self._kv = tree.kv
+        self._names = tree.tables.names
+        self._undo = tree.undo
         self._refreshes = refreshes
         self._entry_versions = versions
 
@@ -70,7 +73,8 @@ class EntryEditor:
     def set_name(self, directory: int, name: bytes, number: int) -> None:
         """Link a cached file to a name, or free the name (0), without logging a change.
         Reintegration uses this to correct the tree."""
-        before, inode = self._names.resolve(directory, name), self._tree.inode(directory)
+        before = self._names.resolve(directory, name)
+        inode = self._tree.inode(directory)
         if before == number or inode is None:
             return
         if number:

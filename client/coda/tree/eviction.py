@@ -20,7 +20,9 @@ class TreeEviction:
     def __init__(
         self, tree: Tree, entries: EntryEditor, xattrs: XattrEditor, merger: TreeMerger
     ) -> None:
-        self._tree, self._kv, self._undo = tree, tree.kv, tree.undo
+        self._tree = tree
+        self._kv = tree.kv
+        self._undo = tree.undo
         self._entries = entries
         self._xattrs = xattrs
         self._merger = merger

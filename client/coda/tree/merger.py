@@ -48,7 +48,10 @@ class TreeMerger:
         refreshes: PendingRefreshes,
         versions: EntryVersions,
     ) -> None:
-        self._tree, self._kv, self._names, self._undo = tree, tree.kv, tree.tables.names, tree.undo
+        self._tree = tree
+        self._kv = tree.kv
+        self._names = tree.tables.names
+        self._undo = tree.undo
         self._entries = entries
         self._xattrs = xattrs
         self._refreshes = refreshes
@@ -117,7 +120,8 @@ class TreeMerger:
 
     def take_replaced(self) -> dict[int, bool]:
         """Return and reset the files whose cached data may be stale."""
-        replaced, self._replaced = self._replaced, {}
+        replaced = self._replaced
+        self._replaced = {}
         return replaced
 
     # --- presenting an earlier state
@@ -130,7 +134,8 @@ class TreeMerger:
         inode = self._tree.inode(number)
         if inode is None or inode.data_version == version or self._tree.has_local_changes(number):
             return False
-        inode.data_version, inode.size = version, size
+        inode.data_version = version
+        inode.size = size
         inode.mtime_ns = inode.mtime_ns if mtime_ns is None else mtime_ns
         self._seen.pop(number, None)
         inode.change -= 1  # so that the next reply counts as newer
@@ -187,7 +192,8 @@ class TreeMerger:
     def _adopt_directory(self, known: Inode, attributes: Attributes) -> None:
         """Adopt a directory, but retain its local entries until the next reply. The attributes may
         predate the last entry change, and other clients may have changed entries too."""
-        number, was_complete = known.number, self._tree.is_complete(known.number)
+        number = known.number
+        was_complete = self._tree.is_complete(known.number)
         self._tree.guess(number)
         self.update_inode(replace(attributes, size=known.size or attributes.size))
         if was_complete:
@@ -201,7 +207,8 @@ class TreeMerger:
     def _set_size(self, directory: int, names: int) -> None:
         """Set the local entry count of a directory, so that the next reply counts as newer."""
         inode = self._tree.require(directory)
-        inode.size, inode.change = names, inode.change - 1
+        inode.size = names
+        inode.change = inode.change - 1
         self._tree.put(inode)
         self._seen.pop(directory, None)
 
@@ -266,7 +273,8 @@ class TreeMerger:
 
     def _learned(self, directory: Attributes, differences: int) -> None:
         """Update the completeness of a directory after ``differences`` entries have changed."""
-        number, version = directory.inode, directory.data_version
+        number = directory.inode
+        version = directory.data_version
         if self._tree.has_local_changes(number):
             return
         listed_at = self._tree.listed_at(number)
@@ -309,7 +317,8 @@ class TreeMerger:
     def add_remote_entry(self, directory: int, name: bytes, attributes: Attributes) -> None:
         """Merge a remote entry into a directory that has local changes."""
         self.update_inode(attributes)
-        inode, found = self._tree.inode(directory), self._tree.inode(attributes.inode)
+        inode = self._tree.inode(directory)
+        found = self._tree.inode(attributes.inode)
         if inode is None or found is None or self._names.resolve(directory, name):
             return
         inode.size += 1
@@ -345,7 +354,8 @@ def _inode(attributes: Attributes, known: Inode | None) -> Inode:
         caching=attributes.caching,
     )
     if known is not None:
-        inode.parent, inode.next_cookie = known.parent, known.next_cookie
+        inode.parent = known.parent
+        inode.next_cookie = known.next_cookie
         if attributes.has_xattrs and known.xattrs:
             inode.xattrs = known.xattrs
     return inode

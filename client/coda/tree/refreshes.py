@@ -24,7 +24,8 @@ class PendingRefreshes:
     """The stored list of the inodes whose metadata may be missing or stale."""
 
     def __init__(self, tree: Tree) -> None:
-        self._tree, self._kv = tree, tree.kv
+        self._tree = tree
+        self._kv = tree.kv
 
     def want(self, inode: int, *, names: bool = False) -> None:
         """Schedule a refresh of an inode's missing or stale metadata. ``names``: also list the
@@ -37,7 +38,8 @@ class PendingRefreshes:
         """At most ``count`` inodes that need a refresh."""
         found = []
         for key, packed in list(islice(self._kv.scan(records.WANTED), count)):
-            inode, names = self._tree.inode(keys.last_number(key)), bool(unpack(packed))
+            inode = self._tree.inode(keys.last_number(key))
+            names = bool(unpack(packed))
             if inode is not None and inode.links:
                 names = names and not self._tree.is_listed(inode)
                 if names or self._tree.lacks(inode):

@@ -150,7 +150,8 @@ class Tree:
 
     def sent_as(self, number: int, version: int) -> int:
         """The remote data version that corresponds to a local one; 0: that version was not sent."""
-        packed, known = self.kv.get(keys.numbered(records.SENT, number)), self.inode(number)
+        packed = self.kv.get(keys.numbered(records.SENT, number))
+        known = self.inode(number)
         if packed is None or known is None:
             return 0
         found: Any = unpack(packed)
@@ -217,7 +218,8 @@ class Tree:
 
     def take_guessed(self) -> set[int]:
         """Return and reset the directories whose entries may be stale."""
-        guessed, self.guessed = self.guessed, set()
+        guessed = self.guessed
+        self.guessed = set()
         return guessed
 
     # --- locations

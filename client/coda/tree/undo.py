@@ -157,7 +157,8 @@ class Undo:
 
     def inode_changes(self, before: Inode, version: int, links: int) -> None:
         """Note that an inode is about to get this data version and link count."""
-        is_directory, is_new = before.kind is Kind.DIRECTORY, before.data_version != version
+        is_directory = before.kind is Kind.DIRECTORY
+        is_new = before.data_version != version
         if self._is_own:  # the reply to a chmod or a rename may reveal another client's write
             is_new &= not (is_directory or self._is_writing)
         if is_new:
@@ -203,7 +204,8 @@ class Undo:
     def own(self, *, is_writing: bool = True) -> Iterator[None]:
         """Make no records. Without ``is_writing``, new contents are still another client's."""
         before = self._is_own, self._is_writing
-        self._is_own, self._is_writing = True, is_writing
+        self._is_own = True
+        self._is_writing = is_writing
         try:
             yield
         finally:
@@ -231,7 +233,8 @@ class Undo:
 
     def _placed(self, request: meta.Change[Any], number: int) -> None:
         """Cover a new directory. One that is moved in needs a refresh, which its record starts."""
-        entry, inode = records.entry_given_by(request), self._inode(number)
+        entry = records.entry_given_by(request)
+        inode = self._inode(number)
         group = None if entry is None else self.group_at(entry)
         if group is None or inode is None or inode.kind is not Kind.DIRECTORY:
             return

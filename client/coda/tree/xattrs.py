@@ -16,7 +16,9 @@ class XattrEditor:
     """Writes extended attributes together with the ``change`` at which they were complete."""
 
     def __init__(self, tree: Tree) -> None:
-        self._tree, self._kv, self._xattrs = tree, tree.kv, tree.tables.xattrs
+        self._tree = tree
+        self._kv = tree.kv
+        self._xattrs = tree.tables.xattrs
 
     def update_all(self, number: int, change: int, values: Mapping[bytes, bytes]) -> None:
         """Cache all extended attributes that an inode had at this ``change``."""
@@ -27,8 +29,10 @@ class XattrEditor:
     def update_one(self, attributes: Attributes, name: bytes, value: bytes | None) -> None:
         """Record that this mount set or removed an extended attribute, resulting in ``attributes``.
         That operation changed no other extended attribute, but an earlier one may have."""
-        number, change = attributes.inode, attributes.change
-        inode, known_at = self._tree.inode(number), self._tree.xattrs_at(number)
+        number = attributes.inode
+        change = attributes.change
+        inode = self._tree.inode(number)
+        known_at = self._tree.xattrs_at(number)
         if inode is None or inode.change != change or known_at is None:
             return
         values = self._tree.xattrs(number)

@@ -36,8 +36,11 @@ T = TypeVar("T")
 _MODE, _UID, _GID, _SIZE = (
     int(flag) for flag in (SetAttrValid.MODE, SetAttrValid.UID, SetAttrValid.GID, SetAttrValid.SIZE)
 )
-_ATIME, _MTIME, _FH = int(SetAttrValid.ATIME), int(SetAttrValid.MTIME), int(SetAttrValid.FH)
-_ATIME_NOW, _MTIME_NOW = int(SetAttrValid.ATIME_NOW), int(SetAttrValid.MTIME_NOW)
+_ATIME = int(SetAttrValid.ATIME)
+_MTIME = int(SetAttrValid.MTIME)
+_FH = int(SetAttrValid.FH)
+_ATIME_NOW = int(SetAttrValid.ATIME_NOW)
+_MTIME_NOW = int(SetAttrValid.MTIME_NOW)
 _KILL = int(SetAttrValid.KILL_SUIDGID)
 
 
@@ -115,7 +118,8 @@ class AttributeHandlers:
     async def _getattr_at_barrier(
         self, coherence: KernelCoherence, header: Header, arguments: Arguments
     ) -> Known:
-        inode, pages = header[NODEID], coherence.pages
+        inode = header[NODEID]
+        pages = coherence.pages
         if await coherence.barriers.enter(inode, header[PID]):
             return await settled(self.getattr(header, arguments))
         known = await settled(self._attributes(header, arguments))
@@ -140,7 +144,8 @@ class AttributeHandlers:
             return _without_listing(self._pages, self.setattr, header, arguments)
         valid, handle, size, _, atime_s, mtime_s, _, atime_ns, mtime_ns = arguments[:9]
         mode, uid, gid = arguments[10:]
-        atime_now, mtime_now = bool(valid & _ATIME_NOW), bool(valid & _MTIME_NOW)
+        atime_now = bool(valid & _ATIME_NOW)
+        mtime_now = bool(valid & _MTIME_NOW)
         new = NewAttributes(
             mode=stat.S_IMODE(mode) if valid & _MODE else None,
             uid=uid if valid & _UID else None,
@@ -197,7 +202,8 @@ class AttributeHandlers:
     def removexattr(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
         if self._pages is not None and self._pages.has_listing(header[NODEID]):
             return _without_listing(self._pages, self.removexattr, header, arguments)
-        inode, name = header[NODEID], arguments[0]
+        inode = header[NODEID]
+        name = arguments[0]
         checked = self._owners.check_xattr(header, name)
         return after(checked, lambda _: self._vfs.removexattr(inode, name, uid=header[UID]))
 

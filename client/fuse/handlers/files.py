@@ -101,7 +101,9 @@ class FileHandlers:
     def _created(
         self, header: Header, arguments: Arguments, both: tuple[Known, OpenedFile]
     ) -> tuple[Known, OpenedFile]:
-        flags, name, thread = arguments[0], arguments[4], header[PID]
+        flags = arguments[0]
+        name = arguments[4]
+        thread = header[PID]
         known, opened = both if self._passthrough is None else self._passthrough.created(both)
         self._openers.opened(opened.handle, known.attributes.inode, thread)
         self._owners.sent((known.attributes,))

@@ -86,7 +86,9 @@ class NameHandlers:
 
     async def _lookup_moved(self, header: Header, arguments: Arguments, known: Known) -> Known:
         """Wait until the kernel can move a directory. The name may change during a wait."""
-        parent, name, thread = header[NODEID], arguments[0], header[PID]
+        parent = header[NODEID]
+        name = arguments[0]
+        thread = header[PID]
         deadline_s = trio.current_time() + KERNEL_MOVE_TIMEOUT_MS / MS_PER_S
         while True:
             self._vfs.forget([(known.attributes.inode, 1)])
@@ -102,12 +104,13 @@ class NameHandlers:
         return await settled(self._entry(header, arguments, known))
 
     def _entry(self, header: Header, arguments: Arguments, known: Known) -> MaybeAwaitable[Known]:
-        served, coherence = self._served, self._coherence
-        if coherence is not None:
-            inode, thread = known.attributes.inode, header[PID]
+        served = self._served
+        if self._coherence is not None:
+            inode = known.attributes.inode
+            thread = header[PID]
             if self._creators.get(inode, thread) != thread:
-                return self._lookup_after_creator(coherence, inode, header, arguments)
-            known = coherence.looked_up(thread, header[NODEID], arguments[0], known)
+                return self._lookup_after_creator(self._coherence, inode, header, arguments)
+            known = self._coherence.looked_up(thread, header[NODEID], arguments[0], known)
         if known.attributes.caching and served.modes is not None:
             return served.modes.cross(served, header[NODEID], arguments[0], known)
         return served.with_node(known) if served.number else known
@@ -180,11 +183,13 @@ class NameHandlers:
     # --- remove and rename
 
     def unlink(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
-        name, thread = (header[NODEID], arguments[0]), header[PID]
+        name = (header[NODEID], arguments[0])
+        thread = header[PID]
         return self._remove(thread, (name,), self._vfs.unlink, *name, process_of(thread))
 
     def rmdir(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
-        name, thread = (header[NODEID], arguments[0]), header[PID]
+        name = (header[NODEID], arguments[0])
+        thread = header[PID]
         return self._remove(thread, (name,), self._vfs.rmdir, *name, process_of(thread))
 
     def rename(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
@@ -193,7 +198,8 @@ class NameHandlers:
 
     def rename2(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
         new_node, flags, name, new_name = arguments
-        old, new = (header[NODEID], name), (self._second_inode(header, new_node), new_name)
+        old = (header[NODEID], name)
+        new = (self._second_inode(header, new_node), new_name)
         rename = partial(self._vfs.rename, *old, *new, flags)
         is_exchange = bool(flags & RenameFlags.EXCHANGE)
         return self._remove(header[PID], (old, new), rename, is_exchange=is_exchange)

@@ -93,7 +93,8 @@ class Streams:
         """Retain the handle for the request at ``offset``, unless another reader has started."""
         parked = stream.parked
         if self._parked.get(stream.inode) is parked and offset not in parked:
-            parked[offset], stream.handle = stream.handle, 0
+            parked[offset] = stream.handle
+            stream.handle = 0
             if len(parked) > PARKED_MAX:
                 self._vfs.releasedir(parked.pop(next(iter(parked))))
 
@@ -146,7 +147,9 @@ class KeptListings:
         self._replies.sent(thread)
         listing.is_kept = False
         if offset == 0:
-            listing.end, listing.size_bytes, listing.may_be_kept = 0, 0, True
+            listing.end = 0
+            listing.size_bytes = 0
+            listing.may_be_kept = True
         listing.may_be_kept = listing.may_be_kept and state.ttl_ms > 0
         if offset == listing.end:
             listing.end = reply.last_offset
@@ -181,7 +184,8 @@ class KeptListings:
         expiring = self._expiring
         while expiring:
             await trio.sleep_until(expiring[0][0] + EXPIRY_INTERVAL_S)
-            now_s, expired = trio.current_time(), []
+            now_s = trio.current_time()
+            expired = []
             while expiring and expiring[0][0] <= now_s:
                 _, inode, listing = expiring.popleft()
                 if self._inodes.get(inode, NOTHING).listing is listing:
@@ -215,7 +219,8 @@ class UnopenedDirectories(DirectoryHandlers):
     def _read(
         self, header: Header, arguments: Arguments, reply: Listing
     ) -> MaybeAwaitable[Listing]:
-        inode, offset = header[NODEID], arguments[1]
+        inode = header[NODEID]
+        offset = arguments[1]
         if self._kept is not None:
             self._kept.continues(header[PID], inode)
         if offset == END:

@@ -69,10 +69,12 @@ class Listing:
         if end > len(self._buffer):
             return False
         # With ``plus``, the zeros in front of this structure are _NOT_AN_INODE.
-        d_ino, d_type = self._numbering(inode), FORMAT_BITS[kind] >> 12
+        d_ino = self._numbering(inode)
+        d_type = FORMAT_BITS[kind] >> 12
         _put_plain(self._buffer, at - PLAIN_BYTES, d_ino, cookie, len(name), d_type)
         self._buffer[at : at + len(name)] = name
-        self._used, self.last_offset = end, cookie
+        self._used = end
+        self.last_offset = cookie
         self.name_lengths.append(len(name))
         return True
 
@@ -84,15 +86,20 @@ class Listing:
             self._add_plus(entries, cookies_before)
             return
         for entry, known in entries:
-            inode, kind = known.attributes.inode, known.attributes.kind
+            inode = known.attributes.inode
+            kind = known.attributes.kind
             if not self.add_name(entry.name, inode, entry.cookie + cookies_before, kind):
                 break
 
     def _add_plus(
         self, entries: Iterable[tuple[DirectoryEntry, Known]], cookies_before: int
     ) -> None:
-        buffer, used, inodes, names = self._buffer, self._used, self.inodes, self.names
-        space, mode, numbering = len(buffer), self._mode, self._numbering
+        used = self._used
+        inodes = self.inodes
+        names = self.names
+        space = len(self._buffer)
+        mode = self._mode
+        numbering = self._numbering
         for entry, known in entries:
             name = entry.name
             length = len(name)
@@ -108,7 +115,7 @@ class Listing:
             elif mode:
                 fields = (node_in(mode, inode), *fields[1:])
             _put_plus(
-                buffer,
+                self._buffer,
                 used,
                 *fields,
                 inode if inode < LIVE_END and numbering is st_ino_of else numbering(inode),
@@ -116,8 +123,9 @@ class Listing:
                 length,
                 FORMAT_BITS[attributes.kind] >> 12,
             )
-            buffer[at : at + length] = name
-            used, self.last_offset = end, entry.cookie + cookies_before
+            self._buffer[at : at + length] = name
+            used = end
+            self.last_offset = entry.cookie + cookies_before
             self.name_lengths.append(length)
             if fields[0]:
                 inodes.append(inode)

@@ -54,8 +54,12 @@ def with_payload(unique: int, payload: Buffer) -> list[Buffer]:
 
 def attr_fields(attributes: Attributes, numbering: Numbering = st_ino_of) -> tuple[int, ...]:
     """struct fuse_attr."""
-    inode, size, stored = attributes.inode, attributes.size, attributes.stored_bytes
-    atime, mtime, ctime = attributes.atime_ns, attributes.mtime_ns, attributes.ctime_ns
+    inode = attributes.inode
+    size = attributes.size
+    stored = attributes.stored_bytes
+    atime = attributes.atime_ns
+    mtime = attributes.mtime_ns
+    ctime = attributes.ctime_ns
     return (
         inode if inode < LIVE_END and numbering is st_ino_of else numbering(inode),
         size,
@@ -78,10 +82,16 @@ def attr_fields(attributes: Attributes, numbering: Numbering = st_ino_of) -> tup
 
 def entry_fields(known: Known, numbering: Numbering = st_ino_of) -> tuple[int, ...]:
     """struct fuse_entry_out. Inode numbers are never used twice: the generation is 0."""
-    attributes, node = known.attributes, known.node
-    attributes_ms, entry_ms = known.attributes_ttl_ms, known.entry_ttl_ms
-    inode, size, stored = attributes.inode, attributes.size, attributes.stored_bytes
-    atime, mtime, ctime = attributes.atime_ns, attributes.mtime_ns, attributes.ctime_ns
+    attributes = known.attributes
+    node = known.node
+    attributes_ms = known.attributes_ttl_ms
+    entry_ms = known.entry_ttl_ms
+    inode = attributes.inode
+    size = attributes.size
+    stored = attributes.stored_bytes
+    atime = attributes.atime_ns
+    mtime = attributes.mtime_ns
+    ctime = attributes.ctime_ns
     return (
         node or inode,
         0,
@@ -116,7 +126,8 @@ def entry(unique: int, known: Known, numbering: Numbering = st_ino_of) -> bytes:
 
 def attr(unique: int, known: Known, numbering: Numbering = st_ino_of) -> bytes:
     """GETATTR, SETATTR: struct fuse_attr_out."""
-    attributes, ttl_ms = known.attributes, known.attributes_ttl_ms
+    attributes = known.attributes
+    ttl_ms = known.attributes_ttl_ms
     return _attr(
         ATTR_BYTES,
         0,

@@ -27,7 +27,10 @@ _DESCRIPTORS_MAX = 253
 """SCM_MAX_FD in unix(7)."""
 _PIECE_BYTES = 1 << 20
 
-PROCESS, PROCESSES, DEVICE, TOKEN = "process", "processes", "device", "token"
+PROCESS = "process"
+PROCESSES = "processes"
+DEVICE = "device"
+TOKEN = "token"
 """Names of descriptors. The lock of a cache directory has the ``client_name``."""
 
 

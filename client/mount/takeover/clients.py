@@ -33,7 +33,8 @@ def is_offline(client: Client) -> bool:
 async def drain(client: Client) -> None:
     """Write back what only this process has. Cancellation ends the wait, but not the write-back.
     Raises TideError."""
-    done, failures = trio.Event(), []
+    done = trio.Event()
+    failures = []
 
     async def run() -> None:
         try:
@@ -63,7 +64,9 @@ def lasting_obstacle(client: Client) -> str:
 
 def obstacle(client: Client) -> str:
     """Why the state cannot be exported now, besides a lasting obstacle; empty if it can."""
-    core, contents, parts = client.vfs.core, client.vfs.contents, client.disconnection
+    core = client.vfs.core
+    contents = client.vfs.contents
+    parts = client.disconnection
     if found := vfs_takeover.obstacle(core):
         return found
     if client.meta.has_changes_in_flight:
@@ -76,7 +79,9 @@ def obstacle(client: Client) -> str:
 def export(client: Client, served: ServedMode) -> ClientRecord:
     """The state of a client without obstacles. Raises TideError if the journal cannot be
     written."""
-    core, contents, parts = client.vfs.core, client.vfs.contents, client.disconnection
+    core = client.vfs.core
+    contents = client.vfs.contents
+    parts = client.disconnection
     offline = None if parts is None else parts.servers.succession.export()
     vfs = vfs_takeover.export(
         core, files=not served.is_immutable, directories=served.opens_directories
@@ -111,7 +116,8 @@ async def inherit_members(clients: Clients, records: list[MemberRecord]) -> None
     """Add or update member clusters. Raises TideError if their sessions could not continue."""
     for record in records:
         member = clients.member(record.contact)
-        member.entries, member.paths = record.entries, record.paths
+        member.entries = record.entries
+        member.paths = record.paths
         clients.counters.sessions_in(record.contact.cluster).extend(record.sessions)
         if record.access is not None and not member.route.addresses:
             await member.resolve()
@@ -149,11 +155,14 @@ async def inherit(
 ) -> InheritedClient:
     """Create and add the client of a record. ``member``: its cluster, as in ``Clients``."""
     ports, identity, options = clients.settings(mode_named(record.mode), member, directory)
-    nursery, counters = clients.nursery, clients.counters
-    meta, deferred = new_meta(ports, identity, options, counters), DeferredTasks()
+    nursery = clients.nursery
+    counters = clients.counters
+    meta = new_meta(ports, identity, options, counters)
+    deferred = DeferredTasks()
     meta.inherit(record.link)
     deferred.start_soon(meta.run)
-    local, containers = None, None
+    local = None
+    containers = None
     capacity_bytes = options.cache_bytes or FILE_CACHE_BYTES
     if record.store is not None and options.mode.disconnects:
         local, containers = await inherit_cache(ports, capacity_bytes, record.store)

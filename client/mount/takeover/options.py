@@ -80,7 +80,8 @@ def inherit_options(offer: Offer, asked: MountOptions, given: Collection[str]) -
 
 def inherit_words(offer: Offer, given: tuple[str, ...]) -> tuple[str, ...]:
     """The ``-o`` options of the predecessor, with the changes among the ``given`` ones."""
-    changed, before = given_fields(given) & CHANGEABLE, split_words(offer.words)
+    changed = given_fields(given) & CHANGEABLE
+    before = split_words(offer.words)
 
     def is_changed(word: str) -> bool:
         option = OPTIONS.get(word.partition("=")[0])

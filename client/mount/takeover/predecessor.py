@@ -162,9 +162,9 @@ class Predecessor:
             self._is_busy = False
 
     def _offer(self, channel: TakeoverChannel) -> None:
-        served, clients = self._served, self._clients
-        request, own = served.request, clients.own
-        locks = {mode: os.fstat(lock) for mode, lock in clients.cache_locks.items()}
+        request = self._served.request
+        own = self._clients.own
+        locks = {mode: os.fstat(lock) for mode, lock in self._clients.cache_locks.items()}
         offer = Offer(
             os.getpid(),
             request.point,
@@ -172,18 +172,18 @@ class Predecessor:
             list(request.addresses),
             own.cluster,
             request.root,
-            served.snapshot,
+            self._served.snapshot,
             export_options(request.options),
             request.words,
             parent_directory(request.options.cache_directory),
             {mode: (found.st_dev, found.st_ino) for mode, found in locks.items()},
-            [client.meta.session for client in clients.home if client.meta.is_linked],
+            [client.meta.session for client in self._clients.home if client.meta.is_linked],
             own.disconnection is not None and not own.vfs.core.meta.is_linked,
-            not served.driver.own_mode.opens_directories,
-            served.pid_namespace,
+            not self._served.driver.own_mode.opens_directories,
+            self._served.pid_namespace,
             os.environ.get(sd_notify.SOCKET, ""),
             request.access,
-            clients_takeover.export_members(clients),
+            clients_takeover.export_members(self._clients),
         )
         with ExitStack() as closing:
             process = linux.pidfd_open(os.getpid())
@@ -251,7 +251,8 @@ class Predecessor:
 
     async def _pause_and_pass(self, channel: TakeoverChannel, proceed: Proceed) -> NoReturn:
         """Exit if the successor commits. Otherwise resume, and raise the reason."""
-        driver, paused_ns = self._served.driver, self._served.clock.wall_ns()
+        driver = self._served.driver
+        paused_ns = self._served.clock.wall_ns()
         pause = driver_takeover.DriverPause(driver, self._lock_waits)
         failure: Exception | None = None
         try:
@@ -299,13 +300,13 @@ class Predecessor:
 
     def _pass(self, channel: TakeoverChannel, proceed: Proceed, paused_ns: int) -> None:
         """Send the record. Returns only if this process has the token."""
-        served, token = self._served, new_token()
+        token = new_token()
         with ExitStack() as stack:
             stack.callback(os.close, token)
             deadline_s = trio.current_time() + self._commit_timeout_s()
             paused = Paused(self._export(paused_ns))
-            descriptors = {DEVICE: served.driver.descriptor, TOKEN: token}
-            stack.enter_context(served.unwatched())
+            descriptors = {DEVICE: self._served.driver.descriptor, TOKEN: token}
+            stack.enter_context(self._served.unwatched())
             try:
                 channel.send(paused, descriptors | self._clients.cache_locks, deadline_s)
                 channel.is_closed_by(deadline_s)
@@ -323,17 +324,17 @@ class Predecessor:
         return min([TAKEOVER_COMMIT_MS / 1000, *halves_s])
 
     def _export(self, paused_ns: int) -> MountRecord:
-        served, clients = self._served, self._clients
         modes = (
-            (client, served.driver.modes.by_name[clients.name_of(client)]) for client in clients.all
+            (client, self._served.driver.modes.by_name[self._clients.name_of(client)])
+            for client in self._clients.all
         )
         return MountRecord(
             [clients_takeover.export(client, mode) for client, mode in modes],
-            driver_takeover.export(served.driver),
-            served.inotify.position,
-            list(clients.own.meta.counters.sessions),
+            driver_takeover.export(self._served.driver),
+            self._served.inotify.position,
+            list(self._clients.own.meta.counters.sessions),
             paused_ns,
-            clients_takeover.export_members(clients),
+            clients_takeover.export_members(self._clients),
         )
 
     def _exit(self, channel: TakeoverChannel, proceed: Proceed) -> NoReturn:

@@ -123,7 +123,8 @@ class Successor:
     def _cache_directory(self, name: str, lock: tuple[int, int]) -> str:
         """The cache directory for a ``client_name``, if its lock file has this device and inode."""
         mode, _, member = name.partition("@")
-        parent, works_offline = self.request.options.cache_directory, mode_named(mode).disconnects
+        parent = self.request.options.cache_directory
+        works_offline = mode_named(mode).disconnects
         path = directory_of(parent, self.request.point, works_offline=works_offline, member=member)
         with suppress(OSError):
             found = Path(path, LOCK).stat()
@@ -137,18 +138,18 @@ class Successor:
 
     async def check_servers(self, ports: Ports, identity: Identity) -> None:
         """Check, in a session of its own, that this process can resume the mount's sessions."""
-        offer, options = self.offer, self.request.options
+        options = self.request.options
         meta = new_meta(ports, identity, options._replace(mode=mode_named("nfs")), None)
         failure: TideError | None = None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(meta.run)
             try:
                 await meta.wait_linked(
-                    OFFLINE_AFTER_MS if offer.is_offline else MOUNT_CONNECT_TIMEOUT_MS
+                    OFFLINE_AFTER_MS if self.offer.is_offline else MOUNT_CONNECT_TIMEOUT_MS
                 )
-                if meta.cluster != offer.cluster:
+                if meta.cluster != self.offer.cluster:
                     raise self._other_cluster()
-                for session in offer.sessions:
+                for session in self.offer.sessions:
                     await meta.relay(KeepAlive(session))
             except TideError as error:
                 failure = error
@@ -158,7 +159,7 @@ class Successor:
             self._check_tolerable(failure)
 
     def _check_tolerable(self, failure: TideError) -> None:
-        offer, request = self.offer, self.request
+        request = self.request
         if failure.code is Code.SESSION_EXPIRED:
             raise TideError(
                 Code.NOT_PERMITTED,
@@ -167,9 +168,11 @@ class Successor:
             )
         if failure.code is not Code.DISCONNECTED:
             raise failure
-        if not offer.is_offline:
+        if not self.offer.is_offline:
             raise failure.copy(f"{failure.detail}; try again when the servers answer")
-        if request.name != offer.name and set(request.addresses).isdisjoint(offer.addresses):
+        if request.name != self.offer.name and set(request.addresses).isdisjoint(
+            self.offer.addresses
+        ):
             raise self._other_cluster()
 
     def _other_cluster(self) -> TideError:
@@ -258,7 +261,8 @@ def _close_all(descriptors: dict[str, int]) -> None:
 def _sockets_of(mount: mountinfo.Mount) -> list[Path]:
     """The takeover socket and the control socket. The pid in the status file says nothing in
     another pid namespace, so only a connection shows whether the process runs."""
-    directory, status = status_file.runtime_directory(), status_file.last_status_of(mount)
+    directory = status_file.runtime_directory()
+    status = status_file.last_status_of(mount)
     if status is None:
         raise TideError(
             Code.NOT_SUPPORTED,
@@ -317,7 +321,9 @@ async def adopt(
 ) -> Inherited:
     """Take over the mount, and fill ``clients``. After an error before ``on_commit``, the
     predecessor serves the mount."""
-    request, offer, ports = successor.request, successor.offer, clients.ports_in("/")
+    request = successor.request
+    offer = successor.offer
+    ports = clients.ports_in("/")
     await successor.check_servers(ports, clients.identity)
     await clients_takeover.inherit_members(clients, offer.members)
     record = await successor.receive()

@@ -147,7 +147,8 @@ class ChunkExchange:
     def in_order(self, location: ChunkLocation) -> list[ServerAddress]:
         """The replicas in the order to try them: local first, suspect servers last, and otherwise
         by rendezvous hashing (Thaler and Ravishankar 1998), which spreads chunks and clients."""
-        now_ns, session = self._clock.monotonic_ns(), self._metaservers.session
+        now_ns = self._clock.monotonic_ns()
+        session = self._metaservers.session
         return sorted(
             location.replicas,
             key=lambda replica: (
@@ -214,7 +215,8 @@ def slice_of(buffers: Sequence[Buffer], start: int, end: int) -> list[Buffer]:
     for buffer in buffers:
         if start < len(buffer) and end > 0:
             found.append(memoryview(buffer)[max(start, 0) : end])
-        start, end = start - len(buffer), end - len(buffer)
+        start = start - len(buffer)
+        end = end - len(buffer)
     return found
 
 

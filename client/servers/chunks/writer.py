@@ -109,7 +109,8 @@ class ChunkWriter:
             if end - start == length:
                 await self._write_once(location, offset, buffers, fence, sync, also)
                 return
-            is_split, target = True, location
+            is_split = True
+            target = location
             if start and location.fresh:  # only the first piece may create the chunk
                 await created.wait()
                 target = replace(location, fresh=False)
@@ -242,7 +243,9 @@ class ChunkWriter:
             self._changing(location.handle)
         if len(failed) == len(location.replicas):
             if all(error.code is Code.OUT_OF_ORDER for error in failed.values()):
-                offset, fence, also = request.offset, request.fence, request.also
+                offset = request.offset
+                fence = request.fence
+                also = request.also
                 await self.write(location, offset, buffers, fence, sync=True, also=also)
                 return
             _refuse_if_final(location, failed[location.replicas[0].server])

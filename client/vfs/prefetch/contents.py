@@ -120,7 +120,8 @@ class ContentPrefetch:
 
     def _size_of(self, attributes: Attributes) -> int:
         """The size of a file in the window; 0 if it is not to be prefetched."""
-        inode, size = attributes.inode, attributes.size
+        inode = attributes.inode
+        size = attributes.size
         if attributes.kind is not Kind.FILE or not 0 < size <= self._file_max_bytes:
             return 0
         cached_version = self._metadata.cached_version(inode)
@@ -135,7 +136,8 @@ class ContentPrefetch:
     def _is_current(self, attributes: Attributes) -> bool:
         """Whether this version of a file is leased, and this mount is not changing it."""
         inode = attributes.inode
-        cached, file = self._attributes.get_valid(inode), self._files.peek(inode)
+        cached = self._attributes.get_valid(inode)
+        file = self._files.peek(inode)
         return (
             cached is not None
             and cached.attributes.data_version == attributes.data_version
@@ -235,8 +237,11 @@ class ContentPrefetch:
     async def _read(self, layout: Layout, connection: int) -> None:
         """Read and cache a file. A write gives the file a new version before it can be leased
         again, so the data is valid if the version is leased before and after the read."""
-        attributes, chunks = layout.attributes, self._backend.chunks
-        location, size, version = layout.chunks[0], attributes.size, attributes.data_version
+        attributes = layout.attributes
+        chunks = self._backend.chunks
+        location = layout.chunks[0]
+        size = attributes.size
+        version = attributes.data_version
         with suppress(TideError):
             started = chunks.start_read(location, 0, size, version)
             buffers = await (started or chunks.read(location, 0, size))

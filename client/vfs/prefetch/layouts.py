@@ -104,7 +104,8 @@ class SiblingLayouts:
             file.layout.put(0, 1, layout.chunks, granted=False)
 
     def _take(self, inode: int) -> Layout | None:
-        batch, cached = self._batch_of(inode), self._attributes.peek(inode)
+        batch = self._batch_of(inode)
+        cached = self._attributes.peek(inode)
         layout = None if batch is None else batch.layouts.get(inode)
         self._forget(inode)
         if layout is None or cached is None or not self._is_current(layout.attributes):

@@ -47,7 +47,8 @@ ENTRY_BYTES = 128
 """The approximate length of a directory entry in a reply."""
 TRACKED_MAX = 16_384
 """The most directories in each table."""
-WALKED, EXPANDED = -1, -2
+WALKED = -1
+EXPANDED = -2
 """States of a directory: the walk visits its subdirectories; they are among the next, too."""
 
 
@@ -234,9 +235,11 @@ class Prefetch:
         self._names = metadata.names
         self._pages = pages
         self._walks = walks
-        self.unused, self.entered = walks.unused, walks.entered
+        self.unused = walks.unused
+        self.entered = walks.entered
         """Call ``entered`` for a lookup in an ``unused`` directory."""
-        self._lookups, self._counted_on = Lookups(), 0
+        self._lookups = Lookups()
+        self._counted_on = 0
         self._limit = BatchLimit(clock, meta, SMALL_DIRECTORY_ENTRIES)
         self._at_first_lookup, self._after_lookups = Repetitions(clock), Repetitions(clock)
         self._learning: set[int] = set()
@@ -279,9 +282,11 @@ class Prefetch:
         if directory is None or inode in self._learning:
             return
         if self._counted_on != self._attributes.leases.connection:
-            self._lookups, self._counted_on = Lookups(), self._attributes.leases.connection
+            self._lookups = Lookups()
+            self._counted_on = self._attributes.leases.connection
         recalled_ns = self._attributes.turns.returned_ns(inode)
-        size, writes = directory.attributes.size, self._attributes.owned(inode)
+        size = directory.attributes.size
+        writes = self._attributes.owned(inode)
         is_cheaper = self._lookups.should_list(inode, size, recalled_ns, writes=writes)
         # The other writer of a contended directory holds write leases on its new files, and has
         # just sent its changes.

@@ -76,8 +76,12 @@ class RemovalLeases:
         return None if arrived is None else arrived.wait()
 
     def _size_of(self, attributes: Attributes) -> int:
-        inode, cache = attributes.inode, self._attributes
-        return cache.is_leased(inode) and not cache.owned(inode) and inode not in self._coming
+        inode = attributes.inode
+        return (
+            self._attributes.is_leased(inode)
+            and not self._attributes.owned(inode)
+            and inode not in self._coming
+        )
 
     def _request(self, needed: list[int], space: int) -> None:
         following = [attributes.inode for attributes in self._order.take(space, BATCH_MAX)]

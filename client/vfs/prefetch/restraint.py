@@ -83,7 +83,8 @@ class BatchLimit:
 
     def timed(self, count: int, pending: Awaitable[T]) -> Awaitable[T]:
         """Measure a request for ``count`` items, which has just been sent."""
-        began_ns, round_trip_ms = self._clock.monotonic_ns(), self._meta.round_trip().estimate_ms
+        began_ns = self._clock.monotonic_ns()
+        round_trip_ms = self._meta.round_trip().estimate_ms
 
         def arrived(reply: T) -> T:
             now_ns = self._clock.monotonic_ns()

@@ -19,7 +19,8 @@ from ..metadata import Metadata
 from .restraint import MEMORY_MS, Repetitions
 from .tree_order import PrefetchWindow, entries_of
 
-WAIT_MS, WAIT_ROUND_TRIPS = 2 * QUEUE_MS, 4
+WAIT_MS = 2 * QUEUE_MS
+WAIT_ROUND_TRIPS = 4
 """The files that could not be requested within the sum of these are dropped. The rate of the link
 then limits the program, and unneeded files would only delay it."""
 FILES_PER_MISS = 16
@@ -64,7 +65,8 @@ class SmallDirectories:
         """Record a read of an uncached file. Returns whether its directory is selected now."""
         now_ns = self._clock.monotonic_ns()
         is_same = directory == self._directory and now_ns < self._pauses_ns
-        self._directory, self._misses = directory, self._misses + 1 if is_same else 1
+        self._directory = directory
+        self._misses = self._misses + 1 if is_same else 1
         self._pauses_ns = now_ns + PREFETCH_PAUSE_MS * NS_PER_MS
         cached = self._metadata.attributes.get_valid(directory)
         entries = 0 if cached is None else cached.attributes.size

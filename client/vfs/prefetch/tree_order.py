@@ -62,7 +62,9 @@ class PrefetchWindow:
     def close(self) -> None:
         """Discard all credit."""
         self.unused.clear()
-        self._credit, self._doubt, self._reached = 0, 0, self._fetched
+        self._credit = 0
+        self._doubt = 0
+        self._reached = self._fetched
 
     @property
     def space(self) -> int:
@@ -159,7 +161,9 @@ class TreeOrder:
         """End the walk."""
         self.window.close()
         self.misses = self.hits = self._top = 0
-        self._following, self._left_over, self._place = iter(()), None, None
+        self._following = iter(())
+        self._left_over = None
+        self._place = None
 
     def hit(self, inode: int) -> None:
         """Record that a program uses an inode that is ``unused`` in the window."""
@@ -198,7 +202,8 @@ class TreeOrder:
         batch: list[Attributes] = []
         window = self.window
         for _ in range(EXAMINED_MAX):
-            attributes, self._left_over = self._left_over or next(self._following, None), None
+            attributes = self._left_over or next(self._following, None)
+            self._left_over = None
             if attributes is None:
                 break
             size = 0 if attributes.inode in window.unused else self._size_of(attributes)
@@ -229,7 +234,8 @@ class TreeOrder:
                 yield cached.attributes
             entries = entries_of(self._metadata, directory)
             at = next((at for at, entry in enumerate(entries) if entry.inode == inode), -1)
-            later, earlier = entries[at + 1 :], entries[: max(at, 0)]
+            later = entries[at + 1 :]
+            earlier = entries[: max(at, 0)]
             yield from (entry for entry in later + earlier if entry.kind is not Kind.DIRECTORY)
             stack = [entry for entry in reversed(later) if entry.kind is Kind.DIRECTORY]
             seen = set()  # outdated names may form a cycle

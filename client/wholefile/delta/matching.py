@@ -115,7 +115,8 @@ class RemoteFile:
 async def find_remote(backend: Backend, inode: int) -> RemoteFile:
     """The current version of a file; raises LAYOUT_CHANGED if it changes meanwhile."""
     layout = await fetch_layout(backend, inode, 0, LAYOUT_CHUNKS_MAX)
-    size, version = layout.attributes.size, layout.attributes.data_version
+    size = layout.attributes.size
+    version = layout.attributes.data_version
     chunks = list(layout.chunks)
     at = LAYOUT_CHUNKS_MAX * CHUNK_BYTES
     while at < size:
@@ -139,7 +140,8 @@ async def starts_alike(
 ) -> bool:
     """Whether the first ``length`` bytes of two files have the same fingerprints. The data of the
     remote file must be in chunks."""
-    seed, holes = backend.clock.wall_ns() % SEED_END, IntervalSet(container.data.within(0, length))
+    seed = backend.clock.wall_ns() % SEED_END
+    holes = IntervalSet(container.data.within(0, length))
     prefix = RemoteFile(backend, length, remote.version, list(remote.chunks.values()))
     for start, end, theirs in await prefix.segments(seed):
         if fingerprint(await exactly(container, start, end), seed) != theirs:
@@ -160,9 +162,11 @@ async def find_version(backend: Backend, wanted: Attributes) -> RemoteFile:
 
 
 PROBE_BYTES = 256
-PROBES_MIN, PROBES_MAX = 2, 8
+PROBES_MIN = 2
+PROBES_MAX = 8
 BYTES_PER_PROBE = 2 * MIB
-REACH_MIN_BYTES, REACH_MAX_BYTES = 32 * KIB, MIB
+REACH_MIN_BYTES = 32 * KIB
+REACH_MAX_BYTES = MIB
 """How far a probe may have moved: 1/256 of the file, within these limits."""
 
 
@@ -171,7 +175,8 @@ def positions(ranges: Sequence[Range]) -> list[int]:
     total = sum(end - start for start, end in ranges)
     count = min(PROBES_MAX, max(PROBES_MIN, total // BYTES_PER_PROBE))
     wanted = [total * (2 * number + 1) // (2 * count) for number in range(count)]
-    found, before = [], 0
+    found = []
+    before = 0
     for start, end in ranges:
         found += [start + at - before for at in wanted if 0 <= at - before < end - start]
         before += end - start

@@ -92,7 +92,8 @@ class DeltaSender:
         After an error, the staging file is unusable."""
         if not basis.chunks:
             raise TideError(Code.NOT_SUPPORTED, "the basis has no chunks")
-        chunks, remaining = self._backend.chunks, IntervalSet(container.data)
+        chunks = self._backend.chunks
+        remaining = IntervalSet(container.data)
         plan = _Plan(basis, self._backend.clock.wall_ns() % SEED_END, {}, IntervalSet())
         for first, last in basis.chunk_ranges:
             ranges = container.data.within(first, last) if has_basis else [(first, last)]
@@ -186,7 +187,9 @@ async def _by_chunk(segments: list[tuple[Segment, int]]) -> dict[int, list[Match
     source chunk."""
     chunks: dict[int, list[Match]] = {}
     for segment, offset in segments:
-        start, end, source = segment.start, segment.end, offset
+        start = segment.start
+        end = segment.end
+        source = offset
         while start < end:
             index = start // CHUNK_BYTES
             if index not in chunks:

@@ -82,12 +82,14 @@ def finish(target: Target, before: Replacement, approved: bytes, *, force: bool)
                 if current.generation == before.generation and current.digest != approved:
                     raise ListChangedError from None
             raise
-        phase, running = None, set()
+        phase = None
+        running = set()
         while True:
             found = await session.call(GetReplacement(owner))
             is_over = found.generation > before.generation
             if phase is not (now := Phase.STEADY if is_over else found.phase):
-                phase, waiting = now, _Waiting(_remedy(force=force or is_over))
+                phase = now
+                waiting = _Waiting(_remedy(force=force or is_over))
                 echo(_STEPS[phase])
             behind = [holder for holder in found.holders if not holder.is_current]
             running |= {holder.key for holder in found.holders if holder.is_current}

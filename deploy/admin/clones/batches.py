@@ -86,7 +86,9 @@ class Batches:
 
     async def flush(self) -> None:
         """Send the collected steps."""
-        steps, self._steps, self._cost = self._steps, [], _NOTHING
+        steps = self._steps
+        self._steps = []
+        self._cost = _NOTHING
         if steps:
             await self._send(steps, is_atomic=self._is_atomic)
 

@@ -91,16 +91,16 @@ class Cloning:
             raise
 
     async def _check(self) -> None:
-        order, meta = self._order, self._meta
-        if meta.cluster_version < SHARING_VERSION:
+        order = self._order
+        if self._meta.cluster_version < SHARING_VERSION:
             raise Failure(
                 Exit.MISSING_PREREQUISITE,
                 f"a clone needs cluster version {SHARING_VERSION}: upgrade all metaservers to"
                 " release 0.6 or later, or copy the files with `cp -a`",
                 code=Code.NOT_SUPPORTED,
             )
-        source = await attributes_of(meta, self._source)
-        parent = await attributes_of(meta, self._parent)
+        source = await attributes_of(self._meta, self._source)
+        parent = await attributes_of(self._meta, self._parent)
         for path, found in ((order.source, source), (os.path.dirname(order.target), parent)):
             if referral_epoch(found):
                 message = f"{path} is a referral: clone in its member cluster, or copy the files"
@@ -110,7 +110,7 @@ class Cloning:
         if order.snapshot is None:
             if not self._user.owns(source):
                 raise order.may_not_snapshot()
-            if self._source in (await _way_to_volume(meta, self._parent))[0]:
+            if self._source in (await _way_to_volume(self._meta, self._parent))[0]:
                 raise order.inside()
 
     async def _check_permissions(self, source: Attributes, parent: Attributes) -> None:
@@ -144,7 +144,8 @@ class Cloning:
         return (await self._meta.call(Lookup(inode_in(DIRECTORY, self._source), name))).attributes
 
     async def _build(self, top: Attributes) -> Clone:
-        order, staging, tree = self._order, self._staging, SourceTree(self._meta, top)
+        staging = self._staging
+        tree = SourceTree(self._meta, top)
         is_privileged = self._user.uid == SUPERUSER
         copier = TreeCopier(
             self._meta,
@@ -156,7 +157,9 @@ class Cloning:
         try:
             await self._read(tree)
             if not staging.has_removed:  # otherwise those files may still count
-                check_quota(tree, (await _way_to_volume(self._meta, self._parent))[1], order.target)
+                check_quota(
+                    tree, (await _way_to_volume(self._meta, self._parent))[1], self._order.target
+                )
             await copier.fill(staging.inode)
             last_steps = await copier.last_steps()
             await staging.batches.flush()
@@ -165,12 +168,12 @@ class Cloning:
             await staging.publish(last_steps)
         except TideError as error:
             if error.code is Code.OVER_QUOTA:
-                raise order.over_quota(str(error)) from None
+                raise self._order.over_quota(str(error)) from None
             if error.is_deleted and await _is_removed(self._meta, top):
-                raise order.snapshot_removed() from None
+                raise self._order.snapshot_removed() from None
             raise
         self._on_progress(copier.names, copier.size_bytes)
-        return Clone(order.target, copier.names, copier.size_bytes, omitted)
+        return Clone(self._order.target, copier.names, copier.size_bytes, omitted)
 
     async def _read(self, tree: SourceTree) -> None:
         """A refusal shows no names that the user may not list."""
@@ -204,7 +207,9 @@ async def fill_directory(
 ) -> SnapshotCopy:
     """Copy a snapshot into an empty directory, which the user has named ``target``. A file that
     fits into one batch appears complete or not at all."""
-    tree, batches, top = SourceTree(meta, snapshot), Batches(meta, is_atomic=True), directory.inode
+    tree = SourceTree(meta, snapshot)
+    batches = Batches(meta, is_atomic=True)
+    top = directory.inode
     copier = TreeCopier(meta, tree, batches, on_progress)
     await tree.read()
     check_quota(tree, (await _way_to_volume(meta, top))[1], target)

@@ -63,7 +63,8 @@ class TreeCopier:
             ]
             xattrs, targets = await tree.xattrs(files), await tree.link_targets(files)
             for entry in part:
-                old, sent = entry.attributes, self._batches.sent
+                old = entry.attributes
+                sent = self._batches.sent
                 is_new = old.inode not in self._copies
                 steps = await self._creation(entry, xattrs.get(old.inode, {}), targets)
                 await self._batches.add(*steps)
@@ -97,7 +98,8 @@ class TreeCopier:
         place = self._copies[self._tree.entries[entry.parent].attributes.inode], entry.name
         if old.inode in self._copies:
             return [CloneStep(messages.Link(self._copies[old.inode], *place))]
-        new, owner = await self._batches.new_inode(), (old.uid, old.gid)
+        new = await self._batches.new_inode()
+        owner = (old.uid, old.gid)
         if old.kind is Kind.DIRECTORY or old.links > 1:
             self._copies[old.inode] = new
         if old.kind is Kind.DIRECTORY:
@@ -144,9 +146,11 @@ def check_quota(tree: SourceTree, volume: Volume, target: object) -> None:
     inodes = tree.inodes()[1:]
     needed_bytes = sum(attributes.stored_bytes for attributes in inodes)
     if volume.bytes_max and needed_bytes > (left := max(0, volume.bytes_max - volume.stored_bytes)):
-        needed, free = format_size(needed_bytes), format_size(left)
+        needed = format_size(needed_bytes)
+        free = format_size(left)
     elif volume.inodes_max and len(inodes) > (left := max(0, volume.inodes_max - volume.inodes)):
-        needed, free = count(len(inodes), "more file"), f"{left:,}"
+        needed = count(len(inodes), "more file")
+        free = f"{left:,}"
     else:
         return
     raise Failure(

@@ -56,7 +56,8 @@ class RelayedSession:
         with self._explained():
             for at in range(0, len(packed), XATTR_VALUE_MAX_BYTES):
                 os.setxattr(self._top, self._name, packed[at : at + XATTR_VALUE_MAX_BYTES])
-        self._number, self._is_pending = self._number + 1, True
+        self._number = self._number + 1
+        self._is_pending = True
         reply = await self.reply()
         if is_compound:
             return cast(R, reply)
@@ -72,12 +73,14 @@ class RelayedSession:
 
     async def reply(self) -> CompoundReply:
         """Wait for the reply to the latest request."""
-        value, has_more = b"", True
+        value = b""
+        has_more = True
         while has_more:
             await trio.lowlevel.checkpoint()  # each getxattr(2) blocks only briefly
             with self._explained():
                 part = os.getxattr(self._top, b"%s.%d.%d" % (self._name, self._number, len(value)))
-            value, has_more = value + part[1:], not part or bool(part[0])
+            value = value + part[1:]
+            has_more = not part or bool(part[0])
         self._is_pending = False
         try:
             relayed = reply_in(value, RelayedSteps)
@@ -86,7 +89,8 @@ class RelayedSession:
                 raise
             message = f"your clone needs release 0.7 on the metaservers: {_OTHERWISE}"
             raise Failure(Exit.MISSING_PREREQUISITE, message, code=Code.NOT_SUPPORTED) from None
-        self.session, self.cluster_version = relayed.session, relayed.cluster_version
+        self.session = relayed.session
+        self.cluster_version = relayed.cluster_version
         return relayed.reply
 
     def close(self) -> None:
@@ -119,7 +123,8 @@ async def relayed_session(directory: SnapshotDirectory) -> AsyncIterator[Relayed
 def _top_of(directory: SnapshotDirectory) -> Path:
     """The mount point, or the referral that leads to the directory."""
     assert directory.mount is not None
-    top, point = directory.path.resolve(), Path(directory.mount.point)
+    top = directory.path.resolve()
+    point = Path(directory.mount.point)
     cluster = place_of(directory).cluster
     while top not in (point, top.parent):
         if place_of(directory._replace(path=top.parent)).cluster != cluster:

@@ -25,7 +25,8 @@ def may_clone(user: User, mode: int, uid: int, gid: int) -> bool:
     if user.uid == SUPERUSER:
         return True
     needed = {stat.S_IFREG: stat.S_IRUSR, stat.S_IFDIR: stat.S_IRUSR | stat.S_IXUSR}
-    wanted, is_device = needed.get(stat.S_IFMT(mode), 0), stat.S_ISCHR(mode) or stat.S_ISBLK(mode)
+    wanted = needed.get(stat.S_IFMT(mode), 0)
+    is_device = stat.S_ISCHR(mode) or stat.S_ISBLK(mode)
     return uid == user.uid and gid in user.groups and mode & wanted == wanted and not is_device
 
 

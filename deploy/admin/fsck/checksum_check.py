@@ -85,10 +85,12 @@ class ChecksumCheck:
     async def read(self, servers: Sequence[int], echo: Callable[[str], None]) -> None:
         """Make the given servers read all their chunks, in parallel."""
         progress = PhaseProgress("reading all replicas", format_size, echo)
-        done, stored = dict.fromkeys(servers, 0), dict.fromkeys(servers, 0)
+        done = dict.fromkeys(servers, 0)
+        stored = dict.fromkeys(servers, 0)
 
         async def read_one(server: int) -> None:
-            after, is_over = 0, False
+            after = 0
+            is_over = False
             while not is_over:
                 try:
                     found = await self._leader.call(
@@ -97,7 +99,8 @@ class ChecksumCheck:
                 except TideError as error:
                     self.failed[server] = error
                     return
-                after, is_over = found.after, found.is_over
+                after = found.after
+                is_over = found.is_over
                 self._note(server, found.damaged)
                 self.unread |= {CheckedReplica(server, handle): why for handle, why in found.unread}
                 done[server] += found.read_bytes

@@ -29,7 +29,9 @@ async def find_divergences(
             echo("replicas are not compared with each other until the metaservers are upgraded")
             break
         found += part.found
-        done, busy, unanswered = done + part.chunks, busy + part.busy, unanswered + part.unanswered
+        done = done + part.chunks
+        busy = busy + part.busy
+        unanswered = unanswered + part.unanswered
         progress.at(done, report.chunks)
         if not (after := part.after):
             break

@@ -48,10 +48,12 @@ class ReplicaCheck:
     async def scan(self, chunks: int, echo: Callable[[str], None]) -> None:
         """Scan all chunks once. ``chunks`` is their approximate number, for progress messages."""
         progress = PhaseProgress("comparing replicas", lambda done: count(done, "chunk"), echo)
-        after, is_over = 0, False
+        after = 0
+        is_over = False
         while not is_over:
             part = await self._leader.call(CheckCopies(after, []))
-            after, is_over = part.after, part.is_over
+            after = part.after
+            is_over = part.is_over
             self.chunks += part.chunks
             self.rewritten.update(part.rewritten)
             self._add(part)

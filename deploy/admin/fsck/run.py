@@ -188,17 +188,19 @@ class FsckRun:
 
     async def _wait_repaired(self, handles: set[int]) -> bool:
         """Wait until the chunks have the right replicas. Returns False if the repair stalls."""
-        replica_check, least, since_s = self._replicas, None, trio.current_time()
+        least = None
+        since_s = trio.current_time()
         while True:
-            await replica_check.recheck(handles)
+            await self._replicas.recheck(handles)
             missing = sum(
                 abs(suspect.wanted - suspect.good) + len(suspect.useless)
-                for suspect in replica_check.suspects.values()
+                for suspect in self._replicas.suspects.values()
             )
             if not missing:
                 return True
             if least is None or missing < least:
-                least, since_s = missing, trio.current_time()
+                least = missing
+                since_s = trio.current_time()
             elif trio.current_time() - since_s > STUCK_S:
                 return False
             await trio.sleep(RECHECK_S)
@@ -230,7 +232,8 @@ class FsckRun:
 
     async def _describe(self) -> None:
         reading = self._checksums
-        still_wrong, rewritten = self._replicas.suspects, self._replicas.rewritten
+        still_wrong = self._replicas.suspects
+        rewritten = self._replicas.rewritten
         known = {replicas.handle: replicas.inode for replicas in self._wrong.values()}
         known |= {
             divergence.handle: divergence.inode for divergence in self._diverged

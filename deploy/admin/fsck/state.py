@@ -64,7 +64,8 @@ class StateCheck:
             "checking names and counters", lambda rows: count(rows, "record"), self._echo
         )
         findings: list[StateFinding] = []
-        began, reconnections = trio.current_time(), 0
+        began = trio.current_time()
+        reconnections = 0
         while True:
             try:
                 reply = await self._observer.client.call(

@@ -75,10 +75,12 @@ class LeaderClient:
                     return await send()
                 return await self._while_leading(self._leader.server, send, patience)
             except TideError as error:
-                before, failed = failed, trio.current_time()
+                before = failed
+                failed = trio.current_time()
                 if patience and failed - before > PROGRESS_AFTER_MS / 1000:
                     began = failed
-                waited_ms, reason = (failed - began) * 1000, error.detail or str(error)
+                waited_ms = (failed - began) * 1000
+                reason = error.detail or str(error)
                 if error.code not in RETRYABLE or waited_ms > self._leader_timeout_ms:
                     raise
                 if patience and waited_ms > PROGRESS_AFTER_MS and reason != reported:

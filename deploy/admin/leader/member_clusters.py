@@ -20,7 +20,8 @@ from ...terminal.exits import Failure
 from .rpc_client import ConnectionSettings
 from .target import Target
 
-HOUR_S, DAY_H = 3_600, 24
+HOUR_S = 3_600
+DAY_H = 24
 
 
 class Applicant(NamedTuple):

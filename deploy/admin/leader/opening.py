@@ -57,7 +57,8 @@ def _parsed(token: str) -> Token:
 
 async def _redeem(token: Token, addresses: Sequence[str]) -> None:
     directory = keyring_directory()
-    keyring, digest = Keyring(directory), sha256(token.secret).hexdigest().encode()
+    keyring = Keyring(directory)
+    digest = sha256(token.secret).hexdigest().encode()
     async with _locked(directory):
         own = keyring.directory_for(addresses)
         if own and local_paths.exists(own / REDEEMED) and (own / REDEEMED).read_bytes() == digest:

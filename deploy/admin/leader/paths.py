@@ -140,18 +140,24 @@ class Directories:
                 self._has_back_references = False
             else:
                 found += page.found
-                done, directory, cookie = done + page.done, page.directory, page.cookie
+                done = done + page.done
+                directory = page.directory
+                cookie = page.cookie
         return found if self._has_back_references else None
 
     async def _find(self, wanted: list[int]) -> list[FoundName]:
         """Find the entries of inodes by scanning all directory entries of the file system."""
         found: list[FoundName] = []
-        directory, name, end = 0, b"", False
+        directory = 0
+        name = b""
+        end = False
         while not end:
             request = FindNames(wanted, directory, name, NAMES_SCANNED_MAX, self._snapshot)
             piece = await self._leader_client.call(request)
             found += piece.found
-            directory, name, end = piece.directory, piece.name, piece.end
+            directory = piece.directory
+            name = piece.name
+            end = piece.end
         return found
 
     async def _names_in_parents(self, directories: list[int]) -> list[FoundName]:
@@ -219,11 +225,13 @@ async def read_pages(
     leader_client: RequestSender, directory: int, take: Callable[[dict[bytes, Attributes]], None]
 ) -> None:
     """Pass the entries of a directory to ``take``, one page at a time."""
-    cookie, end = 0, False
+    cookie = 0
+    end = False
     while not end:
         page = await leader_client.call(ReadDirectory(directory, cookie, READDIR_ENTRIES_MAX))
         take({entry.name: entry.attributes for entry in page.entries})
-        cookie, end = page.entries[-1].cookie if page.entries else cookie, page.end
+        cookie = page.entries[-1].cookie if page.entries else cookie
+        end = page.end
 
 
 async def attributes_of(leader_client: RequestSender, inode: int) -> Attributes:

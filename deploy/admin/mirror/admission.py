@@ -103,7 +103,8 @@ async def _taken_over(
     """Inherit the volume's snapshots, and the common one of a mirror in the other direction."""
     state.has_old_quotas = True
     if earlier is not None:
-        state.rounds, state.retained = earlier.rounds, earlier.retained
+        state.rounds = earlier.rounds
+        state.retained = earlier.retained
         state.own_in_target += earlier.own_in_target
         state.detached = earlier.detached
     if reverse is None or reverse.origin.identity != (target.cluster, copy.root):

@@ -171,7 +171,8 @@ class ContentCopier:
             is_unchanged = earlier is not None and earlier.data_version == then.data_version
             await self._publish(then, now, basis if is_unchanged else None)
             return
-        found, equal = await _file(self._target, now), set[int]()
+        found = await _file(self._target, now)
+        equal = set[int]()
         if basis is not None and earlier is not None:
             equal = wanted.shared_with(await _file(self._source, earlier))
             if basis.became(now):

@@ -56,7 +56,8 @@ async def _with_target(
         if copy.standing in _IN_USE and name in theirs and copy.is_related(theirs[name])
     ]
     volumes = _chosen(related, names, source.site)
-    old, new = shell_word(source.site.name), shell_word(target.site.name)
+    old = shell_word(source.site.name)
+    new = shell_word(target.site.name)
     if replaced := [volume for volume in volumes if theirs[volume.name].is_in_service]:
         await _check_unused(source.site, replaced, force=force)
         await _retire(source, replaced, target.site.as_other)

@@ -116,7 +116,8 @@ class _Promotion:
 
     async def _choose(self) -> tuple[list[Prospect], list[Prospect]]:
         """The volumes that this command promotes, and the others that it concerns."""
-        names, force = self._options.names, self._options.force
+        names = self._options.names
+        force = self._options.force
         found = await prospects_of(self._states, self._intents, names)
         self._standbys = {mirror.volume.root for mirror in _mirrors(found)}
         found = [prospect for prospect in found if not names or prospect.name in names]
@@ -154,7 +155,7 @@ class _Promotion:
         say("Nothing was changed")
 
     async def run(self) -> None:
-        states, site = self._states, self._site
+        site = self._site
         chosen, others = await self._choose()
         for prospect in chosen:
             prospect.findings.pop(Finding.UNFINISHED, None)
@@ -163,7 +164,7 @@ class _Promotion:
         ):
             echo(line)
         await self._begin(chosen)
-        await publish(states)
+        await publish(self._states)
         for prospect in chosen:
             with volume_step(prospect.name, self._failed, site):
                 await self._activate(prospect)
@@ -172,7 +173,7 @@ class _Promotion:
         for prospect in promoted:
             await self._release(prospect)
         is_whole &= await self._attach_earlier({prospect.name for prospect in promoted})
-        await publish(states)
+        await publish(self._states)
         await self._warn_of_sources(promoted)
         for prospect in (*chosen, *others):
             is_whole &= not any(
@@ -220,7 +221,8 @@ class _Promotion:
         self._standbys.discard(mirror.volume.root)
 
     async def _attach(self, prospect: Prospect, mirror: VolumeMirror) -> None:
-        last, place = mirror.state.last, prospect.place
+        last = mirror.state.last
+        place = prospect.place
         if last is None or place is None:
             return
         restore = SettingsRestore(self._site, await self._active(mirror.volume))
@@ -275,10 +277,8 @@ class _Promotion:
         self, restore: SettingsRestore, referrals: list[SavedReferral], active: dict[str, Volume]
     ) -> None:
         """A volume that has moved to the target takes the place of its referral."""
-        names, remote = (
-            {volume.root: volume.name for volume in active.values()},
-            dict[str, SavedReferral](),
-        )
+        names = {volume.root: volume.name for volume in active.values()}
+        remote = dict[str, SavedReferral]()
         for referral in referrals:
             if referral.cluster != self._site.cluster or referral.root not in names:
                 remote[referral.name] = referral
@@ -290,7 +290,8 @@ class _Promotion:
     async def _referrals(self, promoted: list[Prospect]) -> list[SavedReferral]:
         """The latest known referrals in the promoted volumes, and those that have replaced a
         mirrored volume."""
-        names, found = {prospect.name for prospect in promoted}, list[SavedReferral]()
+        names = {prospect.name for prospect in promoted}
+        found = list[SavedReferral]()
         clusters = {mirror.state.origin.cluster for mirror in _mirrors(promoted)}
         for mirror in await mirrors_in(self._states):
             state = mirror.state
@@ -319,7 +320,8 @@ class _Promotion:
         if intent is not None and not intent.is_promoted:
             intent.is_promoted = True
             await self._states.write_intent(intent)
-        mirror.state.phase, mirror.state.is_exclusive = Phase.PROMOTED, False
+        mirror.state.phase = Phase.PROMOTED
+        mirror.state.is_exclusive = False
         mirror.state.detached = []
         await mirror.save()
 
@@ -340,15 +342,14 @@ class _Promotion:
     def _outcome(self, prospect: Prospect) -> str:
         if prospect.snapshot is None or prospect.mirror is None:
             return "no complete round, and may lack data"
-        name, state = os.fsdecode(prospect.snapshot.name), prospect.mirror.state
+        name = os.fsdecode(prospect.snapshot.name)
+        state = prospect.mirror.state
         last = state.last if state.has_own_round else None
         is_last = last is not None and last.target.name == name
         made_ns = last.source.made_ns if last and is_last else prospect.snapshot.made_ns
         age = format_clock(max(0, time.time_ns() - made_ns) / 1e9, with_hours=True)
-        role, files = (
-            self._sources.roles.get(state.origin.identity),
-            f"the files of {name} (age {age})",
-        )
+        role = self._sources.roles.get(state.origin.identity)
+        files = f"the files of {name} (age {age})"
         if not (is_last and _is_final(prospect)) or role is Role.ACTIVE:
             return f"{files}, without the source's later changes"
         unless = ", unless that was undone" if role is None else ""

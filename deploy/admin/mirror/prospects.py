@@ -150,9 +150,11 @@ async def _without_copies(
     """The volumes of the sources that have no standby. If the mirror of a volume's successor has
     taken its standby over, the former source may be lost, so that no round could end its intent.
     That volume counts only once its own mirror is refused."""
-    copied, succeeded = set(), set()
+    copied = set()
+    succeeded = set()
     for mirror in mirrors:
-        name, origin = mirror.volume.name, mirror.state.origin
+        name = mirror.volume.name
+        origin = mirror.state.origin
         if mirror.state.phase is not Phase.PROMOTED:
             copied.add((name, *origin.identity))
         lineage = (await target.copy_of(mirror.volume, mirror.state)).lineage
@@ -204,10 +206,12 @@ async def _note_for_health(target: States, found: list[Prospect]) -> None:
 
 
 async def _of_copy(mirror: VolumeMirror, intent: Intent | None, servers: int) -> Prospect:
-    state, name = mirror.state, mirror.volume.name
+    state = mirror.state
+    name = mirror.volume.name
     rounds = await existing(mirror.live, state.rounds)
     prospect = Prospect(name, mirror, snapshot=rounds[-1] if rounds else None)
-    findings, last = prospect.findings, state.last
+    findings = prospect.findings
+    last = state.last
     prospect.replicas = min(last.settings.replicas, servers) if last else 0
     if state.phase is not Phase.MIRRORING:
         findings[Finding.UNFINISHED] = "is being promoted"
@@ -260,11 +264,13 @@ class _Places:
         """Rounds of different times can name each other's volume as parent; then one has none."""
         prospect = self._pending.pop(name)
         assert prospect.mirror is not None
-        place, state = prospect.place, prospect.mirror.state
+        place = prospect.place
+        state = prospect.mirror.state
         if place is not None and place.volume in self._pending:
             await self._check(place.volume)
         gates = None if place is None else await self._gates_at(place)
-        self._done[name], self._gates[name] = prospect, gates or set()
+        self._done[name] = prospect
+        self._gates[name] = gates or set()
         is_decided = state.phase is Phase.CONFIGURING or Finding.EXCLUDED in prospect.findings
         if place is None or state.last is None or is_decided:
             return
@@ -277,14 +283,16 @@ class _Places:
 
     async def _gates_at(self, place: VolumePath) -> set[str] | None:
         """None: the volume cannot be attached there."""
-        site, above = self._target.site, self._done.get(place.volume)
+        site = self._target.site
+        above = self._done.get(place.volume)
         if (parent := self._target.volumes.get(place.volume)) is None:
             return None
         tree = VolumeView(site, parent.root)
         if above is not None and above.snapshot is not None:
             if not is_promotable([*above.findings], force=False, is_named=False):
                 return None
-            tree, gates = tree.at(above.snapshot), {*self._gates[place.volume]}
+            tree = tree.at(above.snapshot)
+            gates = {*self._gates[place.volume]}
         elif above is None and parent.role is Role.ACTIVE and has_files(parent):
             gates = set() if parent.root == ROOT else {*(await gates_above(site, parent)).values()}
         else:

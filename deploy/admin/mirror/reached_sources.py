@@ -33,7 +33,8 @@ class ReachedSources:
     async def add(self, site: MirrorSite, intent: Intent) -> None:
         """Update the intent, in memory, with the volumes that have moved since the last round. A
         removal does not count: it may be the very disaster."""
-        source, now = States(site), copy(intent)
+        source = States(site)
+        now = copy(intent)
         await observe(source, now)
         linked = {referral.name for referral in now.referrals}
         retained = {

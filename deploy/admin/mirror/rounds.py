@@ -85,7 +85,9 @@ class _Round:
 
     async def admit(self) -> tuple[list[tuple[Volume, MirrorState]], ClusterSettings]:
         """The selected volumes that a round may copy. Only reads."""
-        source, target, options, intent = self._source, self._target, self._options, self._intent
+        source = self._source
+        options = self._options
+        intent = self._intent
         await self._check_names()
         intent.choose(options.names, options.excluded)
         intent.keep = options.keep or intent.keep
@@ -114,7 +116,7 @@ class _Round:
             try:
                 with volume_step(name, self.failed, *self._sites):
                     state = await admit(
-                        source, target, volume, departed, overwrite=options.overwrite
+                        source, self._target, volume, departed, overwrite=options.overwrite
                     )
                     admitted.append((volume, state))
             except WrongDirection as refusal:
@@ -132,26 +134,25 @@ class _Round:
 
     async def run(self) -> None:
         """The caller holds the lock of the target."""
-        source, target, intent = self._source, self._target, self._intent
         admitted, settings = await self.admit()
         count = len(admitted) + len(self.failed)
-        intent.is_promoted &= not count
-        await record_intent(target, intent)
+        self._intent.is_promoted &= not count
+        await record_intent(self._target, self._intent)
         await self._name_omissions(settings, [volume for volume, _ in admitted])
         # The command can be killed at any moment. So the health is published before each step
         # that makes a promotion impossible, and only after one that makes it possible.
-        await publish(target)
+        await publish(self._target)
         prepared = await self._prepare(admitted)
         await self._end_copies(is_failing_back=bool(prepared))
-        await publish(target)
-        await report_rivals(source, target)
+        await publish(self._target)
+        await report_rivals(self._source, self._target)
         # A file that moves between two volumes is in neither if the snapshot of its new volume
         # precedes the move, and that of the old one follows it. So no copying lies between them.
         planned: list[tuple[VolumeMirror, PlannedRound]] = []
         for mirror, volume, name in prepared:
             with volume_step(volume.name, self.failed, *self._sites):
                 planned.append(
-                    (mirror, await mirror.take_snapshot(source.site, volume, settings, name))
+                    (mirror, await mirror.take_snapshot(self._source.site, volume, settings, name))
                 )
         for mirror, plan in planned:
             with volume_step(mirror.volume.name, self.failed, *self._sites):
@@ -164,35 +165,36 @@ class _Round:
     async def _prepare(
         self, admitted: list[tuple[Volume, MirrorState]]
     ) -> list[tuple[VolumeMirror, Volume, MirrorSnapshotId]]:
-        source, target, intent, prepared = self._source, self._target, self._intent, []
-        options = MirrorOptions(intent.every_ms, intent.keep, self._options.bytes_per_s)
+        target = self._target
+        prepared = []
+        options = MirrorOptions(self._intent.every_ms, self._intent.keep, self._options.bytes_per_s)
         for volume, state in admitted:
             with volume_step(volume.name, self.failed, *self._sites):
                 copy = target.volumes.get(volume.name) or await target.create_volume(volume.name)
                 mirror = VolumeMirror(target, copy, state, options)
-                name = await mirror.prepare(VolumeView(source.site, volume.root))
-                await target.note_copies(copy, source.site.as_other, None)
+                name = await mirror.prepare(VolumeView(self._source.site, volume.root))
+                await target.note_copies(copy, self._source.site.as_other, None)
                 if volume.role is Role.ACTIVE:  # the partner of a retired one is its successor
-                    await source.note_copies(volume, target.site.as_other, volume.rival)
+                    await self._source.note_copies(volume, target.site.as_other, volume.rival)
                 prepared.append((mirror, volume, name))
         return prepared
 
     async def _finish(self, count: int) -> None:
         """A volume may have moved, or been created, during a long round."""
-        target, before = self._target, self._intent.volumes
+        before = self._intent.volumes
         await observe(self._source, self._intent)
         if self._intent.volumes != before:
-            await record_intent(target, self._intent)
+            await record_intent(self._target, self._intent)
             await self._end_copies(is_failing_back=False)
         names = self._options.names
         flawed = [
             prospect
-            for prospect in await publish(target)
+            for prospect in await publish(self._target)
             if prospect.problems and prospect.name in before and prospect.name not in self.failed
             if not names or prospect.name in names
         ]
         for prospect in flawed:
-            for line in prospect.explained(target.site.name):
+            for line in prospect.explained(self._target.site.name):
                 echo(line)
         if self.failed:
             raise Failure(
@@ -207,17 +209,17 @@ class _Round:
             )
 
     async def _check_names(self) -> None:
-        source, target, options = self._source, self._target, self._options
+        source = self._source
         # A service must survive the removal of a volume that it excludes.
-        given = {*options.names, *options.excluded} - {*self._intent.excluded}
-        if unknown := given - {*source.volumes} - {*target.volumes}:
+        given = {*self._options.names, *self._options.excluded} - {*self._intent.excluded}
+        if unknown := given - {*source.volumes} - {*self._target.volumes}:
             raise Failure(
                 Exit.USAGE,
                 f"{source.site.name} has no volume {some(sorted(unknown))}; there are:"
                 f" {some([*source.volumes])}",
             )
-        for name in sorted({*options.names} & {*target.volumes} - {*source.volumes}):
-            state = await target.read(target.volumes[name])
+        for name in sorted({*self._options.names} & {*self._target.volumes} - {*source.volumes}):
+            state = await self._target.read(self._target.volumes[name])
             if state is None or state.origin.cluster != source.site.cluster:
                 raise WrongDirection(
                     f"only the target has a volume {name}: check the order of SOURCE and TARGET"
@@ -238,7 +240,8 @@ class _Round:
             )
 
     async def _name_omissions(self, settings: ClusterSettings, admitted: list[Volume]) -> None:
-        volumes, names = self._source.volumes, self._options.names
+        volumes = self._source.volumes
+        names = self._options.names
         inside = {
             referral.name for volume in admitted for referral in settings.referrals_in(volume.name)
         }
@@ -254,17 +257,20 @@ class _Round:
 
     async def _end_copies(self, *, is_failing_back: bool) -> None:
         """Deal with the target's volumes whose originals the source has stopped serving."""
-        source, target, intent = self._source, await self._target.refresh(), self._intent
+        target = await self._target.refresh()
         for mirror in await mirrors_in(target):
-            state, name = mirror.state, mirror.volume.name
-            is_ours = state.phase is Phase.MIRRORING and state.origin.cluster == intent.cluster
-            if not (is_ours and (end := end_of(state, name, intent))):
+            state = mirror.state
+            name = mirror.volume.name
+            is_ours = (
+                state.phase is Phase.MIRRORING and state.origin.cluster == self._intent.cluster
+            )
+            if not (is_ours and (end := end_of(state, name, self._intent))):
                 continue
             await mirror.claim()
             await mirror.remove_marks()
-            if end is not Finding.EXCLUDED and name not in intent.volumes:
+            if end is not Finding.EXCLUDED and name not in self._intent.volumes:
                 is_moved = end is Finding.SOURCE_MOVED or any(
-                    original.root == state.origin.root for original in source.volumes.values()
+                    original.root == state.origin.root for original in self._source.volumes.values()
                 )
                 fate = "is in another cluster now, so it gets no further rounds"
                 echo(
@@ -272,12 +278,17 @@ class _Round:
                     " mirror stays until you run"
                     f" `tidefs volume remove {shell_word(target.site.name)} {name} --force`"
                 )
-        departed = await source.departed() if is_failing_back else []
+        departed = await self._source.departed() if is_failing_back else []
         for name, copy in (await target.copies()).items():
             volume = target.volumes[name]
             is_left = copy.standing is Standing.ACTIVE or volume.partner is not None
             is_own = copy.standing in (Standing.ACTIVE, Standing.RETIRED)
-            if is_own and is_left and name not in intent.volumes and is_superseded(copy, departed):
+            if (
+                is_own
+                and is_left
+                and name not in self._intent.volumes
+                and is_superseded(copy, departed)
+            ):
                 await target.site.call(SetRole(volume.root, Role.RETIRED))
                 await target.site.call(MountVolume(volume.root, 0, b""))
                 await target.note_copies(volume, None, None)

@@ -19,7 +19,8 @@ def is_left_over(volume: Volume) -> bool:
 async def served_by(source: States, intent: Intent) -> dict[str, Volume]:
     """The volumes that users work with, or did until a demotion. The working volumes of a
     migration are none, nor is a copy that a promotion has left as a standby."""
-    copies, volumes = await source.copies(), source.volumes
+    copies = await source.copies()
+    volumes = source.volumes
     is_promoted = any(copy.phase is Phase.PROMOTED for copy in copies.values())
     working: set[str] = set()
     for name, volume in volumes.items():

@@ -205,7 +205,8 @@ class States:
             return self._copy(volume.root, volume.role, state)
         if volume.root not in self._lineages:
             self._lineages[volume.root] = await lineage_of(self.site, volume.root)
-        identity, moved = (self.site.cluster, volume.root), self._lineages[volume.root]
+        identity = (self.site.cluster, volume.root)
+        moved = self._lineages[volume.root]
         lineage = frozenset({identity, *moved.ancestors})
         return Copy(identity, volume.role, None, None, lineage, moved.promotions)
 
@@ -218,7 +219,8 @@ class States:
 
     async def departed(self) -> list[Copy]:
         """The promoted volumes that were removed or moved since. Their state files stay."""
-        served, found = {volume.root for volume in self.volumes.values() if has_files(volume)}, []
+        served = {volume.root for volume in self.volumes.values() if has_files(volume)}
+        found = []
         for name in await self._files():
             if (number := _STATE_FILE.fullmatch(name)) and int(number[1]) not in served:
                 state = await self._read(name, MirrorState, "a removed volume")
@@ -267,7 +269,8 @@ class States:
             yield
 
     def _copy(self, root: int, role: Role, state: MirrorState) -> Copy:
-        identity, origin = (self.site.cluster, root), state.origin.identity
+        identity = (self.site.cluster, root)
+        origin = state.origin.identity
         lineage = frozenset({identity, origin, *state.ancestors})
         return Copy(identity, role, state.phase, origin, lineage, state.promotions)
 

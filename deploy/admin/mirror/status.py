@@ -47,7 +47,9 @@ async def status(target: str) -> tuple[list[VolumeStatus], list[str]]:
 
 
 async def _status(mirror: VolumeMirror, prospect: Prospect | None) -> VolumeStatus:
-    state, lag_s, findings = mirror.state, None, prospect.findings if prospect else {}
+    state = mirror.state
+    lag_s = None
+    findings = prospect.findings if prospect else {}
     rounds = [os.fsdecode(snapshot.name) for snapshot in await existing(mirror.live, state.rounds)]
     retained = [
         os.fsdecode(snapshot.name) for snapshot in await existing(mirror.live, state.retained)

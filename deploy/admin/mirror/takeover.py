@@ -135,7 +135,8 @@ async def end_redirected_accesses(
     """Rounds match directories by path, but an access is limited to an inode. So give each such
     directory another name, under which the round removes it, unless the source is known to have
     the same directory at its path. Returns these paths."""
-    site, ended = live.site, list[bytes]()
+    site = live.site
+    ended = list[bytes]()
     roots = (await site.call(ListAccessRoots(live.root))).directories if site.has_roles else []
     paths = await Directories(site, live.root).paths(roots)
     for directory, path in sorted(paths.items(), key=lambda found: -len(found[1])):

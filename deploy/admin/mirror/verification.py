@@ -53,7 +53,9 @@ async def verify(source: str, target: str, say: Callable[[str], None]) -> None:
 
 
 async def _verify(mirror: VolumeMirror, source: VolumeView, say: Callable[[str], None]) -> None:
-    common, state, differences = await mirror.common(source), mirror.state, 0
+    common = await mirror.common(source)
+    state = mirror.state
+    differences = 0
     if common is None or state.last is None:
         raise Failure(Exit.FAILURE, "it has no common snapshot: run `tidefs mirror run`")
 

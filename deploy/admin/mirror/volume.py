@@ -84,7 +84,8 @@ class VolumeMirror:
         """Make the volume a standby that only this session changes."""
         if self.volume.root not in self._states.kept:
             if self.volume.role is not Role.STANDBY:
-                self.state.is_exclusive, self.state.has_old_quotas = False, True
+                self.state.is_exclusive = False
+                self.state.has_old_quotas = True
                 await self.save()
             await self._states.keep(self.volume)
 
@@ -92,7 +93,8 @@ class VolumeMirror:
 
     async def prepare(self, source: VolumeView) -> MirrorSnapshotId:
         """Step 1. Returns the name of the round."""
-        state, name = self.state, self._new_name()
+        state = self.state
+        name = self._new_name()
         await self._resume(source)
         state.own_in_source.append(planned := MirrorSnapshotId(name))
         state.own_in_target.append(MirrorSnapshotId(name))
@@ -121,7 +123,8 @@ class VolumeMirror:
 
     async def copy(self, planned: PlannedRound) -> None:
         """Steps 3 and 4."""
-        state, (source, snapshot, taken) = self.state, planned
+        state = self.state
+        (source, snapshot, taken) = planned
         is_changed = state.copying is not None or state.has_old_quotas or not state.has_own_round
         state.copying = taken.source
         await self.save()
@@ -151,7 +154,8 @@ class VolumeMirror:
     async def settle(self) -> bool:
         """Count the committing round as complete if its snapshot exists. Only reads."""
         state = self.state
-        committing, state.committing = state.committing, None
+        committing = state.committing
+        state.committing = None
         if committing is None or not (found := await existing(self.live, [committing.target])):
             return False
         for snapshot in (committing.target, *state.own_in_target):
@@ -162,7 +166,9 @@ class VolumeMirror:
         if is_of_0_5 and (checked := await find(self.live, state.examined)):
             # Release 0.5 has compared this snapshot with the source, but others could still write.
             state.is_last_trusted = not await snapshots.differ(checked, self.live.at(found[0]))
-        state.last, state.examined, state.copying = committing, committing.target, None
+        state.last = committing
+        state.examined = committing.target
+        state.copying = None
         state.rounds.append(committing.target)
         return True
 
@@ -249,7 +255,8 @@ class VolumeMirror:
         state = self.state
         if state.is_exclusive:
             return
-        now, taken = await self._working_snapshot(), state.own_in_target[-1]
+        now = await self._working_snapshot()
+        taken = state.own_in_target[-1]
         earlier = await find(self.live, state.examined)
         if earlier is None:
             is_foreign = bool((await attributes_of(now.site, now.inode(now.root))).size)
@@ -258,7 +265,8 @@ class VolumeMirror:
         if is_foreign:
             self._retain(taken, "the target may have data that the source lacks")
             state.copying = state.copying or taken  # the volume differs from its last round
-        state.examined, state.is_exclusive = taken, self.live.site.has_roles
+        state.examined = taken
+        state.is_exclusive = self.live.site.has_roles
         await self.save()
 
     def _retain(self, snapshot: MirrorSnapshotId, reason: str) -> None:
@@ -286,7 +294,8 @@ class VolumeMirror:
     async def _mark(self) -> None:
         if not self._options.reports_lag:
             return
-        root, last = self.volume.root, self.state.last
+        root = self.volume.root
+        last = self.state.last
         limit_ms = LATE_AFTER_INTERVALS * (self._options.every_ms or ASSUMED_INTERVAL_MS)
         await self._call(
             SetXattr(root, MIRROR_XATTR, b"%d %d" % (self.data_ns, limit_ms * 10**6), 0)

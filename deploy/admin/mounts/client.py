@@ -110,7 +110,8 @@ def _stopped_status(mount: mountinfo.Mount) -> status_file.Status | None:
 
 async def _connect(ports: Ports, mount: mountinfo.Mount, nursery: trio.Nursery) -> Peer:
     """Connect to the process of a mount. During a takeover there is no socket for a moment."""
-    hello, deadline_s = Identity(ANY_CLUSTER, CLIENT, 0).hello(), None
+    hello = Identity(ANY_CLUSTER, CLIENT, 0).hello()
+    deadline_s = None
     while True:
         address = f"unix:{status_file.socket_of(mount)}"
         try:

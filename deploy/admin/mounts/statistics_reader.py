@@ -34,13 +34,15 @@ class StatisticsReader:
         except StuckMountError as stuck:
             if stuck.mount != first_mount_on(os.path.abspath(self._path)):
                 raise  # the path only passes through that mount
-            found, self._stuck = _ask_process(stuck), stuck
+            found = _ask_process(stuck)
+            self._stuck = stuck
             self._warn(f"warning: {stuck.detail}. These figures come from its process")
             return found
 
 
 def _ask_process(stuck: StuckMountError) -> dict[str, Any]:
-    mount, status = stuck.mount, status_file.status_of(stuck.mount)
+    mount = stuck.mount
+    status = status_file.status_of(stuck.mount)
     if mount.owner != os.geteuid():
         reason = f"only user {mount.owner} can ask its process for them"
     elif status is not None and status_file.is_stopped(status.pid):

@@ -80,7 +80,8 @@ def watch_source(source: str, wanted: Wanted, follow: Follow) -> None:
     """Run ``follow`` on a path from the root of the file system."""
     home = trio.run(open_target, source)
     if (crossing := _watch_directly(home, 0, wanted.path, wanted, follow)) is not None:
-        location, applicant = crossing.location, applicant_with(home.connection_settings.identity)
+        location = crossing.location
+        applicant = applicant_with(home.connection_settings.identity)
         target = member_target(location.contact, applicant, location.volume)
         _watch_directly(target, location.root, crossing.rest, wanted, follow)
 
@@ -233,7 +234,9 @@ async def _watch_relayed(directory: str, name: bytes, wanted: Wanted, follow: Fo
         descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     except OSError as error:
         raise Failure(Exit.MISSING_PREREQUISITE, f"{directory}: {error.strerror}") from None
-    recursive, excluded, referrals = wanted.recursive and not name, [], []
+    recursive = wanted.recursive and not name
+    excluded = []
+    referrals = []
     try:
         reader = _RelayedReader(descriptor, recursive=recursive)
         await reader.open(wanted.since)

@@ -62,12 +62,14 @@ class ExportDirectory:
 
     @contextmanager
     def _directory(self, names: Sequence[bytes]) -> Iterator[tuple[int, bytes]]:
-        parent, path = os.open(self._path, _DIRECTORY), b""
+        parent = os.open(self._path, _DIRECTORY)
+        path = b""
         try:
             for wanted in names:
                 child, name = _enter(parent, wanted)
                 os.close(parent)
-                parent, path = child, path + name + b"/"
+                parent = child
+                path = path + name + b"/"
             yield parent, path
         finally:
             os.close(parent)
@@ -98,7 +100,9 @@ def _candidates(name: bytes) -> Iterator[bytes]:
         yield name[: NAME_MAX_BYTES - len(suffix)] + suffix
 
 
-FILES, UNNAMED, LIST = b"files", b"unnamed", b"changes.txt"
+FILES = b"files"
+UNNAMED = b"unnamed"
+LIST = b"changes.txt"
 FRAGMENTS = b"fragments"
 SCANS_MAX = 5
 """A running mount renames its files, so the cache is rescanned for files that have vanished."""
@@ -193,7 +197,8 @@ class Export:
         return [*top, *conflict.entry.name.split(b"/")]
 
     def _assemble(self, file: LostFile) -> None:
-        names, extent = _saved_names(file.last), "whole file"
+        names = _saved_names(file.last)
+        extent = "whole file"
         if not file.is_whole:
             names[0] = FRAGMENTS
             ranges = ", ".join(f"{start}-{end - 1}" for start, end in file.present)
@@ -295,7 +300,8 @@ class Export:
         if (saved := self._containers.get(file.source)) is not None and saved.names:
             return _saved_names(saved)
         own_name = [UNNAMED, os.fsencode(file.source.removeprefix(f"{QUARANTINE}/"))]
-        conflict, tree = self._conflict_of(file), self._contents.journal.tree
+        conflict = self._conflict_of(file)
+        tree = self._contents.journal.tree
         if not file.inode or conflict is None or conflict.path == "/":
             return own_name  # the inode number may belong to another cluster
         if conflict.moved_change:

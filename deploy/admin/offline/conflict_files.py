@@ -114,7 +114,8 @@ class ConflictFiles:
         self._check_may_change(name)
         if change is not None and self.call(CreateRefused(number, name)).is_applied:
             return
-        path, action = self.path(name), Action.WRITE if change is None else change.action
+        path = self.path(name)
+        action = Action.WRITE if change is None else change.action
         if change is not None and action == Action.SYMLINK:
             os.symlink(change.link, path)
         elif action == Action.MKDIR:

@@ -33,7 +33,9 @@ from ...terminal.exits import Exit, Failure
 from ..leader.paths import shown
 from .conflict_files import ConflictFiles
 
-LOCAL, REMOTE, BOTH = "local", "remote", "both"
+LOCAL = "local"
+REMOTE = "remote"
+BOTH = "both"
 CHOICES = f"{LOCAL}|{REMOTE}|{BOTH}"
 
 
@@ -130,7 +132,8 @@ class Resolution:
     # --- both
 
     def _keep_both(self) -> str:
-        entry, point = self._entry, self._files.mount_point
+        entry = self._entry
+        point = self._files.mount_point
         done = f"{point}{entry.path} stays"
         if self._preserved is not None:
             return f"{done} as it is; this machine's version stays in {self._preserved}"
@@ -180,7 +183,8 @@ class Resolution:
 
     def _remove_tree(self, top: Located) -> None:
         """The check follows the listing, so it covers the versions that guard the removals."""
-        tree, inspected = self._files.list_tree(top), self._inspected
+        tree = self._files.list_tree(top)
+        inspected = self._inspected
         del self._state
         self._check_unchanged()
         self._files.remove_tree(tree, inspected)
@@ -237,11 +241,10 @@ class Resolution:
         """Move the local version to the conflicting name. Remote companion files are removed first
         and local ones are moved last, so that no file is ever paired with a companion of the other
         version."""
-        state, files = self._state, self._files
-        name, moved = (
-            state.name,
-            [companion for companion in state.companions if companion.ours.inode],
-        )
+        state = self._state
+        files = self._files
+        name = state.name
+        moved = [companion for companion in state.companions if companion.ours.inode]
         if state.has_our_version:  # moved manually, or by an interrupted resolution
             if moved:
                 self._check_unchanged()
@@ -274,20 +277,21 @@ class Resolution:
             files.change_names([NameChange(copy), *after])
         else:
             if Kind.DIRECTORY in (name.kind, copy.kind):
-                before, name = before + self._removal(name, f"{LOCAL} --force"), _vacated(name)
+                before = before + self._removal(name, f"{LOCAL} --force")
+                name = _vacated(name)
             files.change_names([*before, NameChange(copy, name), *after], self._inspected)
 
     def _replace_repository(self, copy: Located, wrapper: Located) -> None:
         """Swap the two versions before anything is deleted. The conflict copies inside the remote
         version, which can be those of other machines, move to the local one."""
-        name, files = self._state.name, self._files
+        name = self._state.name
         if self._state.has_later_work and not self._force:
             raise self._unresolved(
                 f"{LOCAL} would delete what was added to {self._name} since the conflict. Check"
                 " whether you need it",
                 f"{REMOTE}, {BOTH}, or {LOCAL} --force",
             )
-        wrappers = [child for child in files.children(name) if is_wrapper(child.name)]
+        wrappers = [child for child in self._files.children(name) if is_wrapper(child.name)]
         parent = name.path.removesuffix(name.name)
         aside = replace(name, path=parent + wrapper.name, name=wrapper.name)
         changes = [NameChange(name, _vacated(aside)), NameChange(copy, _vacated(name))]
@@ -295,11 +299,11 @@ class Resolution:
             NameChange(child, Located(copy.path + b"/" + child.name, copy.inode, child.name))
             for child in wrappers
         ]
-        files.change_names(changes, self._inspected)
+        self._files.change_names(changes, self._inspected)
         if wrapper.directory == name.inode:
             wrapper = replace(wrapper, directory=copy.inode)
         self._remove_wrapper(wrapper)
-        files.remove_tree(files.list_tree(aside), ())
+        self._files.remove_tree(self._files.list_tree(aside), ())
 
     def _keeps_inode(self, copy: Located) -> bool:
         """Whether ``local`` must replace the contents of the remote file and preserve its inode."""
@@ -310,7 +314,8 @@ class Resolution:
         if self._entry.kind != Why.UPDATE_UPDATE:
             return False
         # A machine that is limited to one user cannot give a conflict copy the file's owner.
-        theirs, ours = self._name.stat(), self._files.path(copy).stat()
+        theirs = self._name.stat()
+        ours = self._files.path(copy).stat()
         shared = stat.S_IWOTH | (stat.S_IWGRP if theirs.st_gid == ours.st_gid else 0)
         is_shared = theirs.st_mode == ours.st_mode and bool(theirs.st_mode & shared)
         return is_shared and theirs.st_uid != ours.st_uid
@@ -338,7 +343,8 @@ class Resolution:
     # --- refused changes
 
     def _redo(self, change: RefusedChange) -> str:
-        name, files = self._state.name, self._files
+        name = self._state.name
+        files = self._files
         if change.action == Action.REMOVE:
             return self._remove()
         if change.action == Action.WRITE:
@@ -363,7 +369,8 @@ class Resolution:
     def _write(self, change: RefusedChange | None) -> None:
         """Upload the preserved data of a refused write. If there is none, the refused file was
         empty."""
-        state, files, preserved = self._state, self._files, self._preserved
+        state = self._state
+        preserved = self._preserved
         self._check_found(state.name)
         if preserved is not None and not local_paths.is_file(preserved):
             raise self._unresolved(f"{preserved} has been deleted. Write the file again", BOTH)
@@ -373,20 +380,22 @@ class Resolution:
             raise self._unresolved(f"another file has the name {self._name}. Move it away")
         self._check_unchanged()
         self._check_idle(state.name)
-        files.change_names(self._their_companions(), self._inspected)
+        self._files.change_names(self._their_companions(), self._inspected)
         is_new = not state.name.inode
         if is_new:
-            files.create(self._entry.number, state.name, change)
+            self._files.create(self._entry.number, state.name, change)
         if preserved is None:
             return
         mtime_ns = None if change is None else change.mtime_ns
         try:
             file = self._new_file() if is_new else state.name
-            files.replace_content(file, preserved, state.cache, mtime_ns=mtime_ns, is_new=is_new)
+            self._files.replace_content(
+                file, preserved, state.cache, mtime_ns=mtime_ns, is_new=is_new
+            )
         except (OSError, TideError):
             if is_new:
                 with suppress(OSError, TideError):
-                    files.change_names([NameChange(self._new_file())])
+                    self._files.change_names([NameChange(self._new_file())])
             raise
 
     def _new_file(self) -> Located:
@@ -398,7 +407,8 @@ class Resolution:
     # --- comparing and merging
 
     def _has_two_files(self) -> bool:
-        name, copy = self._state.name, self._state.copy
+        name = self._state.name
+        copy = self._state.copy
         if copy is None:
             return (
                 name.kind == Kind.FILE
@@ -410,7 +420,8 @@ class Resolution:
     def two_links(self) -> tuple[Path, Path] | None:
         """Return the paths of the local and remote versions, if both are symbolic links."""
         with suppress(TideError):  # ``two_files`` explains the error
-            name, copy = self._state.name, self._state.copy
+            name = self._state.name
+            copy = self._state.copy
             if copy is not None and copy != name and name.kind == copy.kind == Kind.SYMLINK:
                 return self._files.path(copy), self._name
         return None
@@ -432,7 +443,7 @@ class Resolution:
     def _merge(self, program: str) -> str:
         """Replace the remote version by the result of a merge command, and delete the local
         version."""
-        state, files = self._state, self._files
+        state = self._state
         if state.companions:
             raise self._unresolved(
                 f"{self._name} is one of a set of files, and --with merges only single files."
@@ -447,14 +458,14 @@ class Resolution:
             has_base = self._copy_base(given[1])
             shutil.copyfile(theirs, given[2])
             _run(program, given, has_base=has_base)
-            now = files.inspect(self._entry.number)
+            now = self._files.inspect(self._entry.number)
             if (now.name, now.copy) != (state.name, state.copy):
                 raise TideError(Code.LAYOUT_CHANGED, "a version has changed during the merge")
             if state.copy is not None:
                 self._restrict(theirs, ours)
-            files.replace_content(state.name, given[0], state.cache)
+            self._files.replace_content(state.name, given[0], state.cache)
         if state.copy is not None:
-            files.change_names([NameChange(state.copy)])
+            self._files.change_names([NameChange(state.copy)])
         return f"{theirs} is the result of {program}"
 
     def _restrict(self, theirs: Path, ours: Path) -> None:

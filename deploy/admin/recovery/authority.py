@@ -87,7 +87,8 @@ class Keys(NamedTuple):
         saved = tables.accesses.authority()
         if saved is None:
             return None
-        rotation, local = tables.key_records.rotation(), trusted_in(self.access)
+        rotation = tables.key_records.rotation()
+        local = trusted_in(self.access)
         old = newest = Authority(*saved)
         if rotation.next_key:
             newest = Authority(rotation.successions[-1].certificate, rotation.next_key)

@@ -73,7 +73,8 @@ async def reporting_wait(what: str) -> AsyncIterator[None]:
     """Report at growing intervals that the block still runs."""
 
     async def report() -> None:
-        began_s, due_s = trio.current_time(), REPORT_FIRST_S
+        began_s = trio.current_time()
+        due_s = REPORT_FIRST_S
         while True:
             await trio.sleep_until(began_s + due_s)
             echo(f"still waiting for {what} after {format_clock(due_s, with_hours=True)} ...")

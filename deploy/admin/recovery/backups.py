@@ -86,7 +86,8 @@ async def verify(path: Path) -> Backup:
     """Read and verify the whole file. Raises CORRUPT if it is damaged or is not a backup."""
     summary = MemoryKeyValue()
     with reading(path) as reader:
-        header, size_bytes = await reader.header(), reader.size_bytes
+        header = await reader.header()
+        size_bytes = reader.size_bytes
         progress = PhaseProgress("verifying the backup", format_size, echo)
         async for pairs in reader.pieces():
             for key, value in pairs:
@@ -107,7 +108,8 @@ def create(target: Target, path: Path) -> Backup:
     _check_replaceable(path)
     with os_failures(path):
         descriptor, name = tempfile.mkstemp(".partial", ".tidefs-backup.", path.parent)
-    partial, file = Path(name), RealFile(descriptor, name, Device())
+    partial = Path(name)
+    file = RealFile(descriptor, name, Device())
 
     async def work(client: RpcClient) -> Backup:
         observer = target.observer(client)
@@ -192,15 +194,19 @@ async def _write(
     client: RpcClient, addresses: list[str], header: BackupHeader, file: RealFile
 ) -> int:
     file.truncate(0)
-    writer, run = BackupWriter(file, header), RealRandomness().below(1 << 63)
-    number, records, reported_s = 0, 0, trio.current_time()
+    writer = BackupWriter(file, header)
+    run = RealRandomness().below(1 << 63)
+    number = 0
+    records = 0
+    reported_s = trio.current_time()
     while True:
         request = ReadBackup(run, number, PIN_TIMEOUT_MS)
         timeout_ms = PIECE_TIMEOUT_MS + (0 if number else PIN_TIMEOUT_MS)
         if not (pairs := (await client.call(addresses, request, timeout_ms=timeout_ms)).pairs):
             break
         writer.add(pairs)
-        number, records = number + 1, records + len(pairs)
+        number = number + 1
+        records = records + len(pairs)
         if trio.current_time() - reported_s >= PROGRESS_EVERY_S:
             reported_s = trio.current_time()
             echo(f"saving the metadata: {count(records, 'record')}, {format_size(writer.length)}")

@@ -52,7 +52,8 @@ class Survivor(NamedTuple):
 
     def is_newer_than(self, other: "Survivor") -> bool:
         """Whether this log is more up to date than the other (Raft, section 5.4.1)."""
-        own, its = self.log_end, other.log_end
+        own = self.log_end
+        its = other.log_end
         if own.term and its.term and own.term != its.term:
             return own.term > its.term
         return own.index > its.index
@@ -82,7 +83,8 @@ def as_owner(cluster: str, authority: tuple[bytes, bytes] | None) -> Iterator[Co
     with tempfile.TemporaryDirectory(prefix="tidefs-identity.") as name:
         directory = Path(name)
         if authority is not None:
-            key, principal = new_key(), Principal(cluster, CLIENT, OWNER)
+            key = new_key()
+            principal = Principal(cluster, CLIENT, OWNER)
             store_identity(
                 directory, issue(Authority(*authority), principal, public_key_of(key)), key
             )
@@ -104,7 +106,8 @@ async def answers_anonymously(address: str) -> bool:
 async def _settled_status(client: RpcClient, address: str) -> MemberStatus:
     """The status of a member. A leader notices the loss of its majority only after seconds, so wait
     until a majority replies to it again, or until it steps down. In doubt, it counts as leading."""
-    status, began_s = await client.call([address], GetMember()), trio.current_time()
+    status = await client.call([address], GetMember())
+    began_s = trio.current_time()
     heard = {status.server}
     with trio.move_on_after(STEP_DOWN_TIMEOUT_S), suppress(TideError):
         while status.role == LEADER and not is_majority(heard, status.configuration):

@@ -51,7 +51,8 @@ class DataDirectory:
         unformatted, damaged or fenced."""
         founders = await open_directory(self._disk, self._identity, self._path, self._own)
         async with self._opened() as found:
-            oplog, state = found.oplog, found.state
+            oplog = found.oplog
+            state = found.state
             later = [
                 configuration
                 for at, configuration in oplog.configurations
@@ -72,9 +73,11 @@ class DataDirectory:
                 async with self._scratch() as scratch:
                     echo(f"reading the metadata in {self._path} ...")
                     state = await founding.load_survivor(scratch, found)
-                    choice, changes = None, []
+                    choice = None
+                    changes = []
                     if keys and (decision := keys.decide(state.tables)) and decision.change:
-                        choice, changes = decision.choice, [decision.change]
+                        choice = decision.choice
+                        changes = [decision.change]
                         await trio.to_thread.run_sync(keys.install, choice)
                     return await self._found(scratch, state, former, known_term, choice), changes
             finally:

@@ -249,7 +249,8 @@ class FileBackup:
 
     async def _describe_all(self, snapshots: dict[int, Snapshot]) -> list[SavedVolume]:
         volumes = {volume.root: volume for volume in self._volumes.values()} | self._omitted
-        settings, saved = await read_settings(self._leader, volumes), []
+        settings = await read_settings(self._leader, volumes)
+        saved = []
         for root, snapshot in snapshots.items():
             async with self._step(volumes[root]):
                 saved.append(await settings.describe(volumes[root], snapshot))

@@ -39,7 +39,10 @@ from .volume_settings import SettingsRestore
 _MOUNT_OPTIONS = "--mode=strict", "-onoatime"
 """The mode overrides those of restored directories, between which link(2) would fail."""
 
-BEGUN, DONE, ACCEPTED, ENDING = "begun", "done", "accepted", "ending"
+BEGUN = "begun"
+DONE = "done"
+ACCEPTED = "accepted"
+ENDING = "ending"
 """The states in a mark. ENDING: all volumes have their files, and some may be unmarked."""
 
 

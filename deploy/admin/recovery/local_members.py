@@ -118,7 +118,8 @@ def start_as_sole_member(cluster: Cluster, member: Member) -> list[str]:
 
 def with_sole_metaserver(cluster: Cluster, member: Member) -> ClusterFile:
     """The cluster file in which ``member`` is the only known metaserver."""
-    file, chunkservers = cluster.file, cluster.file.of(CHUNKSERVER)
+    file = cluster.file
+    chunkservers = cluster.file.of(CHUNKSERVER)
     # Without ``elsewhere`` or an address, a file must have a chunkserver for each replica.
     is_complete = bool(file.address) or len(chunkservers) >= file.replicas
     elsewhere = [] if is_complete else cluster.addresses(member)[-1:]

@@ -58,7 +58,8 @@ def recover_directory(directory: Path, *, yes: bool) -> list[str]:
             former = [*map(cluster.address_of, members.values()), *_addresses_in(survivors)]
             former += cluster.remote_members()
             known_term = max(chunkserver_term(cluster), *(survivor.term for survivor in survivors))
-            data, keys = local_members.directory_of(cluster, member), local_members.keys_of(cluster)
+            data = local_members.directory_of(cluster, member)
+            keys = local_members.keys_of(cluster)
             term, changes = trio.run(data.recover, former, known_term, keys)
             done = [f"{member.name} is the only member of a new group, in term {term}", *changes]
         done += local_members.start_as_sole_member(cluster, member)
@@ -119,7 +120,8 @@ async def _wait_started(cluster: Cluster) -> None:
 def _survivors(cluster: Cluster) -> list[Survivor]:
     """The members that answer, and the stopped ones in the directory."""
     trio.run(_wait_started, cluster)
-    running, stopped = cluster.running(), []
+    running = cluster.running()
+    stopped = []
     for member in cluster.file.of(METASERVER):
         if member.name not in running and local_members.has_data(cluster, member):
             try:
@@ -185,7 +187,8 @@ def _check_needed(chosen: Survivor, survivors: Sequence[Survivor]) -> None:
             raise Failure(
                 Exit.BUSY, f"{survivor.name} leads, so the cluster works and needs no recovery"
             )
-    ids, now = {survivor.server for survivor in survivors}, chosen.configuration
+    ids = {survivor.server for survivor in survivors}
+    now = chosen.configuration
     if is_majority(ids, now):
         raise Failure(
             Exit.BUSY,
@@ -280,7 +283,8 @@ def restore_configured(
     data = DataDirectory(config.data, config.cluster, config.own_address)
     data.check_vacant()
     _check_all_lost(backup, addresses_of(config.member_addresses))
-    decision, choice = _agree(backup, keys, options), None
+    decision = _agree(backup, keys, options)
+    choice = None
     if keys is not None and decision is not None:
         keys.install(choice := decision.choice)
     term = trio.run(
@@ -346,7 +350,8 @@ def _check_cluster(backup: Backup, cluster: str, where: object) -> None:
 
 
 def _check_directory(backup: Backup, cluster: Cluster, address: str) -> None:
-    directory, file = cluster.directory, cluster.file
+    directory = cluster.directory
+    file = cluster.file
     _check_cluster(backup, file.cluster, directory)
     if address and address != file.address:
         raise Failure(

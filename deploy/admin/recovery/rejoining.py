@@ -132,8 +132,10 @@ def _use_token(
 ) -> MemberStatus:
     """Replace all identities in the directory by those of an invited machine; returns the leader.
     Nothing in the directory changes before the group has issued all of them."""
-    name, chunkservers = cluster.file.cluster, cluster.file.of(CHUNKSERVER)
-    keys, ports = cluster.directory / access.ACCESS, real_ports()
+    name = cluster.file.cluster
+    chunkservers = cluster.file.of(CHUNKSERVER)
+    keys = cluster.directory / access.ACCESS
+    ports = real_ports()
     before = trusted_in(keys)
     known = [fingerprint(authority)[:FINGERPRINT_BYTES] for authority in before.authorities]
     if known != [token.fingerprint] or before.is_pinned:

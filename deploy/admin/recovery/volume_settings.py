@@ -116,7 +116,8 @@ class ClusterSettings:
         )
 
     async def _root(self, snapshot: Snapshot) -> ManifestRoot:
-        call, inode = self._leader.call, inode_in(snapshot.number, snapshot.directory)
+        call = self._leader.call
+        inode = inode_in(snapshot.number, snapshot.directory)
         attributes = (await call(GetAttributes(inode))).attributes
         names = sorted({*(await call(ListXattrs(inode))).names} - UNLISTED_XATTRS)
         xattrs = {quote(name): (await call(GetXattr(inode, name))).value for name in names}
@@ -202,7 +203,8 @@ class SettingsRestore:
 
     async def link_all(self, referrals: list[SavedReferral]) -> None:
         """Restore referrals. That changes the directories above them, but not their mtimes."""
-        volumes, linked = (await self._call(ListVolumes())).volumes, {}
+        volumes = (await self._call(ListVolumes())).volumes
+        linked = {}
         for volume in volumes:
             is_referral = volume.state is VolumeState.REFERRAL
             if is_referral and (found := await location_of(self._leader, volume.root)):
@@ -275,7 +277,8 @@ class SettingsRestore:
         await self._call(meta.SetAttributes(parent.inode, mtime_ns=parent.mtime_ns))
 
     async def _configure(self, root: int, saved: SavedVolume) -> None:
-        call, top = self._call, saved.root
+        call = self._call
+        top = saved.root
         for name, value in top.xattrs.items():
             await call(meta.SetXattr(root, unquote_to_bytes(name), value, 0))
         await call(

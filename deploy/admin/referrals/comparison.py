@@ -50,7 +50,8 @@ async def _compared_round(
     mirror: VolumeMirror, states: States, source: VolumeView
 ) -> Common | None:
     """The snapshots of the last round, if they are known to be equal."""
-    last, site = mirror.state.last, states.site
+    last = mirror.state.last
+    site = states.site
     if last is None or not mirror.state.is_last_trusted or last.target_history != site.history:
         return None
     is_compared = await xattr_of(site, states.root, COMPARED_ROUND_XATTR) == last.source.name

@@ -68,7 +68,8 @@ async def admit(source: VolumeView, states: States, name: str) -> MirrorState:
     """The state of an interrupted migration, or a new one. Raises Failure if the volume with the
     name of the copy may have other data. Only reads."""
     origin = MirrorOrigin(source.site.cluster, source.root, source.site.history, Position())
-    fresh, target = MirrorState(origin, time.time_ns(), 0), states.site
+    fresh = MirrorState(origin, time.time_ns(), 0)
+    target = states.site
     if (copy := states.volumes.get(copy_name(name))) is None:
         return fresh
     check_active(target, copy)
@@ -120,7 +121,8 @@ class IncomingCopy:
     async def complete(self) -> protection.Protection:
         """Give the copy all files and settings of the frozen source, and the marks of the
         protection that it loses. Programs are waiting, so the bandwidth is not limited."""
-        mirror, state = await self._round(0), self.state
+        mirror = await self._round(0)
+        state = self.state
         assert state.last is not None
         lost = await protection.of_source(self.source.site, await current(self.source))
         await protection.mark(self.target, lost.marks)
@@ -141,7 +143,9 @@ class IncomingCopy:
         return VolumeMirror(self._states, self._volume, self.state, options)
 
     async def _round(self, bytes_per_s: int) -> VolumeMirror:
-        volume, call, root = await current(self.source), self.target.site.call, self.target.root
+        volume = await current(self.source)
+        call = self.target.site.call
+        root = self.target.root
         mirror = self._mirror(bytes_per_s)
         await call(SetVolume(root, Settings(copies=volume.copies)))
         if volume.trash_s is not None:
@@ -151,7 +155,8 @@ class IncomingCopy:
 
     async def _remove_schedules(self) -> None:
         """Remove the schedules that an aborted switch has set, with their snapshots."""
-        site, state = self.target.site, self.state
+        site = self.target.site
+        state = self.state
         scheduled = [schedule.inode for schedule in await all_schedules(site)]
         for directory in await Directories(site, self.target.root).paths(scheduled):
             await site.call(SetSchedule(directory, 0, 0))

@@ -64,7 +64,9 @@ class _Migration:
         self._overrides = overrides
 
     async def run(self, source: VolumeView, old: Location, bytes_per_s: int) -> list[str]:
-        home, name, target = self._home, self._name, self._target
+        home = self._home
+        name = self._name
+        target = self._target
         states, contact = await incoming.states_of(target, name), await contact_at(target)
         await source.site.check_usable()
         await switch.wait_thawed(source)
@@ -113,16 +115,18 @@ class _Migration:
     async def _check_exposure(self, source: VolumeView) -> list[str]:
         """Raise Failure if the target would grant more access than the source. Returns the warnings
         about what --force accepts."""
-        home, target = self._home, self._target
-        warnings, refusals = list[str](), list[str]()
+        warnings = list[str]()
+        refusals = list[str]()
         ancestors = await obstacles.private_ancestors(source.site, await incoming.current(source))
-        if home.cluster not in (source.site.cluster, target.cluster):
-            referral = await volume_named(home, self._name)
-            ancestors += await obstacles.private_ancestors(home, referral)
+        if self._home.cluster not in (source.site.cluster, self._target.cluster):
+            referral = await volume_named(self._home, self._name)
+            ancestors += await obstacles.private_ancestors(self._home, referral)
         if ancestors:
-            warnings.append(exposure := obstacles.exposure_by_path(ancestors, target))
+            warnings.append(exposure := obstacles.exposure_by_path(ancestors, self._target))
             refusals.append(f"{exposure}: restrict its top directory, and add --force")
-        if exposure := await obstacles.exposure_by_network(source.site, await contact_at(target)):
+        if exposure := await obstacles.exposure_by_network(
+            source.site, await contact_at(self._target)
+        ):
             warnings.append(exposure)
             refusals.append(f"{exposure}. Run `tidefs access enable` for it, or add --force")
         if refusals and not self._overrides.force:

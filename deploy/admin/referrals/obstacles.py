@@ -145,7 +145,8 @@ async def check_left_behind(
     volume: VolumeView, own: list[MirrorSnapshotId], overrides: Overrides
 ) -> None:
     """Failure with all that would stay in the source. ``own``: the migration's snapshots."""
-    site, found = volume.site, []
+    site = volume.site
+    found = []
     if not overrides.leave_history:
         if snapshots := await other_snapshots(volume, own):
             found.append(

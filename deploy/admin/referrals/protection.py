@@ -28,7 +28,8 @@ class Protection(NamedTuple):
 
 async def of_source(site: MirrorSite, volume: Volume) -> Protection:
     """The marks include those of an earlier move that no backup or mirror has answered."""
-    marks, notes = await marks_of(site, volume), []
+    marks = await marks_of(site, volume)
+    notes = []
     if await xattr_of(site, ROOT, BACKUP_XATTR):
         marks.append(LACKS_BACKUP_XATTR)
         notes.append(f"After the move, the backups of {site.name} do not cover the volume")

@@ -169,21 +169,22 @@ class Switch:
 
     async def _decide(self, nursery: trio.Nursery, old: Location, new: Location) -> None:
         """Obtain both votes, and wait for the decision."""
-        copy, home, keeping = self._copy, self._home, trio.CancelScope()
-        root = (await volume_named(home, self._name)).root
-        await home.call(referrals.BeginMove(self._id, root, old, new))
+        copy = self._copy
+        keeping = trio.CancelScope()
+        root = (await volume_named(self._home, self._name)).root
+        await self._home.call(referrals.BeginMove(self._id, root, old, new))
         nursery.start_soon(self._keep_open, keeping, nursery.cancel_scope)
         nursery.start_soon(self._watch_participants)
         await self._freeze()
         self.lost_protection = await copy.complete()
         await obstacles.check_left_behind(copy.source, copy.state.own_in_source, self._overrides)
-        if new.contact.cluster != home.cluster:
+        if new.contact.cluster != self._home.cluster:
             await obstacles.check_name_is_free(copy.target.site, self._name)
         await copy.target.site.call(
             referrals.PrepareVolume(new.root, self._coordinator, self._name)
         )
         keeping.cancel()  # if a vote cannot reach the home, the silence must end the freeze
-        while move := await _unfinished(home, self._name, self._id):
+        while move := await _unfinished(self._home, self._name, self._id):
             if move.progress.phase is not Phase.OPEN:
                 return
             await trio.sleep(POLL_S)
@@ -209,7 +210,8 @@ class Switch:
                     raise Failure(Exit.UNREACHABLE, f"{message}, and repeat the command")
 
     async def _freeze(self) -> None:
-        source, force = self._copy.source, self._overrides.force
+        source = self._copy.source
+        force = self._overrides.force
         request = referrals.FreezeVolume(
             source.root, self._coordinator, force, counts_all_uses=not force
         )

@@ -45,7 +45,8 @@ class Interval(NamedTuple):
         )
 
     def _rates(self, rows: list[ActivityRow]) -> dict[str, Any]:
-        metadata, data = _sum(row.metadata for row in rows), _sum(row.data for row in rows)
+        metadata = _sum(row.metadata for row in rows)
+        data = _sum(row.data for row in rows)
         both = metadata.plus(data)
         return {
             "metadata_ops_per_s": round(metadata.operations / self.seconds, 3),
@@ -87,7 +88,8 @@ class ActivityWatch:
         """The next interval. It is extended until at least a part of it has been measured."""
         before = self._last or await self._query()
         rows: list[ActivityRow] = []
-        measured_us, interrupted = 0, False
+        measured_us = 0
+        interrupted = False
         deadline = trio.current_time() + seconds
         while measured_us <= 0 or trio.current_time() < deadline:
             left_s = deadline - trio.current_time()

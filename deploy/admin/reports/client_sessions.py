@@ -87,7 +87,8 @@ async def evict_sessions(
 
     ``on_wait`` is called once if a client does not confirm, with the longest wait in seconds.
     """
-    began, has_reported = trio.current_time(), False
+    began = trio.current_time()
+    has_reported = False
     asked: set[int] = set()
     while True:
         left = [session for session in await list_sessions(leader) if session.session in sessions]

@@ -286,7 +286,8 @@ def add_mounts(report: StatusDraft, target: Target) -> None:
     """Add the local mounts of a target that consists of addresses."""
     for mount in _mounts_of(target):
         if (note := status_file.status_of(mount)) is not None:
-            connection, release = _connection(mount), release_of(note.release)
+            connection = _connection(mount)
+            release = release_of(note.release)
             report.mounts.append(Mount(mount.point, note.pid, note.driver, connection, release))
 
 
@@ -309,9 +310,11 @@ def add_silent_mounts(report: StatusDraft, target: Target) -> None:
         if mount is None or (status := status_file.status_of(mount)) is None:
             continue
         if status_file.is_stopped(status.pid):
-            state, remedy = "is stopped", f"continue it with `kill -CONT {status.pid}`"
+            state = "is stopped"
+            remedy = f"continue it with `kill -CONT {status.pid}`"
         elif mount.owner == os.geteuid() and _is_silent(mount):
-            state, remedy = "does not answer", f"check whether process {status.pid} is frozen"
+            state = "does not answer"
+            remedy = f"check whether process {status.pid} is frozen"
         else:
             continue
         cause = f"the process of the mount on {point} {state}, so its current state is unknown"
@@ -375,7 +378,8 @@ def add_mount_findings(report: StatusDraft) -> None:
 def membership_alert(cluster: Cluster, member: Member, view: GroupView) -> Alert | None:
     """Return an alert, with the command to run, for a local metaserver that is not a member of the
     leader's group."""
-    group, seen = view.configuration, view.find(member.server)
+    group = view.configuration
+    seen = view.find(member.server)
     if member.role != METASERVER or view.leader is None or group is None:
         return None
     if member.server in (*group.voters, *group.voters_before, *group.learners):
@@ -417,10 +421,8 @@ def _assess_server(report: StatusDraft, cluster: Cluster, member: Member, server
         elif is_fenced(cluster.member_directory(member)):
             report.add(from_sentence("METASERVER_FENCED", WARNING, cluster.fenced_message(member)))
         else:
-            cause, remedy = (
-                f"{server.name} does not run",
-                f"`tidefs up {shell_word(cluster.directory)}` starts it",
-            )
+            cause = f"{server.name} does not run"
+            remedy = f"`tidefs up {shell_word(cluster.directory)}` starts it"
             report.add(Alert("SERVER_NOT_RUNNING", severity, cause, remedy))
     elif state == "down":
         state = "unreachable"

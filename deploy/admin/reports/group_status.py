@@ -235,7 +235,8 @@ def _local_problems(target: Target, view: GroupView, member_view: MemberView) ->
 def _problem_of(target: Target, view: GroupView, member: MemberView) -> list[str]:
     """Return the problems of a member that are evident from its reply, or from the lack of one."""
     name = target.name_of(member.server) if member.server else member.addresses[0]
-    status, now = member.status, view.configuration
+    status = member.status
+    now = view.configuration
     if status is None:
         return [_silence(name, view, member)]
     if status.role == LEADER and view.leader is not None and view.leader.server != member.server:

@@ -23,7 +23,8 @@ async def list_locks(leader: RequestSender, path: str | None) -> list[results.Lo
             raise Failure(Exit.FAILURE, f"{error}; {remedy}", code=error.code) from None
         raise
     found: list[Lock] = []
-    after, end = 0, False
+    after = 0
+    end = False
     while not end:
         piece = await leader.call(ListLocks(inode, after, LOCKS_PER_REQUEST))
         found += piece.locks

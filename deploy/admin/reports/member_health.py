@@ -63,7 +63,8 @@ async def examine(
             nursery.start_soon(ask, key)
     clusters = []
     for key, group in groups.items():
-        (cluster, states), described = answers[key], []
+        (cluster, states) = answers[key]
+        described = []
         for referral in group:
             state = states.get(referral.location.root, "unknown")
             if (
@@ -79,7 +80,8 @@ async def examine(
 
 
 async def _ask(home: Target, locations: list[Location]) -> tuple[MemberCluster, dict[int, str]]:
-    contact, roots = locations[0].contact, [location.root for location in locations]
+    contact = locations[0].contact
+    roots = [location.root for location in locations]
     identity = home.connection_settings.identity
 
     def result(state: str, *problems: str) -> MemberCluster:
@@ -142,7 +144,8 @@ async def _states(leader: RequestSender, roots: list[int]) -> dict[int, str]:
 def alerts_of(home: Target, cluster: MemberCluster) -> Iterator[Alert]:
     """The findings about a member cluster. Only those that break a path for all users are problems
     of the home cluster."""
-    name, reason = on_one_line(cluster.source), on_one_line("".join(cluster.problems[:1]))
+    name = on_one_line(cluster.source)
+    reason = on_one_line("".join(cluster.problems[:1]))
     see = f"see `tidefs status {name}`"
     relink = "if its addresses have changed, repeat `tidefs volume link` with them"
     if cluster.state == "unreachable":

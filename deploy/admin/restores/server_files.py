@@ -366,7 +366,8 @@ class ServerFiles:
     @_blocking
     async def create_copy(self, path: Path, source: Path, like: Status, *, durable: bool) -> None:
         """Copied data is always synced: no write-back log orders it before the rename."""
-        old, owner = await self._paths.known(source), self._owner(like)
+        old = await self._paths.known(source)
+        owner = self._owner(like)
         entry = await self._paths.new_entry(path)
         if old.kind is Kind.SYMLINK:
             target = (await self._paths.leader_of(source).call(meta.ReadLink(old.inode))).target

@@ -26,7 +26,9 @@ async def share(leader: RequestSender, source: Attributes, inode: int) -> Attrib
 async def request_ranges(leader: RequestSender, source: Attributes) -> list[tuple[int, int]]:
     """Divide a file into ranges (first chunk, count) of at most SHARED_CHUNKS_MAX stored chunks.
     Holes cost no request."""
-    starts, stored, offset = [0], 0, 0
+    starts = [0]
+    stored = 0
+    offset = 0
     while source.stored_bytes > SHARED_CHUNKS_MAX * CHUNK_BYTES and offset < source.size:
         extents = await leader.call(GetExtents(source.inode, offset))
         for start, end in extents.ranges:
@@ -49,7 +51,8 @@ async def unshared_ranges(
 
     def is_shared(index: int) -> bool:
         """A layout lacks the replicas of a chunk whose pending truncation could not be applied."""
-        chunk, other = ours.get(index), theirs.get(index)
+        chunk = ours.get(index)
+        other = theirs.get(index)
         if chunk is None or other is None:
             return False
         return chunk.handle == other.handle and bool(chunk.replicas and other.replicas)

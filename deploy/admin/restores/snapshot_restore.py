@@ -176,13 +176,16 @@ class SnapshotRestorer:
     def _is_same(self, difference: DifferingEntry) -> bool:
         """Whether a live entry equals its snapshot version. An equal ctime proves that, because
         every change sets it. A restored entry has another ctime, and must be compared in full."""
-        now, then, files = difference.now, difference.then, self.files
+        now = difference.now
+        then = difference.then
+        files = self.files
         if now is None:
             return False
         inode = inode_of(then.st_ino)
         if inode and (now.st_ino, now.st_ctime_ns) == (split(inode)[1], then.st_ctime_ns):
             return True
-        live, in_snapshot = self.target / difference.path, self.source / difference.path
+        live = self.target / difference.path
+        in_snapshot = self.source / difference.path
         if _seen(now) != _seen(then) or self._xattrs(live) != self._xattrs(in_snapshot):
             return False
         if difference.is_directory:
@@ -199,7 +202,8 @@ class SnapshotRestorer:
 
     def _restore_mode(self, path: Path) -> None:
         """Follows the files, because link(2) fails between directories in different modes."""
-        target, mode = self.target / path, self._wanted_mode(path)
+        target = self.target / path
+        mode = self._wanted_mode(path)
         if mode == self.files.own_mode(target):
             return
         if mode:
@@ -221,7 +225,8 @@ class SnapshotRestorer:
         """Restore one inode under all its names."""
         linked = None
         for difference in names:
-            source, target = self.source / difference.path, self.target / difference.path
+            source = self.source / difference.path
+            target = self.target / difference.path
             if difference.has_live_directory:
                 self._remove(target)
             copy_file(self.files, source, target, difference.then, linked=linked, replace=replace)
@@ -235,7 +240,8 @@ class SnapshotRestorer:
     def create_file(self, names: list[DifferingEntry]) -> None:
         """Like ``_restore_file``, for unused names in a tree that nobody reads. An interrupted copy
         stays under its final name, where it can be continued."""
-        first, target = names[0], self.target / names[0].path
+        first = names[0]
+        target = self.target / names[0].path
         self.files.create_copy(target, self.source / first.path, first.then, durable=True)
         self.restore_attributes(first)
         for difference in names[1:]:
@@ -249,7 +255,8 @@ class SnapshotRestorer:
 
     def _remove(self, top: Path) -> None:
         """Remove a tree like ``rm -r``, without entering other volumes."""
-        files, directories = self.files, list[Path]()
+        files = self.files
+        directories = list[Path]()
         pending = [] if (status := status_of(files, top)) is None else [(top, status)]
         while pending:
             path, status = pending.pop()

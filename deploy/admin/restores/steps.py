@@ -90,7 +90,8 @@ class RestoreChecks:
         """For each directory that the restore creates: the nearest live one, whose mode it has."""
         for difference in differences:
             path, then, now, others = difference
-            target, is_file = self._target / path, stat.S_ISREG(then.st_mode)
+            target = self._target / path
+            is_file = stat.S_ISREG(then.st_mode)
             is_readable = not is_file or self._files.allows(self._source / path, READ)
             if not (is_readable and self._may_create(then, now)):
                 self._forbidden.append(str(target))
@@ -124,7 +125,9 @@ class RestoreChecks:
     def _examine_removal(self, top: Path) -> bool:
         """Check the removal of a tree, and return whether it is possible. Other volumes and their
         ancestor directories are not removed."""
-        pending, directories, staying = [(top, self._files.lstat(top))], list[Path](), set[Path]()
+        pending = [(top, self._files.lstat(top))]
+        directories = list[Path]()
+        staying = set[Path]()
         while pending:
             path, status = pending.pop()
             if not stat.S_ISDIR(status.st_mode):
@@ -150,15 +153,21 @@ class RestoreChecks:
     def _check_space(self) -> None:
         """Check the free space and inodes. Files are copied before anything is removed. Quotas
         count shared data in full."""
-        space, inodes = self._files.free_space(self._directory), self._new_inodes + self._replaces
-        by_quota, limit = space.by_quota, "its quota or the disks leave"
+        space = self._files.free_space(self._directory)
+        inodes = self._new_inodes + self._replaces
+        by_quota = space.by_quota
+        limit = "its quota or the disks leave"
         if space.quota_bytes is not None and self._new_bytes > space.quota_bytes:
-            needed, free = format_size(self._new_bytes), format_size(space.quota_bytes)
-            by_quota, limit = True, "its quota leaves"
+            needed = format_size(self._new_bytes)
+            free = format_size(space.quota_bytes)
+            by_quota = True
+            limit = "its quota leaves"
         elif self._copied_bytes > space.free_bytes:
-            needed, free = format_size(self._copied_bytes), format_size(space.free_bytes)
+            needed = format_size(self._copied_bytes)
+            free = format_size(space.free_bytes)
         elif space.inodes is not None and inodes > space.inodes:
-            needed, free = count(inodes, "more file"), f"{space.inodes:,}"
+            needed = count(inodes, "more file")
+            free = f"{space.inodes:,}"
         else:
             return
         raise _refusal(
@@ -195,7 +204,8 @@ class SavedState(NamedTuple):
 def name_for_state(taken: Collection[str]) -> str:
     """An unused name for a saved state: two restores may run in the same second."""
     wanted = f"before-restore-{new_name()}"
-    name, number = wanted, 1
+    name = wanted
+    number = 1
     while name in taken:
         number += 1
         name = f"{wanted}-{number}"
@@ -254,7 +264,8 @@ def restore(
 
 
 def _incomplete(cause: str, number: int, code: Code | None, saved: SavedState | None) -> Failure:
-    state, undo = "the restore is incomplete", ""
+    state = "the restore is incomplete"
+    undo = ""
     if saved is not None:
         state += f", and the previous state is in {saved.path}"
         undo = (

@@ -101,7 +101,8 @@ def search(
 
 def purge(found: FoundDeletions, progress: Callable[[int], None]) -> tuple[int, int]:
     """Purge the entries of a search. Returns the numbers of purged and of remaining names."""
-    purged, kept = 0, 0
+    purged = 0
+    kept = 0
     for item in reversed(found.items):
         try:
             (os.rmdir if item.entry.is_directory else os.unlink)(item.path)
@@ -156,7 +157,8 @@ def listing(
                 regular_file=stat.S_ISREG(status.st_mode),
             )
         )
-    denied, unindexed = tuple(map(str, found.denied)), tuple(map(str, found.unindexed))
+    denied = tuple(map(str, found.denied))
+    unindexed = tuple(map(str, found.unindexed))
     return TrashListing(tuple(entries), denied, unindexed, older)
 
 
@@ -188,7 +190,8 @@ def is_trash(directory: Path, files: Files = MOUNT) -> bool:
 
 
 def _index(files: Files, directory: Path) -> Iterator[IndexEntry]:
-    page, cookie = TrashIndex([], end=False), 0
+    page = TrashIndex([], end=False)
+    cookie = 0
     while not page.end:
         try:
             page = decode(TrashIndex, files.getxattr(directory, INDEX_XATTR + b"%d" % cookie))
@@ -205,7 +208,8 @@ def _entries_of(files: Files, directory: Item) -> Iterator[Item]:
 
 
 def _item(directory: Item, entry: IndexEntry) -> Item:
-    path, original = directory.path, directory.original
+    path = directory.path
+    original = directory.original
     return Item(
         path / os.fsdecode(entry.name), original / os.fsdecode(entry.original), entry, directory
     )

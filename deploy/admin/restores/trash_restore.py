@@ -130,7 +130,9 @@ def _within(deleted: list[Item], seconds: float) -> list[Item]:
 def _last_series(deleted: list[Item]) -> list[Item]:
     """Return the last series of deletions. After ``rm DIR/*; rmdir DIR``, it includes the process
     that deleted the files. Without process ids, as for offline deletions, only the pause counts."""
-    series, processes, has_files = [deleted[-1]], set(), False
+    series = [deleted[-1]]
+    processes = set()
+    has_files = False
     for item in reversed(deleted):
         if series[-1].entry.deleted_ns - item.entry.deleted_ns > PAUSE_MAX_S * 10**9:
             break
@@ -163,7 +165,8 @@ def _create_real_trash(files: Files, chosen: Sequence[Item]) -> bool:
     stale."""
     for item in (above for selected in chosen for above in (selected, *_above(selected))):
         if item.entry.is_directory and _is_virtual(files, item.original):
-            status, alias = files.lstat(item.path), os.fsdecode(TRASH_ALIAS)
+            status = files.lstat(item.path)
+            alias = os.fsdecode(TRASH_ALIAS)
             source = item.original.with_name(alias) / item.path.relative_to(item.original)
             files.mkdir(item.original, status)
             copy_attributes(files, source, item.original, status, as_mv=True)

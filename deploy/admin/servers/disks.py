@@ -55,14 +55,17 @@ class DiskReport(msgspec.Struct):
 def reports(target: Target) -> list[DiskReport]:
     """All disks. A chunkserver whose disks are not known has one entry, without a path."""
     target.learn_servers(call_leader(target, GetStatus()))
-    names, found = target.servers(CHUNKSERVER), []
+    names = target.servers(CHUNKSERVER)
+    found = []
     for server in call_leader(target, ListDisks()).servers:
         owner = names.label(server.server), server_name(ServerId(server.server)), server.host
         silence = server.error if server.up else "is down"
         for disk in server.disks or [DiskStatus("", "", UNKNOWN, "", 0, 0, 0, 0)]:
-            state, cause = disk.state, disk.cause
+            state = disk.state
+            cause = disk.cause
             if silence and state != FAILED:
-                state, cause = UNKNOWN, f"the chunkserver {silence}"
+                state = UNKNOWN
+                cause = f"the chunkserver {silence}"
             elif state == DRAINING and not disk.chunks:
                 state = "drained"
             figures = disk.total_bytes, disk.free_bytes, disk.stored_bytes, disk.chunks
@@ -118,7 +121,8 @@ class DiskCommands:
             draining = [disk for disk in begun.disks if disk.state == DRAINING]
             # The chunkserver may know the path under another name, through a symbolic link.
             named = [disk for disk in draining if disk.path == self._path.rstrip("/")] or draining
-            ids, lines = {disk.id for disk in named}, ProgressLines(PROGRESS_EVERY_S, at_once=True)
+            ids = {disk.id for disk in named}
+            lines = ProgressLines(PROGRESS_EVERY_S, at_once=True)
             poll_leader(self._target, ListDisks(self._server), partial(self._is_empty, ids, lines))
         except KeyboardInterrupt:
             raise Failure(
@@ -151,6 +155,7 @@ class DiskCommands:
                 )
             if disk.state != DRAINING:
                 raise Failure(Exit.FAILURE, f"the drain of {self._name} was ended with --undo")
-        chunks, size = sum(disk.chunks for disk in disks), sum(disk.stored_bytes for disk in disks)
+        chunks = sum(disk.chunks for disk in disks)
+        size = sum(disk.stored_bytes for disk in disks)
         causes = "".join(f"; stalled: {disk.cause}" for disk in disks if disk.cause)
         return f"{count(chunks, 'replica')} ({format_size(size)}) left{causes}" if chunks else ""

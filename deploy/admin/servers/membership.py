@@ -317,7 +317,8 @@ def replace_local_member(
         )
         with locked(cluster.directory, echo):
             member_slots.confirm_members(target.reopen(), [new.server])
-    names, own_host = target.servers(METASERVER), cluster.address_of(new).host
+    names = target.servers(METASERVER)
+    own_host = cluster.address_of(new).host
     elsewhere = [server for server in new.replaces if names.host_of(server) not in ("", own_host)]
     done.append(
         f"{new.name} is a member {'now' if elsewhere else 'again'}, as server {_id(new.server)}"
@@ -347,7 +348,8 @@ def transfer(target: Target, selector: str | None, timeout_ms: int) -> list[str]
     assert leader is not None
     now = configuration_of(view)
     server = _most_up_to_date(view) if selector is None else target.find(selector, now.voters)
-    before, after = target.name_of(leader.server), target.name_of(server)
+    before = target.name_of(leader.server)
+    after = target.name_of(server)
     if server == leader.server:
         return [f"{after} leads already"]
     if server not in view.up():

@@ -78,7 +78,8 @@ def _parse(cluster: Cluster, arguments: Sequence[str]) -> dict[str, str]:
         found = _CHANGE.fullmatch(word)
         if found is None:
             raise Failure(Exit.USAGE, f"{word!r}: give NEW or OLD=NEW, each a host without a port")
-        old, new = found[1] or cluster.file.address, found[2]
+        old = found[1] or cluster.file.address
+        new = found[2]
         if changes.setdefault(old, new) != new:
             raise Failure(Exit.USAGE, f"{old} is given two new addresses")
     changes = {old: new for old, new in changes.items() if old != new}

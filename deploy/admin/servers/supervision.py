@@ -58,7 +58,8 @@ def supervise(cluster: Cluster, lock: SupervisorLock) -> None:
             signal.signal(number, lambda received, frame: signals.append(received))
     supervisor = Supervisor(cluster, RealClock(), _log)
     leader = _LeaderWatch(supervisor)
-    is_ready, shown = False, ""
+    is_ready = False
+    shown = ""
     while not signals:
         lock.check_held()
         supervisor.check()

@@ -58,7 +58,8 @@ async def _below(
     while rest:
         above, number = rest.pop()
         for entry, attributes in (await entries_of(leader_client, number)).items():
-            name, is_directory = above + b"/" + entry, attributes.kind is Kind.DIRECTORY
+            name = above + b"/" + entry
+            is_directory = attributes.kind is Kind.DIRECTORY
             found[name] = Resolved(split(attributes.inode)[1], is_directory)
             if is_directory and found[name].inode not in skipped:
                 rest.append((name, attributes.inode))
@@ -154,9 +155,11 @@ async def stream_changes(
     """Call ``take`` with each path that may differ between two snapshots in more than atime, ctime
     and link count. Its second argument says that the path has another inode or none, so that all
     paths below it may differ too. Paths can repeat. Only one page of changes is in memory."""
-    request, end = ListChanges(since, until, exact=True), False
+    request = ListChanges(since, until, exact=True)
+    end = False
     while not end:
-        page, new = await leader_client.call(request), Directories(leader_client, directory, until)
+        page = await leader_client.call(request)
+        new = Directories(leader_client, directory, until)
         above = await new.paths(name.directory for name in page.names)
         for name in page.names:
             if name.directory in above:
@@ -166,7 +169,8 @@ async def stream_changes(
         for paths in (await new.names_of({*page.inodes} - {directory})).values():
             for path in paths:
                 take(path, False)
-        request, end = replace(request, behind=page.behind), page.end
+        request = replace(request, behind=page.behind)
+        end = page.end
     await leader_client.call(GetAttributes(inode_in(until, directory)))  # fail if it was removed
 
 
@@ -175,10 +179,12 @@ async def _collect(
 ) -> tuple[list[ChangedName], set[int]]:
     names: list[ChangedName] = []
     inodes: set[int] = set()
-    request, end = ListChanges(since, until), False
+    request = ListChanges(since, until)
+    end = False
     while not end:
         piece = await leader_client.call(request)
         names += piece.names
         inodes.update(piece.inodes)
-        request, end = replace(request, behind=piece.behind), piece.end
+        request = replace(request, behind=piece.behind)
+        end = piece.end
     return names, inodes

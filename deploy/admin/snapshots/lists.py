@@ -19,11 +19,13 @@ class Listing(NamedTuple):
 async def all_snapshots(leader: RequestSender) -> list[results.Snapshot]:
     """All snapshots, the oldest first."""
     found: list[ListedSnapshot] = []
-    after, end = 0, False
+    after = 0
+    end = False
     while not end:
         page = await leader.call(ListSnapshotUsage(after))
         found += [ListedSnapshot(usage.snapshot, usage.held_bytes) for usage in page.snapshots]
-        after, end = page.next, page.end
+        after = page.next
+        end = page.end
     paths = await _paths(leader, {listed.snapshot.directory for listed in found})
     return [snapshot_of(listed, paths.get(listed.snapshot.directory, "")) for listed in found]
 

@@ -198,7 +198,8 @@ def other_volumes(subject: SnapshotDirectory) -> set[int]:
 
 def keep(subject: SnapshotDirectory, hourly: int | None, daily: int | None) -> ScheduleChange:
     """Change the schedule of a directory; None leaves a number as it is."""
-    path, inode = subject.path, subject.inode
+    path = subject.path
+    inode = subject.inode
     return _send(subject, lambda sender: requests.set_schedule(sender, path, inode, hourly, daily))
 
 

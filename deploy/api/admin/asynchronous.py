@@ -279,7 +279,8 @@ class AsyncAdmin:
         then saved in a new snapshot first. ``as_user``: the permissions of the calling user apply.
         ``on_progress`` receives the numbers of names and bytes restored so far.
         """
-        directory, inner = Path(check.plain_path("path", path)), check.plain_path("entry", entry)
+        directory = Path(check.plain_path("path", path))
+        inner = check.plain_path("entry", entry)
         target = None if to is None else Path(check.plain_path("to", to))
         check.text("name", name)
         check.flag("replace", replace)
@@ -308,7 +309,8 @@ class AsyncAdmin:
         OSError(ENOTEMPTY) if that directory has entries, unless ``replace`` overwrites or removes
         the entries that differ. That also resumes an interrupted copy.
         """
-        directory, target = Path(check.plain_path("path", path)), Path(check.plain_path("to", to))
+        directory = Path(check.plain_path("path", path))
+        target = Path(check.plain_path("to", to))
         check.text("name", name)
         check.text("to_volume", to_volume)
         check.flag("replace", replace)
@@ -508,5 +510,6 @@ class AsyncAdmin:
         async with self._route.files() as tree:
             paths = ServerPaths(tree.vfs.core.meta, as_user=as_user)
             await paths.add_top(TOP, await top_of(self._route.target, paths.leader, volume))
-            files, selection = ServerFiles(paths, tree), TrashSelection(within_s, version)
+            files = ServerFiles(paths, tree)
+            selection = TrashSelection(within_s, version)
             return await restore_deleted(files, path, target, selection, on_progress)

@@ -99,5 +99,6 @@ def with_source(method: Callable[Concatenate[Admin, P], T]) -> Callable[Concaten
     first = inspect.Parameter("source", inspect.Parameter.POSITIONAL_ONLY, annotation=Source)
     parameters = [first, *[*signature.parameters.values()][1:]]
     vars(function)["__signature__"] = signature.replace(parameters=parameters)
-    function.__module__, function.__qualname__ = "tidefs.admin", method.__name__
+    function.__module__ = "tidefs.admin"
+    function.__qualname__ = method.__name__
     return function

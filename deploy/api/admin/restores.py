@@ -69,10 +69,13 @@ class SnapshotRestores:
         """Restore ``entry`` of a snapshot at its original path, or at ``to``."""
         root = await self._attach(source)
         if to is None:
-            work, only = await self._work(root, source.path), entry
+            work = await self._work(root, source.path)
+            only = entry
         else:
-            work, only = await self._work(root / entry, to), Path()
-        target, saved = work.target / only, None
+            work = await self._work(root / entry, to)
+            only = Path()
+        target = work.target / only
+        saved = None
         found = await self._compare(
             work, partial(steps.checked_differences, work, only, replace=replace)
         )
@@ -139,7 +142,8 @@ class SnapshotRestores:
     async def _save_state(self, preferred: Path, changed: Path) -> steps.SavedState:
         """Create a snapshot that contains the directory ``changed``. If possible, it is one of
         ``preferred``, because a directory with snapshots cannot be removed."""
-        user, holder = self._files.user(), changed
+        user = self._files.user()
+        holder = changed
         if changed.is_relative_to(preferred) and user.owns(await self._paths.known(preferred)):
             between = (changed, *changed.parents)[: len(changed.parts) - len(preferred.parts)]
             inodes = {(await self._paths.known(directory)).inode for directory in between}

@@ -357,7 +357,8 @@ class _Connector:
         disk_cache: DiskCache | None,
         pinned: str = ANY_CLUSTER,
     ) -> None:
-        addresses, self.limits = target.metaserver_addresses(), Limits()
+        addresses = target.metaserver_addresses()
+        self.limits = Limits()
         if target.cluster is None:
             self.limits = Keyring(keyring_directory()).limits(addresses)
         self.read_only = settings.read_only or self.limits.read_only
@@ -375,7 +376,7 @@ class _Connector:
         self._cache_disk: RealDisk | None = None
 
     async def open_client(self, tasks: trio.Nursery, mode: Mode) -> Client:
-        settings, identity = self._settings, self._identity
+        identity = self._identity
         if mode is CLOSE_TO_OPEN:  # the first client
             tasks.start_soon(self._network.keep_renewed, identity.addresses)
             if self._disk_cache is not None and identity.cluster == ANY_CLUSTER:
@@ -391,9 +392,9 @@ class _Connector:
         return await open_client(
             self.ports._replace(network=self._network, disk=disk),
             identity,
-            options_for(mode, settings.timeout_ms, read_only=self.read_only),
+            options_for(mode, self._settings.timeout_ms, read_only=self.read_only),
             tasks,
-            timeout_ms=round(settings.connect_timeout * 1000),
+            timeout_ms=round(self._settings.connect_timeout * 1000),
             salvage=self._salvage,
             disk_cache=self._disk_cache,
         )
@@ -403,7 +404,8 @@ class _Connector:
     ) -> ConnectedMember:
         """Connect to the cluster to which a referral of this one leads. No error of that may look
         like a missing file."""
-        contact, applicant = location.contact, member_clusters.applicant_with(self._credentials)
+        contact = location.contact
+        applicant = member_clusters.applicant_with(self._credentials)
         refusal = _no_access(member_clusters.lacks_access(contact, applicant, location.volume))
         try:
             target = await trio.to_thread.run_sync(

@@ -70,7 +70,8 @@ def connection_for(options: StorageOptions, enrolment: str | None, token: str | 
             disk_cache=options.disk_cache,
             disk_cache_size=options.disk_cache_size,
         )
-        _connections[options], _tokens[made] = made, (enrolment, token)
+        _connections[options] = made
+        _tokens[made] = (enrolment, token)
     return made
 
 

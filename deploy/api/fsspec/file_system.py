@@ -149,7 +149,8 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
     def _tidefs_cache_key(self) -> object:
         """What determines the file at a path. Unlike ``fsid`` it needs no connection, so a filled
         cache works during an outage."""
-        source, volume = self._options.source, self._options.volume
+        source = self._options.source
+        volume = self._options.volume
         if self._connection is not None and volume is None:
             return source, volume, self._connection.top
         limits = Keyring(keyring_directory()).limits(
@@ -344,7 +345,8 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
         autocommit: bool = True,
         **options: Any,
     ) -> Any:
-        connection, path = self.connection, self._path(path)
+        connection = self.connection
+        path = self._path(path)
         if set(mode) == set("rb"):
             return ReadFile(self, path, connection.open(path, "rb", 0), block_size, **options)
         if self.auto_mkdir and "r" not in mode:
@@ -376,7 +378,8 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def cat_file(self, path: str, start: Any = None, end: Any = None, **_: Any) -> bytes:
         """The bytes of a file that the slice ``[start:end]`` selects."""
-        start, path = start or 0, self._path(path)
+        start = start or 0
+        path = self._path(path)
         if start >= 0 and (end is None or end >= 0):
             return self.connection.read_range(
                 path, start, -1 if end is None else max(0, end - start)
@@ -444,7 +447,8 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
             write_pieces(local, read(file), callback.relative_update)
 
     def cp_file(self, path1: str, path2: str, roots: Any = None, **_: Any) -> None:
-        source, destination = self._path(path1), self._path(path2)
+        source = self._path(path1)
+        destination = self._path(path2)
         if patterns.omits_link(self, source, roots):
             return
         if self.connection.stat(source).is_dir():
@@ -550,7 +554,8 @@ def listing_of(fs: FileSystem, path: str, *, detail: bool) -> list[Any]:
 
 
 def _described(fs: FileSystem, path: str, own: Stat, *, is_listed: bool) -> dict[str, Any]:
-    found, link = own, {}
+    found = own
+    link = {}
     if own.is_symlink():
         link["destination"] = fs.readlink(path)
         with suppress(PermissionError):

@@ -112,7 +112,8 @@ class ReadFile(AbstractBufferedFile):  # type: ignore[misc]
         if block_size in (None, "default"):
             block_size = API_READ_BUFFER_BYTES  # the client reads ahead by itself
         found = FileSystem.fstat(file)
-        self._inode, options["size"] = found.st_ino, found.st_size
+        self._inode = found.st_ino
+        options["size"] = found.st_size
         super().__init__(fs, path, "rb", block_size, **options)
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -243,7 +244,8 @@ class NewFile(io.BufferedIOBase):
 
     def close(self) -> None:
         """End the file. A dropped layer of ``io`` leaves that to the file's other owners."""
-        is_dropped, self._is_wrapper_dropped = self._is_wrapper_dropped, False
+        is_dropped = self._is_wrapper_dropped
+        self._is_wrapper_dropped = False
         if is_dropped:
             return
         if self.is_ended:
@@ -349,11 +351,13 @@ class NewFile(io.BufferedIOBase):
             return
         remedy = "call close() on the file that fsspec has returned"
         if not self.autocommit:
-            reason, remedy = "committed", "end its transaction, or call commit()"
+            reason = "committed"
+            remedy = "end its transaction, or call commit()"
         elif _interrupts(error) and id(error) not in self._earlier_errors:
             reason = f"closed after {error!r}"
         elif exits and self._opener is not threading.main_thread() and self._opener.is_alive():
-            reason, remedy = "closed by its daemon thread", "join the thread before the exit"
+            reason = "closed by its daemon thread"
+            remedy = "join the thread before the exit"
         elif not self._is_written and not exits:
             reason = "written or closed"
         else:

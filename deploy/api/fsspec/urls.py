@@ -20,7 +20,8 @@ _CUT_IN_IPV6 = re.compile(r"[^/]*//[^/]*\[[^\]/]*")
 def split(url: Any) -> tuple[str, str]:
     """The SOURCE of a URL or path, which may be empty, and the absolute path without a final
     slash."""
-    source, path = "", os.fsdecode(url)
+    source = ""
+    path = os.fsdecode(url)
     if path.startswith(SCHEME):
         if _CUT_IN_IPV6.fullmatch(path):
             raise ValueError(

@@ -78,7 +78,8 @@ def replace_authority(source: str, force: bool, yes: bool) -> None:
 
 def _replace(target: Target, *, yes: bool, force: bool) -> Replacement:
     while True:
-        found, approved = survey(target, force=force), b""
+        found = survey(target, force=force)
+        approved = b""
         if not found.phase:
             _show(found)
             confirm([], yes=yes, question="Replace the authority?")

@@ -96,7 +96,8 @@ def _run_program(
         serve_in_background([target.source, point, *options], runtime_directory() / log_name(point))
 
     async def work(session: Session) -> None:
-        lock, program = BackupLock(session), BackupProgram(command, mount, session.cluster)
+        lock = BackupLock(session)
+        program = BackupProgram(command, mount, session.cluster)
         with program.directory_claimed():
             if restored is None:
                 await lock.hold_during(FileBackup(lock, program, session.cluster).run)

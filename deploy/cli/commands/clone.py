@@ -202,7 +202,8 @@ async def _session(directory: SnapshotDirectory) -> AsyncIterator[tuple[SessionC
 
 
 async def _directory_in(leader: RequestSender, volume: str, order: CloneOrder) -> int:
-    root, path = (await volumes.named(leader, volume)).root, Path(order.target).parent
+    root = (await volumes.named(leader, volume)).root
+    path = Path(order.target).parent
     try:
         return await directory_below(leader, root, path, as_user=True)
     except OSError as error:

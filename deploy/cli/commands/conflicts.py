@@ -81,7 +81,8 @@ def show(mount_point: str, number: int, as_json: bool) -> None:
     number from `tidefs conflicts list`.
     """
     conflict = _find(mount_point, number)
-    files, state = ConflictFiles(mount_point), None
+    files = ConflictFiles(mount_point)
+    state = None
     try:
         state = files.inspect(number)
         changes = state.changes

@@ -175,7 +175,8 @@ def _is_installed(module: str) -> bool:
 
 
 def _check_role(settings: DriverSettings) -> None:
-    role, context = settings.role, click.get_current_context()
+    role = settings.role
+    context = click.get_current_context()
     for option, roles in _ROLES_OF_OPTION.items():
         if (
             role not in roles

@@ -82,7 +82,8 @@ def du(paths: tuple[str, ...], depth: int, in_bytes: bool, as_json: bool) -> Non
 def _measure(path: str, depth: int) -> Iterator[PathUsage | NotCovered | Failure]:
     """Yield the usage of a path, then of its subdirectories in name order. The referrals
     below the path are named once."""
-    top, pending = path, [(path, depth)]
+    top = path
+    pending = [(path, depth)]
     while pending:
         path, depth = pending.pop()
         try:

@@ -185,7 +185,8 @@ async def _hoard_list(mount: MountClient) -> list[HoardLine]:
 
 
 async def _walk(mount: MountClient, *, fetch: bool) -> tuple[Walk, list[str]]:
-    found, polls = await mount.call(StartWalk(fetch)), 0
+    found = await mount.call(StartWalk(fetch))
+    polls = 0
     while found.running:
         await trio.sleep(POLL_S)
         found = await mount.call(GetWalk())

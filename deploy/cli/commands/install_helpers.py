@@ -26,7 +26,8 @@ from ...local_cluster.systemd_service import (
 from ...terminal.exits import Exit, Failure
 from .mirror import service_arguments, service_target
 
-MOUNT, UMOUNT = "mount.tidefs", "umount.tidefs"
+MOUNT = "mount.tidefs"
+UMOUNT = "umount.tidefs"
 
 LINKS = {
     "mount.tidefs": MOUNT,

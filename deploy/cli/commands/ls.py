@@ -90,7 +90,8 @@ def ls(
 
 def _entries(place: StorePath, *, detailed: bool) -> tuple[list[ListingLine], bool]:
     """The entries of a directory, or else the file itself; and whether it is a directory."""
-    fs, path = place.store, place.path
+    fs = place.store
+    path = place.path
     assert isinstance(fs, FileSystem)
     own = fs.lstat(path)
     is_directory = own.is_dir()

@@ -123,7 +123,8 @@ def service_arguments(words: Sequence[str]) -> tuple[Path | None, list[str]]:
         raise click.UsageError("the service needs --every, and cannot have --overwrite")
     if any(split_token(given[side])[0] for side in ("source", "target")):
         raise click.UsageError("a unit file is public: use the token for one round, then omit it")
-    source, target = Target(given["source"]), Target(given["target"])
+    source = Target(given["source"])
+    target = Target(given["target"])
     return None if target.cluster is None else target.cluster.directory, [
         source.source,
         target.source,

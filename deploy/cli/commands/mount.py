@@ -144,7 +144,8 @@ def take_over_in_background(
 
     awaited = "the running client or the servers"
     outcome = serve_in_background(arguments, log, awaited, leave_running)
-    code, text = Exit(outcome[0]), os.fsdecode(outcome[1:])
+    code = Exit(outcome[0])
+    text = os.fsdecode(outcome[1:])
     if code is not Exit.OK:
         raise Failure(code, text)
     say(text)
@@ -257,7 +258,8 @@ def mount(
     linked = msgspec.json.decode(location, type=Location) if location else None
     known = None if root is None else VolumeRoot(root, options.mode, linked)
     with reporting, _volume_at(source, point, options, limits, known) as (source, route, chosen):
-        name, is_limited = route.name, route.is_read_only
+        name = route.name
+        is_limited = route.is_read_only
         options = options._replace(mode=chosen.mode, read_only=options.read_only or is_limited)
         if foreground:
             request = request_for(source, [*route.addresses], point, name, options, route.identity)

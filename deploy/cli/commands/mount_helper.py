@@ -37,7 +37,10 @@ from ..main import tidefs
 from ..start_up import begin_imports
 from .fstab_options import own_options, retry_time_ms
 
-WRONG_CALL, INTERNAL, INTERRUPTED, FAILED = 1, 4, 8, 32
+WRONG_CALL = 1
+INTERNAL = 4
+INTERRUPTED = 8
+FAILED = 32
 """mount(8), exit status."""
 
 CGROUPS = Path("/proc/self/cgroup")

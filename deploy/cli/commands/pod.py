@@ -90,7 +90,8 @@ def _pod(
             f"{host} is not a name of this pod: set the chart's value `clusterDomain` to"
             " the DNS domain of the Kubernetes cluster",
         )
-    cluster_secret, metaservers = ClusterSecret(Secrets(), secret), parse_addresses(source)
+    cluster_secret = ClusterSecret(Secrets(), secret)
+    metaservers = parse_addresses(source)
     return servers.Pod(cluster_secret, Path(claim), Path(config), own_address, metaservers, values)
 
 

@@ -235,5 +235,6 @@ def _prepare(cache: Cache, destination: Path) -> None:
 
 def _progress() -> Callable[[str], None]:
     """Return a callback that prints the current file every REPORT_S seconds."""
-    lines, numbers = ProgressLines(REPORT_S), itertools.count(1)
+    lines = ProgressLines(REPORT_S)
+    numbers = itertools.count(1)
     return lambda path: lines.show(f"file {next(numbers):,}: {on_one_line(path)} ...")

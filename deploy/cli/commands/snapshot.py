@@ -47,7 +47,8 @@ def create(path: Path, name: str | None) -> None:
     PATH is a directory in a mount. NAME is the name of the snapshot (default: the local time, as
     YYYY-MM-DDTHH.MM.SS).
     """
-    subject, name = mounted.directory_at(path), name or new_name()
+    subject = mounted.directory_at(path)
+    name = name or new_name()
     mounted.create(subject, name)
     warn_of_omissions(str(path), "snapshot create {path}")
     click.echo(f"see {subject.within(name)}")
@@ -69,7 +70,8 @@ def list_(source: str, as_json: bool) -> None:
     if subject.mount is None:
         _list_cluster(*_of_cluster(subject.source), as_json)
         return
-    found, path = mounted.with_space(subject), str(subject.path)
+    found = mounted.with_space(subject)
+    path = str(subject.path)
     listed = [snapshot_of(entry, path) for entry in found.snapshots]
     _list_directory(
         path, listed, [schedule_of(schedule, path) for schedule in found.schedules], as_json
@@ -108,7 +110,8 @@ def _list_directory(
 
 
 def _list_cluster(listed: list[Snapshot], schedules: list[Schedule], as_json: bool) -> None:
-    listed, schedules = sorted(listed, key=_where), sorted(schedules, key=_where)
+    listed = sorted(listed, key=_where)
+    schedules = sorted(schedules, key=_where)
     if as_json:
         fields = {
             "snapshots": [{"path": _where(entry), **_snapshot_json(entry)} for entry in listed],
@@ -209,7 +212,8 @@ def restore(path: Path, name: str) -> None:
     subject = mounted.directory_at(path)
     check_connected(path)
     mounted.check_owner(subject)
-    source, volumes = subject.snapshot(name), mounted.other_volumes(subject)
+    source = subject.snapshot(name)
+    volumes = mounted.other_volumes(subject)
     warn_of_omissions(str(path), "snapshot restore {path} NAME")
     lines = ProgressLines(every_s=1)
 

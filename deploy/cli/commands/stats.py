@@ -65,7 +65,8 @@ def _every_s(text: str) -> float:
 
 def lines(found: Statistics) -> list[str]:
     """Format the statistics as text."""
-    operations, waited = found["operations"], found["waited"]
+    operations = found["operations"]
+    waited = found["waited"]
     asked = [["THE KERNEL ASKED", "TIMES", "FROM MEMORY"]]
     for name in sorted(operations, key=lambda name: (-operations[name], name)):
         asked.append([name, f"{operations[name]:,}", _part(operations[name], waited.get(name, 0))])

@@ -40,7 +40,8 @@ from .stress_options import (
     working_directory,
 )
 
-ALL, NONE = "all", "none"
+ALL = "all"
+NONE = "none"
 MOUNTS = 3
 MOUNTS_MAX = 16
 NOT_WITH_CRASH_STATES = {

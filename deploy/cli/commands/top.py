@@ -58,7 +58,8 @@ def top(source: str, interval: str, reports: int | None, once: bool, as_json: bo
     if once and reports not in (None, 1):
         raise Failure(Exit.USAGE, "--once and --count exclude each other")
     reports = 1 if once else reports
-    seconds, target = _seconds(interval), Target(source)
+    seconds = _seconds(interval)
+    target = Target(source)
     if target.cluster is not None and not (
         target.cluster.running() or target.cluster.file.elsewhere
     ):

@@ -119,7 +119,9 @@ async def _follow(established: EstablishedWatch, path: str, *, as_json: bool) ->
 
 
 async def _print_events(established: EstablishedWatch, *, as_json: bool) -> None:
-    reader, name, is_waiting = established.reader, established.name, False
+    reader = established.reader
+    name = established.name
+    is_waiting = False
     while True:
         cursor = reader.cursor
         try:

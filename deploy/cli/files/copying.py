@@ -201,7 +201,8 @@ def _is_same(path: StorePath, found: Status, other: StorePath, other_found: Stat
     """Whether two files are one. A mount shows the inode numbers of its cluster, but not the id of
     the cluster, so between a local path and a URL the ctime decides."""
     if isinstance(found, Stat) and isinstance(other_found, Stat):
-        home, other_home = path.store.cluster_id or "", other.store.cluster_id or ""
+        home = path.store.cluster_id or ""
+        other_home = other.store.cluster_id or ""
         return identity_of(found, home) == identity_of(other_found, other_home)
     if isinstance(found, os.stat_result) and isinstance(other_found, os.stat_result):
         return os.path.samestat(found, other_found)

@@ -47,7 +47,9 @@ class TransferProgress:
 
     def begin(self, name: str, size: int) -> None:
         """Start a file. A ``size`` of 0 may be unknown."""
-        self._name, self._size, self._done = name, size, 0
+        self._name = name
+        self._size = size
+        self._done = 0
         self.advance(0)
 
     def advance(self, done: int) -> None:
@@ -55,7 +57,8 @@ class TransferProgress:
         self._done += done
         now_ns = self._clock.monotonic_ns()
         if self._is_enabled and (not self._is_drawn or now_ns - self._drawn_ns >= REDRAW_NS):
-            self._drawn_ns, self._is_drawn = now_ns, True
+            self._drawn_ns = now_ns
+            self._is_drawn = True
             self._write(self._line(max(now_ns - self._began_ns, 1)))
 
     def end(self) -> None:
@@ -223,7 +226,8 @@ def output_descriptor() -> int:
 
 def write_output(data: bytes) -> None:
     """Write to standard output without a buffer, which would fail once more at the exit."""
-    descriptor, rest = output_descriptor(), memoryview(data)
+    descriptor = output_descriptor()
+    rest = memoryview(data)
     while rest:
         try:
             rest = rest[os.write(descriptor, rest) :]

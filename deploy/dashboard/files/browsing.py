@@ -131,7 +131,8 @@ async def _page(
 ) -> Fields:
     limit = WHOLE_ENTRIES_MAX if status.st_size <= WHOLE_ENTRIES_MAX else PAGE_ENTRIES
     found = [child async for child in await fs.scandir(path, after=after, limit=limit + 1)]
-    rows, jobs = list[Fields](), []
+    rows = list[Fields]()
+    jobs = []
     for child in found[:limit]:
         rows.append({"name": child.name, "kind": "unknown"})
         if (known := _status(child)) is not None:
@@ -154,7 +155,8 @@ def _status(found: DirEntry) -> Stat | None:
 async def _origin(fs: AsyncFileSystem, path: PurePosixPath) -> Fields | None:
     if (origin := await origin_of(fs, path)) is None:
         return None
-    live, is_taken = origin.directory / origin.entry, True
+    live = origin.directory / origin.entry
+    is_taken = True
     with suppress(PermissionError):
         is_taken = await fs.exists(live, follow_symlinks=False)
     return {
@@ -175,7 +177,8 @@ async def _clients(context: Context, place: BrowsedPath) -> Fields:
 
 
 async def _chunks(fs: AsyncFileSystem, path: PurePosixPath, status: Stat, first: int) -> Fields:
-    start, length = first * CHUNK_BYTES, PAGE_CHUNKS * CHUNK_BYTES
+    start = first * CHUNK_BYTES
+    length = PAGE_CHUNKS * CHUNK_BYTES
     try:
         found = await fs.locations(path, start, length, holes=False)
     except PermissionError:

@@ -75,7 +75,8 @@ class _Download(Response):
         size = status.st_size if with_body else 0
         for count, offset in enumerate(range(0, max(1, size), PIECE_BYTES), 1):
             wanted = min(PIECE_BYTES, size - offset)
-            piece, is_last = await file.read_at(offset, wanted), offset + wanted == size
+            piece = await file.read_at(offset, wanted)
+            is_last = offset + wanted == size
             is_due = is_last or count % PIECES_PER_CHECK == 0
             if len(piece) < wanted or (is_due and (await file.stat()).version != status.version):
                 raise OSError(

@@ -70,7 +70,8 @@ class RestoreJob:
     error: str = ""
 
     def report(self, names: int, copied_bytes: int = 0) -> None:
-        self.names, self.copied_bytes = names, copied_bytes
+        self.names = names
+        self.copied_bytes = copied_bytes
 
 
 Work = Callable[[AsyncAdmin, RestoreJob], Awaitable[None]]
@@ -101,7 +102,8 @@ class Restores:
                 as_user=True,
                 on_progress=job.report,
             )
-            job.target, job.previous = done.target, done.previous
+            job.target = done.target
+            job.previous = done.previous
 
         original = f"{asked.directory.rstrip('/')}/{asked.entry}".removesuffix("/.") or "/"
         return await self._start(asked.volume, asked.to or original, work)
@@ -119,7 +121,9 @@ class Restores:
                 as_user=True,
                 on_progress=job.report,
             )
-            job.target, job.names, job.earlier = done.target, done.restored, done.earlier
+            job.target = done.target
+            job.names = done.restored
+            job.earlier = done.earlier
 
         return await self._start(asked.volume, asked.to or asked.path, work)
 
@@ -148,7 +152,8 @@ class Restores:
             : -ENDED_MAX + 1
         ]:
             del self._jobs[old]
-        job, has_ended = RestoreJob(next(self._ids), volume, target), trio.Event()
+        job = RestoreJob(next(self._ids), volume, target)
+        has_ended = trio.Event()
         self._jobs[job.id], self._scopes[job.id] = job, trio.CancelScope()
         self._context.nursery.start_soon(self._run, job, work, has_ended)
         with trio.move_on_after(WAIT_S):
@@ -179,6 +184,7 @@ class Restores:
             log.warning("%r: %s", job.target, error)
             raise
         finally:
-            job.state, job.error = "failed" if error else "done", error
+            job.state = "failed" if error else "done"
+            job.error = error
             del self._scopes[job.id]
             has_ended.set()

@@ -27,13 +27,16 @@ class _Candidate(NamedTuple):
 async def versions(context: Context, request: Request) -> Fields:
     """The versions in one page of snapshots, the newest first. The path need not exist. Adjacent
     snapshots with the same version of a file form one row."""
-    place, skip = BrowsedPath.of(request), number(request, "skip")
-    path, denied = place.path, set[PurePosixPath]()
+    place = BrowsedPath.of(request)
+    skip = number(request, "skip")
+    path = place.path
+    denied = set[PurePosixPath]()
     roots = {volume.inode for volume in await context.admin.list_volumes()}
     async with connected(context, place) as fs:
         current, candidates = await _candidates(fs, path, roots, denied)
         candidates.sort(key=lambda candidate: -candidate.snapshot.created_ns)
-        page, found = candidates[skip : skip + PAGE_SNAPSHOTS], dict[_Candidate, Stat]()
+        page = candidates[skip : skip + PAGE_SNAPSHOTS]
+        found = dict[_Candidate, Stat]()
 
         async def look_up(candidate: _Candidate) -> None:
             inside = PurePosixPath(candidate.snapshot.path) / path.relative_to(candidate.directory)

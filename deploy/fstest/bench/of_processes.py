@@ -58,7 +58,8 @@ def _cycles(trial: Trial, worker: int) -> int:
     directory = trial.directory / f"worker{worker}"
     directory.mkdir()
     for number in timer.each(range(trial.sizes.cycles)):
-        path, content = directory / f"cycle{number}", piece(number * 31 + worker, 16 * KIB)
+        path = directory / f"cycle{number}"
+        content = piece(number * 31 + worker, 16 * KIB)
         write_new(path, content)
         expect(read_whole(path), content, path)
         path.unlink()

@@ -43,7 +43,8 @@ def source_tree(trial: Trial) -> None:
                 run(command, tree, timer, _timeout_s(trial), stdin=archive)
     if "untar" not in trial.samples:
         return
-    files, is_cut = timer.done, timer.is_cut
+    files = timer.done
+    is_cut = timer.is_cut
     contents = {tree / name: (LIBRARY / name).read_bytes() for name in names[:files]}
     paths = list(contents)
     for row in trial.both_reads("tree_read", paths):
@@ -55,7 +56,8 @@ def source_tree(trial: Trial) -> None:
         _commit(trial, tree, files, is_cut)
     with trial.row("tree_rm") as timer:
         shutil.rmtree(tree)
-        timer.done, timer.is_cut = files, is_cut
+        timer.done = files
+        timer.is_cut = is_cut
 
 
 def _commit(trial: Trial, tree: Path, files: int, is_cut: bool) -> None:
@@ -67,7 +69,8 @@ def _commit(trial: Trial, tree: Path, files: int, is_cut: bool) -> None:
     }
 
     def git(timer: Timer, *words: str) -> str:
-        timer.done, timer.is_cut = files, is_cut
+        timer.done = files
+        timer.is_cut = is_cut
         return run([*_GIT, *words], tree, timer, _timeout_s(trial), variables=variables)
 
     with trial.row("git_commit") as timer:

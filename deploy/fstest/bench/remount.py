@@ -18,7 +18,8 @@ from ....fs.escapes import on_one_line
 from ...terminal.exits import Exit, Failure
 
 REMOUNT_TIMEOUT_S = 300
-_IN_DELETE_SELF, _IN_UNMOUNT = 0x400, 0x2000
+_IN_DELETE_SELF = 0x400
+_IN_UNMOUNT = 0x2000
 """include/uapi/linux/inotify.h"""
 _EVENT = struct.Struct("iIII")
 """inotify(7): the watch, the mask, a cookie, and the length of a name (0 for these events)."""

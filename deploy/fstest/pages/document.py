@@ -69,7 +69,8 @@ def sheet(rules: str) -> str:
     )
 
 
-GOOD, BAD = "\N{CHECK MARK}", "\N{MULTIPLICATION X}"
+GOOD = "\N{CHECK MARK}"
+BAD = "\N{MULTIPLICATION X}"
 """Symbols that supplement the colours, for readers with red-green colour blindness."""
 
 

@@ -54,7 +54,8 @@ class Actor:
         self, who: int, machine: Machine, directory: str, files: tuple[InitialFile, ...]
     ) -> None:
         self._who = who
-        self._root, self._link = machine.calls, machine.link
+        self._root = machine.calls
+        self._link = machine.link
         self._directory = directory
         self._entered: MachineCalls | None = None
         self._block_bytes = defaultdict(
@@ -262,7 +263,8 @@ class Actor:
 
     def _cut_off(self) -> None:
         assert self._link
-        self._is_away, self.is_reachable = True, False
+        self._is_away = True
+        self.is_reachable = False
         self._link.sever()
 
     def _lose_reply(self) -> None:
@@ -273,18 +275,21 @@ class Actor:
     def _reconnect(self) -> None:
         assert self._link
         self._link.join()
-        self._is_away, self.is_reachable = False, True
+        self._is_away = False
+        self.is_reachable = True
 
     def _go_down(self) -> None:
         assert self._link
-        self._is_down, self.is_reachable = True, False
+        self._is_down = True
+        self.is_reachable = False
         self._link.kill()
         self.close()
 
     def _restart(self) -> None:
         assert self._link
         self._link.restart()
-        self._is_down, self.is_reachable = False, True
+        self._is_down = False
+        self.is_reachable = True
         self.enter()
 
     def _crash(self) -> None:

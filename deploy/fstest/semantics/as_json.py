@@ -20,7 +20,8 @@ def as_json(results: Sequence[LitmusResult]) -> list[dict[str, Any]]:
 
 
 def _result(result: LitmusResult) -> dict[str, Any]:
-    run, stalest = result.representative, result.stalest
+    run = result.representative
+    stalest = result.stalest
     return {
         "test": result.test.name,
         "question": result.test.question,

@@ -16,7 +16,8 @@ from typing import NamedTuple, Protocol
 from .model import Trips
 
 STATS_ATTRIBUTE = "user.tidefs.stats"
-FILE_MODE, DIRECTORY_MODE = 0o644, 0o700
+FILE_MODE = 0o644
+DIRECTORY_MODE = 0o700
 
 
 class StatResult(NamedTuple):
@@ -78,7 +79,8 @@ class KernelCalls:
 
     def leave(self) -> None:
         if self._descriptor is not None:
-            descriptor, self._descriptor = self._descriptor, -1
+            descriptor = self._descriptor
+            self._descriptor = -1
             os.close(descriptor)
 
     def stat(self, path: str) -> StatResult:
@@ -125,7 +127,8 @@ class KernelCalls:
     def pwrite(self, descriptor: int, data: bytes, offset: int) -> None:
         while data:  # after a short write, the next one has the error
             written = os.pwrite(descriptor, data, offset)
-            data, offset = data[written:], offset + written
+            data = data[written:]
+            offset = offset + written
 
     def append(self, descriptor: int, data: bytes) -> None:
         os.write(descriptor, data)

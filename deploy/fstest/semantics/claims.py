@@ -57,7 +57,9 @@ class Claims:
         found = re.fullmatch(pattern, unquoted(without_error_texts(text)), re.I)
         if not found:
             raise MistakeError('the expectation is incomplete; write it as "expect session: old"')
-        names, outcomes, rule = found[1].lower(), found[2], (found[3] or "").lower()
+        names = found[1].lower()
+        outcomes = found[2]
+        rule = (found[3] or "").lower()
         allowed = frozenset(map(self._outcome_name, _alternatives(outcomes)))
         guarantees = dict(self._test.guarantees)
         listed = names.removesuffix(" semantics").replace(",", " ").split()
@@ -116,11 +118,13 @@ class Claims:
         example: Seen = _NEVER
         failures: tuple[tuple[str, ...], ...] = ()
         if text.lower() in _OF_ANY_RUN:
-            name, example = text.lower(), {"any step": text.lower()}
+            name = text.lower()
+            example = {"any step": text.lower()}
         elif ANY in (values := self._values(text)):
             raise MistakeError(f'{ANY} needs a named outcome; add "outcome NAME = {text}"')
         elif any(map(is_error, values)):
-            name, failures = outcome_with_errors(self._test, values) or ", ".join(values), (values,)
+            name = outcome_with_errors(self._test, values) or ", ".join(values)
+            failures = (values,)
         else:
             example = self._seen(values)
             name = outcome_of(self._test, example)
@@ -131,7 +135,8 @@ class Claims:
     def _values(self, text: str) -> tuple[str, ...]:
         """An error adds the value of a step that sees nothing, and a failed open removes those of
         the file's later steps. So only a list without errors has a fixed length."""
-        keys, parts = self._test.observed, [] if text.lower() == DONE else text.split(",")
+        keys = self._test.observed
+        parts = [] if text.lower() == DONE else text.split(",")
         errors = sum(is_error(self._vocabulary.spelled(part)) for part in parts)
         is_possible = len(parts) - errors <= len(keys) and len(parts) <= len(self._test.shown)
         if not (is_possible if errors else len(parts) == len(keys)):

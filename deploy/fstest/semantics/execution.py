@@ -58,12 +58,14 @@ class Execution:
 
     async def run(self, publish: Publish) -> list[LitmusResult]:
         """Run every test in every mode, and publish the results before the clean-up."""
-        wanted, overlap = self._wanted, self._overlap
-        plans = [plan_of(mode, wanted.tests_in(mode), overlap=overlap) for mode in wanted.modes]
+        plans = [
+            plan_of(mode, self._wanted.tests_in(mode), overlap=self._overlap)
+            for mode in self._wanted.modes
+        ]
         async with self._site(plans) as (site, faults):
             try:
-                await PlanExecution(site, faults, wanted.trial, self._note).run(
-                    plans, overlap=overlap
+                await PlanExecution(site, faults, self._wanted.trial, self._note).run(
+                    plans, overlap=self._overlap
                 )
             except BaseException:
                 self._line.clear()
@@ -98,17 +100,18 @@ class Execution:
             async with entered(self._wanted.paths, plans[0], self._line.say) as site:
                 yield site, None
             return
-        given, wanted, echo = self._target, self._wanted, self._line.say
+        given = self._target
+        echo = self._line.say
         clients = sum(plan.mounts for plan in plans)
         rings = clients * (2 if self._crashes else 1)  # that of a killed client stays
         servers = 0 if given else self._shape.metaservers + self._shape.chunkservers
         is_recorded = check_space(servers, rings, echo)
         equipment = Equipment(
             given is None,
-            not wanted.without_fuse,
-            wanted.disk_cache,
+            not self._wanted.without_fuse,
+            self._wanted.disk_cache,
             is_recorded,
-            wanted.options_in,
+            self._wanted.options_in,
         )
         if given is not None:  # without a leader, a client would block
             await Health(given).ask(lambda observer: observer.wait_leader(STATUS_TIMEOUT_MS))

@@ -25,7 +25,8 @@ from .values import WRITING, Vocabulary
 
 def explanation(result: LitmusResult) -> str:
     """The first step that differs from the nearest allowed outcome. Empty if there is none."""
-    test, run = result.test, result.representative
+    test = result.test
+    run = result.representative
     if (
         not result.forbidden
         or run is None

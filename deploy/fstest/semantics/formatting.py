@@ -6,11 +6,13 @@ from ....fs.escapes import on_one_line
 from .model import BLOCKED, FAILED, UNFORESEEN, UNSUPPORTED, ExecutedStep, LitmusResult
 
 UNKNOWN = "-"
-ALLOWED, FORBIDDEN = "allowed", "forbidden"
+ALLOWED = "allowed"
+FORBIDDEN = "forbidden"
 OBSERVED = "observed"
 """The verdict on an experiment that expects no particular outcome."""
 TIMES = "\N{MULTIPLICATION SIGN}"
-_MS, _S = 1_000, 1_000_000
+_MS = 1_000
+_S = 1_000_000
 
 
 def escaped(text: str) -> str:

@@ -10,7 +10,11 @@ from collections.abc import Mapping
 
 from .model import Guarantee
 
-UNCACHED, NFS, STRICT, AFS, CODA = "uncached", "nfs", "strict", "afs", "coda"
+UNCACHED = "uncached"
+NFS = "nfs"
+STRICT = "strict"
+AFS = "afs"
+CODA = "coda"
 MODES = (UNCACHED, NFS, STRICT, AFS, CODA)
 
 _EVERY_MODE = {

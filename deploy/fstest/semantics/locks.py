@@ -41,7 +41,8 @@ class _Locks:
         return self._away.isdisjoint(who for who, _ in descriptors)
 
     def take(self, step: Step) -> None:
-        who, method = step.who, step.action.method
+        who = step.who
+        method = step.action.method
         name, *others = [*map(str, step.action.arguments)] or [""]
         if method == "open":
             self._open[who, others[-1]] = self._files.setdefault(name, object())

@@ -158,7 +158,9 @@ class ExecutedStep(NamedTuple):
     line: int = 0
 
 
-REQUEST, RECALL, ANSWER = "request", "recall", "answer"
+REQUEST = "request"
+RECALL = "recall"
+ANSWER = "answer"
 
 
 class Message(NamedTuple):

@@ -139,7 +139,8 @@ class Fleet:
 def _client(
     letter: str, mode: str, source: str, layout: ScratchLayout, equipment: Equipment
 ) -> AnyClient:
-    name, disk_cache = f"{mode}-{letter}", equipment.disk_cache
+    name = f"{mode}-{letter}"
+    disk_cache = equipment.disk_cache
     options = equipment.options(mode)
     if equipment.has_mounts:
         return Client(
@@ -154,9 +155,11 @@ def _machine(client: AnyClient, mode: str, network: Network | None) -> Machine:
     calls: MachineCalls
     control: Control
     if isinstance(client, UnmountedClient):
-        calls, control = UnmountedCalls(client, client.root), client.control
+        calls = UnmountedCalls(client, client.root)
+        control = client.control
     else:
-        calls, control = KernelCalls(Path(client.point)), partial(with_mount, client.point)
+        calls = KernelCalls(Path(client.point))
+        control = partial(with_mount, client.point)
     link = Link(client, control, network, works_offline=MODES[mode].disconnects)
     return Machine(calls, link, MODES[mode].leases)
 
@@ -165,7 +168,8 @@ async def _check_writable(target: Target, root: int) -> None:
     """No kernel checks the permissions for a client without a mount."""
     set_up("error")
     async with open_session(target, target.metaserver_addresses(), REQUEST_MAX_MS) as session:
-        top, entries = await attributes_of(session, root), None
+        top = await attributes_of(session, root)
+        entries = None
         if acl.ACCESS in (await session.call(ListXattrs(root))).names:
             entries = acl.decode((await session.call(GetXattr(root, acl.ACCESS))).value)
     if not permits(current_user(), WRITE | SEARCH, top, entries):

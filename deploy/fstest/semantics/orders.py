@@ -10,7 +10,8 @@ from .phrases import MistakeError
 from .steps import NAMES, Part, Race, ServerRead, Step
 
 ORDERS_MAX = 200
-LEADER, SERVER = "L", "S"
+LEADER = "L"
+SERVER = "S"
 """In an order, the letters of the steps that kill the leader, and that read the server's copy."""
 
 
@@ -68,7 +69,8 @@ def _interleavings(
     while pending:
         taken, rest, begun = pending.pop()
         if not rest and begun < len(groups):
-            rest, begun = [*groups[begun]], begun + 1
+            rest = [*groups[begun]]
+            begun = begun + 1
         letters = [*map(_letter, rest)]
         firsts = map(letters.index, sorted(set(letters), reverse=True))
         possible = [at for at in firsts if not would_wait(chain(setup, taken), rest[at])]

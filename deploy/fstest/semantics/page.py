@@ -153,13 +153,16 @@ def _conclusion(results: Sequence[LitmusResult]) -> str:
     is_own = all(result.test.is_own for result in decisive)
     if wrong := verdicts[FORBIDDEN]:
         what = "an expectation was not met" if is_own else "a guarantee was violated"
-        kind, text = FORBIDDEN, f"In {wrong} of {done} {what}."
+        kind = FORBIDDEN
+        text = f"In {wrong} of {done} {what}."
     elif verdicts.keys() == {ALLOWED}:
         what = "expectation is met" if is_own else "outcome is one that the mode allows"
-        kind, text = ALLOWED, f"{done}, and every {what}."
+        kind = ALLOWED
+        text = f"{done}, and every {what}."
     else:
         counts = ", ".join(f"{count} {_word(kind, is_own)}" for kind, count in verdicts.items())
-        kind, text = OBSERVED, f"{done}: {counts}." if counts else "No experiment has run."
+        kind = OBSERVED
+        text = f"{done}: {counts}." if counts else "No experiment has run."
     return f'<p class="{kind}">{_sign(kind, is_own)}{text}</p>'
 
 
@@ -243,7 +246,8 @@ def _overview(rows: Iterable[_Row], modes: Sequence[str]) -> Iterator[str]:
 def _cell(result: LitmusResult, row: _Row) -> str:
     if result.skipped:
         return f"<td><small>{escaped(result.skipped)}</small></td>"
-    kind, is_own = verdict(result), result.test.is_own
+    kind = verdict(result)
+    is_own = result.test.is_own
     numbers = [
         f'<small class="number">{name} {escaped(text)}</small>'
         for name, text in (("stale", staleness(result)), ("round trips", number_of(result.trips)))
@@ -292,7 +296,8 @@ def _figure(test: Litmus, result: LitmusResult) -> Iterator[str]:
     if run is None:
         yield f"<figcaption><p><small>{escaped(result.skipped)}</small></p></figcaption></figure>"
         return
-    kind, outcome = verdict(result), test.description(run.outcome)
+    kind = verdict(result)
+    outcome = test.description(run.outcome)
     title = f"{test.question} In mode {result.mode}: {outcome}."
     yield f'<div class="diagram">{drawn(lay_out(run, test.mounts, result.mode), title)}</div>'
     yield "<figcaption>"

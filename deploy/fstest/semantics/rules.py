@@ -116,7 +116,8 @@ def topic_of(test: Litmus, step: Step | ServerRead | None, wanted: str, value: s
 
 def rules_of(result: LitmusResult, topic: Topic) -> Iterator[str]:
     """The rules of the mode that has run. Those of another file system are unknown."""
-    test, mode = result.test, result.mode
+    test = result.test
+    mode = result.mode
     if mode not in RULES:
         return
     if mode == CODA and test.uses(*_DISCONNECTING):
@@ -155,7 +156,8 @@ def _removal_conflicts(test: Litmus) -> Iterator[str]:
     unseen: list[tuple[Step, object, set[int]]] = []
     """Each change with its file, and the machines that have been offline ever since."""
     for step in test.steps:
-        method, arguments = step.action.method, step.action.arguments
+        method = step.action.method
+        arguments = step.action.arguments
         if method in _DISCONNECTING:
             offline.add(step.who)
         elif method == "reconnect":

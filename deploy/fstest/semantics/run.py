@@ -51,7 +51,8 @@ class RoundTripMeter:
 
     def read(self) -> Trips | None:
         """Return the requests since the last sample; None if unknown."""
-        before, self._last = self._last, self._calls.round_trips()
+        before = self._last
+        self._last = self._calls.round_trips()
         return between(self._cost, between(before, self._last))
 
 
@@ -229,7 +230,8 @@ class OneRun:
         self._events.append(ExecutedStep(step.who, words, *observation, trips, line=step.line))
 
     def _server_read(self, step: ServerRead) -> None:
-        server, began_us = self._stage.server, self._now_us()
+        server = self._stage.server
+        began_us = self._now_us()
         self._pending[None] = step, began_us
         seen = self._seen[step.key] = self._stage.do(0, partial(server.visit, step.action))
         del self._pending[None]
@@ -263,7 +265,8 @@ class OneRun:
         changed_us = max(event.ended_us for event in others)
         attempts = self._stage.do(until.who, partial(self._poll_until, until), UNTIL_MAX_MS / 1000)
         trips = self._trips(until.who)
-        first, last = attempts[0], attempts[-1]
+        first = attempts[0]
+        last = attempts[-1]
         earlier = [
             _Observation(event.seen, event.began_us, event.ended_us)
             for event in self._events
@@ -476,7 +479,8 @@ class LitmusRunner:
             return _exists(calls, path) and read_file(calls, path) == b"probe"
 
         for attempt, wait_s in enumerate(SETTLE_S):
-            name, lane = f"{self._directory}/probe.{self._runs}.{attempt}", self._lanes[0]
+            name = f"{self._directory}/probe.{self._runs}.{attempt}"
+            lane = self._lanes[0]
             lane.do(partial(write, name), BLOCKED_S)
             pause(self._stop, wait_s * 1000)
             if all(lane.do(partial(has_arrived, calls, name), FOUND_MAX_S) for calls in others):

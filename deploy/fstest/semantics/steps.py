@@ -35,7 +35,10 @@ RELAYED = ("cut_off", "lose_reply")
 APPENDING = ("append", "append_word")
 RESTARTING = ("crash", "go_down")
 FAULTS = (*RELAYED, *RESTARTING, "disconnect", "reconnect")
-TO_READ, TO_WRITE, TO_APPEND, TO_OVERWRITE = "", " to write", " to append", " to overwrite"
+TO_READ = ""
+TO_WRITE = " to write"
+TO_APPEND = " to append"
+TO_OVERWRITE = " to overwrite"
 """The purposes of an open, as the ends of its phrase."""
 TOP = "."
 """The directory of the experiment."""

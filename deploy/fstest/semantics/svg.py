@@ -88,7 +88,8 @@ def _value(value: str) -> str:
 
 
 def _arrow(arrow: Arrow) -> str:
-    ahead, y = _TIP if arrow.x < arrow.to_x else -_TIP, arrow.y
+    ahead = _TIP if arrow.x < arrow.to_x else -_TIP
+    y = arrow.y
     base = arrow.to_x - 3 * ahead
     head = f'<path d="M{arrow.to_x - ahead} {y}L{base} {y - _TIP}V{y + _TIP}z"/>'
     label = (
@@ -100,7 +101,8 @@ def _arrow(arrow: Arrow) -> str:
 
 
 def _mark(mark: Mark) -> Iterator[str]:
-    x, y = mark.x, mark.y
+    x = mark.x
+    y = mark.y
     if mark.value:
         label = f"{escaped(mark.description)}: {_value(mark.value)}"
         yield _text(x, y + 4, "label", label, "middle")

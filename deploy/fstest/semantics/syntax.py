@@ -27,7 +27,8 @@ from .usage import MountUsage
 from .values import Vocabulary
 
 RACE_REPEATS = 12
-_SETUP, _TOGETHER = "setup", "together"
+_SETUP = "setup"
+_TOGETHER = "together"
 
 
 def parse(name: str, data: bytes) -> Litmus:
@@ -88,7 +89,8 @@ class _Reader:
         self._program: list[Part] = []
         self._race: list[Step] = []
         self._steps: dict[int, Step | ServerRead | Until] = {}
-        self._block, self._block_at = "", 0
+        self._block = ""
+        self._block_at = 0
         self._claims: list[tuple[str, int, str]] = []
 
     def read(self, at: int, line: str) -> None:
@@ -142,12 +144,14 @@ class _Reader:
             if self._program:
                 raise MistakeError("the setup follows a step; move it before the first step")
             self._header(keyword, text or "The setup steps have run.")
-        self._block, self._block_at = keyword, self._at
+        self._block = keyword
+        self._block_at = self._at
 
     def _end(self) -> None:
         if not self._block:
             raise MistakeError('no block is open; remove "end", or add "together:" above')
-        block, self._block = self._block, ""
+        block = self._block
+        self._block = ""
         if block == _TOGETHER:
             if len({step.who for step in self._race}) < 2:
                 raise MistakeError("the block has no race; give it steps of at least two mounts")

@@ -36,7 +36,9 @@ _COLUMNS = (
     ("TRIPS", 5),
 )
 assert sum(width for _, width in _COLUMNS) + 2 * (len(_COLUMNS) - 1) <= WIDTH
-_STRONG, _WEAK, _FORBIDDEN = "ok", "~", "NO"
+_STRONG = "ok"
+_WEAK = "~"
+_FORBIDDEN = "NO"
 _OTHER_SIGNS = {BLOCKED: "bl", UNSUPPORTED: "us", NOT_EXERCISED: "?", OBSERVED: "."}
 _SIGNS = {ALLOWED: _STRONG, FORBIDDEN: _FORBIDDEN, **_OTHER_SIGNS}
 

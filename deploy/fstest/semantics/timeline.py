@@ -133,7 +133,8 @@ def lay_out(run: LitmusRun, mounts: int, mode: str = "") -> Timeline:
     labelled = [_Labelled(message, _label(message, count, mode)) for message, count in _merged(run)]
     rows, ys = _rows(run.events, labelled)
     names = [Line(NAMES[who], x) for who, x in enumerate(lanes.xs)]
-    bars, marks = [], []
+    bars = []
+    marks = []
     for event, (top, bottom) in zip(run.events, rows, strict=True):
         if event.who is None:
             y = bottom - LINE // 2 if event.seen else (top + bottom) // 2
@@ -193,7 +194,8 @@ def _label(message: Message, count: int, mode: str) -> tuple[str, ...]:
 
 def _arrow(labelled: _Labelled, y: int, lanes: _Lanes) -> Arrow:
     message, texts = labelled
-    x, to_x = lanes.xs[message.who], lanes.servers_x
+    x = lanes.xs[message.who]
+    to_x = lanes.servers_x
     label_x = to_x + (REACH if x > to_x else -REACH) // 2
     if message.kind == RECALL:
         x, to_x = to_x, x
@@ -216,7 +218,8 @@ def _rows(
     tops: dict[int, int] = {}
     bottoms: dict[int, int] = {}
     ys = []
-    y, in_race = HEAD, False
+    y = HEAD
+    in_race = False
     for _, kind, index in sorted(moments):
         if kind == _MESSAGE:
             y += ARROW_LINE * len(labelled[index].texts) + GAP - 2

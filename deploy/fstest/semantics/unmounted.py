@@ -32,7 +32,8 @@ from ..testbed.recordings import RINGS
 from .calls import StatResult
 from .model import Trips
 
-CALLS_SOCKET, CONTROL_SOCKET = "calls.sock", "control.sock"
+CALLS_SOCKET = "calls.sock"
+CONTROL_SOCKET = "control.sock"
 _READY_BYTES = 32
 
 T = TypeVar("T")

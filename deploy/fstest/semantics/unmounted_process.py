@@ -53,7 +53,8 @@ def _request(source: str, words: list[str]) -> MountRequest:
 
 
 async def _run(request: MountRequest) -> None:
-    options, plain = request.options, real_ports()
+    options = request.options
+    plain = real_ports()
     start_flight_recorder(plain.clock)
     ports = plain._replace(network=client_network(plain, request.identity))
 

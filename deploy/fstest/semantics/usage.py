@@ -87,7 +87,8 @@ class MountUsage:
             self._cut_off.discard(who)
 
     def _check_descriptor(self, who: int, action: Action, name: str) -> None:
-        mount, files = NAMES[who], self._open[who]
+        mount = NAMES[who]
+        files = self._open[who]
         purposes = _OPENED_FOR.get(action.method)
         if purposes and files.get(name) not in purposes:
             is_file = name.rpartition("/")[2] in self._names
@@ -110,7 +111,8 @@ class MountUsage:
             files[alias] = purpose
 
     def _check_mapping(self, who: int, method: str, name: str) -> None:
-        mount, mapped = NAMES[who], self._mapped[who]
+        mount = NAMES[who]
+        mapped = self._mapped[who]
         if method in _OF_MAPPINGS and name not in mapped:
             raise MistakeError(f'{mount} has not mapped {name}; add "{mount} maps {name}"')
         if method == "map":

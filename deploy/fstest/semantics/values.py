@@ -27,7 +27,8 @@ class Vocabulary:
     """The data and the names in one experiment."""
 
     def __init__(self, files: Iterable[InitialFile], actions: Iterable[Action]) -> None:
-        files, actions = [*files], [*actions]
+        files = [*files]
+        actions = [*actions]
         self._words = {file.word for file in files if not file.is_directory}
         self._words |= {
             str(action.arguments[1]) for action in actions if action.method in _OVERWRITING

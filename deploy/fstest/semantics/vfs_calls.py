@@ -97,7 +97,8 @@ class VfsCalls:
     async def listdir(self, top: int, path: str) -> list[str]:
         inode = _directory(await self._found(top, path))
         handle = (await settled(self._vfs.opendir(inode))).handle
-        names, cookie = [], 0
+        names = []
+        cookie = 0
         try:
             while page := [*await settled(self._vfs.readdir(handle, cookie))]:
                 names += [os.fsdecode(entry.name) for entry, _ in page]

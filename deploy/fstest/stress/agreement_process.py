@@ -92,15 +92,18 @@ def _is_wrong(descriptions: list[str]) -> bool:
 def _violation(
     mounts: list[StressMount], trees: list[dict[str, str]], wrong: list[str], began_s: float
 ) -> Check:
-    path, ended_s = wrong[0], now_s()
+    path = wrong[0]
+    ended_s = now_s()
     steps = tuple(
         WorkloadStep(mount.name, f"read {path}", began_s, ended_s, tree.get(path, MISSING))
         for mount, tree in zip(mounts, trees, strict=True)
     )
     others = f" (and {len(wrong) - 1} other entries)" if len(wrong) > 1 else ""
-    guarantee, defect = AGREE, "differs between the mounts or cannot be read"
+    guarantee = AGREE
+    defect = "differs between the mounts or cannot be read"
     if len(mounts) == 1:
-        guarantee, defect = READABLE, "cannot be read"
+        guarantee = READABLE
+        defect = "cannot be read"
     return Check(MOUNTS, guarantee, Verdict.VIOLATED, len(wrong), f"{path} {defect}{others}", steps)
 
 

@@ -14,7 +14,9 @@ from .checkers.excuses import ExcuseUsage
 from .latencies import Histogram
 from .model import Check, Setting, WorkloadStep
 
-WORK, STOP, CHECK = b"work", b"stop", b"check"
+WORK = b"work"
+STOP = b"stop"
+CHECK = b"check"
 """The orders to a workload process, which follow its ``Setting`` in this sequence."""
 JANITOR = "janitor"
 """The first argument of a removal process that the janitor starts."""

@@ -86,7 +86,8 @@ class FaultSchedule:
     ) -> list[str]:
         """Inject faults for one round, each when the workloads are ready for it. Returns why
         faults could not be repaired."""
-        self._may_stall, self._failures = True, []
+        self._may_stall = True
+        self._failures = []
         while not (self._failures or self._is_broken()):
             await _wait(until, rng.uniform(*CALM_S))
             if until.is_set():
@@ -116,7 +117,8 @@ class FaultSchedule:
         duration_s = first.duration_s or rng.uniform(*FAULT_S)
         second = await self._draw(rng, first.parts) if rng.random() < OVERLAP_SHARE else None
         offset_s = rng.uniform(0, FAULT_S[0] / 2)
-        over, began_s = trio.Event(), trio.current_time()
+        over = trio.Event()
+        began_s = trio.current_time()
         async with trio.open_nursery() as nursery:
             try:
                 nursery.start_soon(self._inject, first, log, over)

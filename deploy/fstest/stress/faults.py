@@ -66,7 +66,8 @@ Variant = Callable[[random.Random], Awaitable[Injection | None]]
 """Prepares a fault without injecting it. None: the fault is impossible at the moment."""
 
 KILL_CLIENT = "kill-client"
-LEADER, FOLLOWER = "leader", "follower"
+LEADER = "leader"
+FOLLOWER = "follower"
 _fault = partial(Fault, "", began_s=0)
 
 
@@ -86,7 +87,8 @@ class ClientChoices:
 
     def variants(self) -> dict[str, list[Variant]]:
         """The variants of each kind; a repeated variant is more frequent."""
-        short, long = partial(self._pause, 0), partial(self._pause, ISOLATION_S)
+        short = partial(self._pause, 0)
+        long = partial(self._pause, ISOLATION_S)
         return {
             KILL_CLIENT: [self._kill],
             "pause-client": [short, short, long],
@@ -242,7 +244,8 @@ class ServerChoices:
         return cut._replace(client=client)
 
     async def _delay(self, rng: random.Random) -> Injection:
-        slow, delay_ms = sorted(rng.sample(self._names(), 2)), rng.choice(DELAYS_MS)
+        slow = sorted(rng.sample(self._names(), 2))
+        delay_ms = rng.choice(DELAYS_MS)
         fault = _fault(f"delay of {delay_ms} ms on the links of {' and '.join(slow)}")
         return self._shaped(
             fault, DisturbedPart.LATENCY, product(slow, self._names()), delay_ms / 1000

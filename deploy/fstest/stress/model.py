@@ -13,7 +13,8 @@ from .checkers.costs import Costs, Harm
 from .checkers.excuses import ExcuseUsage, Scope
 
 DIRECTORY_PREFIX = "tidefs-stress-"
-MOUNTS, CLUSTER = "mounts", "cluster"
+MOUNTS = "mounts"
+CLUSTER = "cluster"
 """The subjects of the checks that belong to no workload."""
 
 

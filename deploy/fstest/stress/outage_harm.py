@@ -54,7 +54,8 @@ class _Paths:
         return self.of(change.inode) | {top.joinpath(*names) for top in self.of(change.top or ROOT)}
 
     def _of_entry(self, directory: int, name: str) -> Iterator[PurePath]:
-        path, visited = PurePath(name), set[int]()
+        path = PurePath(name)
+        visited = set[int]()
         while directory != ROOT:
             if directory in visited or not self._entries.get(directory):
                 return

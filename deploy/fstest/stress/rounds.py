@@ -167,7 +167,8 @@ class Rounds:
     ) -> None:
         for child in children:
             await child.send(WORK)
-        began_s, over = now_s(), trio.Event()
+        began_s = now_s()
+        over = trio.Event()
 
         async def end_on_time() -> None:
             with trio.move_on_after(load_s):

@@ -67,7 +67,8 @@ from .workloads.catalogue import HOLE_BYTES, MIXED, RUN
 from .workloads.file_calls import sync_directory
 from .workloads.mixed import control
 
-WORKER_BYTES, WORKER_INODES = 10 * MIB, 1_000
+WORKER_BYTES = 10 * MIB
+WORKER_INODES = 1_000
 """What one workload on one mount creates in a round, including the files that it deletes."""
 
 
@@ -115,7 +116,8 @@ def _check_same_directory(probes: list[str]) -> None:
 NAME = "tidefs-stress"
 SCRATCH_MODE = 0o711
 """Workloads that run as other users must reach the mount points."""
-LAPTOP, LAPTOP_MODE = "laptop", "coda"
+LAPTOP = "laptop"
+LAPTOP_MODE = "coda"
 RECOVERS = "the cluster recovers from the faults"
 STAYS_UP = "the cluster is available after the load"
 """Replaces RECOVERS if the plan has no faults."""
@@ -400,7 +402,8 @@ class Testbed:
         large and busy, so it gets one check, of its metadata and replica counts."""
         if self._plan.paths:
             return []
-        cluster, checks = ClusterChecks(self._health), []
+        cluster = ClusterChecks(self._health)
+        checks = []
         if self._plan.is_temporary:
             checks.append(await repeated_if_unknown(partial(self._read_and_repair, cluster)))
             checks.append(await repeated_if_unknown(cluster.compare_states))
@@ -437,7 +440,8 @@ class Testbed:
         """Check that no process has crashed or logged an internal error so far."""
         if self._plan.paths:
             return []
-        processes, checks = self._with_logs(), []
+        processes = self._with_logs()
+        checks = []
         for guarantee, find in (NO_CRASH, Process.crash), (NO_INTERNAL_ERROR, Process.traceback):
             detail = "\n".join(filter(None, map(find, processes)))
             verdict = Verdict.VIOLATED if detail else Verdict.PASSED

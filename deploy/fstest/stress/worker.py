@@ -52,7 +52,8 @@ class LatencyMeter:
     def take(self) -> Histogram:
         """Return the latencies, and begin anew."""
         with self._lock:
-            taken, self._histogram = self._histogram, Histogram()
+            taken = self._histogram
+            self._histogram = Histogram()
         return taken
 
 

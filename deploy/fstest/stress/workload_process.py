@@ -36,7 +36,8 @@ class WorkloadRunner:
         self._directory = os.path.join(setting.directory, name)
         self._meter = LatencyMeter()
         self._stopping = threading.Event()
-        kind, log = load(name), FaultLog(setting.fault_log, self._directory)
+        kind = load(name)
+        log = FaultLog(setting.fault_log, self._directory)
         self._workers = [
             Worker(name, mount, setting, log, self._meter, self._stopping)
             for mount in kind.mounts(setting)
@@ -143,7 +144,8 @@ class WorkloadRunner:
     def _send_progress(self) -> None:
         latest = [worker.recent[-1] for worker in self._workers if worker.recent]
         pending = [channel.printable(step) for step in latest if step.ended_s is None]
-        needs_time, faults_max = self._workload.needs_time(), self._workload.faults_max()
+        needs_time = self._workload.needs_time()
+        faults_max = self._workload.faults_max()
         channel.send(
             WorkerProgress(
                 now_s(), self._meter.take(), pending, needs_time, self._excuses(), faults_max

@@ -95,7 +95,8 @@ async def fewer_replicas(
 ) -> AsyncIterator[None]:
     """Lower the replica count by one, which lets a cluster without a spare chunkserver drain one.
     TideError."""
-    target, replicas = health.target, servers.cluster.file.replicas
+    target = health.target
+    replicas = servers.cluster.file.replicas
     numbers = [server.member.server for server in drained]
     async with open_session(target, target.metaserver_addresses()) as session:
         await session.call(SetReplicaCount(replicas - 1))

@@ -45,7 +45,8 @@ class Process:
     def follow(self, pid: int, child: subprocess.Popen[bytes] | None = None) -> None:
         """Record the process that now runs. ``child``: given if this process has started it."""
         self.close()
-        self._pid, self._child = pid, child
+        self._pid = pid
+        self._child = child
         remove_ended(self.directory, pid, ENDED_RINGS_MAX)
         with suppress(ProcessLookupError):
             self._descriptor = linux.pidfd_open(pid)
@@ -91,7 +92,8 @@ class Process:
         """Send SIGKILL, and wait until the process has exited. That does not count as a crash."""
         self.crash()
         self.signal(signal.SIGKILL)
-        descriptor, self._descriptor = self._descriptor, None
+        descriptor = self._descriptor
+        self._descriptor = None
         if descriptor is not None:
             try:
                 await trio.lowlevel.wait_readable(descriptor)

@@ -19,7 +19,9 @@ import socket
 import subprocess
 from contextlib import suppress
 
-START, TERMINATE, KILL = b"S", b"T", b"K"
+START = b"S"
+TERMINATE = b"T"
+KILL = b"K"
 """The orders. START comes with two descriptors: a file with the marshalled command line and
 environment, and the program's output. Its answer is the marshalled exit code, with the ids of the
 processes that the reaper may not kill."""

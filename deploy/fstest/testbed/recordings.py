@@ -23,7 +23,8 @@ from ....fs.flight_recorder import (
 
 RINGS = "rings"
 """The directory for the rings, in the working directory of each server and client."""
-OF_FILES_MAX, OF_ALL_MAX = 120, 30
+OF_FILES_MAX = 120
+OF_ALL_MAX = 30
 """The most events in a report: of the affected inodes, and of sessions and leaders."""
 HEADING = "  time (s)  process      inode  event"
 
@@ -115,7 +116,8 @@ def _inodes_at(path: str, names: list[RecordedEvent]) -> set[int]:
     parents: set[int] = set()
     inodes: set[int] = set()
     for part in PurePath(path).parts:
-        name, parents = name_as_text(os.fsencode(part)), inodes
+        name = name_as_text(os.fsencode(part))
+        parents = inodes
         inodes = {
             event.inode
             for event in names

@@ -151,12 +151,15 @@ class RelayLoop:
         incoming, _ = listener.accept()
         name = routes.callers.get(_directory_of_peer(incoming), "")
         link = frozenset((name, server))
-        caller, callee = End(incoming, link), End(socket.socket(socket.AF_UNIX), link)
+        caller = End(incoming, link)
+        callee = End(socket.socket(socket.AF_UNIX), link)
         if callee.socket.connect_ex(routes.servers[server][1]):
             caller.socket.close()
             callee.socket.close()
             return
-        caller.other, callee.other, caller.caller = callee, caller, name
+        caller.other = callee
+        callee.other = caller
+        caller.caller = name
         for end in (caller, callee):
             end.delay_s = self._delays_s.get(link, 0)
             self._ends[end.socket.fileno()] = end

@@ -42,9 +42,11 @@ class SpareCapacity(NamedTuple):
     def lack(self, user: str, needed_bytes: int, needed_inodes: int, remedy: str) -> str:
         """Continue the sentence "PATH has" with what ``user`` lacks; empty if nothing."""
         if self.free_bytes < needed_bytes:
-            free, needed = f"{format_size(int(self.free_bytes))} free", f"{needed_bytes // MIB} MiB"
+            free = f"{format_size(int(self.free_bytes))} free"
+            needed = f"{needed_bytes // MIB} MiB"
         elif self.free_inodes < needed_inodes:
-            free, needed = f"{self.free_inodes:,} free inodes", f"{needed_inodes:,}"
+            free = f"{self.free_inodes:,} free inodes"
+            needed = f"{needed_inodes:,}"
         else:
             return ""
         if self.excludes_trash:
@@ -95,7 +97,8 @@ def _without_trash(directory: Path, free_bytes: float, wanted_bytes: int) -> tup
     if cluster is None:
         visible = _trash_usage(_within_volume(directory))
         return free_bytes - visible.stored_bytes, visible.inodes
-    trash_bytes, trash_inodes = cluster.trash_bytes, 0
+    trash_bytes = cluster.trash_bytes
+    trash_inodes = 0
     is_tight = trash_bytes > 0 and free_bytes - trash_bytes < wanted_bytes
     if cluster.has_inode_quota or (cluster.has_byte_quota and is_tight):
         levels = _within_volume(directory)
@@ -136,7 +139,8 @@ def _ask_leader(directory: Path) -> _Cluster | None:
 
 def _within_volume(directory: Path) -> list[Path]:
     """The directory and its ancestors in the mount, as long as they have the same capacity."""
-    point, blocks = Path(mount_of(str(directory))[0]), os.statvfs(directory).f_blocks
+    point = Path(mount_of(str(directory))[0])
+    blocks = os.statvfs(directory).f_blocks
     levels = [directory]
     while levels[-1] != point and os.statvfs(levels[-1].parent).f_blocks == blocks:
         levels.append(levels[-1].parent)

@@ -99,7 +99,8 @@ def known_keys(what: str, given: Mapping[str, str], *known: str) -> None:
 def parameters(given: Mapping[str, str]) -> Parameters:
     """Parse the parameters of a StorageClass."""
     known_keys("parameter", given, *Parameters._fields)
-    mode, replicas = given.get("mode", ""), given.get("replicas")
+    mode = given.get("mode", "")
+    replicas = given.get("replicas")
     permissions = given.get("permissions", PERMISSIONS)
     if "mode" in given and mode not in MODE_NAMES:
         raise invalid(f"the mode {mode!r} is unknown: use one of {', '.join(MODE_NAMES)}")
@@ -112,7 +113,8 @@ def parameters(given: Mapping[str, str]) -> Parameters:
 
 def capacity(given: spec.CapacityRange) -> Capacity:
     """Check a range of sizes."""
-    required_bytes, limit_bytes = given.required_bytes, given.limit_bytes
+    required_bytes = given.required_bytes
+    limit_bytes = given.limit_bytes
     if required_bytes < 0 or limit_bytes < 0:
         raise invalid("capacity_range contains a negative size")
     if 0 < limit_bytes < required_bytes:
@@ -131,7 +133,8 @@ def check_complete(capability: spec.VolumeCapability) -> None:
 def access(capability: spec.VolumeCapability) -> VolumeAccess:
     """Check that the driver supports a capability."""
     check_complete(capability)
-    mode, mount = _ACCESS_MODES.values_by_number.get(capability.access_mode.mode), capability.mount
+    mode = _ACCESS_MODES.values_by_number.get(capability.access_mode.mode)
+    mount = capability.mount
     if mode is None:
         raise invalid(f"the access mode {capability.access_mode.mode} is unknown")
     if capability.HasField("block"):
@@ -162,7 +165,8 @@ def _mount_options(flags: Iterable[str]) -> list[str]:
 def pager(request: Any) -> Callable[[Mapping[str, T]], tuple[Sequence[T], str]]:
     """Check a request for a list. The result selects the page and the next token from all entries
     by id. A token names the last id, so it remains valid when entries are added or removed."""
-    token, entries_max = request.starting_token, request.max_entries
+    token = request.starting_token
+    entries_max = request.max_entries
     if entries_max < 0:
         raise invalid("max_entries is negative")
     if token and not token.startswith(TOKEN_PREFIX):

@@ -47,7 +47,8 @@ class Provisioner:
         An interrupted copy is replaced by a new volume with another name. If the driver that began
         the copy still runs, that driver therefore cannot write to the volume that a pod receives.
         """
-        stem, recipe = self._names.stem(order.name), recipe_of(*order.parameters, order.source)
+        stem = self._names.stem(order.name)
+        recipe = recipe_of(*order.parameters, order.source)
         earlier = self._catalog.with_stem(stem)
         for parts, volume in sorted(earlier.items()):
             if not volume.removed and self._catalog.state(volume) is VolumeState.READY:
@@ -254,7 +255,8 @@ class Controller:
         self, request: spec.ControllerExpandVolumeRequest, wait_s: float
     ) -> spec.ControllerExpandVolumeResponse:
         arguments.require(request, "volume_id", "capacity_range")
-        name, capacity = request.volume_id, arguments.capacity(request.capacity_range)
+        name = request.volume_id
+        capacity = arguments.capacity(request.capacity_range)
         if not any(capacity):
             raise invalid("capacity_range has no size")
         if request.HasField("volume_capability"):

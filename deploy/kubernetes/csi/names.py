@@ -24,7 +24,10 @@ VOLUME_LABEL_MAX = 40
 """Kubernetes requests ``pvc-UUID``. The whole name then has 64 characters, the limit."""
 SNAPSHOT_LABEL_MAX = 45
 """Kubernetes requests ``snapshot-UUID``. An id then has 128 characters, the limit of CSI."""
-STEM_HASH, RECIPE_HASH, GENERATION, SEAL = 8, 4, 2, 5
+STEM_HASH = 8
+RECIPE_HASH = 4
+GENERATION = 2
+SEAL = 5
 GENERATIONS = 16**GENERATION
 
 _VOLUME = re.compile(

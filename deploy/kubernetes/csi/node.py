@@ -101,7 +101,8 @@ class NodeMounts:
         self, request: spec.NodeGetVolumeStatsRequest, wait_s: float
     ) -> spec.NodeGetVolumeStatsResponse:
         arguments.require(request, "volume_id", "volume_path")
-        volume, path = request.volume_id, request.volume_path
+        volume = request.volume_id
+        path = request.volume_path
         is_path = path.startswith("/") and "\0" not in path
         mount = self._publisher.targets.mount_of(volume, resolved(path)) if is_path else None
         if mount is None:

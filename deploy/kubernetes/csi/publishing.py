@@ -135,7 +135,8 @@ class Publisher:
         The cluster is not asked, so the mount of a removed volume can be unpublished.
         """
         with locked(point):
-            cache, is_clean = self.targets.cache_directory(point), True
+            cache = self.targets.cache_directory(point)
+            is_clean = True
             while (mount := mount_at(point)) is not None:
                 if self.targets.mount_of(volume, point) is None:
                     raise CallError(

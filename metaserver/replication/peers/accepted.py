@@ -139,7 +139,8 @@ class AcceptedMembers:
                 Code.BUSY,
                 f"another process of metaserver {name} may still be alive: {open_peers[-1].name}",
             )
-        other.duplicate, other.duplicate_ns = peer.name, now_ns
+        other.duplicate = peer.name
+        other.duplicate_ns = now_ns
         raise TideError(
             Code.INVALID,
             f"two processes claim to be metaserver {name}: {open_peers[-1].name} and"

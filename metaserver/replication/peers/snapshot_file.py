@@ -43,7 +43,8 @@ class IncomingSnapshot(msgspec.Struct, eq=False):
         """Create the files for a new snapshot. The directory must not exist."""
         assert not disk.exists(DIRECTORY)
         disk.make_directory(DIRECTORY)
-        state, pieces = disk.open(_STATE, create=True), disk.open(_PIECES, create=True)
+        state = disk.open(_STATE, create=True)
+        pieces = disk.open(_PIECES, create=True)
         packed = pack(offer)
         file = disk.open(_OFFER, create=True)
         try:
@@ -106,7 +107,8 @@ async def unfinished(disk: Disk) -> IncomingSnapshot | None:
     offer = await _read_offer(disk)
     if offer is None or not (disk.exists(_STATE) and disk.exists(_PIECES)):
         return None
-    state, listed = disk.open(_STATE), disk.open(_PIECES)
+    state = disk.open(_STATE)
+    listed = disk.open(_PIECES)
     snapshot = IncomingSnapshot(offer, 0, 0, 0, state, listed)
     lengths_and_checksums = await listed.read(0, listed.size())
     for at in range(0, len(lengths_and_checksums) - _PIECE.size + 1, _PIECE.size):
@@ -130,7 +132,8 @@ async def _read_offer(disk: Disk) -> OfferSnapshot | None:
         data = await file.read(0, file.size())
     finally:
         file.close()
-    digest, packed = data[:_CHECKSUM_BYTES], data[_CHECKSUM_BYTES:]
+    digest = data[:_CHECKSUM_BYTES]
+    packed = data[_CHECKSUM_BYTES:]
     if digest != checksum(packed).to_bytes(_CHECKSUM_BYTES, "little"):
         return None
     return decode(OfferSnapshot, packed)

@@ -134,7 +134,8 @@ class SnapshotReceiver:
 
     def _check_space(self, offer: OfferSnapshot) -> None:
         """Raise NO_SPACE unless both the snapshot and the working copy made from it fit."""
-        free_bytes, needed_bytes = self._disk.space().free_bytes, 2 * offer.length
+        free_bytes = self._disk.space().free_bytes
+        needed_bytes = 2 * offer.length
         if needed_bytes > free_bytes:
             raise TideError(
                 Code.NO_SPACE,

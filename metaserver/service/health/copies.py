@@ -27,7 +27,9 @@ _MIRROR_MARK = re.compile(rb"(\d{1,20}) (\d{1,20})")
 
 def mirror_lags(leader: Leader) -> list[tuple[str, float, float]]:
     """For each target volume of a mirror: its name, its lag and the limit, in seconds."""
-    tables, now_ns, found = leader.state.tables, leader.ports.clock.wall_ns(), []
+    tables = leader.state.tables
+    now_ns = leader.ports.clock.wall_ns()
+    found = []
     for volume in _living(tables):
         if mark := _MIRROR_MARK.fullmatch(tables.xattrs.get(volume.root, MIRROR_XATTR) or b""):
             found.append((volume.name, max(0, now_ns - int(mark[1])) / 1e9, int(mark[2]) / 1e9))
@@ -79,7 +81,8 @@ def _obstacles(tables: Tables) -> Iterator[str]:
 
 def check_rivals(leader: Leader) -> Iterator[Alert]:
     """Report the volumes that were found to be active in another cluster too."""
-    tables, names = leader.state.tables, dict[str, list[str]]()
+    tables = leader.state.tables
+    names = dict[str, list[str]]()
     for record in tables.volume_roles.all():
         if record.rival is not None and record.role is Role.ACTIVE:
             other = _printable(record.rival.name)

@@ -79,7 +79,8 @@ def _awaited(leader: Leader, handles: Sequence[int]) -> str:
 
 def _files(leader: Leader, handles: Sequence[int], count: int) -> str:
     """The files of the first of ``count`` chunks, in parentheses."""
-    state, listed = leader.state, handles[:UNAVAILABLE_LISTED]
+    state = leader.state
+    listed = handles[:UNAVAILABLE_LISTED]
     chunks = ((handle, state.chunk(handle)) for handle in listed)
     inodes = sorted({state.file_with(handle, chunk) for handle, chunk in chunks if chunk})
     return f" (in {file_list(leader, inodes, is_partial=count > len(listed))})" if inodes else ""
@@ -123,16 +124,20 @@ def check_lost(leader: Leader) -> Iterator[Alert]:
 
 def _count(leader: Leader) -> Iterator[Alert]:
     state = leader.state
-    replicas, machines = state.totals.replicas, machine_count(state)
+    replicas = state.totals.replicas
+    machines = machine_count(state)
     possible = min(machines, REPLICAS_DEFAULT)
     if replicas >= possible:
         return
     cause = f"the cluster's replica count is {replicas}, although {machines} machines store data"
     command = f"`tidefs cluster set SOURCE --replicas {possible}`"
     if is_replica_count_chosen(state.tables.kv):
-        severity, cause, remedy = NOTICE, f"{cause}; an administrator chose that count", ""
+        severity = NOTICE
+        cause = f"{cause}; an administrator chose that count"
+        remedy = ""
     elif not state.totals.rules.cluster_settings:
-        severity, remedy = NOTICE, f"upgrade all metaservers, then run {command}"
+        severity = NOTICE
+        remedy = f"upgrade all metaservers, then run {command}"
     else:
         severity = WARNING if followers(state) else NOTICE
         remedy = f"run {command}, or confirm the low count with `--replicas {replicas}`"
@@ -277,7 +282,8 @@ _TIME_DIGITS_MAX = 20
 def backup_old(leader: Leader) -> Iterator[Alert]:
     """Report a backup of the metadata, or of the files, that is missing or too old, a failed file
     backup, and an unfinished restore."""
-    tables, config = leader.state.tables, leader.config
+    tables = leader.state.tables
+    config = leader.config
     if cause := _overdue(
         leader, "metadata", tables.recoveries.last_backup_ns(), config.backup_max_age
     ):

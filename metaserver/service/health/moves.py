@@ -22,7 +22,8 @@ def check_moves(leader: Leader) -> Iterator[Alert]:
     for record in tables.volume_states.all():
         if record.coordinator is None or record.since_ns > before_ns:
             continue
-        name, home = tables.volumes.get(record.root).name, record.coordinator.contact.name
+        name = tables.volumes.get(record.root).name
+        home = record.coordinator.contact.name
         trouble = leader.participant.troubles.get(record.root) or "it waits for another party"
         cause = f"the move of volume {name} waits for its home cluster {home} ({trouble})"
         remedy = f"see `tidefs status {home}`"
@@ -66,9 +67,12 @@ def check_incoming(leader: Leader) -> Iterator[Alert]:
 
 def check_unprotected(leader: Leader) -> Iterator[Alert]:
     """Report the arrived volumes that lack the backups or the mirror of their former cluster."""
-    tables, unsaved, unmirrored = leader.state.tables, list[str](), list[str]()
+    tables = leader.state.tables
+    unsaved = list[str]()
+    unmirrored = list[str]()
     for volume in tables.volumes.all():
-        copies, state = tables.volume_roles.get(volume.root), tables.volume_states.of(volume.root)
+        copies = tables.volume_roles.get(volume.root)
+        state = tables.volume_states.of(volume.root)
         if volume.removed or copies.role is not Role.ACTIVE or state is not VolumeState.ACTIVE:
             continue
         if tables.xattrs.get(volume.root, LACKS_BACKUP_XATTR):

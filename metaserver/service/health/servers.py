@@ -56,7 +56,8 @@ def check_chunkservers(leader: Leader) -> Iterator[Alert]:
 
 def down_chunkservers(leader: Leader) -> dict[int, str]:
     """By id, a sentence about each chunkserver that is down."""
-    servers, now_ns = leader.chunkservers, leader.clock.now_ns()
+    servers = leader.chunkservers
+    now_ns = leader.clock.now_ns()
     found = {
         known.server: f"{server_title(CHUNKSERVER, known.server, known.address.host)} is down for"
         f" {(now_ns - known.down_since_ns) // _SECOND_NS} s"
@@ -74,7 +75,8 @@ def down_chunkservers(leader: Leader) -> dict[int, str]:
 
 
 def _availability(leader: Leader) -> Iterator[Alert]:
-    down, planned = down_chunkservers(leader), leader.windows.remaining_ms()
+    down = down_chunkservers(leader)
+    planned = leader.windows.remaining_ms()
     for server, cause in down.items():
         if server in leader.reverted_servers.remaining():
             continue
@@ -93,7 +95,8 @@ def _availability(leader: Leader) -> Iterator[Alert]:
 
 
 def _reverts(leader: Leader) -> Iterator[Alert]:
-    remaining, now_ns = leader.reverted_servers.remaining(), leader.driver.group_clock.wall_ns()
+    remaining = leader.reverted_servers.remaining()
+    now_ns = leader.driver.group_clock.wall_ns()
     for server, known in leader.state.chunkservers().items():
         cause = f"{server_title(CHUNKSERVER, server, known.host)} has gone back in time"
         record = leader.state.tables.servers.generation(server)
@@ -148,7 +151,8 @@ _REMEDY = (
 
 def check_addresses(leader: Leader) -> Iterator[Alert]:
     """One finding for each server that fails the leader's probes."""
-    members, planned = group_of(leader).members(), leader.windows.remaining_ms()
+    members = group_of(leader).members()
+    planned = leader.windows.remaining_ms()
     for target in live_addresses(leader):
         if why := leader.reachability.failure_of(target):
             role = METASERVER if target.server in members else CHUNKSERVER

@@ -132,7 +132,8 @@ class Measurement:
             return row
         if len(self._rows) >= ROWS_MAX:
             return self._rows.setdefault((OTHER_SESSIONS, UNKNOWN_VOLUME), _Row("", 0, ""))
-        record, volumes = self.leader.state.session(session), self.leader.state.tables.volumes
+        record = self.leader.state.session(session)
+        volumes = self.leader.state.tables.volumes
         host, pid = ("", 0) if record is None else (record.host[:HOST_MAX], record.pid)
         name = volumes.get(volume).name if volume and volumes.exists(volume) else ""
         row = self._rows[session, volume] = _Row(host, pid, name)

@@ -102,7 +102,8 @@ class Monitor:
         """Answer a ``GetActivity``."""
         if self._measurement is None or self._measurement.is_abandoned:
             self._measurement = Measurement(term.leader)
-        self.requests.is_on, self.requests.observer = True, self._observe
+        self.requests.is_on = True
+        self.requests.observer = self._observe
         incoming.reply(await self._measurement.report())
 
     def _observe(
@@ -145,9 +146,11 @@ def _health(leader: Leader) -> Iterator[Sample]:
 
 
 def _totals(leader: Leader) -> Iterator[Sample]:
-    totals, tables = leader.state.totals, leader.state.tables
+    totals = leader.state.totals
+    tables = leader.state.tables
     replication = leader.maintenance.summary
-    trash_bytes, trash_inodes = tables.trash.stored_bytes(), tables.trash.inodes()
+    trash_bytes = tables.trash.stored_bytes()
+    trash_inodes = tables.trash.inodes()
     yield Sample("stored_bytes", totals.stored_bytes - trash_bytes)
     yield Sample("inodes", totals.inodes - trash_inodes)
     yield Sample("sessions", len(leader.state.sessions()))
@@ -240,7 +243,8 @@ def _volumes(leader: Leader) -> Iterator[Sample]:
 
 
 def _quotas(leader: Leader) -> Iterator[Sample]:
-    tables, quotas = leader.state.tables, leader.state.tables.quotas
+    tables = leader.state.tables
+    quotas = leader.state.tables.quotas
     yield Sample("quotas_omitted", max(0, quotas.count - QUOTAS_MAX))
     limits = (
         (name, owner, limit)

@@ -56,7 +56,8 @@ class MoveCoordinator:
 
     async def report(self, request: ReportMove) -> MoveProgress:
         """Answer a ``ReportMove``."""
-        move, sender = self._tables.moves.get(request.id), (request.cluster, request.root)
+        move = self._tables.moves.get(request.id)
+        sender = (request.cluster, request.root)
         if move is None or sender not in (move.source.key, move.target.key):
             return protocol.UNKNOWN
         if (state := request.state) is None:
@@ -77,7 +78,8 @@ class MoveCoordinator:
         return protocol.UNKNOWN if found is None else found.progress
 
     def _abort_silent(self) -> None:
-        now_s, before = trio.current_time(), self._deadlines_s
+        now_s = trio.current_time()
+        before = self._deadlines_s
         self._deadlines_s = {}
         for move in self._tables.moves.open():
             self._deadlines_s[move.id] = before.get(move.id, now_s + MOVE_SILENCE_MS / 1000)

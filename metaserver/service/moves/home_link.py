@@ -15,7 +15,8 @@ from ....fs.tls.network import Credentials, TlsNetwork
 
 async def report_to(ports: Ports, coordinator: Coordinator, request: ReportMove) -> MoveProgress:
     """Ask all metaservers at once, of which only the leader answers. Raises DISCONNECTED."""
-    contact, network = coordinator.contact, ports.network
+    contact = coordinator.contact
+    network = ports.network
     if isinstance(network, IdentityNetwork):
         network = network.plain
     if contact.is_secured:
@@ -25,7 +26,8 @@ async def report_to(ports: Ports, coordinator: Coordinator, request: ReportMove)
         network = TlsNetwork(
             network, anonymous, admits=lambda certificate: certificate.principal.role == METASERVER
         )
-    ports, identity = ports._replace(network=network), Identity(contact.cluster, CLIENT, 0)
+    ports = ports._replace(network=network)
+    identity = Identity(contact.cluster, CLIENT, 0)
     answers: list[MoveProgress] = []
     failures = {address: f"{address} does not answer" for address in contact.addresses}
 

@@ -228,7 +228,8 @@ class MoveParticipant:
         del self.troubles[root]
 
     async def _step(self, record: StateRecord, coordinator: Coordinator) -> None:
-        root, state = record.root, record.state
+        root = record.root
+        state = record.state
         if not protocol.may_report(state, has_leases=True):
             await self._coherence.recall_volume(root)
         phase = await self._report(root, coordinator, state)

@@ -36,9 +36,11 @@ def check_aliases(tables: Tables) -> Iterator[Finding]:
 
 
 def _check_alias(tables: Tables, handle: int, alias: Alias) -> Iterator[Finding]:
-    what, record = f"chunk {alias.base}", unchanged(keys.numbered(keys.ALIAS, handle), pack(alias))
+    what = f"chunk {alias.base}"
+    record = unchanged(keys.numbered(keys.ALIAS, handle), pack(alias))
     sharer = f"index {alias.index} of inode {alias.inode} shares it"
-    reference, mark = reference_key(handle, alias), keys.numbered(keys.BASE, alias.base)
+    reference = reference_key(handle, alias)
+    mark = keys.numbered(keys.BASE, alias.base)
     if not (tables.retention.is_mapped(handle) or tables.history.is_pinned(handle)):
         yield found(f"alias {handle:016x}", f"it is not mapped, but {sharer}")
     if tables.kv.get(keys.numbered(keys.CHUNK, alias.base)) is None:

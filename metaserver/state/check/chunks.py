@@ -91,7 +91,8 @@ def check_chunks(tables: Tables, usage: Usage) -> Iterator[Finding]:
     chunks = tables.chunks
     for handle, chunk in chunks.all():
         usage.handle_max = handle
-        what, position = f"chunk {handle}", f"index {chunk.index} of inode {chunk.inode}"
+        what = f"chunk {handle}"
+        position = f"index {chunk.index} of inode {chunk.inode}"
         key = record_key(handle)
         packed = tables.kv.get(key)
         if not chunks.is_in_file(handle, chunk) and not tables.retention.is_retained(handle, chunk):
@@ -134,7 +135,8 @@ def _check_writers(tables: Tables) -> Iterator[Finding]:
     """Check that each record of a writer has its chunk, and its counterpart by session."""
     kv = tables.kv
     for key, inode in kv.scan(keys.WRITER):
-        handle, session = keys.first_number(key), keys.last_number(key)
+        handle = keys.first_number(key)
+        session = keys.last_number(key)
         what = f"writer {session} of chunk {handle}"
         index = keys.tripled(keys.WRITTEN, session, unpack(inode), handle)
         if kv.get(keys.numbered(keys.CHUNK, handle)) is None:
@@ -144,7 +146,8 @@ def _check_writers(tables: Tables) -> Iterator[Finding]:
             changes = unchanged(key, inode), RecordChange(index, None, b"")
             yield found(what, "it is missing among the session's chunks", *changes)
     for index, value in kv.scan(keys.WRITTEN):
-        session, handle = keys.first_number(index), keys.last_number(index)
+        session = keys.first_number(index)
+        handle = keys.last_number(index)
         key = keys.paired(keys.WRITER, handle, session)
         if kv.get(key) != pack(keys.last_number(index[:-8])):
             changes = unchanged(key, kv.get(key)), RecordChange(index, value, None)

@@ -66,12 +66,14 @@ class Files:
 
     def _inode(self, inode: Inode, packed: bytes) -> Iterator[Finding]:
         """Compare the fields of an inode with their expected values."""
-        number, expected = inode.number, replace(inode)
+        number = inode.number
+        expected = replace(inode)
         self._usage.add(inode)
         is_orphan = len([*self._orphans.of(number), *self._trashed.of(number)]) > 0
         if is_orphan == (inode.links > 0):
             self._counted.suspect(number)  # its names determine which of the two is wrong
-        expected.size, expected.change = max(0, inode.size), max(1, inode.change)
+        expected.size = max(0, inode.size)
+        expected.change = max(1, inode.change)
         expected.data_version = max(1, inode.data_version)
         if inode.kind is Kind.DIRECTORY:
             yield from self._directory(expected)
@@ -91,7 +93,10 @@ class Files:
             yield found(f"inode {number}", f"it has {', '.join(reasons)}", change)
 
     def _directory(self, expected: Inode) -> Iterator[Finding]:
-        number, names, subdirectories, lines = expected.number, 0, 0, 0
+        number = expected.number
+        names = 0
+        subdirectories = 0
+        lines = 0
         is_top = number == expected.volume and not expected.mounted_in
         self._counted.add(number, -(expected.links > 0 and not is_top))
         for key, packed in self._names.of(number):
@@ -104,13 +109,17 @@ class Files:
             yield from name.check(expected)
         if sum(1 for _ in self._lines.of(number)) != lines:
             yield from stray_listing_rows(self._tables, number)
-        expected.size, expected.stored_bytes, expected.chunks = names, 0, 0
+        expected.size = names
+        expected.stored_bytes = 0
+        expected.chunks = 0
         expected.links = 2 + subdirectories if expected.links else 0
         if [*self._inline.of(number), *self._map.of(number)]:
             yield found(f"inode {number}", "it is a directory, but has file data")
 
     def _leaf(self, expected: Inode) -> Iterator[Finding]:
-        number, what, count = expected.number, f"inode {expected.number}", 0
+        number = expected.number
+        what = f"inode {expected.number}"
+        count = 0
         self._counted.add(number, -expected.links)
         for key, packed in self._map.of(number):
             chunk = MappedChunk(self._tables, key, packed)
@@ -138,7 +147,8 @@ class Files:
 
     def _dropped_chunks(self, number: int) -> Iterator[Finding]:
         for key, packed in self._dropped.of(number):
-            index, handle = keys.last_number(key), unpack(packed)
+            index = keys.last_number(key)
+            handle = unpack(packed)
             if handle <= self._tables.chunks.handle_at(number, index) < FIRST_ALIAS:
                 what = f"chunk {handle} at index {index} of inode {number}"
                 yield found(what, "it is recorded as removed", RecordChange(key, packed, None))
@@ -160,7 +170,8 @@ class Files:
     def _missing(self, number: int) -> Iterator[Finding]:
         """Check the records of a missing inode. If it has directory entries or data, which may
         exist nowhere else, the repair restores the inode. Otherwise it deletes the records."""
-        what, names = f"inode {number}", sum(1 for _ in self._lines.of(number))
+        what = f"inode {number}"
+        names = sum(1 for _ in self._lines.of(number))
         for key, packed in self._names.of(number):
             names += 1
             self._counted.add(Name(self._tables, key, packed).dentry.inode, 1)
@@ -220,7 +231,8 @@ class Name:
         """Yield all findings."""
         what = f"name {printable(self._name)} in directory {self._directory}"
         yield from self._check_listing_row(what)
-        inode, dentry = self._inode, self.dentry
+        inode = self._inode
+        dentry = self.dentry
         if inode is None:
             kind = Kind.DIRECTORY if dentry.kind == Kind.DIRECTORY else Kind.FILE
             change = restored(self._tables, dentry.inode, kind, directory)
@@ -303,7 +315,10 @@ class ParentChain:
 
     def _is_in_cycle(self, directory: Inode) -> bool:
         """Brent's cycle detection: the anchor is moved up after 1, 2, 4, ... steps."""
-        at, anchor, steps, limit = directory, directory.number, 0, 1
+        at = directory
+        anchor = directory.number
+        steps = 0
+        limit = 1
         while at.number not in self._reached and at.mounted_in:
             packed = self._tables.kv.get(numbered(INODE, at.mounted_in))
             if packed is None or (at := decoded(packed)).kind is not Kind.DIRECTORY:
@@ -312,7 +327,9 @@ class ParentChain:
                 return True
             steps += 1
             if steps == limit:
-                anchor, steps, limit = at.number, 0, 2 * limit
+                anchor = at.number
+                steps = 0
+                limit = 2 * limit
         if len(self._reached) >= CACHED_MAX:
             self._reached.clear()
         self._reached.add(directory.number)
@@ -363,7 +380,8 @@ def restored(tables: Tables, number: int, kind: Kind, directory: Inode | None) -
     inode = Inode(number, kind, mode, links, 0, 0, 0, 0, 0, time_ns, time_ns, time_ns, xattrs=0)
     inode.next_cookie = FIRST_COOKIE if is_directory else 0
     if tables.kv.get(keys.numbered(keys.VOLUME, number)) is not None:
-        inode.volume, inode.parent = number, directory.number if directory else number
+        inode.volume = number
+        inode.parent = directory.number if directory else number
     elif directory is not None:
         inode.volume = directory.volume
         inode.parent = directory.number if is_directory else 0

@@ -85,7 +85,8 @@ def _check_names(tables: Tables) -> Iterator[Finding]:
     tree = tables.trash.tree
     for key, _ in tables.kv.scan(keys.TRASH_INODE):
         number = keys.last_number(key)
-        deleted, names = tree.deleted(number), sum(1 for _ in tree.directories_of(number))
+        deleted = tree.deleted(number)
+        names = sum(1 for _ in tree.directories_of(number))
         if tables.inodes.get(number) is None:
             yield Finding(
                 f"inode {number}", "it is missing, but has a name in the trash", (), _PURGE
@@ -110,7 +111,8 @@ def _check_counters(tables: Tables) -> Iterator[Finding]:
         if inode is not None:
             counted[inode.volume] = counted.get(inode.volume, TrashRecord()).with_one(inode, 1)
     for volume in sorted({*counted, *tables.trash.volumes()}):
-        stored, expected = tables.trash.of(volume), counted.get(volume, TrashRecord())
+        stored = tables.trash.of(volume)
+        expected = counted.get(volume, TrashRecord())
         more = UsageChange(
             volume, expected.inodes - stored.inodes, expected.stored_bytes - stored.stored_bytes
         )
@@ -128,7 +130,9 @@ def _check_counters(tables: Tables) -> Iterator[Finding]:
 
 def check_feeds(tables: Tables) -> Iterator[Finding]:
     """Yield all findings."""
-    feeds, stored, stray = tables.feeds.records, Counter[int](), set()
+    feeds = tables.feeds.records
+    stored = Counter[int]()
+    stray = set()
     for key, _ in tables.kv.scan(keys.FEED_EVENT):
         volume = keys.first_number(key)
         feed = feeds.get(volume)
@@ -148,6 +152,7 @@ def check_feeds(tables: Tables) -> Iterator[Finding]:
 
 
 def _has_event(tables: Tables, key: bytes) -> bool:
-    volume, number = keys.first_number(key), keys.last_number(key)
+    volume = keys.first_number(key)
+    number = keys.last_number(key)
     packed = tables.kv.get(keys.paired(keys.FEED_EVENT, volume, number))
     return packed is not None and key in preserved_keys(volume, number, Recorded(*unpack(packed)))

@@ -27,7 +27,8 @@ def check(state: Queries) -> list[str]:
 
 def findings(tables: Tables) -> Iterator[Finding]:
     """Yield all findings. The tables must not change meanwhile."""
-    names, usage = Tally(tables.totals.next_inode), Usage()
+    names = Tally(tables.totals.next_inode)
+    usage = Usage()
     yield from Files(tables, names, usage).findings()
     yield from check_links(tables, names)
     yield from check_aliases(tables)

@@ -79,7 +79,8 @@ def check_links(tables: Tables, names: Tally) -> Iterator[Finding]:
 def _check(tables: Tables, inode: Inode, packed: bytes, names: int) -> Iterator[Finding]:
     """Compare the names of an inode with its links and with the list of orphans."""
     table = keys.TRASHED if tables.inodes.is_trashed(inode.number) else keys.ORPHAN
-    what, orphan_key = f"inode {inode.number}", keys.numbered(table, inode.number)
+    what = f"inode {inode.number}"
+    orphan_key = keys.numbered(table, inode.number)
     orphan = tables.kv.get(orphan_key)
     is_linked = names > 0 or _is_top(tables, inode)
     if not is_linked and orphan is None:

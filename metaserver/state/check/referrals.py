@@ -52,7 +52,8 @@ def _of_record(record: StateRecord, root: Inode) -> Iterator[str]:
 def _of_moves(tables: Tables) -> Iterator[Finding]:
     moving: set[int] = set()
     for move in tables.moves.all():
-        what, progress = f"move {move.number} of volume {move.name}", move.progress
+        what = f"move {move.number} of volume {move.name}"
+        progress = move.progress
         is_unanimous = progress.has_source_voted and progress.has_target_voted
         if is_committed(progress.phase) and not is_unanimous:
             yield found(what, "it is committed without both votes")

@@ -57,7 +57,8 @@ def _write_back_logs(tables: Tables) -> Iterator[Finding]:
 
 def lock_findings(tables: Tables) -> Iterator[str]:
     """Yield a message for each finding."""
-    held, waiting = [*tables.locks.all_held()], [*tables.locks.all_waiting()]
+    held = [*tables.locks.all_held()]
+    waiting = [*tables.locks.all_waiting()]
     for lock in held + waiting:
         yield from _check_lock(tables, lock)
     resources: dict[Resource, list[LockRecord]] = {}
@@ -65,7 +66,8 @@ def lock_findings(tables: Tables) -> Iterator[str]:
         resources.setdefault(resource_of(lock), []).append(lock)
     for locks in resources.values():
         yield from _check_conflicts(locks)
-    arbiter, silent = LockArbiter(tables.locks), tables.sessions.silent
+    arbiter = LockArbiter(tables.locks)
+    silent = tables.sessions.silent
     for lock in waiting:
         if arbiter.may_be_granted(lock):
             yield f"{_describe(lock)}: nothing blocks it, but it still waits"

@@ -41,8 +41,10 @@ class Usage:
 
     def compare(self, tables: Tables) -> Iterator[Finding]:
         """Compare with the stored counters. One finding covers all wrong usage counters."""
-        totals, reasons = tables.totals, []
-        inodes, stored = self._inodes.total(), self._stored.total()
+        totals = tables.totals
+        reasons = []
+        inodes = self._inodes.total()
+        stored = self._stored.total()
         expected = {
             "inodes": inodes,
             "stored_bytes": stored,
@@ -87,14 +89,16 @@ def check_derived(tables: Tables) -> Iterator[Finding]:
 def _back_references(tables: Tables) -> Iterator[Finding]:
     kv = tables.kv
     for key, packed in kv.scan(keys.LISTING):
-        (inode, name), directory = unpack(packed), keys.first_number(key)
+        (inode, name) = unpack(packed)
+        directory = keys.first_number(key)
         reference = back_references.key_of(inode, directory, keys.last_number(key))
         if (stored := kv.get(reference)) != name:
             reason = f"it does not refer to its name in directory {directory}"
             changes = unchanged(key, packed), RecordChange(reference, stored, name)
             yield found(f"inode {inode}", reason, *changes)
     for key, name in kv.scan(keys.BACK_REFERENCE):
-        inode, line_key = keys.first_number(key), keys.LISTING + key[9:]
+        inode = keys.first_number(key)
+        line_key = keys.LISTING + key[9:]
         line = kv.get(line_key)
         if line is None or unpack(line)[0] != inode:
             reason = f"it refers to a name that directory {keys.first_number(line_key)} lacks"
@@ -108,7 +112,8 @@ def _sizes(tables: Tables) -> Iterator[Finding]:
         if inode.kind is not Kind.DIRECTORY:
             continue
         number = inode.number
-        size, reported = tables.sizes.of(number), tables.sizes.reported(number)
+        size = tables.sizes.of(number)
+        reported = tables.sizes.reported(number)
         missing = _difference(_counted_size(tables, number), size)
         is_marked = tables.kv.get(keys.numbered(keys.UNREPORTED, number)) is not None
         if any(missing) or (size != reported and not is_marked):
@@ -154,7 +159,8 @@ def check_volumes(tables: Tables) -> Iterator[Finding]:
 
 
 def _check_volume(tables: Tables, volume: VolumeRecord) -> Iterator[Finding]:
-    what, root = f"volume {volume.name}", tables.inodes.get(volume.root)
+    what = f"volume {volume.name}"
+    root = tables.inodes.get(volume.root)
     if root is None:
         if not volume.removed or not volume.inodes:
             yield found(what, "it has no root")

@@ -36,7 +36,8 @@ def has_counted(totals: Totals, inode: int) -> bool:
 
 def continue_migration(tables: Tables, context: Context) -> None:
     """Visit the next MIGRATED_AT_ONCE records, if a migration is in progress."""
-    totals, left = tables.totals, MIGRATED_AT_ONCE
+    totals = tables.totals
+    left = MIGRATED_AT_ONCE
     if not is_migrating(totals):
         return
     if totals.migration[:1] != keys.INODE:

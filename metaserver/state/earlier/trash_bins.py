@@ -194,7 +194,8 @@ class Bins:
     def _preserve_earlier(self, epoch: int, directory: int, name: bytes, dentry: Dentry) -> None:
         """Preserve an earlier version of a name under the next free number, if there is one."""
         for number in range(1, EARLIER_MAX + 1):
-            other, cookie = _numbered(name, number), dentry.cookie // _COOKIES * _COOKIES + number
+            other = _numbered(name, number)
+            cookie = dentry.cookie // _COOKIES * _COOKIES + number
             line = keys.binned(epoch, keys.paired(keys.LISTING, directory, cookie))
             if self._find(epoch, directory, other) is None and self._kv.get(line) is None:
                 self._put_name(epoch, directory, other, dentry._replace(cookie=cookie))
@@ -237,7 +238,8 @@ class Bins:
         return _Preserved(decoded(inode), change)
 
     def _count(self, inode: int, more: int) -> int:
-        key, count = _names_key(inode), self.names_of(inode) + more
+        key = _names_key(inode)
+        count = self.names_of(inode) + more
         if count:
             self._kv.put(key, pack(count))
         else:

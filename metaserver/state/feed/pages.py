@@ -75,7 +75,8 @@ def feed_of(tables: Tables, cursor: Cursor, volume: int) -> FeedRecord:
     for a cursor in the future or of another volume."""
     if cursor.volume != volume:
         raise TideError(Code.INVALID, "the cursor belongs to the feed of another volume")
-    feed, position = tables.feeds.running(volume), cursor.position
+    feed = tables.feeds.running(volume)
+    position = cursor.position
     if feed is None:
         is_future = cursor.begun > tables.totals.applied_index
     else:
@@ -133,9 +134,11 @@ def cursor_since(state: State, feed: FeedRecord, wall_ns: int | None) -> str:
 def check_resumable(state: State, watcher: Watcher, volume: int, text: str) -> None:
     """Raise the error of an unusable cursor. That includes one after which the directory has taken
     the path of another: the watcher knows the other's entries, and would get no event for them."""
-    cursor, feeds = parse_cursor(state.tables, text), state.tables.feeds
+    cursor = parse_cursor(state.tables, text)
+    feeds = state.tables.feeds
     feed_of(state.tables, cursor, volume)
-    number, steps = cursor.position.number, 0
+    number = cursor.position.number
+    steps = 0
     for directory, now in View(state, watcher, volume, keys.NUMBER_MAX).way_up():
         if feeds.entry_at(volume, number, now.parent, now.cookie) is None:
             continue
@@ -187,7 +190,8 @@ class _Page:
         self._position = position
 
     def read(self) -> FeedPage:
-        events, path_bytes = [], 0
+        events = []
+        path_bytes = 0
         for event in self._steps():
             if event is not None:
                 events.append(replace(event, cursor=self._cursor()))
@@ -200,13 +204,12 @@ class _Page:
         return cursor_text(self._tables, self._feed, self._position)
 
     def _steps(self) -> Iterator[Event | None]:
-        view, feed = self._view, self._feed
-        while (number := self._position.number) < feed.end:
-            recorded = self._tables.feeds.event(feed.volume, number)
+        while (number := self._position.number) < self._feed.end:
+            recorded = self._tables.feeds.event(self._feed.volume, number)
             is_delivered = self._position.directory > 0
             event = None if is_delivered else self._seen(recorded)
             revealed = self._advance(recorded)
-            view.steps += 1
+            self._view.steps += 1
             if not is_delivered:
                 self._position = Position(number, revealed) if revealed else Position(number + 1)
                 yield event
@@ -215,14 +218,14 @@ class _Page:
 
     def _advance(self, recorded: Recorded) -> int:
         """Move the view past an event. Return the directory whose entries it reveals, or 0."""
-        view, hidden = self._view, []
+        hidden = []
         if recorded.affects_entries:
             # The inode of a CREATE has no earlier state, so the view would show its present one.
             is_new = recorded.kind == EventKind.CREATE
             subjects = filter(None, (recorded.inode, recorded.replaced))
-            hidden = [inode for inode in subjects if is_new or view.listed(inode) is None]
-        view.advance(recorded)
-        return next((inode for inode in hidden if view.listed(inode) is not None), 0)
+            hidden = [inode for inode in subjects if is_new or self._view.listed(inode) is None]
+        self._view.advance(recorded)
+        return next((inode for inode in hidden if self._view.listed(inode) is not None), 0)
 
     def _next_implied(self, recorded: Recorded, top: int) -> Event | None:
         """Take one step of a depth-first walk through the tree below ``top``."""

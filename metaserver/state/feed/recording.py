@@ -108,7 +108,8 @@ class Recorder:
         context: Context,
     ) -> Message | TideError:
         """Run the perform phase of a request, and record its events."""
-        tables, find = self._tables, SUBJECTS.get(type(request))
+        tables = self._tables
+        find = SUBJECTS.get(type(request))
         subjects = [
             (inode, kind, present_state(tables, inode) if inode.kind is Kind.DIRECTORY else None)
             for number, kind in (() if find is None else find(tables, request))
@@ -205,7 +206,8 @@ class Recorder:
                 self._record_name(EventKind.CREATE, first._replace(before=None))
 
     def _record_name(self, kind: EventKind, new: NameChange, old: NameChange | None = None) -> None:
-        subject, volume = new.after or new.before, new.volume
+        subject = new.after or new.before
+        volume = new.volume
         assert subject is not None
         event = self._event(kind, subject.inode, subject.kind, new.directory, new.name)
         changes = [new] if old is None else [new, old]
@@ -225,7 +227,8 @@ class Recorder:
             self._preserve(change, number)
 
     def _preserve(self, change: NameChange, number: int) -> None:
-        volume, before = change.volume, change.before
+        volume = change.volume
+        before = change.before
         entry = EntryState(before.inode, before.kind, change.name) if before else EntryState()
         self._feeds.preserve_entry(volume, number, change.directory, change.cookie, entry)
         if (moved := self._directory(before, volume)) is not None:

@@ -56,7 +56,8 @@ class ViewedDirectory(NamedTuple):
 
     def path_of(self, name: bytes) -> bytes:
         """The path of an entry, relative to the watched directory."""
-        names, place = [name], self
+        names = [name]
+        place = self
         while place.above is not None and place.state is not None:
             names.append(place.state.name)
             place = place.above
@@ -115,8 +116,8 @@ class View:
     def next_entry(self, directory: int, cookie: int) -> tuple[int, EntryState | None]:
         """The next cookie of a directory, or 0 at the end, and its entry if that exists."""
         self.steps += 1
-        tables, feeds = self._tables, self._tables.feeds
-        present = next(tables.names.listing(directory, cookie), None)
+        feeds = self._tables.feeds
+        present = next(self._tables.names.listing(directory, cookie), None)
         changed = feeds.next_changed_cookie(self._volume, directory, cookie)
         cookie = min(filter(None, (changed, present and present.cookie)), default=0)
         entry = feeds.entry_at(self._volume, self._number, directory, cookie) if changed else None
@@ -125,7 +126,7 @@ class View:
             return (cookie, entry) if entry.inode else (0, None)
         if present is None or present.cookie != cookie:
             return cookie, None
-        inode = tables.inodes.get(present.inode)
+        inode = self._tables.inodes.get(present.inode)
         return cookie, None if inode is None else EntryState(inode.number, inode.kind, present.name)
 
     def _find(self, directory: int) -> ViewedDirectory:
@@ -151,7 +152,8 @@ class View:
     def _states_of(self, directory: int) -> tuple[DirectoryState | None, DirectoryState | None]:
         """The states of a directory in this view and at present."""
         self.steps += 1
-        inode, now = self._tables.inodes.get(directory), None
+        inode = self._tables.inodes.get(directory)
+        now = None
         if inode is not None and inode.volume == self._volume and inode.kind is Kind.DIRECTORY:
             now = present_state(self._tables, inode)
         return self._tables.feeds.directory_at(self._volume, self._number, directory) or now, now
@@ -162,7 +164,8 @@ class View:
         is_inside = parent.sight is Sight.LIST
         is_listed = is_inside or number == self._watcher.directory
         wanted = READ | SEARCH if is_listed else SEARCH
-        depth, path_bytes = parent.depth + 1, parent.path_bytes + len(then.name) + 1
+        depth = parent.depth + 1
+        path_bytes = parent.path_bytes + len(then.name) + 1
         if (
             parent.sight is Sight.NOTHING
             or depth > DEPTH_MAX
@@ -176,15 +179,15 @@ class View:
 
     def _permits(self, wanted: int, state: DirectoryState) -> bool:
         """As for all requests, a machine has all permissions for the directories of its user."""
-        user, machine_user = self._watcher.user, self._machine_user
-        if user.uid == SUPERUSER and machine_user is None:
+        user = self._watcher.user
+        if user.uid == SUPERUSER and self._machine_user is None:
             return True
         shown = Attributes(0, Kind.DIRECTORY, state.mode, 0, state.uid, state.gid, *(0,) * 8)
         entries = None if state.acl is None else acl.decode(state.acl)
         return permits(user, wanted, shown, entries) and (
-            machine_user is None
-            or machine_user.owns(shown)
-            or permits(machine_user, wanted, shown, entries)
+            self._machine_user is None
+            or self._machine_user.owns(shown)
+            or permits(self._machine_user, wanted, shown, entries)
         )
 
 

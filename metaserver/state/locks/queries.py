@@ -66,7 +66,8 @@ def blocking_lock(tables: Tables, request: TestLock) -> LockList:
         lock for lock in tables.locks.held(*resource_of(first)) if lock.owner_key == first.owner_key
     ]
     found = _described(tables, extent(own, first), {})
-    silent, holders = tables.sessions.silent, {blocker.session for blocker in blockers}
+    silent = tables.sessions.silent
+    holders = {blocker.session for blocker in blockers}
     if all(holder in silent for holder in holders) and any(map(silent.is_protected, holders)):
         found = replace(found, exclusive=True)
     return LockList([found], end=True)

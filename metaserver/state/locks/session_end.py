@@ -83,7 +83,8 @@ def silent_blockers(
     if not silent:
         return []
     spares = is_test or _is_of_reader(locks, wanted, waits=waits)
-    yielding, staying = set[int](), set[int]()
+    yielding = set[int]()
+    staying = set[int]()
     for blocker in LockArbiter(locks).blockers(wanted):
         is_spared = spares and can_be_protected(blocker) and silent.is_protected(blocker.session)
         (yielding if blocker.session in silent and not is_spared else staying).add(blocker.session)

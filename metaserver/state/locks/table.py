@@ -60,7 +60,8 @@ class Locks:
                         yield lock
 
     def _sizes(self, inode: int, kind: LockKind, mode: bool) -> Iterator[int]:
-        prefix, after = keys.lock_prefix(inode, kind, mode), b""
+        prefix = keys.lock_prefix(inode, kind, mode)
+        after = b""
         while True:
             found = next(iter(self._kv.scan(prefix, after)), None)
             if found is None:
@@ -143,7 +144,8 @@ class Locks:
 
     def change(self, before: Iterable[LockRecord], after: Iterable[LockRecord]) -> None:
         """Replace one owner's locks of one inode and kind."""
-        old, new = {*before}, {*after}
+        old = {*before}
+        new = {*after}
         for lock in old - new:
             _record("lock removed", lock)
             self._kv.delete(_held_key(lock))

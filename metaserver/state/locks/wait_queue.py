@@ -181,7 +181,8 @@ class LockArbiter:
         if after_loss:
             self._locks.set_lost(lock.inode, False)
         held = lock._replace(token=token, after_loss=after_loss)
-        own, moved = self.own(lock), set[Resource]()
+        own = self.own(lock)
+        moved = set[Resource]()
         if not lock.exclusive and any(
             own_lock.exclusive and overlap(own_lock, lock) for own_lock in own
         ):

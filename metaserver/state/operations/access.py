@@ -188,9 +188,11 @@ SUCCESSIONS_MAX = 16
 def record_key(tables: Tables, request: RecordKey, payload: Buffer) -> Perform:
     """Apply ``RecordKey``."""
     check_secured(tables)
-    record, records = request.record, tables.key_records
+    record = request.record
+    records = tables.key_records
     _check_record(record)
-    before, rotation = records.get(record.role, record.number), records.rotation()
+    before = records.get(record.role, record.number)
+    rotation = records.rotation()
     is_new = before is None or before.key != record.key
     if is_new and not request.is_vouched:
         check_no_replacement(tables)
@@ -213,10 +215,8 @@ def begin_replacement(tables: Tables, request: BeginReplacement, payload: Buffer
     check_no_replacement(tables)
     for record in request.records:
         _check_record(record)
-    records, approved = (
-        tables.key_records,
-        {(record.role, record.number) for record in request.records},
-    )
+    records = tables.key_records
+    approved = {(record.role, record.number) for record in request.records}
     members = {(METASERVER, server) for server in request.members}
 
     def perform(context: Context) -> Message:

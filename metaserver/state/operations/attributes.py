@@ -158,7 +158,8 @@ _NAMESPACES = (b"user", b"trusted", b"security")
 @operation(SetXattr)
 def set_xattr(tables: Tables, request: SetXattr, payload: Buffer) -> Perform:
     """Set an attribute. CREATE: EXISTS if it exists. REPLACE: NO_ATTRIBUTE if it does not."""
-    name, value = request.name, request.value
+    name = request.name
+    value = request.value
     check_xattr_name(name)
     if request.flags not in (XattrFlags.NONE, XattrFlags.CREATE, XattrFlags.REPLACE):
         raise TideError(Code.INVALID, f"setxattr flags {request.flags:#x}")
@@ -248,7 +249,8 @@ def _missing(inode: int, name: bytes) -> TideError:
 def _check_space(tables: Tables, inode: int, name: bytes, value: bytes) -> None:
     """Raise NO_SPACE when an inode's values, or its names as listxattr(2) counts them, become too
     large."""
-    values, names = len(value), len(name) + 1
+    values = len(value)
+    names = len(name) + 1
     for other, other_value in tables.xattrs.of(inode):
         if other != name:
             values += len(other_value)

@@ -132,7 +132,9 @@ def already_exists(directory: Inode, name: bytes) -> TideError:
 
 def check_lock(request: SetLock | Unlock | TestLock, session: int, *, pid: int = 0) -> None:
     """Check range, owner and process of a lock, and whether its kind allows them."""
-    start, end, kind = request.start, request.end, request.kind
+    start = request.start
+    end = request.end
+    kind = request.kind
     if not 0 <= start < end <= LOCK_END:
         raise TideError(
             Code.INVALID, f"a lock from {start} to {end}; it has a byte, and ends at {LOCK_END}"

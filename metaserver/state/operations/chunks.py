@@ -64,7 +64,8 @@ def cut_tail(tables: Tables, request: CutTail, payload: Buffer) -> Perform:
 @operation(GrantChunk)
 def grant_chunk(tables: Tables, request: GrantChunk, payload: Buffer) -> Perform:
     """Record that the replicas have adopted a new version, and were truncated to ``cut`` bytes."""
-    handle, version = request.handle, request.version
+    handle = request.handle
+    version = request.version
     chunk = tables.chunks.record(handle)
     if chunk is None:
         raise TideError(Code.NO_CHUNK, f"chunk {handle}")
@@ -73,10 +74,12 @@ def grant_chunk(tables: Tables, request: GrantChunk, payload: Buffer) -> Perform
 
     def perform(context: Context) -> Message:
         if chunk.cut == NO_CUT or 0 <= request.cut <= chunk.cut:
-            cut, cut_version = NO_CUT, chunk.cut_version
+            cut = NO_CUT
+            cut_version = chunk.cut_version
         else:
             # Truncated during the grant: bytes written at the new version may be removed as well.
-            cut, cut_version = chunk.cut, version
+            cut = chunk.cut
+            cut_version = version
         granted = replace(chunk, version=version, cut=cut, cut_version=cut_version, in_doubt=False)
         tables.chunks.put(handle, granted)
         if tables.writers.are_recorded:  # the chunks of the lost writers are then settled

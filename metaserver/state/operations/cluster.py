@@ -56,7 +56,9 @@ def format_cluster(tables: Tables, request: FormatCluster, payload: Buffer) -> P
 
 
 def _make_root(tables: Tables, request: FormatCluster, context: Context) -> None:
-    uid, gid, mode = request.root_uid, request.root_gid, request.root_mode
+    uid = request.root_uid
+    gid = request.root_gid
+    mode = request.root_mode
     root = tables.inodes.new(Kind.DIRECTORY, mode, uid, gid, context.time_ns)
     assert root.number == ROOT
     root.links = 2

@@ -139,7 +139,8 @@ def _new_among(tables: Tables, inode: Inode, chunks: list[NewChunk], size: int) 
 def _is_in_file(tables: Tables, inode: Inode, written: NewChunk, size: int) -> bool:
     """Whether a written chunk is already part of the file. Raises LAYOUT_CHANGED if it cannot be
     added."""
-    index, handle = written.index, written.handle
+    index = written.index
+    handle = written.handle
     if not (0 <= index < INDEX_END and written.version > 0):
         raise TideError(Code.INVALID, f"chunk {index} at version {written.version}")
     if not 0 < handle < tables.totals.next_handle:

@@ -79,7 +79,10 @@ def create_unnamed(tables: Tables, request: CreateUnnamed, payload: Buffer) -> P
     """Create an orphan. The directory or file beside which it is created does not change."""
     check_mode(request.mode)
     check_mode(request.umask)
-    uid, gid, mode, umask = request.uid, request.gid, request.mode, request.umask
+    uid = request.uid
+    gid = request.gid
+    mode = request.mode
+    umask = request.umask
     check_owner(uid, gid)
     directory = tables.inodes.require(request.parent)
     if directory.kind is not Kind.FILE:
@@ -99,7 +102,10 @@ def create_unnamed(tables: Tables, request: CreateUnnamed, payload: Buffer) -> P
 @operation(MakeDirectory)
 def make_directory(tables: Tables, request: MakeDirectory, payload: Buffer) -> Perform:
     """Create a directory. Its ``..`` is another link to its parent."""
-    uid, gid, mode, umask = request.uid, request.gid, request.mode, request.umask
+    uid = request.uid
+    gid = request.gid
+    mode = request.mode
+    umask = request.umask
     check_mode(umask)
     directory = check_new_entry(tables, request.parent, request.name, mode, uid, gid)
     check_link_limit(directory)
@@ -125,7 +131,8 @@ def make_symlink(tables: Tables, request: MakeSymlink, payload: Buffer) -> Perfo
         )
     if not target or b"\0" in target:
         raise TideError(Code.INVALID, "a link's target is not empty and has no NUL")
-    uid, gid = request.uid, request.gid
+    uid = request.uid
+    gid = request.gid
     directory = check_new_entry(
         tables, request.parent, request.name, _MODE, uid, gid, stored_bytes=len(target)
     )

@@ -27,7 +27,9 @@ def keep_feed(tables: Tables, request: KeepFeed, payload: Buffer) -> Perform:
         if tables.feeds.running(request.volume) is None:
             feed.restart(context.log_index)
             context.effects.append(FeedsChanged())
-        feed.is_on, feed.events_max, feed.watched_ns = True, request.events_max, context.cluster_ns
+        feed.is_on = True
+        feed.events_max = request.events_max
+        feed.watched_ns = context.cluster_ns
         tables.feeds.put(feed)
         return Done()
 

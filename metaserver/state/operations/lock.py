@@ -210,9 +210,11 @@ def _check_limits(
     tables: Tables, arbiter: LockArbiter, lock: LockRecord, *, held: int = 0, waiting: int = 0
 ) -> None:
     """Raise NO_LOCKS if the additional locks would exceed the limit of the inode or the session."""
-    resource, what = resource_of(lock), f"inode {lock.inode}"
+    resource = resource_of(lock)
+    what = f"inode {lock.inode}"
     of_session = tables.locks.count(lock.session)
-    of_file, queued = tables.locks.count_held(*resource), len(arbiter.waiting(resource))
+    of_file = tables.locks.count_held(*resource)
+    queued = len(arbiter.waiting(resource))
     whose = f"locks of session {lock.session}"
     for count, more, most, where, error in (
         (of_file, held, LOCKS_PER_INODE_MAX, f"locks on {what}", _FileLimitError),

@@ -36,7 +36,8 @@ from .registry import Perform, operation
 @operation(BeginMove)
 def begin_move(tables: Tables, request: BeginMove, payload: Buffer) -> Perform:
     """Apply ``BeginMove``."""
-    source, target = request.source, request.target
+    source = request.source
+    target = request.target
     referrals.check_location(source)
     referrals.check_location(target)
     if len(request.id) != MOVE_ID_BYTES or tables.moves.get(request.id) is not None:
@@ -120,7 +121,8 @@ def progress_after(tables: Tables, move: Move, report: NoteReport) -> MoveProgre
 
 def _switch(tables: Tables, move: Move, context: Context) -> None:
     """Point the path and the name of the volume at the target."""
-    own, old = tables.totals.cluster, tables.inodes.require(move.root)
+    own = tables.totals.cluster
+    old = tables.inodes.require(move.root)
     if own not in (move.source.contact.cluster, move.target.contact.cluster):
         referrals.refer(tables, old, move.target, context)
         return
@@ -153,7 +155,8 @@ def _history(tables: Tables) -> int:
 @operation(JoinMove)
 def join_move(tables: Tables, request: JoinMove, payload: Buffer) -> Perform:
     """Apply ``JoinMove``. WOULD_BLOCK: a file is locked."""
-    coordinator, volume = request.coordinator, tables.volumes.require(request.root)
+    coordinator = request.coordinator
+    volume = tables.volumes.require(request.root)
     referrals.check_contact(coordinator.contact)
     if len(coordinator.id) != MOVE_ID_BYTES or len(coordinator.authority) > AUTHORITIES_MAX_BYTES:
         raise TideError(Code.INVALID, "the id of the move, or the authority of its home cluster")
@@ -199,7 +202,8 @@ def follow_move(tables: Tables, request: FollowMove, payload: Buffer) -> Perform
 @operation(ReopenVolume)
 def reopen_volume(tables: Tables, request: ReopenVolume, payload: Buffer) -> Perform:
     """Apply ``ReopenVolume``. The coordinator learns of a withdrawn vote, if it returns."""
-    name, record = tables.volumes.require(request.root).name, tables.volume_states.get(request.root)
+    name = tables.volumes.require(request.root).name
+    record = tables.volume_states.get(request.root)
     if record is None or record.state is VolumeState.REFERRAL:
         raise TideError(Code.INVALID, f"volume {name} is neither moving nor a retained copy")
     if record.coordinator is not None and not request.force:
@@ -231,7 +235,8 @@ def _enter(
 
 def _retain(tables: Tables, record: StateRecord, context: Context) -> None:
     """Free the path and the name of a moved volume. Its schedules would remove its snapshots."""
-    volume, root = tables.volumes.get(record.root), tables.inodes.require(record.root)
+    volume = tables.volumes.get(record.root)
+    root = tables.inodes.require(record.root)
     if root.mounted_in:
         volumes.unmount(tables, volume, root, context)
         volumes.mount(tables, root, None, b"", context)

@@ -60,7 +60,8 @@ def _check_quotas(
 ) -> None:
     """Check the quotas. The data of ``source`` is charged to its own user and group until it
     moves."""
-    after, credit = payload_bytes, None
+    after = payload_bytes
+    credit = None
     if source is not None:
         after = stored_bytes_at(tables, source, size)
         credit = Credit(source.uid, source.gid, Used(source.stored_bytes))
@@ -76,7 +77,8 @@ def _empty(tables: Tables, inode: Inode, context: Context) -> None:
 
 def _move(tables: Tables, source: Inode, target: Inode, context: Context) -> None:
     """Move content and size."""
-    target.size, source.size = source.size, 0
+    target.size = source.size
+    source.size = 0
     if source.chunks:
         tables.chunks.move_all(source, target)
         tables.chunks.account(target)

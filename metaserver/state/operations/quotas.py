@@ -30,7 +30,8 @@ _LARGEST = Used(BUDGET_MAX_BYTES, BUDGET_MAX_INODES)
 @operation(SetQuota)
 def set_quota(tables: Tables, request: SetQuota, payload: Buffer) -> Perform:
     """Apply ``SetQuota``."""
-    owner, quotas = Owner(request.volume, request.kind, request.id), tables.quotas
+    owner = Owner(request.volume, request.kind, request.id)
+    quotas = tables.quotas
     _check_owner(tables, owner)
     if owner.kind == OwnerKind.VOLUME:
         raise TideError(Code.INVALID, "SetVolume sets the quota of a volume")
@@ -95,7 +96,8 @@ def _share(tables: Tables, owner: Owner, session: int) -> Used:
     """Return a session's share of the quota that is neither used nor reserved for other
     sessions."""
     quotas = tables.quotas
-    limit, used = quotas.limit(owner), quotas.used(owner)
+    limit = quotas.limit(owner)
+    used = quotas.used(owner)
     reserved = quotas.budgets.reserved(owner) or NOTHING
     own = quotas.budgets.of(session).get(owner, NOTHING)
 

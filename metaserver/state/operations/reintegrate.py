@@ -108,7 +108,8 @@ def reintegrate(tables: Tables, request: Reintegrate, payload: Buffer) -> Perfor
         reply = Reintegrated(
             [Refused(at, int(error.code), error.detail) for at, error in errors], versions
         )
-        log.batch, log.used_ns = request.batch, context.cluster_ns
+        log.batch = request.batch
+        log.used_ns = context.cluster_ns
         log.overwritten = request.overwritten
         answer = cacheable(reply, tables.totals.rules)
         assert not isinstance(answer, TideError)
@@ -124,17 +125,17 @@ def foreseen_errors(
 ) -> list[TideError]:
     """The errors of the changes of a new batch, if it were the next entry. Changes nothing.
     ``check`` may refuse each change, in the state that the earlier ones have left."""
-    log, totals = tables.write_back_logs.get(request.log), tables.totals
+    log = tables.write_back_logs.get(request.log)
+    totals = tables.totals
     if log is None or request.batch != log.batch + 1:
         return []
     if not all(_holds(tables, guard) for guard in request.guards or ()):
         return []
     _check(log, request, payload)
-    scratch, todo = (
-        Tables(Overlay(tables.kv)),
-        [(logged, logged.request) for logged in request.changes],
-    )
-    index, wall_ns = totals.applied_index + 1, totals.wall_ns
+    scratch = Tables(Overlay(tables.kv))
+    todo = [(logged, logged.request) for logged in request.changes]
+    index = totals.applied_index + 1
+    wall_ns = totals.wall_ns
     context = Context(index, wall_ns, [], 0, totals.time_ns, wall_ns, session)
     with scratch.quotas.drawing_on(log.session):
         errors, _ = _apply_batch(

@@ -83,7 +83,8 @@ def rename(tables: Tables, request: Rename, payload: Buffer) -> Perform:
 
 def _move(tables: Tables, old: _Entry, new: _Entry, *, whiteout: bool) -> Perform:
     old_dentry, moved = old.required()
-    new_dentry, displaced = new.dentry, new.inode
+    new_dentry = new.dentry
+    displaced = new.inode
     _refuse_own_descendant(tables, moved, new.directory)
     if displaced is not None:
         _check_replaceable(moved, displaced, new)
@@ -115,7 +116,8 @@ def _move(tables: Tables, old: _Entry, new: _Entry, *, whiteout: bool) -> Perfor
 def _make_whiteout(tables: Tables, old: _Entry, moved: Inode, context: Context) -> Inode:
     """The whiteout has the owner of the moved inode, and no permissions."""
     gid = old.directory.gid if old.directory.mode & acl.SET_GROUP_ID else moved.gid
-    kind, volume = Kind.CHARACTER_DEVICE, old.directory.volume
+    kind = Kind.CHARACTER_DEVICE
+    volume = old.directory.volume
     left = tables.inodes.new(kind, 0, moved.uid, gid, context.time_ns, volume=volume)
     left.links = 1
     return left

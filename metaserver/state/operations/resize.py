@@ -51,7 +51,8 @@ def resize(
     records a pending truncation for the chunk that contains the end. A file without chunks is
     inline again.
     """
-    shrinks, before = size < inode.size, inode.size
+    shrinks = size < inode.size
+    before = inode.size
     inode.size = size
     if inode.chunks:
         if size > before and before // CHUNK_BYTES not in written:
@@ -107,7 +108,9 @@ def _in_hole(inode: Inode, request: Punch) -> range:
 
 
 def _make_hole(tables: Tables, inode: Inode, request: Punch, context: Context) -> None:
-    offset, end, size = request.offset, request.end, inode.size
+    offset = request.offset
+    end = request.end
+    size = inode.size
     if end >= size:
         # Truncate and extend, so that uncommitted bytes past the end never become visible.
         resize(tables, inode, offset, context)

@@ -67,7 +67,8 @@ def start_session(tables: Tables, request: StartSession, payload: Buffer) -> Per
 @unconditional(EndSession)
 def end_session(tables: Tables, request: EndSession, context: Context) -> None:
     """End a session. An ended session is not an error, because a repetition must not fail."""
-    session, expired = request.session, request.expired
+    session = request.session
+    expired = request.expired
     if (record := tables.sessions.get(session)) is not None:
         granted = end_locks(tables.locks, session, expired=expired, token=context.log_index)
         _drop(tables, record, context, expired=expired)
@@ -81,7 +82,8 @@ def end_session(tables: Tables, request: EndSession, context: Context) -> None:
 @unconditional(SilenceSession)
 def silence_session(tables: Tables, request: SilenceSession, context: Context) -> None:
     """End all of a session that its client can acquire again, or that others wait for."""
-    session, sessions = request.session, tables.sessions
+    session = request.session
+    sessions = tables.sessions
     if tables.totals.rules.silent_sessions and (record := sessions.get(session)) is not None:
         silent = SilentSession(record, context.cluster_ns)
         sessions.silent.add(silent, request.open_inodes)
@@ -98,7 +100,8 @@ def silence_session(tables: Tables, request: SilenceSession, context: Context) -
 @unconditional(EndProtection)
 def end_protection(tables: Tables, request: EndProtection, context: Context) -> None:
     """Treat a protected session as if it fell silent now, without protection."""
-    session, silent = request.session, tables.sessions.silent
+    session = request.session
+    silent = tables.sessions.silent
     if silent.is_protected(session):
         silent.end_protection(session)
         effects = silence_locks(tables.locks, session, context.log_index, is_protected=False)
@@ -116,7 +119,8 @@ def _drop(tables: Tables, record: SessionRecord, context: Context, *, expired: b
 @unconditional(InheritSession)
 def inherit_session(tables: Tables, request: InheritSession, context: Context) -> None:
     """The heir gets no locks if it has its own, so that it stays within the limit."""
-    sessions, heir = tables.sessions, request.session
+    sessions = tables.sessions
+    heir = request.session
     if request.silent not in sessions.silent or sessions.get(heir) is None:
         return
     if tables.locks.count(heir):

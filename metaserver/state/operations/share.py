@@ -65,7 +65,8 @@ def share_data(tables: Tables, request: ShareData, payload: Buffer) -> Perform:
     end = request.first * CHUNK_BYTES + source.length if source.length else 0
     check_size(end)
     _check_hole(tables, inode, request, source, end)
-    size, added = max(inode.size, end), {index for index, _ in source.chunks}
+    size = max(inode.size, end)
+    added = {index for index, _ in source.chunks}
     if source.inline:
         tables.quotas.check(inode.volume, inode.uid, inode.gid, stored_bytes=len(source.inline))
     else:
@@ -89,7 +90,8 @@ def _read_source(tables: Tables, request: ShareData) -> _Source:
     if not is_in_snapshot(number) or is_in_trash(number) or split(number)[0] == DIRECTORY:
         raise TideError(Code.INVALID, f"inode {number} is not in a snapshot")
     view, number = split(number)
-    snapshot, reach = tables.history.list.numbered(view), tables.history.reach
+    snapshot = tables.history.list.numbered(view)
+    reach = tables.history.reach
     if snapshot is None:
         raise TideError(Code.STALE_HANDLE, "this snapshot was removed")
     file = reach.inode_at(number, snapshot.epoch)
@@ -97,7 +99,8 @@ def _read_source(tables: Tables, request: ShareData) -> _Source:
         raise TideError(Code.STALE_HANDLE, f"inode {number}")
     if file.kind is not Kind.FILE:
         raise TideError(Code.INVALID, f"inode {number} is not a regular file")
-    past, first = Past(tables.kv, tables.history, snapshot.epoch), request.source_first
+    past = Past(tables.kv, tables.history, snapshot.epoch)
+    first = request.source_first
     length = max(0, min(file.size - first * CHUNK_BYTES, request.count * CHUNK_BYTES))
     if not (length and file.chunks):
         inline = past.get(keys.numbered(keys.INLINE, number)) if length and not first else None

@@ -26,7 +26,8 @@ from .registry import Perform, operation, session_operation
 @session_operation(OpenTail)
 def open_tail(tables: Tables, request: OpenTail, session: int) -> Perform:
     """Apply ``OpenTail``."""
-    file, written = tables.inodes.file(request.inode), request.chunk
+    file = tables.inodes.file(request.inode)
+    written = request.chunk
     chunk = tables.chunks.record(written.handle)
     if chunk is None or not _ends_in(tables, file, written.handle):
         raise _refused(file, "its end is not in that chunk")
@@ -100,12 +101,14 @@ def _close(
     """No quota refuses the size, because fsync(2) has promised it. ``size_max`` bounds the
     excess."""
     tables.tails.drop(tail.inode)
-    file, size = growing_file(tables, tail), min(size, tail.size_max)
+    file = growing_file(tables, tail)
+    size = min(size, tail.size_max)
     if file is None or size <= file.size:
         return KeptTail()
     if tables.inodes.is_trashed(file.number):
         tables.trash.correct(file.volume, 0, size - file.size)
-    file.size, file.mtime_ns = size, mtime_ns
+    file.size = size
+    file.mtime_ns = mtime_ns
     tables.chunks.account(file)
     file.data_version += 1
     tables.inodes.note_content(file)

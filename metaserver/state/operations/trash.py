@@ -68,7 +68,8 @@ def discard(tables: Tables, parent: int, name: bytes, *, is_directory: bool) -> 
     is_top = split(parent)[0] == TRASH
     if not tables.totals.rules.trash_tree or not (is_top or trash_view.is_in_tree(tables, parent)):
         return tables.trash.bins.decide_discard(parent, name)
-    tree, where = tables.trash.tree, f"{printable(name)} in the trash"
+    tree = tables.trash.tree
+    where = f"{printable(name)} in the trash"
     directory = trash_view.directory_at(tables, parent)
     entry = tree.find(directory, name)
     if entry is None:
@@ -156,7 +157,9 @@ def restore_entries(tables: Tables, request: RestoreEntries, payload: Buffer) ->
         _check_limits(tables, entry, directory)
 
     def perform(context: Context) -> Message:
-        restored, below, cookie = [], [], request.cookie + RESTORED_AT_ONCE
+        restored = []
+        below = []
+        cookie = request.cookie + RESTORED_AT_ONCE
         for name, entry in batch:
             try:
                 _check_limits(tables, entry, directory)
@@ -222,7 +225,9 @@ def _check_limits(tables: Tables, entry: TrashEntry, directory: Inode) -> None:
     inode = tables.inodes.require(entry.target)
     check_link_limit(inode)
     if tables.inodes.is_trashed(inode.number):
-        volume, uid, gid = inode.volume, inode.uid, inode.gid
+        volume = inode.volume
+        uid = inode.uid
+        gid = inode.gid
         tables.quotas.check(volume, uid, gid, inodes=1, stored_bytes=inode.stored_bytes)
 
 
@@ -245,8 +250,11 @@ def _new_directory(tables: Tables, saved: TrashDirectory, context: Context) -> I
     inode = tables.inodes.new(
         Kind.DIRECTORY, saved.mode, saved.uid, saved.gid, context.time_ns, volume=saved.volume
     )
-    inode.links, inode.next_cookie = 2, FIRST_COOKIE
-    inode.atime_ns, inode.mtime_ns, inode.caching = saved.atime_ns, saved.mtime_ns, saved.caching
+    inode.links = 2
+    inode.next_cookie = FIRST_COOKIE
+    inode.atime_ns = saved.atime_ns
+    inode.mtime_ns = saved.mtime_ns
+    inode.caching = saved.caching
     for name, value in tables.trash.tree.xattrs(saved).items():
         tables.xattrs.put(inode, name, value)
     saved.restored_as = inode.number

@@ -208,7 +208,8 @@ class Versions:
     def first(self, key: bytes, since: int, stop: int = keys.NUMBER_MAX) -> Version | None:
         """The first version of a record with an epoch from ``since`` to ``stop - 1``."""
         epochs = self._epochs
-        at, end = bisect_left(epochs, since), bisect_left(epochs, stop)
+        at = bisect_left(epochs, since)
+        end = bisect_left(epochs, stop)
         indexed = min(end, max(at + 1, self._count_unindexed()))
         for position in range(at, indexed):
             if (version := self.at(key, epochs[position])) is not None:
@@ -267,7 +268,9 @@ class Versions:
         """Scan the index. It also has keys that only older snapshots need; if there are too many,
         scanning the ``later`` snapshots is faster than skipping those keys."""
         rows = self._kv.scan(keys.VERSION_INDEX + prefix, keys.VERSION_INDEX + after)
-        seen, skipped, skips_left = b"", 0, later * _MERGED_MAX
+        seen = b""
+        skipped = 0
+        skips_left = later * _MERGED_MAX
         while (found := next(rows, None)) is not None:
             row, flag = found
             key = row[1:-_SUFFIX_BYTES]
@@ -284,7 +287,8 @@ class Versions:
             seen, skipped = key, skipped + 1 if key == seen else 1
             if skipped == _SKIPPED_MAX:
                 seek_key = _index_key(key, epoch - 1 if key > after else keys.NUMBER_MAX)
-                rows, skipped = self._kv.scan(keys.VERSION_INDEX + prefix, seek_key), 0
+                rows = self._kv.scan(keys.VERSION_INDEX + prefix, seek_key)
+                skipped = 0
 
 
 def index_row(version: Version) -> tuple[bytes, bytes]:

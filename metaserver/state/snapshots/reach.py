@@ -123,7 +123,8 @@ class SnapshotReach:
         if inode is None:
             return 0  # it was created later, or its data was deleted earlier
         in_volume = self._snapshots.of_volume(inode.volume)
-        newest, last_earlier = newest_of(in_volume, epoch), self._earlier.last_epoch
+        newest = newest_of(in_volume, epoch)
+        last_earlier = self._earlier.last_epoch
         if newest > last_earlier:
             found = 0
             for containment in self._above(number, last_earlier, newest):
@@ -143,7 +144,8 @@ class SnapshotReach:
 
     def _above(self, number: int, first: int, last: int) -> Iterator[_Containment | None]:
         """The inode itself and all its ancestors in a range of epochs. None: there are too many."""
-        waiting, steps = [_Containment(number, first, last)], 0
+        waiting = [_Containment(number, first, last)]
+        steps = 0
         while waiting:
             below = waiting.pop()
             yield below

@@ -118,7 +118,8 @@ class Aliases:
 
     def volumes_of(self, base: int) -> Iterator[int]:
         """The volumes that have aliases of a chunk. Each costs one seek."""
-        prefix, after = keys.numbered(keys.REFERENCE, base), b""
+        prefix = keys.numbered(keys.REFERENCE, base)
+        after = b""
         while pair := next(iter(self._kv.scan(prefix, after)), None):
             volume = keys.last_number(pair[0][:-8])
             yield volume

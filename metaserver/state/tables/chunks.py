@@ -291,7 +291,8 @@ class Chunks:
     def all(self, after: int = 0) -> Iterator[tuple[int, ChunkRecord]]:
         """Every (handle, chunk) above the handle ``after``, by handle."""
         for key, packed in self._kv.scan(keys.CHUNK, keys.numbered(keys.CHUNK, after)):
-            handle, chunk = keys.last_number(key), ChunkRecord(*unpack_stored(packed))
+            handle = keys.last_number(key)
+            chunk = ChunkRecord(*unpack_stored(packed))
             if not self._is_detached(handle, chunk):
                 yield handle, chunk
 

@@ -42,7 +42,8 @@ class FeedRecord(msgspec.Struct):
 
     def restart(self, log_index: int) -> None:
         """Expire all cursors, because events are missing."""
-        self.begun, self.start = log_index, self.end
+        self.begun = log_index
+        self.start = self.end
 
 
 class Recorded(NamedTuple):
@@ -134,7 +135,8 @@ class Feeds:
     def drop_first(self, feed: FeedRecord) -> None:
         """Delete the oldest event, and the states that it has preserved. The caller stores the
         feed."""
-        volume, number = feed.volume, feed.first
+        volume = feed.volume
+        number = feed.first
         for key in preserved_keys(volume, number, self.event(volume, number)):
             self._kv.delete(key)
         self._kv.delete(keys.paired(keys.FEED_EVENT, volume, number))

@@ -195,7 +195,8 @@ class Quotas:
 
     def set(self, owner: Owner, limit: Used) -> None:
         """Set the limits of a user or a group."""
-        limits, key = self._limits.setdefault(owner.volume, {}), keys.tripled(keys.QUOTA, *owner)
+        limits = self._limits.setdefault(owner.volume, {})
+        key = keys.tripled(keys.QUOTA, *owner)
         if any(limit):
             limits[owner] = limit
             self._kv.put(key, pack(limit))
@@ -259,7 +260,8 @@ class Quotas:
 
     def _excess(self, needs: Mapping[Owner, Used]) -> Iterator[tuple[Owner, Used]]:
         for owner, needed in needs.items():
-            used, limit = self.used(owner), self.limit(owner)
+            used = self.used(owner)
+            limit = self.limit(owner)
             in_bytes, in_inodes = _exceeded(used, needed, limit)
             over = used.plus(needed).minus(limit)
             if in_bytes or in_inodes:
@@ -279,7 +281,8 @@ class Quotas:
         if reserved is None:
             self._check_limit(owner, needed)
             return
-        used, ceiling = self.used(owner), self._ceilings.get(owner)
+        used = self.used(owner)
+        ceiling = self._ceilings.get(owner)
         if ceiling is not None and all(
             more <= 0 or now + more <= most
             for now, more, most in zip(used, needed, ceiling, strict=True)
@@ -321,11 +324,13 @@ class Quotas:
         growth of the usage."""
         budgets = self.budgets.of(session)
         ceilings = {owner: self.used(owner).plus(left) for owner, left in budgets.items()}
-        self._drawing, self._ceilings = session, ceilings
+        self._drawing = session
+        self._ceilings = ceilings
         try:
             yield
         finally:
-            self._drawing, self._ceilings = 0, {}
+            self._drawing = 0
+            self._ceilings = {}
         rest = {}
         for owner, before in budgets.items():
             unused = zip(before, ceilings[owner].minus(self.used(owner)), strict=True)

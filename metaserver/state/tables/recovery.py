@@ -130,7 +130,9 @@ class NamedTerms:
         return is_contained or not known.term or known.term < recovery_term
 
 
-NOT_PINNED, EXPIRED, FOR_SPACE = 1, 2, 3
+NOT_PINNED = 1
+EXPIRED = 2
+FOR_SPACE = 3
 """The reasons why the newest backup has no pin."""
 
 

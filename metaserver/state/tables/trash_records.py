@@ -21,7 +21,10 @@ import msgspec
 
 from .. import keys
 
-NAME, COOKIE, VERSION, XATTR = b"n", b"c", b"v", b"x"
+NAME = b"n"
+COOKIE = b"c"
+VERSION = b"v"
+XATTR = b"x"
 TAG_AT = 17
 PURGED = 0
 """In place of the volume of an hour."""

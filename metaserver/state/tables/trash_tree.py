@@ -149,7 +149,8 @@ class TrashTree:
     def _permissions_at_deletion(self, source: Inode, context: Context) -> Permissions:
         """Permissions that allow no more than an inode allows now, nor than it allowed when the
         client buffered the deletion. The two differ only if the client has held no lease."""
-        permissions, then = self._permissions_of(source), context.ancestors.get(source.number)
+        permissions = self._permissions_of(source)
+        then = context.ancestors.get(source.number)
         if then is None:
             return permissions
         has_parent = source.kind is Kind.DIRECTORY and source.number != source.volume
@@ -187,7 +188,8 @@ class TrashTree:
             removed = self._directory_for(current, name, inode, context)
             self._report_clone(removed, name, inode, context)
             self._save_times(removed, inode, context)
-            removed.deleted_ns, removed.ctime_ns = deleted_ns, context.wall_ns
+            removed.deleted_ns = deleted_ns
+            removed.ctime_ns = context.wall_ns
             removed.process = process
             self.put(removed)
         else:
@@ -205,7 +207,8 @@ class TrashTree:
         """Return the record of a directory in the current hour, creating it and its ancestors if
         necessary. None: the state is damaged, and the directory is unreachable."""
         if self._recorded_in != context.log_index:
-            self._recorded_in, self._deletions = context.log_index, 0
+            self._recorded_in = context.log_index
+            self._deletions = 0
             self.forget_paths()
         path: dict[int, tuple[bytes, Inode]] = {}
         while (current := self._known(directory)) is None and directory.number != directory.volume:
@@ -274,8 +277,10 @@ class TrashTree:
         """Keep the times and extended attributes from before a series of deletions."""
         if directory.source_change == source.change:
             return
-        directory.source_change, directory.caching = source.change, source.caching
-        directory.atime_ns, directory.mtime_ns = source.atime_ns, source.mtime_ns
+        directory.source_change = source.change
+        directory.caching = source.caching
+        directory.atime_ns = source.atime_ns
+        directory.mtime_ns = source.mtime_ns
         old = self.xattrs(directory)
         new = dict(self._xattrs.of(source.number)) if source.xattrs else {}
         if ACCESS in new and self._permissions_at_deletion(source, context) is _ROOT_ONLY:
@@ -325,7 +330,8 @@ class TrashTree:
             self._permissions_at_deletion(inode, context), inode.data_version
         )
         deleted.names += 1
-        deleted.wall_ns, deleted.log_index = context.wall_ns, context.log_index
+        deleted.wall_ns = context.wall_ns
+        deleted.log_index = context.log_index
         self._kv.put(records.deleted_key(inode.number), pack(deleted))
         self._kv.put(records.link_key(inode.number, directory.number, cookie), b"")
 
@@ -414,7 +420,8 @@ class TrashTree:
         self._kv.delete(records.link_key(number, directory, entry.cookie))
         deleted = self.deleted(number)
         if deleted is not None and deleted.names > 1:
-            deleted.names, deleted.log_index = deleted.names - 1, context.log_index
+            deleted.names = deleted.names - 1
+            deleted.log_index = context.log_index
             self._kv.put(records.deleted_key(number), pack(deleted))
             return
         self._kv.delete(records.deleted_key(number))

@@ -72,19 +72,20 @@ class AppendChecker:
         return change.mount.mode == "coda" and not self._exposure.is_certain(change)
 
     def _may_be_lost(self, append: Append) -> bool:
-        exposure, change = self._exposure, append.change
-        if exposure.is_retained(change, append.step):
+        change = append.change
+        if self._exposure.is_retained(change, append.step):
             return False
-        if change.failed or exposure.storage_faults(change):
+        if change.failed or self._exposure.storage_faults(change):
             return True
         if change.mount.mode != "coda":
-            return bool(exposure.client_faults(change))
+            return bool(self._exposure.client_faults(change))
         # A lost session moves changes to the offline log.
-        return bool(exposure.kills(change.mount, change.began_s, change.committed_s))
+        return bool(self._exposure.kills(change.mount, change.began_s, change.committed_s))
 
     def _check_version(self, file: ReadContents) -> set[int]:
         found: dict[int, Append] = {}
-        gaps, end = [], 0
+        gaps = []
+        end = 0
         for match in _RECORD.finditer(file.data):
             append = self._appends.get(int(match[2]))
             if append is None or int(match[3], 16) != zlib.crc32(match[1]):

@@ -20,7 +20,8 @@ from typing import NamedTuple
 from .linearizability import PERHAPS, Operation
 from .register import OK, Read, Write
 
-TTL_MIN_S, TTL_MAX_S = 3.0, 60.0
+TTL_MIN_S = 3.0
+TTL_MAX_S = 60.0
 """The bounds of the time to live of names and attributes: see ``docs/spec/modes.md``."""
 CLOCK_ERROR = 0.02
 """The relative error allowed for a duration, depending on the clock that measures it."""

@@ -82,7 +82,8 @@ def _shortest_violating_prefix(
             if each.called <= moment
         ]
 
-    low, high = 0, len(moments) - 1
+    low = 0
+    high = len(moments) - 1
     while low < high:
         middle = (low + high) // 2
         if violates(until(moments[middle])):

@@ -178,7 +178,8 @@ def search(operations: Sequence[Operation], model: Model, steps_max: int) -> Sea
     perhaps = [each.answer is PERHAPS for each in operations]
     owed = [each.returned is not None and each.answer is not PERHAPS for each in operations]
     left = sum(owed)
-    state, done = model.initial, 0
+    state = model.initial
+    done = 0
     seen: set[tuple[int, Hashable]] = {(0, state)}
     path: list[tuple[int, Any]] = []  # operations done, and the state before each
     longest = SearchResult(SearchVerdict.VIOLATION, (), state)
@@ -221,7 +222,8 @@ def search(operations: Sequence[Operation], model: Model, steps_max: int) -> Sea
             continue
         seen.add(way)
         path.append((i, state))
-        state, done = after, way[0]
+        state = after
+        done = way[0]
         left -= owed[i]
         events.lift(2 * i, returned=returned[i])
         event = first_choice()

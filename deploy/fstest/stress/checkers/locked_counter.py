@@ -77,7 +77,8 @@ def _has_later_token(first: Increment, second: Increment) -> bool:
 
 
 def _held_until_read(increment: Increment, exposure: Exposure) -> bool:
-    read, change = increment.read, increment.change
+    read = increment.read
+    change = increment.change
     if read is None or read.ended_s is None:
         return False
     # A fault can delay the reply to a lock request beyond the end of the session.
@@ -109,9 +110,11 @@ def _check_values(
         for increment in ordered
         if increment.write and increment.value is not None
     }
-    least, proof = 0, list[WorkloadStep]()
+    least = 0
+    proof = list[WorkloadStep]()
     for increment in held:
-        value, mount = increment.value, increment.lock.mount
+        value = increment.value
+        mount = increment.lock.mount
         if value is None or value not in written:
             detail = f"{mount} read a value from {name} that nobody wrote"
             raise ViolationError(NO_LOST_UPDATE, detail, increment.steps[:2], [name])
@@ -119,4 +122,5 @@ def _check_values(
             detail = f"{mount} read {value} from {name}, which had reached {least}"
             raise ViolationError(NO_LOST_UPDATE, detail, [*proof, *increment.steps[:2]], [name])
         if increment.write and exposure.is_certain(increment.change):
-            least, proof = value + 1, increment.steps
+            least = value + 1
+            proof = increment.steps

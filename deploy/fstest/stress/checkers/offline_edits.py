@@ -101,7 +101,8 @@ class Document:
         self, raced: set[Edit], doubtful: list[Edit], lost: Edit
     ) -> VersionLoss[Edit] | None:
         """A doubtful edit endangers the versions that precede its arrival, or are based on it."""
-        path, bases = self.directory / self.name, [*_lineage(lost)]
+        path = self.directory / self.name
+        bases = [*_lineage(lost)]
         if lost in raced:
             return VersionLoss(excused.UNLOCKED_EDIT, lost.delivery.step.scope(path), bases)
         for edit in reversed(doubtful):

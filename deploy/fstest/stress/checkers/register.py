@@ -7,7 +7,8 @@ from .....fs.errors import Code
 from .linearizability import NEVER, Model, Operation
 
 OK = "ok"
-EXISTS, NO_ATTRIBUTE = Code.EXISTS.name, Code.NO_ATTRIBUTE.name
+EXISTS = Code.EXISTS.name
+NO_ATTRIBUTE = Code.NO_ATTRIBUTE.name
 """Error results, by name: their numbers could be mistaken for values."""
 
 State: TypeAlias = tuple[tuple[str, int], ...]

@@ -140,17 +140,19 @@ class RegisterChecker:
     def count_excuses(self, checks: Callable[["RegisterChecker"], object]) -> None:
         """Record the excuses without which ``checks``, which this checker has passed, would fail.
         Bugs are withdrawn first, so that none is blamed for what a guarantee allows."""
-        register, needless = self._register, list[tuple[Excuse, str]]()
+        needless = list[tuple[Excuse, str]]()
         for grant in sorted(self._granted, key=lambda grant: not grant[0].bug_test):
             try:
-                checks(RegisterChecker(register, self._mode, self._exposure, [*needless, grant]))
+                checks(
+                    RegisterChecker(self._register, self._mode, self._exposure, [*needless, grant])
+                )
             except ViolationError:
-                scopes = [step.scope(register.name) for step in self._granted[grant]]
+                scopes = [step.scope(self._register.name) for step in self._granted[grant]]
                 period = (
                     min(scope.began_s for scope in scopes),
                     max(scope.ended_s for scope in scopes),
                 )
-                self._exposure.ledger.use(grant[0], Scope(register.name, grant[1], *period))
+                self._exposure.ledger.use(grant[0], Scope(self._register.name, grant[1], *period))
             else:
                 needless.append(grant)
 
@@ -179,7 +181,8 @@ class RegisterChecker:
             synced = (
                 write.step.began_s for write in certain if write.change.synced_s < fault.began_s
             )
-            rewritten_s, durable_s = min(later, default=inf), max(synced, default=-inf)
+            rewritten_s = min(later, default=inf)
+            durable_s = max(synced, default=-inf)
             survivors = {
                 write.value
                 for write in writes
@@ -228,7 +231,8 @@ class RegisterChecker:
             self._exposure.ledger.use(excused.REMOVED_FILE, read.step.scope(name))
 
     def _may_arrive_during(self, write: WriteCall, read: ReadCall) -> bool:
-        mounts, period = {write.step.mount, read.step.mount}, (read.step.began_s, _end(read.step))
+        mounts = {write.step.mount, read.step.mount}
+        period = (read.step.began_s, _end(read.step))
         arrived_s = _end(write.step)
         if not self._exposure.is_certain(write.change):
             arrived_s += SESSION_EXPIRY_S + AFTERMATH_S
@@ -279,7 +283,8 @@ class RegisterChecker:
         return None if None in counts else counts[0]
 
     def _check_order_at(self, place: int) -> int | None:
-        name, history = self._register.name, CloseToOpenHistory()
+        name = self._register.name
+        history = CloseToOpenHistory()
         numbers: dict[str, int] = {}
         evidence: list[list[WorkloadStep]] = []
 
@@ -289,7 +294,8 @@ class RegisterChecker:
         for write in self._register.writes:
             if self._is_unpublished(write):
                 continue
-            (called, published), mount = self._period(write), number(write.change.mount)
+            (called, published) = self._period(write)
+            mount = number(write.change.mount)
             recorded = history.write(mount, name, write.value, called, len(evidence))
             closed = write.file.closed if write.file and published != _end(write.step) else None
             evidence.append([write.step, *([closed] if closed else [])])
@@ -298,7 +304,8 @@ class RegisterChecker:
                 recorded.returned = published if self._has_whole_files else _end(write.step)
             else:
                 recorded.mount = 0
-        count, last_s = 0, max((_end(read.step) for read in self._reads), default=0)
+        count = 0
+        last_s = max((_end(read.step) for read in self._reads), default=0)
         for read in self._reads:
             value = read.values[place]
             self._check_source(read, value)
@@ -324,7 +331,8 @@ class RegisterChecker:
         return count if verdict is SearchVerdict.OK else None
 
     def _check_source(self, read: ReadCall, value: int) -> None:
-        write, name = self._writes.get(value), self._register.name
+        write = self._writes.get(value)
+        name = self._register.name
         if write is None or _end(read.step) < write.step.began_s:
             detail = f"{read.mount.name} read {read.step.result} from {name}, which nobody wrote"
             raise ViolationError(
@@ -360,7 +368,8 @@ class RegisterChecker:
         )
 
     def _period(self, write: WriteCall) -> tuple[float, float]:
-        began_s, file = write.step.began_s, write.file
+        began_s = write.step.began_s
+        file = write.file
         if file is None or not (self._has_whole_files or self._mode == "nfs"):
             return began_s, _end(write.step)
         if self._has_whole_files and file.closed and write.value in self._certain:
@@ -379,7 +388,8 @@ class RegisterChecker:
         self, read: ReadCall, history: CloseToOpenHistory
     ) -> tuple[float, float, float]:
         """The earliest time that the result may reflect, the call, and the return."""
-        step, file = read.step, read.file
+        step = read.step
+        file = read.file
         if file and self._has_whole_files:
             return file.opened.began_s, file.opened.began_s, _end(file.opened)
         since_s = step.began_s

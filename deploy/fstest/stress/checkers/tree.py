@@ -93,7 +93,8 @@ class ModelInode:
 
     def rename(self, name: Name, directory: Self, new_name: Name, flags: int) -> None:
         """renameat2(2)."""
-        node, there = self.find(name), directory.names.get(new_name)
+        node = self.find(name)
+        there = directory.names.get(new_name)
         _refuse((Code.EXISTS, bool(flags & RenameFlags.NOREPLACE and there)))
         if there is node:
             return
@@ -118,12 +119,14 @@ class ModelInode:
         """Point a name at a node, without any check. An existing name retains its position."""
         if name in self.names:
             self.names[name].links -= 1
-        self.names[name], self.mtime_ns = node, None
+        self.names[name] = node
+        self.mtime_ns = None
         node.links += 1
 
     def take(self, name: Name) -> Self:
         """Remove a name, without any check."""
-        node, self.mtime_ns = self.names.pop(name), None
+        node = self.names.pop(name)
+        self.mtime_ns = None
         node.links -= 1
         return node
 

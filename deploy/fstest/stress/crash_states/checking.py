@@ -91,7 +91,8 @@ class _Checker:
         for _ in search.steps(random.Random(self._seed).shuffle):
             trio.from_thread.check_cancelled()
             self._show(f"{title}: {count(len(search.found), 'state')} found")
-        judgement.states, judgement.is_complete = len(search.found), search.is_complete
+        judgement.states = len(search.found)
+        judgement.is_complete = search.is_complete
         total = f"{judgement.states:,} {'' if search.is_complete else 'sampled '}states"
         for state, crash in search.simplest_first():
             trio.from_thread.check_cancelled()
@@ -119,13 +120,15 @@ class _Checker:
         def fails_alike(crash: Crash) -> bool:
             return self._check(search, search.state(crash), crash).status == result.status
 
-        ending, hangs = self._commands.described(result), result.status is None
+        ending = self._commands.described(result)
+        hangs = result.status is None
         if len(failures) == FAILURES_MAX or is_known(found):
             return
         crash = found if hangs else search.simplified(found, fails_alike)
         if not is_known(crash):
             state = search.state(crash)
-            output, directory = self._results[state].output, self._retain(search, state, crash)
+            output = self._results[state].output
+            directory = self._retain(search, state, crash)
             failures.append(FailedState(explain(search, crash), ending, output, directory, hangs))
 
     def _check(self, search: Search, state: CrashState, crash: Crash) -> CommandResult:

@@ -67,7 +67,8 @@ def _create_inode(path: bytes, inode: Inode) -> None:
 
 
 def _set_attributes(path: bytes, inode: Inode) -> None:
-    node, found = inode.node, os.lstat(path)
+    node = inode.node
+    found = os.lstat(path)
     for name, value in node.xattrs:
         os.setxattr(path, name, value, follow_symlinks=False)
     if (found.st_uid, found.st_gid) != (node.uid, node.gid):
@@ -95,7 +96,8 @@ def read(top: Path) -> Listing:
 
 
 def _node(path: bytes, found: os.stat_result) -> ComparedInode:
-    kind, mode = _KINDS[stat.S_IFMT(found.st_mode)], stat.S_IMODE(found.st_mode)
+    kind = _KINDS[stat.S_IFMT(found.st_mode)]
+    mode = stat.S_IMODE(found.st_mode)
     needed = {Kind.FILE: stat.S_IRUSR, Kind.DIRECTORY: stat.S_IRUSR | stat.S_IXUSR}.get(kind, 0)
     if needed & ~mode:
         os.chmod(path, mode | needed)

@@ -42,7 +42,8 @@ _SAMPLE = "crash states outside the sample of --seed {}; a shorter run has fewer
 
 def lines(outcome: CrashOutcome) -> list[str]:
     """The table of both verdicts, then the failures. The last line is the verdict of the test."""
-    plan, has_passed = outcome.plan, outcome.verdict is Verdict.PASSED
+    plan = outcome.plan
+    has_passed = outcome.verdict is Verdict.PASSED
     program = textwrap.shorten(plan.commands[0], PROGRAM_WIDTH, placeholder=" ...")
     recorded = f"Recorded {count(outcome.calls, 'call')} of `{program}`."
     rows = [
@@ -123,7 +124,8 @@ def _failure(title: str, failure: FailedState) -> list[str]:
 def _crash_sentence(explanation: Explanation) -> str:
     if not explanation.calls:
         return "The crash comes before the first call."
-    last, lost = explanation.calls[-1], explanation.lost
+    last = explanation.calls[-1]
+    lost = explanation.lost
     when = "during" if explanation.is_during else "after"
     crash = f"The crash comes {when} call {last.number} ({last.text})"
     if not lost:
@@ -137,7 +139,8 @@ def _crash_sentence(explanation: Explanation) -> str:
 
 
 def _call_table(explanation: Explanation) -> Table:
-    rows, previous = [], 0
+    rows = []
+    previous = 0
     for call in sorted(
         {*explanation.lost[:LOST_CALLS_SHOWN], *explanation.calls[-LAST_CALLS_SHOWN:]}
     ):

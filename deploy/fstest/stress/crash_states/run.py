@@ -21,7 +21,8 @@ REMOVAL_MAX_S = 600
 
 async def run(plan: StressPlan, keeps_going: bool) -> CrashOutcome:
     """Run the test. A signal cancels it; further signals do not disturb the clean-up."""
-    outcome, began_s = CrashOutcome(plan, keeps_going), now_s()
+    outcome = CrashOutcome(plan, keeps_going)
+    began_s = now_s()
     display = ProgressDisplay(began_s)
     display.set_status("starting")
 
@@ -41,7 +42,8 @@ async def run(plan: StressPlan, keeps_going: bool) -> CrashOutcome:
 
 
 async def _test(outcome: CrashOutcome, testbed: Testbed, display: ProgressDisplay) -> None:
-    plan, name = outcome.plan, DIRECTORY_PREFIX + RealRandomness().bytes(4).hex()
+    plan = outcome.plan
+    name = DIRECTORY_PREFIX + RealRandomness().bytes(4).hex()
     commands = UserCommands(plan, Path(testbed.mounts[0].point, name))
     setting = Setting(plan, 1, testbed.mounts, None, name, testbed.source, str(testbed.scratch), "")
     if not plan.is_temporary:

@@ -91,7 +91,8 @@ def _check(outcome: StressOutcome, check: Check) -> dict[str, Any]:
 
 
 def _usage(outcome: StressOutcome, usage: ExcuseUsage) -> dict[str, Any]:
-    excuse, first = usage.excuse, usage.first
+    excuse = usage.excuse
+    first = usage.first
     return {
         "name": excuse.name,
         "allows": excuse.allows,

@@ -17,9 +17,11 @@ from ..outcome import StressOutcome
 from . import summary
 from .markup import as_text, colour_of, labelled
 
-WIDTH, HEIGHT = 2000, 200
+WIDTH = 2000
+HEIGHT = 200
 BAND_WIDTH_MIN = 3
-TIME_TICKS_MAX, LATENCY_TICKS_MAX = 10, 5
+TIME_TICKS_MAX = 10
+LATENCY_TICKS_MAX = 5
 TICK_STEPS_S = (1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800)
 ROUND_NUMBERS = (2, 3, 4, 5, 6, 8, 10, 12, 16)
 DENSE_INTERVALS = 200

@@ -19,7 +19,8 @@ from .charts import Charts
 from .markup import SHEET, as_text, colour_of, html_table, labelled, verdict_sign
 from .summary import AROUND_S, command_line
 
-BUSY_WIDTH, IDLE_WIDTH = 4, 1
+BUSY_WIDTH = 4
+IDLE_WIDTH = 1
 """The relative distance between two events with and without a call in progress."""
 
 
@@ -44,16 +45,21 @@ class _Axis:
             self._offsets.append(self._offsets[-1] + (BUSY_WIDTH if is_busy else IDLE_WIDTH))
 
     def _percent(self, moment_s: float) -> float:
-        moments, offsets = self._moments, self._offsets
+        moments = self._moments
         if moment_s >= moments[-1]:
             return 100
         at = max(0, bisect_right(moments, moment_s) - 1)
         fraction = max(0, moment_s - moments[at]) / (moments[at + 1] - moments[at])
-        return 100 * (offsets[at] + fraction * (offsets[at + 1] - offsets[at])) / offsets[-1]
+        return (
+            100
+            * (self._offsets[at] + fraction * (self._offsets[at + 1] - self._offsets[at]))
+            / self._offsets[-1]
+        )
 
     def placement(self, event: WorkloadStep | Fault) -> str:
         """The CSS that places the bar of an event."""
-        left, right = min(self._percent(event.began_s), 99), self._percent(_end_s(event))
+        left = min(self._percent(event.began_s), 99)
+        right = self._percent(_end_s(event))
         return f"left:{left:.2f}%;width:{max(0, right - left):.2f}%"
 
 

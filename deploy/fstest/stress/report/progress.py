@@ -31,7 +31,9 @@ class ProgressDisplay:
     def phase(self, number: int, name: str, log: FaultLog | None = None) -> None:
         """Begin a phase of a round. ``log``: the faults to show during the phase."""
         self._show_faults()
-        self._phase, self._log, self._faults_of_phase = f"round {number}, {name}", log, 0
+        self._phase = f"round {number}, {name}"
+        self._log = log
+        self._faults_of_phase = 0
         self._show_status(at_once=self._is_verbose)
 
     def set_status(self, text: str, *, at_once: bool = False) -> None:

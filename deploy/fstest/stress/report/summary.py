@@ -85,7 +85,8 @@ def _escaped(character: str) -> str:
 
 AROUND_S = 5.0
 """A fault that ended at most this long before a step is shown with the step."""
-MEDIAN, PERCENTILE_99 = 0.5, 0.99
+MEDIAN = 0.5
+PERCENTILE_99 = 0.99
 NO_VALUE = "-"
 
 
@@ -262,7 +263,8 @@ def missed_faults(outcome: StressOutcome) -> list[str]:
 
 def fault_sentences(outcome: StressOutcome) -> list[str]:
     """The number of faults of each kind, and the planned kinds that were never injected."""
-    injected, missed = ", ".join(fault_counts(outcome)), ", ".join(missed_faults(outcome))
+    injected = ", ".join(fault_counts(outcome))
+    missed = ", ".join(missed_faults(outcome))
     sentences = [f"Faults injected: {injected or 'none'}."]
     if missed:
         sentences.append(f"Faults that did not come up in the time: {missed}.")

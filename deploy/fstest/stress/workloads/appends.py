@@ -49,7 +49,8 @@ class Appends(Workload):
     def step(self, worker: Worker) -> None:
         """Append one record."""
         rng = worker.rng
-        name, number = rng.choice([*FILES]), next(self._numbers)
+        name = rng.choice([*FILES])
+        number = next(self._numbers)
         handle = self._shared.open(worker, name, os.O_WRONLY | os.O_APPEND)
         data = record(number, rng.randrange(PADDING_MAX_BYTES))
         change = self._shared.begin_change(worker, name, handle)
@@ -79,7 +80,8 @@ class Appends(Workload):
     def check(self) -> list[Check]:
         """Check the files and their conflict copies."""
         self._shared.probe_connections()
-        exposure, records = self._shared.exposure(Harm.LOSS), 0
+        exposure = self._shared.exposure(Harm.LOSS)
+        records = 0
         for name, written in self._appends.items():
             appends = [replace(append, closed=handle.file.closed) for append, handle in written]
             checker = AppendChecker(appends, self.setting.plan.guarantees, exposure)

@@ -33,7 +33,8 @@ OWN_DATA = "sources, clones and snapshots keep their own data"
 SIZES = INLINE_MAX_BYTES + 1, 80_000
 """The limits of the size of a new or truncated file, which has a chunk."""
 WRITE_MAX_BYTES = 5_000
-FILES_MIN, FILES_MAX = 3, 10
+FILES_MIN = 3
+FILES_MAX = 10
 SNAPSHOT_EVERY_S = 8.0
 """A snapshot recalls the write leases of all workloads, so snapshots are rare."""
 CLONES_PER_SNAPSHOT = 5
@@ -121,7 +122,8 @@ class Clones(Workload):
         return worker.rng.choice([*self._directories[worker].files.items()])
 
     def _create(self, worker: Worker) -> None:
-        name, data = self._new_name(worker), worker.rng.randbytes(worker.rng.randint(*SIZES))
+        name = self._new_name(worker)
+        data = worker.rng.randbytes(worker.rng.randint(*SIZES))
         what = f"create {name} with {len(data)} bytes"
         with self._changing(worker, name, what, CloneContent(data)) as descriptor:
             write_all(descriptor, data, 0)
@@ -129,7 +131,8 @@ class Clones(Workload):
     def _clone(self, worker: Worker) -> None:
         own = self._directories[worker]
         own.clones_left -= 1
-        name, (source, content) = self._new_name(worker), worker.rng.choice([*own.frozen.items()])
+        name = self._new_name(worker)
+        (source, content) = worker.rng.choice([*own.frozen.items()])
         with (
             self._changing(worker, name, f"clone {source} to {name}", content) as target,
             opened(worker.directory / source, os.O_RDONLY) as descriptor,
@@ -147,7 +150,8 @@ class Clones(Workload):
             write_all(descriptor, data, offset)
 
     def _truncate(self, worker: Worker) -> None:
-        (name, old), size = self._choose(worker), worker.rng.randint(*SIZES)
+        (name, old) = self._choose(worker)
+        size = worker.rng.randint(*SIZES)
         new = old._replace(data=resized(old.data, size))
         with self._changing(worker, name, f"truncate {name} to {size}", new) as descriptor:
             os.ftruncate(descriptor, size)
@@ -179,12 +183,14 @@ class Clones(Workload):
     # --- snapshots -----------------------------------------------------------------------------
 
     def _create_snapshot(self, worker: Worker) -> None:
-        own, top = self._directories[worker], worker.mount.name
+        own = self._directories[worker]
+        top = worker.mount.name
         own.snapshot_due_s = now_s() + SNAPSHOT_EVERY_S
         name = f"snapshot-{next(own.numbers)}"
         request = CreateOwnSnapshot(0, SUPERUSER, name.encode(), worker.rng.randbytes(NONCE_BYTES))
         step = _relay(worker, f"create {name} of {top}", request)
-        own.snapshot, own.clones_left = name, CLONES_PER_SNAPSHOT
+        own.snapshot = name
+        own.clones_left = CLONES_PER_SNAPSHOT
         own.frozen = {
             f"{top}/.snapshots/{name}/{Path(path).name}": content.after(step, content.data)
             for path, content in own.files.items()
@@ -192,7 +198,9 @@ class Clones(Workload):
 
     def _remove_snapshot(self, worker: Worker) -> None:
         own = self._directories[worker]
-        name, own.snapshot, own.frozen = own.snapshot, "", {}
+        name = own.snapshot
+        own.snapshot = ""
+        own.frozen = {}
         request = RemoveOwnSnapshot(0, SUPERUSER, name.encode())
         _relay(worker, f"remove {name} of {worker.mount.name}", request)
 

@@ -76,7 +76,8 @@ class UserCheck:
 
     def _wait_for_repair(self) -> None:
         """A ``coda`` mount can stay offline for a while."""
-        log, is_coda = self._worker.log, self._worker.mount.mode == "coda"
+        log = self._worker.log
+        is_coda = self._worker.mount.mode == "coda"
         while any(fault.ended_s is None for fault in log.injected()) or (
             is_coda and log.since(now_s() - AFTERMATH_S)
         ):

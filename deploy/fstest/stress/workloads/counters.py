@@ -15,10 +15,12 @@ from .base import Workload, after_late_error
 from .sharing import SharedFiles, commit
 
 NAME = "counters"
-FLOCK, FCNTL = "flock-counter", "fcntl-counter"
+FLOCK = "flock-counter"
+FCNTL = "fcntl-counter"
 FENCE = "user.tidefs.fence"
 DIGITS = 9
-CLOSES, LINGERS = 0.2, 0.3
+CLOSES = 0.2
+LINGERS = 0.3
 """The chances that a close follows an increment, and that a holder waits before it writes."""
 LINGER_S = 0.02
 
@@ -48,7 +50,8 @@ class Counters(Workload):
 
     def _increment(self, worker: Worker, name: str) -> None:
         handle = self._shared.open(worker, name, os.O_RDWR)
-        descriptor, change = handle.descriptor, self._shared.begin_change(worker, name, handle)
+        descriptor = handle.descriptor
+        change = self._shared.begin_change(worker, name, handle)
         with worker.operation(f"lock {name}", file=name, reports=True) as step:
             self._lock(name, descriptor, release=False)
         increment = Increment(change, step)
@@ -60,7 +63,8 @@ class Counters(Workload):
             data = os.pread(descriptor, 2 * DIGITS, 0)
             value = int(data) if len(data) == DIGITS and data.isdigit() else None
             step.result = repr(data if value is None else value)
-        increment.read, increment.value = step, value
+        increment.read = step
+        increment.value = value
         if worker.rng.random() < LINGERS:
             worker.pause(LINGER_S)
         if value is not None:

@@ -74,7 +74,8 @@ class Data(Workload):
                 access.file.lock.release()
 
     def _use(self, worker: Worker, access: FileAccess) -> None:
-        file, mount = access.file, worker.mount.name
+        file = access.file
+        mount = worker.mount.name
         is_handover = file.writer != mount and not file.holder
         if is_handover and not shows_writes_at_once(self.setting.plan):
             access.verify()

@@ -102,7 +102,8 @@ class FileModel:
             return
         self._at_risk_since_s.pop(mount, None)
         if not self._at_risk_since_s:
-            self.versions, self._synced = [self.contents], 0
+            self.versions = [self.contents]
+            self._synced = 0
 
     def note_rewrite(self, mount: str, began_s: float, *, is_local: bool) -> None:
         """Record that the last change has overwritten every version, and was synced."""
@@ -112,7 +113,8 @@ class FileModel:
 
     def note_publication(self) -> None:
         """Record that another mount has read the contents."""
-        self.versions, self._synced = self.versions[self._synced :], 0
+        self.versions = self.versions[self._synced :]
+        self._synced = 0
         if not self.unsynced_changes:
             self._at_risk_since_s.clear()
 
@@ -167,7 +169,8 @@ class FileAccess:
 
     def write_locked(self) -> None:
         """Write under a lock."""
-        descriptor, lock = self._open("O_RDWR"), self._rng.choice((fcntl.flock, fcntl.lockf))
+        descriptor = self._open("O_RDWR")
+        lock = self._rng.choice((fcntl.flock, fcntl.lockf))
         with suppress(OSError):
             with self._operation(lock.__name__, UNSUPPORTED, reports=True):
                 lock(descriptor, fcntl.LOCK_EX)
@@ -177,7 +180,8 @@ class FileAccess:
 
     def append(self) -> None:
         """Append."""
-        data, descriptor = self._rng.randbytes(self._length()), self._open("O_APPEND")
+        data = self._rng.randbytes(self._length())
+        descriptor = self._open("O_APPEND")
         with self._change(f"append {len(data)} bytes", self.file.contents + data):
             file_calls.write_all(descriptor, data, None)
 
@@ -199,7 +203,8 @@ class FileAccess:
 
     def punch(self) -> None:
         """Punch a hole."""
-        (offset, length), old = self._extent(), self.file.contents
+        (offset, length) = self._extent()
+        old = self.file.contents
         contents = overwritten(old, offset, bytes(length))[: len(old)]
         self._fallocate("punch a hole of", file_calls.PUNCH_HOLE, offset, length, contents)
 
@@ -213,7 +218,8 @@ class FileAccess:
             if self.file.writer != self._mount or self._mount not in self.file.informed:
                 self._check_mapping(start, end - start)
                 self.stat()
-            data, descriptor = self._rng.randbytes(length), self._open("O_RDWR")
+            data = self._rng.randbytes(length)
+            descriptor = self._open("O_RDWR")
             what = f"write {self._range(offset, length)} through a mapping"
             contents = overwritten(self.file.contents, offset, data)
             change = self._change(what, contents, UNSUPPORTED, syncs=True, hole_end=offset)
@@ -229,7 +235,8 @@ class FileAccess:
     def _check_mapping(self, offset: int, length: int) -> None:
         """A page fault does not update the kernel's size. Without leases, only a call on the file
         updates its pages."""
-        file, descriptor = self.file, self._open("O_RDONLY")
+        file = self.file
+        descriptor = self._open("O_RDONLY")
         if self._is_coherent and self._worker.mount.mode != "strict":
             with self._operation("read 1 byte"):
                 os.pread(descriptor, 1, 0)
@@ -237,7 +244,8 @@ class FileAccess:
         step, found = self._read_mapping(offset, length, [errno.EIO] if may_fail else ())
         if step.error == errno.EIO:
             self.stat()
-            first, (step, found) = step, self._read_mapping(offset, length, ())
+            first = step
+            (step, found) = self._read_mapping(offset, length, ())
             self._worker.ledger.use(excused.OLD_SIZE, first.scope(file.name))
         if step.error not in UNSUPPORTED:
             self._compare(step, found, offset, length)
@@ -245,7 +253,8 @@ class FileAccess:
     def _read_mapping(
         self, offset: int, length: int, expected: Collection[int]
     ) -> tuple[WorkloadStep, bytes]:
-        descriptor, found = self._open("O_RDONLY"), b""
+        descriptor = self._open("O_RDONLY")
+        found = b""
         what = f"read {self._range(offset, length)} through a mapping"
         with suppress(OSError), self._operation(what, [*UNSUPPORTED, *expected]) as step:
             found = file_calls.read_mapped(
@@ -292,10 +301,12 @@ class FileAccess:
     def check_gap(self) -> None:
         """If a fault has left the file shorter than one of its versions, write beyond them all.
         The gap must read as zeros."""
-        file, descriptor = self.file, self._open("O_RDWR")
+        file = self.file
+        descriptor = self._open("O_RDWR")
         with self._operation("fsync, stat", syncs=True):
             os.fsync(descriptor)
-            size, end = os.fstat(descriptor).st_size - file.base, max(map(len, file.versions))
+            size = os.fstat(descriptor).st_size - file.base
+            end = max(map(len, file.versions))
         if size < end:
             contents = overwritten(file.contents, end, b"x")
             what = f"write {self._range(end, 1)}, fsync"
@@ -308,7 +319,8 @@ class FileAccess:
     def rewrite(self) -> None:
         """Overwrite every byte that the file can have, durably. The model is then exact."""
         data = self._rng.randbytes(max(1, *map(len, self.file.versions)))
-        descriptor, began_s = self._open("O_RDWR"), now_s()
+        descriptor = self._open("O_RDWR")
+        began_s = now_s()
         with self._change(f"write {self._range(0, len(data))}, fsync", data, syncs=True):
             file_calls.write_all(descriptor, data, self.file.base)
             os.fsync(descriptor)
@@ -352,7 +364,8 @@ class FileAccess:
             self.file.holder = ""
 
     def _write(self, kind: str) -> None:
-        (offset, length), descriptor = self._extent(), self._open(kind)
+        (offset, length) = self._extent()
+        descriptor = self._open(kind)
         data = self._rng.randbytes(length)
         contents = overwritten(self.file.contents, offset, data)
         what = f"write {self._range(offset, length)} with {kind}"
@@ -360,7 +373,8 @@ class FileAccess:
             file_calls.write_all(descriptor, data, self.file.base + offset)
 
     def _fallocate(self, verb: str, mode: int, offset: int, length: int, contents: bytes) -> None:
-        descriptor, what = self._open("O_RDWR"), f"{verb} {self._range(offset, length)}"
+        descriptor = self._open("O_RDWR")
+        what = f"{verb} {self._range(offset, length)}"
         hole_end = 0 if mode else offset + length
         with suppress(OSError), self._change(what, contents, UNSUPPORTED, hole_end=hole_end):
             fallocate(descriptor, mode, self.file.base + offset, length)
@@ -442,7 +456,8 @@ class FileAccess:
         reports: bool = False,
         syncs: bool = False,
     ) -> Iterator[WorkloadStep]:
-        what, since_s = f"{self.file.name}: {what}", 0 if syncs else inf
+        what = f"{self.file.name}: {what}"
+        since_s = 0 if syncs else inf
         with self._worker.operation(
             what, expected, file=self.file.name, reports=reports, syncs_since_s=since_s
         ) as step:
@@ -481,7 +496,8 @@ class FileAccess:
 
     def _offset(self) -> int:
         """An offset at a boundary, near the end of the file, or anywhere in it."""
-        rng, size = self._rng, len(self.file.contents)
+        rng = self._rng
+        size = len(self.file.contents)
         offset = rng.choice(
             (
                 rng.choice(BOUNDARIES[: rng.randint(1, len(BOUNDARIES))]) + rng.randint(-1, 1),

@@ -59,7 +59,8 @@ class SyncedFile:
     def judge(self, found: bytes | None, oldest: int) -> None:
         """Raise ViolationError unless the read of ``steps[-1]`` may return ``found``, which is None
         for a missing file. ``oldest``: the index of the oldest version that is allowed."""
-        allowed, step = self.versions[oldest:], self.steps[-1]
+        allowed = self.versions[oldest:]
+        step = self.steps[-1]
         if found is None:
             wrong = "no such file" if oldest else ""
         elif self.is_atomic and oldest and found not in allowed:
@@ -115,12 +116,14 @@ class Durability(Workload):
         self._connections = {worker.mount.name: ConnectedPeriods(worker) for worker in workers}
 
     def step(self, worker: Worker) -> None:
-        state, rng = self._states[worker], worker.rng
+        state = self._states[worker]
+        rng = worker.rng
         self._connections[worker.mount.name].probe_if_due()
         while state.unread and state.unread[0].due_s <= now_s() and not worker.stopping.is_set():
             self._read_early(worker, state.unread.popleft())
         if len(state.changeable) < OPEN_TO_CHANGE:
-            record, change = self._new_record(worker), self._create
+            record = self._new_record(worker)
+            change = self._create
         else:
             record = state.changeable.pop(0)
             change = rng.choice((self._overwrite, self._append, self._replace))
@@ -163,7 +166,8 @@ class Durability(Workload):
         return any(record.synced and record.directory == directory for record in self._records)
 
     def _new_record(self, worker: Worker) -> SyncedFile:
-        state, mount = self._states[worker], worker.mount.name
+        state = self._states[worker]
+        mount = worker.mount.name
         state.created += 1
         if not state.directory or state.created % FILES_PER_DIRECTORY == 0:
             state.directory = f"{mount}.{state.created}"

@@ -89,9 +89,11 @@ class PrivateTree:
 
     def look(self) -> None:
         """Compare the attributes of a random name, or the listing of a random directory."""
-        state, rng = self.state, self.owner.rng
+        state = self.state
+        rng = self.owner.rng
         path = rng.choice([(), *state.names])
-        shown, wrong = f"{self.name}/{show_path(path)}", ""
+        shown = f"{self.name}/{show_path(path)}"
+        wrong = ""
         if not path or (state.kind(path) == DIRECTORY and rng.random() < 0.5):
             with self._operation(self.owner, f"list {shown}") as step:
                 names = sorted(os.listdir(self._top.joinpath(*path)))
@@ -146,7 +148,9 @@ class PrivateTree:
             self.owner.ledger.use(excused.LOST_CHANGE, self._steps[-1].scope(self.name))
         # A state that predicts fewer times is implied by the others.
         self._states.append(min(matching, key=_predicted_times))
-        self.candidates, self._lossless, self._was_killed = [], [], False
+        self.candidates = []
+        self._lossless = []
+        self._was_killed = False
         self.sync()
         return True
 
@@ -252,7 +256,8 @@ class Races:
 
     def claim(self, worker: Worker, name: str) -> None:
         """Try to create the name. A win counts once it is durable."""
-        top, mount = worker.directory / SHARED, worker.mount.name
+        top = worker.directory / SHARED
+        mount = worker.mount.name
         verb = worker.rng.choice(("create_exclusive", "mkdir"))
         what = f"{verb.replace('_', ' ')} {SHARED}/{name}, fsync"
         try:
@@ -268,7 +273,8 @@ class Races:
 
     def move_token(self, worker: Worker) -> None:
         """Rename a token, trying its names in turn. Only a successful rename counts as checked."""
-        token, top = worker.rng.randrange(TOKENS), worker.directory / SHARED
+        token = worker.rng.randrange(TOKENS)
+        top = worker.directory / SHARED
         names = [f"token-{token}.{place}" for place in worker.rng.sample(range(PLACES), PLACES)]
         for old, new in pairwise([*names, names[0]]):
             what = f"rename {SHARED}/{old} to {new}"

@@ -50,7 +50,8 @@ NO_LAST_RUN = (
 )
 LAST_RUN = "This was the last run, after all faults had been repaired. "
 WRONG_DATA = "No fault excuses wrong data."
-NOT_EXECUTABLE, NOT_FOUND = 126, 127
+NOT_EXECUTABLE = 126
+NOT_FOUND = 127
 """The exit codes of the shell (POSIX, Shell Command Language, 2.8.2)."""
 
 
@@ -163,7 +164,8 @@ class JobRunner:
         return [guarantee for guarantee, run in self._latest[worker].items() if run.has_failed]
 
     def _run(self, worker: Worker, number: int, directory: Path, *, is_last: bool = False) -> None:
-        job, output = self._job_of(worker, number), ""
+        job = self._job_of(worker, number)
+        output = ""
         if self._retains:
             self.retained[worker] = job, directory
         try:
@@ -232,7 +234,8 @@ def can_cause_errors(
 
 def _was_offline(worker: Worker, since_s: float) -> bool:
     """Whether a ``coda`` mount can have refused uncached files since then."""
-    connection, until_s = ConnectedPeriods(worker), now_s()
+    connection = ConnectedPeriods(worker)
+    until_s = now_s()
     connection.probe()
     return not connection.was_connected(since_s, until_s)
 

@@ -30,7 +30,8 @@ from .sharing import Handle, SharedFiles, commit
 
 NAME = "registers"
 WORD_BYTES = 8
-SMALL_BYTES, LARGE_BYTES = 512, INLINE_MAX_BYTES + 4096
+SMALL_BYTES = 512
+LARGE_BYTES = INLINE_MAX_BYTES + 4096
 FILES = {
     "small-1": (SMALL_BYTES, 1.0),
     "small-2": (SMALL_BYTES, 0.2),
@@ -39,9 +40,13 @@ FILES = {
 }
 """The size of each file that is overwritten in place, and the chance that a close follows a
 call."""
-RENAMED, SYMLINK, XATTR = "file-1", "link-1", "xattr-1"
+RENAMED = "file-1"
+SYMLINK = "link-1"
+XATTR = "xattr-1"
 ATTRIBUTE = "user.value"
-WRITABLE, WRITES, SYNCS = 0.7, 0.5, 0.4
+WRITABLE = 0.7
+WRITES = 0.5
+SYNCS = 0.4
 """The chances that an open is for writing, that a call is a write, and that fsync follows it."""
 GARBAGE = -1
 """The value of data that no write has produced."""
@@ -91,7 +96,8 @@ class Registers(Workload):
         """Give each register its first value."""
         first = self.workers[0]
         for name, (size, _) in FILES.items():
-            value, change = next(self._values), self._shared.begin_change(first, name)
+            value = next(self._values)
+            change = self._shared.begin_change(first, name)
             step = self._shared.create(name, encoded(value, size))
             step.what += f" with {value}"
             commit([change], synced=True)
@@ -135,7 +141,8 @@ class Registers(Workload):
     # --- files that are overwritten in place -----------------------------------------------------
 
     def _use_file(self, worker: Worker, name: str) -> None:
-        rng, handle = worker.rng, self._shared.handles[worker].get(name)
+        rng = worker.rng
+        handle = self._shared.handles[worker].get(name)
         if handle is None:
             flags = os.O_RDWR if rng.random() < WRITABLE else os.O_RDONLY
             handle = self._shared.open(worker, name, flags)
@@ -147,7 +154,8 @@ class Registers(Workload):
             self._close(worker, name)
 
     def _read(self, worker: Worker, name: str, handle: Handle) -> None:
-        size, file = FILES[name][0], handle.file
+        size = FILES[name][0]
+        file = handle.file
         with worker.operation(f"read {name}", file=name) as step:
             data = os.pread(handle.descriptor, size + 1, 0)
             values = decoded(data, size)
@@ -156,7 +164,8 @@ class Registers(Workload):
         self._registers[name].reads.append(file.latest)
 
     def _write(self, worker: Worker, name: str, handle: Handle) -> None:
-        value, file = next(self._values), handle.file
+        value = next(self._values)
+        file = handle.file
         change = self._shared.begin_change(worker, name, handle)
         with worker.operation(f"write {value} to {name}", file=name, reports=True) as step:
             file.latest = WriteCall(value, step, change, file)
@@ -174,8 +183,10 @@ class Registers(Workload):
     # --- names and attributes --------------------------------------------------------------------
 
     def _write_name(self, worker: Worker, name: str, expected: Collection[int] = ()) -> None:
-        value, change = next(self._values), self._shared.begin_change(worker, name)
-        path, new = worker.directory / name, worker.directory / f"new-{value}"
+        value = next(self._values)
+        change = self._shared.begin_change(worker, name)
+        path = worker.directory / name
+        new = worker.directory / f"new-{value}"
         data = encoded(value, WORD_BYTES)
         if name != XATTR:
             with worker.operation(f"create {new.name}", expected):
@@ -243,7 +254,8 @@ class Registers(Workload):
 
     def _apply(self, register: Register, checker: RegisterChecker) -> dict[str, int | None]:
         """The number of checked reads for each guarantee; None if the search has given up."""
-        plan, counts = self.setting.plan, dict[str, int | None]()
+        plan = self.setting.plan
+        counts = dict[str, int | None]()
         has_whole_files = plan.guarantees in WHOLE_FILE_MODES
         if register.is_data and has_whole_files:
             counts[UNCHANGING] = checker.check_open_files()
@@ -253,7 +265,9 @@ class Registers(Workload):
         return counts | {guarantee_of(register, plan.guarantees): checker.check_order()}
 
     def _checks(self, *, is_final: bool) -> list[Check]:
-        plan, counts, undecided = self.setting.plan, Counter[str](), {}
+        plan = self.setting.plan
+        counts = Counter[str]()
+        undecided = {}
         for growing in self._registers.values():
             # In this order, the copy has the write of each read, and the log has each fault.
             reads = [*growing.reads]

@@ -93,7 +93,8 @@ class SharedFiles:
 
     def end_write(self, worker: Worker, name: str, *, syncs: bool) -> None:
         """Record what the write that has just returned commits, and perhaps call fsync(2)."""
-        handle, mode = self.handles[worker][name], worker.mount.mode
+        handle = self.handles[worker][name]
+        mode = worker.mount.mode
         if mode == "uncached":
             commit(handle.changes[-1:], synced=False)
         handle.is_synced = syncs

@@ -30,7 +30,8 @@ INTACT = "the database passes integrity_check"
 DURABLE = "every committed transaction is in the database"
 DATABASE = "bank.db"
 JOURNAL_MODES = "delete", "truncate", "persist"
-ACCOUNTS, OPENING_BALANCE = 8, 1000
+ACCOUNTS = 8
+OPENING_BALANCE = 1000
 AMOUNT_MAX = 100
 WRITES = 0.6
 BUSY_TIMEOUT_S = 1.0
@@ -104,7 +105,8 @@ class Transfers(Workload):
                 self._audit(worker, DATABASE)
 
     def _transfer(self, worker: Worker) -> None:
-        number, amount = next(self._numbers), worker.rng.randint(1, AMOUNT_MAX)
+        number = next(self._numbers)
+        amount = worker.rng.randint(1, AMOUNT_MAX)
         source, target = worker.rng.sample(range(ACCOUNTS), 2)
         what = f"transfer {number}: {amount} from account {source} to {target}"
         with self._connected(worker, DATABASE, what) as (connection, step):
@@ -258,9 +260,7 @@ def _as_os_errors(worker: Worker, name: str, step: WorkloadStep) -> Iterator[Non
         step.what += f" ({error})"
         if code == sqlite3.SQLITE_FULL:
             raise OSError(errno.ENOSPC, str(error)) from None
-        call, errors = (
-            EndedCall(name, step.began_s, reports=True),
-            (errno.ENONET, errno.EIO, errno.ENOSPC),
-        )
+        call = EndedCall(name, step.began_s, reports=True)
+        errors = (errno.ENONET, errno.EIO, errno.ENOSPC)
         causes = (number for number in errors if worker.errors.explains(number, call, faults))
         raise OSError(next(causes, errno.EIO), str(error)) from None

@@ -63,7 +63,9 @@ def perform(top: Path, call: TreeCall) -> None:
 
 def unsupported_verbs(top: Path) -> set[str]:
     """Try the calls that some file systems lack, in the empty directory ``top``."""
-    first, second, lacking = ("one",), ("two",), set()
+    first = ("one",)
+    second = ("two",)
+    lacking = set()
     perform(top, TreeCall("create", first))
     for call in (
         TreeCall("setxattr", first),

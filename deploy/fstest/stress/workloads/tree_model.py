@@ -15,8 +15,11 @@ from ..checkers import tree
 
 Names = tuple[str, ...]
 """A path below the top of the tree."""
-FILE, DIRECTORY, SYMLINK = "file", "directory", "symlink"
-FILE_MODE, DIRECTORY_MODE = 0o600, 0o700
+FILE = "file"
+DIRECTORY = "directory"
+SYMLINK = "symlink"
+FILE_MODE = 0o600
+DIRECTORY_MODE = 0o700
 _RENAMES = {
     "rename": RenameFlags.NONE,
     "rename_noreplace": RenameFlags.NOREPLACE,
@@ -128,7 +131,8 @@ class TreeState:
 
 
 def _apply(top: _Node, call: TreeCall) -> None:
-    parent, name = top.find(*call.path[:-1]), call.path[-1]
+    parent = top.find(*call.path[:-1])
+    name = call.path[-1]
     match call.verb:
         case "create" | "create_exclusive" if call.verb != "create" or name not in parent.names:
             parent.make(name, _new(ModelEntry(FILE, FILE_MODE)))

@@ -21,7 +21,8 @@ def contradiction(
     parts = [version[offset : offset + length] for version in versions]
     if found in parts:
         return ""
-    least, most = min(map(len, parts)), max(map(len, parts))
+    least = min(map(len, parts))
+    most = max(map(len, parts))
     if not least <= len(found) <= most:
         expected = f"{least}" if least == most else f"{least} to {most}"
         return f"{len(found)} bytes instead of {expected}"
@@ -36,7 +37,8 @@ def contradiction(
 
 def first_foreign_byte(versions: Sequence[bytes], found: bytes) -> int | None:
     """The first position at which ``found`` differs from all versions."""
-    size, number = len(found), int.from_bytes(found, "little")
+    size = len(found)
+    number = int.from_bytes(found, "little")
     foreign = int.from_bytes(b"\1" * size, "little")
     for version in versions:
         difference = (number ^ int.from_bytes(version[:size], "little")).to_bytes(size, "little")

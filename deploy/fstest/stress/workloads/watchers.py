@@ -31,9 +31,11 @@ NAME = "watchers"
 ONCE = "inotify reports each change of a name once on every mount"
 PERIOD_S = 12.0
 OTHER_WATCHES_MAX = 200
-WAIT_S, POLL_S = 100.0, 0.1
+WAIT_S = 100.0
+POLL_S = 0.1
 
-_APPEARS, _DISAPPEARS = "appears", "disappears"
+_APPEARS = "appears"
+_DISAPPEARS = "disappears"
 _EFFECTS = {
     Mask.CREATE: _APPEARS,
     Mask.MOVED_TO: _APPEARS,
@@ -93,13 +95,18 @@ class Watchers(Workload):
             self._watch_others(worker)
 
     def _change(self, worker: Worker, old: str) -> None:
-        top, new = worker.directory, f"{worker.mount.name}-{next(self._numbers)}"
+        top = worker.directory
+        new = f"{worker.mount.name}-{next(self._numbers)}"
         if not old:
-            what, effects = f"create {new}", [(new, _APPEARS)]
+            what = f"create {new}"
+            effects = [(new, _APPEARS)]
         elif worker.rng.random() < 1 / 2:
-            what, effects = f"rename {old} to {new}", [(old, _DISAPPEARS), (new, _APPEARS)]
+            what = f"rename {old} to {new}"
+            effects = [(old, _DISAPPEARS), (new, _APPEARS)]
         else:
-            what, effects, new = f"remove {old}", [(old, _DISAPPEARS)], ""
+            what = f"remove {old}"
+            effects = [(old, _DISAPPEARS)]
+            new = ""
         with worker.operation(f"{what}, fsync", reports=True) as step:
             if not old:
                 (top / new).touch(exist_ok=False)
@@ -123,7 +130,8 @@ class Watchers(Workload):
             self._ended.append(self._watchers.pop(worker))
             watcher = None
         if watcher is None:
-            began_s, inotify = now_s(), _new_inotify()
+            began_s = now_s()
+            inotify = _new_inotify()
             try:
                 with worker.operation(f"watch {NAME}"):
                     inotify.add(worker.directory)

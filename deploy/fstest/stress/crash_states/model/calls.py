@@ -29,7 +29,8 @@ from .edits import (
     Zero,
 )
 
-FILES, OUTPUT = "files", "output"
+FILES = "files"
+OUTPUT = "output"
 SHOWN_OUTPUT_BYTES = 40
 _CREATIONS = {Kind.FILE: "create", Kind.DIRECTORY: "mkdir", Kind.SYMLINK: "symlink"}
 _SETTERS = {MODE: "chmod", UID: "chown", GID: "chown", MTIME: "set the time of"}
@@ -116,7 +117,8 @@ class _Names:
         place = edit.directory, edit.name
         self._links[self.entries.pop(place, NO_INODE)] -= 1
         if edit.inode:
-            self.entries[place], self._places[edit.inode] = edit.inode, place
+            self.entries[place] = edit.inode
+            self._places[edit.inode] = place
             self._links[edit.inode] += 1
 
     def is_named(self, inode: int) -> bool:
@@ -125,7 +127,8 @@ class _Names:
 
     def path(self, inode: int, name: bytes = b"") -> str:
         """The path of an inode, or of a name in it, relative to the root."""
-        names, visited = [name] if name else [], set()
+        names = [name] if name else []
+        visited = set()
         while inode != self.root:
             if inode in visited or inode not in self._places:
                 return "a file without a name"
@@ -166,7 +169,8 @@ class _Reader:
         elif record.inode == self._output_inode:
             call = call._replace(record=None)
         elif record.inode in self.inodes:
-            size, is_named = self._sizes[record.inode], self.names.is_named(record.inode)
+            size = self._sizes[record.inode]
+            is_named = self.names.is_named(record.inode)
             path = self.names.path(record.inode)
             call = self._use_inode(call._replace(path=path, old_size=size, is_named=is_named))
         elif isinstance(record, trace.Synced | trace.Closed | trace.Released | trace.Locked) or (
@@ -187,7 +191,8 @@ class _Reader:
             if record.name == self._directory:
                 self.top = record.inode
             elif self._is_start(record):
-                self._output_inode, self.start = record.inode, len(self.calls)
+                self._output_inode = record.inode
+                self.start = len(self.calls)
             elif (record.parent, record.name) == (self.top, FILES.encode()):
                 self.names.root = record.inode
                 self._note_inode(record)
@@ -215,7 +220,9 @@ class _Reader:
     def _change_names(
         self, call: TracedCall, record: trace.Created | trace.Linked | trace.Removed | trace.Renamed
     ) -> TracedCall:
-        names, at, place = self.names, len(self.calls), (record.parent, record.name)
+        names = self.names
+        at = len(self.calls)
+        place = (record.parent, record.name)
         if isinstance(record, trace.Created):
             self._note_inode(record)
             if not record.parent:
@@ -229,7 +236,8 @@ class _Reader:
                 edits = [Bind(at, *place, record.inode)]
                 text = f"link {names.path(record.inode)} as {path}"
             case trace.Removed():
-                edits, text = [Bind(at, *place, NO_INODE)], f"remove {path}"
+                edits = [Bind(at, *place, NO_INODE)]
+                text = f"remove {path}"
             case trace.Renamed():
                 new = record.new_parent, record.new_name
                 other = names.entries.get(new, NO_INODE) if record.exchanges else NO_INODE
@@ -246,11 +254,14 @@ class _Reader:
         return call._replace(edits=tuple(edits), text=text, path=names.path(edits[0].directory))
 
     def _use_inode(self, call: TracedCall) -> TracedCall:
-        at, path, text = len(self.calls), call.path, ""
+        at = len(self.calls)
+        path = call.path
+        text = ""
         edits: list[Edit] = []
         match record := call.record:
             case trace.Opened(truncates=True):
-                edits, text = [Resize(at, record.inode, 0)], f"open {path} with O_TRUNC"
+                edits = [Resize(at, record.inode, 0)]
+                text = f"open {path} with O_TRUNC"
             case trace.Written():
                 offset = call.old_size if record.appends else record.offset
                 is_store = record.owner is None and offset + len(record.data) <= call.old_size
@@ -261,7 +272,8 @@ class _Reader:
                 edits = [Resize(at, record.inode, record.size)]
                 text = f"truncate {path} to {record.size:,} bytes"
             case trace.Allocated():
-                edits, text = _allocation(at, record, call.old_size), f"fallocate {path}"
+                edits = _allocation(at, record, call.old_size)
+                text = f"fallocate {path}"
             case trace.AttributesSet() | trace.XattrSet():
                 edits, text = self._set_attributes(at, record, path)
             case trace.Synced() if record.ranges is not None:

@@ -103,21 +103,25 @@ class PageOrder:
 
     def add(self, edit: DataEdit, old_size: int, cuts: Sequence[int]) -> None:
         """Add the changes of an edit. See ``torn`` for ``cuts``."""
-        ledger, inode, latest = self._ledger, edit.inode, self._pages[edit.inode]
-        barrier, earlier_size = self._barriers[inode], self._sizes[inode]
+        inode = edit.inode
+        latest = self._pages[edit.inode]
+        barrier = self._barriers[inode]
+        earlier_size = self._sizes[inode]
         if not isinstance(edit, Put):
             needs = barrier + (earlier_size if isinstance(edit, Resize) else [])
-            self._barriers[inode] = [ledger.add(edit.call, inode, [edit], needs)]
+            self._barriers[inode] = [self._ledger.add(edit.call, inode, [edit], needs)]
             return
         if edit.end > old_size:
             growth = Grow(edit.call, inode, edit.end)
-            self._sizes[inode] = [ledger.add(edit.call, inode, [growth], barrier + earlier_size)]
+            self._sizes[inode] = [
+                self._ledger.add(edit.call, inode, [growth], barrier + earlier_size)
+            ]
         for part in torn(edit, cuts):
             pages = range(part.start // PAGE_BYTES, (part.end - 1) // PAGE_BYTES + 1)
             needs = barrier + [latest[page] for page in pages if page in latest]
             if part.end > old_size:
                 needs += self._sizes[inode] if part.end == edit.end else earlier_size
-            latest.update(dict.fromkeys(pages, ledger.add(edit.call, inode, [part], needs)))
+            latest.update(dict.fromkeys(pages, self._ledger.add(edit.call, inode, [part], needs)))
 
 
 class WriteBehind:
@@ -160,7 +164,8 @@ class WriteBehind:
         return number
 
     def _overwrite(self, edit: Put | Zero) -> int:
-        growth, key = self._growth[edit.inode], (edit.inode, edit.start, edit.end)
+        growth = self._growth[edit.inode]
+        key = (edit.inode, edit.start, edit.end)
         at = bisect_left(growth, (edit.end, 0))
         needs = [number for _, number in growth[at : at + 1]]
         needs += [self._ranges[key]] if key in self._ranges else []

@@ -91,7 +91,8 @@ class Search:
 
     def _simpler(self, crash: Crash) -> Iterator[Crash]:
         """Without the last surviving call, or without the losses of one inode or of one call."""
-        changes, call = self.changes, self.changes[crash.last].call
+        changes = self.changes
+        call = self.changes[crash.last].call
         if crash.last > self.first:
             last = max(number for number in crash.survivors() if changes[number].call < call)
             yield Crash(last, tuple(number for number in crash.lost if number < last))
@@ -112,7 +113,8 @@ class Search:
                 turns.popleft()
                 continue
             turns.rotate(-1)
-            state, tried = self.state(crash), tried + 1
+            state = self.state(crash)
+            tried = tried + 1
             is_full = len(self.found) >= states_max and state not in self.found
             if is_full or tried > states_max * CRASHES_PER_STATE_MAX:
                 return
@@ -132,8 +134,10 @@ class Search:
 
     def _losable(self, last: int) -> Sequence[int]:
         """The uncertain changes that ``last`` does not need."""
-        changes, call = self.changes, self.changes[last].call
-        needed, losable = set(changes[last].needs), array("I")
+        changes = self.changes
+        call = self.changes[last].call
+        needed = set(changes[last].needs)
+        losable = array("I")
         for number in range(last - 1, self.first, -1):
             if number in needed:
                 needed.update(changes[number].needs)

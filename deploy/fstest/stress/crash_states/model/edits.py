@@ -6,7 +6,10 @@
 from typing import NamedTuple
 
 NO_INODE = 0
-MODE, UID, GID, MTIME = "mode", "uid", "gid", "mtime"
+MODE = "mode"
+UID = "uid"
+GID = "gid"
+MTIME = "mtime"
 
 
 class Bind(NamedTuple):

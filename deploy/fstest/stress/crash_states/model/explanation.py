@@ -10,7 +10,9 @@ from .calls import TracedCall, TracedRun
 from .crashes import Crash, Search
 from .edits import NO_INODE, Bind, Edit, Grow, Put, Resize, Zero
 
-KEPT, LOST, TORN = "", "lost", "partly lost"
+KEPT = ""
+LOST = "lost"
+TORN = "partly lost"
 ZEROED = "zeros"
 """The fate of a write that has extended its file, and has left none of its data."""
 REMEDIES_MAX = 3
@@ -76,8 +78,10 @@ class Explanation(NamedTuple):
 
 def explain(search: Search, crash: Crash) -> Explanation:
     """Describe one of the crashes of a search."""
-    run, changes = search.run, search.changes
-    at, shown = changes[crash.last].call, run.shown()
+    run = search.run
+    changes = search.changes
+    at = changes[crash.last].call
+    shown = run.shown()
     missing = [*crash.lost, *range(crash.last + 1, len(changes))]
     lost = [edit for number in missing for edit in changes[number].edits if edit.call <= at]
     lost_edits = Counter(edit.call for edit in lost)

@@ -143,7 +143,8 @@ class _OnlySynced:
         """By directory and name, the latest change. The empty name stands for the attributes."""
 
     def add(self, at: int, call: TracedCall) -> None:
-        ledger, record = self._ledger, call.record
+        ledger = self._ledger
+        record = call.record
         if isinstance(record, trace.Synced):
             numbers = ledger.before(record.covers, ledger.uncertain_of(record.inode))
             ledger.settle(at, [n for n in numbers if self._covers(record, ledger.changes[n])])
@@ -199,12 +200,12 @@ class _Unbuffered:
                 ledger.settle(at, [ledger.add(at, _subject(call.edits), call.edits)])
 
     def _write(self, at: int, call: TracedCall, edit: DataEdit) -> None:
-        ledger, inode = self._ledger, edit.inode
+        inode = edit.inode
         if isinstance(edit, Resize) or (self._writes_through and not _is_paged(call)):
             is_resize = isinstance(edit, Resize)
-            earlier = ledger.uncertain_of(inode) if is_resize else self._behind.growth(inode)
-            number = ledger.add(at, inode, [edit], earlier)
-            ledger.settle(at, [number])
+            earlier = self._ledger.uncertain_of(inode) if is_resize else self._behind.growth(inode)
+            number = self._ledger.add(at, inode, [edit], earlier)
+            self._ledger.settle(at, [number])
             self._behind.follow(inode, _size_after(edit, call), number)
         else:
             self._behind.add(edit, call.old_size, is_paged=_is_paged(call))
@@ -262,11 +263,13 @@ class _WriteBack:
                 self._after_all_data(at, call.edits)
 
     def _after_all_data(self, at: int, edits: tuple[Edit, ...]) -> int:
-        data, self._unordered = self._unordered, []
+        data = self._unordered
+        self._unordered = []
         return self._log.append(at, _subject(edits), edits, data)
 
     def _write(self, at: int, call: TracedCall, edit: DataEdit) -> None:
-        inode, size = edit.inode, _size_after(edit, call)
+        inode = edit.inode
+        size = _size_after(edit, call)
         if size > INLINE_MAX_BYTES:
             self._large.add(inode)
         elif not size:
@@ -289,7 +292,8 @@ class _WriteBack:
 
     def _sync(self, at: int, record: trace.Synced) -> None:
         """fdatasync(2) after overwrites in place leaves the log unsent (`in_place_sync.py`)."""
-        ledger, covers = self._ledger, record.covers
+        ledger = self._ledger
+        covers = record.covers
         mapped = self._mapped[record.inode]
         self._unordered += (sent := _sent(record, ledger, mapped))
         mapped[:] = sorted(set(mapped).difference(sent))
@@ -412,7 +416,8 @@ class _WholeFiles:
         return [number]
 
     def _close(self, at: int, call: TracedCall, record: trace.Closed) -> None:
-        writers, locker = self._writers[record.handle], (record.inode, record.owner)
+        writers = self._writers[record.handle]
+        locker = (record.inode, record.owner)
         has_written = record.owner in writers or (None in writers and not record.inherited)
         if call.is_named and (has_written or locker in self._lockers):
             self._publish(at, record.inode)
@@ -432,7 +437,8 @@ class _WholeFiles:
         """Later changes can be stored before a publication in the background."""
         if inode not in self._changed:
             return
-        edits, needs = self._unpublished.pop(inode, []), self._earlier[inode]
+        edits = self._unpublished.pop(inode, [])
+        needs = self._earlier[inode]
         if in_background:
             number = self._ledger.add(at, inode, edits, [*needs, *self._log.uncertain[-1:]])
         else:
@@ -443,7 +449,8 @@ class _WholeFiles:
 
     def _sync(self, at: int, call: TracedCall, record: trace.Synced) -> None:
         """The client publishes a file that may yet get a name (`client/wholefile/connected.py`)."""
-        ledger, inode = self._ledger, record.inode
+        ledger = self._ledger
+        inode = record.inode
         if not call.is_named:
             self._publish(at, inode)
         elif edits := self._unpublished[inode]:

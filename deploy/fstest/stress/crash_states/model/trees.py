@@ -52,7 +52,8 @@ class SparseContent:
         """Write, and extend the file if necessary."""
         end = start + len(data)
         for offset in range(start - start % BLOCK_BYTES, end, BLOCK_BYTES):
-            block, first = self._blocks[offset], max(start, offset)
+            block = self._blocks[offset]
+            first = max(start, offset)
             piece = data[first - start : offset + BLOCK_BYTES - start]
             block += bytes(max(0, first - offset - len(block)))
             block[first - offset : first - offset + len(piece)] = piece
@@ -60,7 +61,8 @@ class SparseContent:
 
     def _zero(self, start: int, end: int) -> None:
         for offset, block in self._blocks.items():
-            first, last = max(start - offset, 0), min(end - offset, len(block))
+            first = max(start - offset, 0)
+            last = min(end - offset, len(block))
             if first < last:
                 block[first:last] = bytes(last - first)
 
@@ -127,7 +129,8 @@ class ComparedTree(NamedTuple):
 
     def without_changes_since(self, first: "ComparedTree") -> "ComparedTree":
         """The tree without the paths that differ from those of ``first``."""
-        old, paths = first.listing(), {ROOT_PATH: self.paths[ROOT_PATH]}
+        old = first.listing()
+        paths = {ROOT_PATH: self.paths[ROOT_PATH]}
         for path, entry in self.listing().items():
             needs = [path.rpartition(b"/")[0], *([entry] if isinstance(entry, bytes) else [])]
             if old.get(path) == entry and all(needed in paths for needed in needs):
@@ -183,7 +186,8 @@ class Trees:
         return ComparedTree(paths)
 
     def _inode(self, inode: int, numbers: list[int]) -> Inode:
-        created, calls = self._run.creation(inode), self._run.calls
+        created = self._run.creation(inode)
+        calls = self._run.calls
         edits = [
             edit
             for number in numbers

@@ -154,14 +154,15 @@ class MixedActor:
 
     def _check_disconnection(self, step: WorkloadStep, file: str) -> None:
         """ENONET needs a mount that was not connected, or a fault."""
-        worker, scope = self.worker, step.scope(file)
-        period, connection = (scope.began_s, scope.ended_s), ConnectedPeriods(worker)
-        if not (self.is_offline or faults_near(worker.log.faults(), *period)):
+        scope = step.scope(file)
+        period = (scope.began_s, scope.ended_s)
+        connection = ConnectedPeriods(self.worker)
+        if not (self.is_offline or faults_near(self.worker.log.faults(), *period)):
             connection.probe()
             if connection.was_connected(*period):
                 detail = f"{step.what} failed with ENONET while {self.name} was connected"
-                raise ViolationError(NO_ERRORS, detail, worker.recent, [file])
-        worker.ledger.use(excused.NOT_CACHED, scope)
+                raise ViolationError(NO_ERRORS, detail, self.worker.recent, [file])
+        self.worker.ledger.use(excused.NOT_CACHED, scope)
 
     def plan(self, what: str, size: int = 0) -> Delivery:
         """Return the record of a change that ``change`` is about to make."""

@@ -97,7 +97,8 @@ class Documents:
             yield
         except OSError as error:
             if error.errno == errno.ESTALE:
-                worker, step = actor.worker, actor.worker.recent[-1]
+                worker = actor.worker
+                step = actor.worker.recent[-1]
                 since_s = actor.cached_s if actor.is_laptop else step.began_s
                 if worker.mount.mode == "coda":  # a fault can have taken the mount offline
                     near = faults_near(worker.log.faults(), step.began_s, now_s())
@@ -193,7 +194,8 @@ def listed_by(actor: MixedActor, setting: Setting) -> list[Listed]:
 def check_cause(conflict: Listed, documents: dict[str, Document], refused: set[str]) -> None:
     """Raise ViolationError if neither another mount's change, a quota nor a fault explains the
     conflict. ``refused``: the files whose writers have received EDQUOT."""
-    actor, entry = conflict.actor, conflict.entry
+    actor = conflict.actor
+    entry = conflict.entry
     document = documents.get(document_in(conflict.path))
     if entry.kind == Kind.REFUSED:
         has_cause = conflict.path in refused

@@ -32,11 +32,15 @@ from .hoarded_files import hoard_path
 
 T = TypeVar("T")
 
-FILES, LIMITED = Path("files"), Path("limited")
+FILES = Path("files")
+LIMITED = Path("limited")
 """Two volumes. A quota would purge the trash of FILES early."""
-DIRECTORIES, DOCUMENTS, SHARED = "directories", "documents", "shared"
+DIRECTORIES = "directories"
+DOCUMENTS = "documents"
+SHARED = "shared"
 """Directories in FILES in which every user may create and remove files."""
-VOLUME_BYTES, USER_BYTES = 256 << 10, 96 << 10
+VOLUME_BYTES = 256 << 10
+USER_BYTES = 96 << 10
 TRASH_S = 86_400
 REINTEGRATE_MAX_S = 30
 AVAILABLE = "volumes, quotas and snapshots can be created"
@@ -125,7 +129,8 @@ class WorkloadLayout:
             self.users = [*MADE_UP]
 
     async def _create_volumes(self, session: Session) -> None:
-        files, limited = volume_name(self.setting, FILES), volume_name(self.setting, LIMITED)
+        files = volume_name(self.setting, FILES)
+        limited = volume_name(self.setting, LIMITED)
         await volumes.create(session, files, _in_cluster(self.setting, FILES), Settings())
         await volumes.set_trash(session, files, TRASH_S)
         self.has_volume = True

@@ -82,7 +82,8 @@ class LimitedFiles:
 
     def write(self, actor: MixedActor, size: int) -> None:
         """Create a file. Without fsync(2), ``afs`` quarantines the data that the servers refuse."""
-        user, name = actor.rng.choice(self._layout.users), f"file-{next(self._numbers)}"
+        user = actor.rng.choice(self._layout.users)
+        name = f"file-{next(self._numbers)}"
         delivery = actor.plan(f"write {size} bytes to {LIMITED}/{name} as user {user}", size)
         delivery.syncs_data = False
         charge = Charge(name, user, delivery)
@@ -108,7 +109,8 @@ class LimitedFiles:
 
     def check(self, reader: MixedActor) -> list[Check]:
         """Check the history and the final usage."""
-        limits, faults = self._layout.quotas, reader.worker.log.faults()
+        limits = self._layout.quotas
+        faults = reader.worker.log.faults()
         refusals = check_refusals(limits, self.charges, faults)
         for charge in self.charges:
             if charge.refused and needs_excuse(limits, self.charges, charge):

@@ -91,7 +91,8 @@ class OwnFiles:
 
     def replace(self, actor: MixedActor, file: OwnFile) -> None:
         """Rename a new file over a file."""
-        (place, name), content = file.place, self._content(actor)
+        (place, name) = file.place
+        content = self._content(actor)
         delivery = actor.plan(f"rename {label_of(content)} over {file.path}", len(content))
         file.history.states.append(ChangeResult(delivery, content, is_atomic=True))
         self.deletions[actor].append(Deletion(file, file.content, delivery))
@@ -104,7 +105,8 @@ class OwnFiles:
     def unprotect_directory(self, actor: MixedActor) -> None:
         """Remove the only file of a private directory, and then let everyone enter the directory.
         The file must remain private in the trash."""
-        user, name = actor.rng.choice(self._layout.users), f"opened-{next(self._numbers)}"
+        user = actor.rng.choice(self._layout.users)
+        name = f"opened-{next(self._numbers)}"
         with actor.change(actor.plan(f"mkdir {name}"), FILES / DIRECTORIES, user) as directory:
             directory.mkdir(name, 0o700)
         file = self._new(actor, f"{DIRECTORIES}/{name}", user)
@@ -121,7 +123,8 @@ class OwnFiles:
         file = self._new(
             actor, SHARED if deletion.file.path.startswith(SHARED) else private(user), user
         )
-        file.content, (place, name) = deletion.content, file.place
+        file.content = deletion.content
+        (place, name) = file.place
         what = f"restore {deletion.file.path} from the trash as {file.path}"
         deletion.restore = actor.plan(what)
         file.history.states.append(ChangeResult(deletion.restore, file.content, is_atomic=True))
@@ -169,7 +172,8 @@ class OwnFiles:
 
     def _write(self, actor: MixedActor, file: OwnFile) -> None:
         """Create the file, or overwrite it in place."""
-        (place, name), content = file.place, self._content(actor)
+        (place, name) = file.place
+        content = self._content(actor)
         what = f"write {label_of(content)} to {file.path} as user {file.user}"
         delivery = actor.plan(what, len(content))
         file.history.states.append(ChangeResult(delivery, content, is_atomic=False))

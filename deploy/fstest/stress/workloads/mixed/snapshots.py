@@ -131,7 +131,8 @@ class Snapshots:
     def _check_contents(
         self, snapshot: CreatedSnapshot, reading: Reading, reader: MixedActor
     ) -> int:
-        creation, decided = snapshot.creation, 0
+        creation = snapshot.creation
+        decided = 0
         for file in self._files.all:
             if file.path not in reading.contents:
                 continue
@@ -156,7 +157,8 @@ class Snapshots:
 
     def _check_constancy(self, snapshot: CreatedSnapshot, reader: MixedActor) -> int:
         """A power loss can change data that was unsynced at the creation, as in the live file."""
-        creation, compared = snapshot.creation, 0
+        creation = snapshot.creation
+        compared = 0
         ended_s = creation.ended_s or now_s()
         faults = faults_near(reader.worker.log.faults(), creation.began_s, ended_s + UNSYNCED_S)
         lost_power = any(fault.loses_power for fault in faults)
@@ -190,7 +192,8 @@ def _distance_s(file: OwnFile, creation: WorkloadStep) -> float:
 
 
 def _read_step(snapshot: CreatedSnapshot, reading: Reading, path: str) -> WorkloadStep:
-    step, result = reading.step, label_of(reading.contents[path])
+    step = reading.step
+    result = label_of(reading.contents[path])
     return WorkloadStep(
         step.mount, f"read {path} in {snapshot.name}", step.began_s, step.ended_s, result
     )

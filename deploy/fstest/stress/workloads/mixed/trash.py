@@ -44,10 +44,12 @@ class Trash:
         if not recent:
             return False
         deletion = actor.rng.choice(recent)
-        file, errors = deletion.file, _purge_errors(actor)
+        file = deletion.file
+        errors = _purge_errors(actor)
         for path in self._search(actor, FILES / file.path, errors).get(file.path, []):
             top = path.parents[file.path.count("/")]
-            inside, where = str(path.relative_to(top)), " in the trash"
+            inside = str(path.relative_to(top))
+            where = " in the trash"
             with actor.calls(f"read {inside}{where}", top, file.user, errors) as directory:
                 content = directory.read(inside)
             if content == deletion.content:

@@ -69,14 +69,14 @@ class Mixed(Workload):
     def prepare(self) -> None:
         """Try each part once, which also gives every guarantee a result that no fault affects."""
         os.umask(0o022)
-        first, files = self._ordinary[0], self._files
+        first = self._ordinary[0]
         self._layout.create(first.worker)
         self._documents.create()
         for hoard in self._hoards.values():
             hoard.create(self.setting)
-        files.create(first)
+        self._files.create(first)
         self._try_snapshots(first)
-        files.remove(first, files.take(first))
+        self._files.remove(first, self._files.take(first))
         assert self._trash is not None
         if not self._trash.visit(first, restores=True) and not self._layout.has_volume:
             self._layout.omit("trash", "the volume's trash is disabled")
@@ -206,7 +206,8 @@ class Mixed(Workload):
         return checks
 
     def _check_survival(self, reader: MixedActor, tree: dict[str, bytes], kept: set[bytes]) -> int:
-        end, count = reader.worker.recent[-1], 0
+        end = reader.worker.recent[-1]
+        count = 0
         for document in self._documents.all:
             files = {
                 path.removeprefix(f"{DOCUMENTS}/"): content

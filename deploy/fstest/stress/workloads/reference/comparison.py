@@ -68,7 +68,8 @@ class ResultDifference(NamedTuple):
     def describe(self) -> str:
         """Both results. Of a tree, only the lines that differ are shown."""
         last = self.steps[-1]
-        local, found = self.expected.split("\n"), last.result.split("\n")
+        local = self.expected.split("\n")
+        found = last.result.split("\n")
         return "\n".join(
             [
                 f"{last.what}:",
@@ -86,7 +87,8 @@ class _Run:
     """One program. ``lines``: with the calls that close its files and read its tree."""
 
     def __init__(self, program: Program, name: str, site: ComparisonSite) -> None:
-        self.program, self.name = program, name
+        self.program = program
+        self.name = name
         used = sorted({line.split()[0] for line in program if line not in EVENTS})
         self.lines: list[str] = []
         for line in program:
@@ -116,7 +118,8 @@ class _Run:
         if isinstance(local, Times) and isinstance(found, Times):
             earlier = self._times.get(local.inode, (None, None))
             self._times[local.inode] = local, found
-            local, found = describe_times(local, earlier[0]), describe_times(found, earlier[1])
+            local = describe_times(local, earlier[0])
+            found = describe_times(found, earlier[1])
         step.ended_s, step.result = now_s(), str(found)
         self.steps.append(step)
         if local != found:
@@ -186,23 +189,27 @@ class Comparer:
                         run.own_steps += 1
             if event is not None:
                 assert site.traveller is not None, "only such a site gets events"
-                began_s, result = now_s(), site.traveller.execute(event)
+                began_s = now_s()
+                result = site.traveller.execute(event)
                 for run in runs:
                     run.compare(WorkloadStep(site.views[0].mount, event, began_s), "ok", result)
         if site.traveller is not None:
             self._check_servers(site, site.traveller, runs)
 
     def _check_servers(self, site: ComparisonSite, traveller: Traveller, runs: list[_Run]) -> None:
-        servers, conflicts = MountView(*traveller.on_servers), traveller.take_conflicts()
+        servers = MountView(*traveller.on_servers)
+        conflicts = traveller.take_conflicts()
         names = {run.name for run in runs}
         for run in runs:
             own = [text for name, text in conflicts if name == run.name or name not in names]
             run.compare(WorkloadStep(site.views[0].mount, "conflicts", now_s()), "", "\n".join(own))
-            step, tree = WorkloadStep(servers.mount, TREE, now_s()), run.local[len(run.lines) - 1]
+            step = WorkloadStep(servers.mount, TREE, now_s())
+            tree = run.local[len(run.lines) - 1]
             run.compare(step, tree, self._call(site, servers, run, TREE))
 
     def _call(self, site: ComparisonSite, view: MountView, run: _Run, line: str) -> Result:
-        is_oracle, process = view is self._local, line.split(maxsplit=1)[0]
+        is_oracle = view is self._local
+        process = line.split(maxsplit=1)[0]
         is_foreign = is_oracle or site.is_foreign
         if is_foreign and any("times " in call for call in run.program):
             _wait_for_tick(run.returned_ns or time.time_ns())

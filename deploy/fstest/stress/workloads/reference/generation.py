@@ -13,7 +13,8 @@ from itertools import count, cycle
 from .....machine.user_ids import MADE_UP
 from .syntax import DISCONNECT, EVENTS, PROCESSES, RECONNECT, Program
 
-CALLS_MIN, CALLS_MAX = 8, 40
+CALLS_MIN = 8
+CALLS_MAX = 40
 OTHER_USER = MADE_UP[0]
 
 _OPEN = "open NEW_FILE NAME FLAGS"

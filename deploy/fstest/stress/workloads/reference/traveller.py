@@ -42,7 +42,8 @@ class Traveller:
 
     def start(self, volume: str) -> None:
         """Create the volume, and mount. Failure, TideError."""
-        path, settings = f"/{self._directory}", Settings(bytes_max=QUOTA_BYTES)
+        path = f"/{self._directory}"
+        settings = Settings(bytes_max=QUOTA_BYTES)
         in_session(
             Target(self._source), lambda session: volumes.create(session, volume, path, settings)
         )

@@ -43,10 +43,12 @@ ONE_MOUNT = "one mount gives the results of a local disk"
 TWO_MOUNTS = "two mounts give the results of one local disk"
 OFFLINE = "offline periods change no result and cause no conflict"
 OUTAGES = "an outage beyond the session lease changes no result"
-PROGRAMS, VOLUME = "programs", "volume"
+PROGRAMS = "programs"
+VOLUME = "volume"
 BATCH = 25
 """The number of programs that share events."""
-INTERLEAVED, INTERLEAVED_SHARE = 8, 0.2
+INTERLEAVED = 8
+INTERLEAVED_SHARE = 0.2
 """In a test with faults, so many programs take turns in this share of the steps."""
 SHRINK_MAX_S = 120
 
@@ -63,7 +65,9 @@ class Reference(Workload):
 
     def prepare(self) -> None:
         """Start the processes, and in mode ``coda`` the traveller."""
-        setting, plan, (worker,) = self.setting, self.setting.plan, self.workers
+        setting = self.setting
+        plan = self.setting.plan
+        (worker,) = self.workers
         top = PurePath(setting.directory, REFERENCE)
         views = [
             MountView(mount.name, Path(mount.point, top, PROGRAMS)) for mount in setting.mounts[:2]
@@ -124,11 +128,13 @@ class Reference(Workload):
         worker.pause(now_s() - began_s if len(self.setting.plan.workloads) > 1 else 0)
 
     def _test(self, guarantee: str) -> None:
-        site, rng = self._sites[guarantee], self.workers[0].rng
+        site = self._sites[guarantee]
+        rng = self.workers[0].rng
         events = () if site.traveller is None else random_events(rng)
         count = BATCH if OFFLINE in self._sites else 1
         if count == 1 and self.setting.plan.faults and rng.random() < INTERLEAVED_SHARE:
-            site, count = site._replace(takes_turns=True), INTERLEAVED
+            site = site._replace(takes_turns=True)
+            count = INTERLEAVED
         given = self.setting.plan.calls
         programs = [given] if given else [random_program(rng, events) for _ in range(count)]
         if found := self._compare(site, programs):
@@ -223,7 +229,8 @@ class Reference(Workload):
         return shrink(difference, trial)
 
     def _violation(self, guarantee: str, difference: ResultDifference) -> ViolationError:
-        plan, site = self.setting.plan, self._sites[guarantee]
+        plan = self.setting.plan
+        site = self._sites[guarantee]
         words = [word for path in plan.paths[: len(site.views)] for word in ("--path", path)]
         words = words or ["--mode", plan.mode, "--mounts", str(len(site.views))]
         if plan.disk_cache:
