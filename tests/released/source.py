@@ -18,8 +18,9 @@ RELEASES = {
     "0.4": "2a7ae816",
     "0.5": "11a1efc6",
     "0.6": "e4339f67",
+    "0.7": "16ed5c50",
 }
-"""The commit of each earlier release, the oldest first (docs/reference/releases.md)."""
+"""The commit of each release, the oldest first (docs/reference/releases.md)."""
 FIRST_RELEASE, LAST_RELEASE = "0.1", "0.6"
 REFUSED_RELEASE = "0.5"
 """The newest release whose processes this one refuses."""
