@@ -162,6 +162,11 @@ def migration(log, release, steps):
     scenes.cached_replies(log)
 
 
+def snapshot_limit(log):
+    log.lead("0.2", 2)
+    scenes.too_many_snapshots(log)
+
+
 def unchecked(log, version, is_migrating=False):
     """Entries that the leader of a release would have refused or rewritten."""
     if is_migrating:
@@ -178,6 +183,7 @@ HISTORIES = {
         for release, version in [*VERSIONS.items(), *(("0.7", old) for old in range(6))]
     },
     "all-releases": all_releases,
+    "snapshot-limit-by-0.2": snapshot_limit,
     **{
         f"migration-{stage}-by-{release}": partial(migration, release=release, steps=steps)
         for stage, steps in (("first-pass", 2), ("second-pass", 6), ("complete", 11))

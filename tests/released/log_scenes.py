@@ -5,6 +5,7 @@ the entries that fail come from races and from batches.
 """
 
 import random
+from functools import partial
 
 from msgspec.structs import replace
 from tidefs.fs import snapshot_inodes as views
@@ -20,6 +21,7 @@ from tidefs.fs.messages.quotas import ReserveBudgets, SetQuota
 from tidefs.fs.messages.replace import Replace
 from tidefs.fs.messages.trash import Restore
 from tidefs.fs.messages.volumes import CreateVolume, RemoveVolume, Role, Settings, VolumeState
+from tidefs.fs.replicated_limits import SNAPSHOTS_MAX
 from tidefs.metaserver.state import entries, keys
 from tidefs.metaserver.state.operations.registry import OPERATIONS
 from tidefs.tests.fuzz.hostile import Hostile, kinds
@@ -197,6 +199,7 @@ def batches(log):
     batch(log, meta.SetAttributes(views.inode_in(views.NUMBER_END, file.inode), mode=0o600))
     batch(log, meta.SetXattr(file.inode, b"user.batched", b"value", 0))
     batch(log, patch(file.inode), closes=[modlog.BatchedClose(1, file.inode)])
+    batch(log, patch(small_file(log, home, b"timed").inode, written_ns=log.now_ns - 10**8))
     batch(log, create(home, b"guarded"), guards=[])
     ended = batch(log, create(home, b"a"), create(home, b"b"), meta.Unlink(home, b"a"))
     log.do(modlog.BeginLog(ended.log, is_durable=True))
@@ -219,12 +222,12 @@ def trash_and_snapshots(log):
     log.do(snapshots.CreateSnapshot(below, b"second"))
     log.do(meta.Unlink(below, b"0"))
     first_bin, first_hour = len(log.entries), log.now_ns // HOUR_NS
-    log.race(meta.Unlink(below, b"1"), (patch(files[1].inode), b"late", None))
+    log.do(meta.Unlink(below, b"1"))
+    log.race(entries.Reap([files[1].inode]), (patch(files[1].inode), b"late", None))
     batch(log, patch(files[1].inode), meta.Unlink(below, b"2"), patch(files[2].inode))
     log.now_ns += HOUR_NS
     private = [modlog.Ancestor(below, home, 0o700, 5, 5, None)]
-    unlink = batched(log, meta.Unlink(below, b"3"))
-    batch(log, replace(unlink, ancestors=private) if log.has(4) else unlink)
+    batch(log, batched(log, meta.Unlink(below, b"3"), ancestors=private))
     log.do(meta.Rename(below, b"4", below, b"5", 0))
     log.do(meta.Unlink(below, b"large"))
     log.do(meta.Unlink(home, b"link"))
@@ -238,6 +241,44 @@ def trash_and_snapshots(log):
         log.do(entries.PurgeHour(home, first_hour))
     for _ in range(3):
         log.do(entries.Reap([file.inode for file in files]))
+
+
+def trash_directories(log):
+    """Names that are deleted repeatedly, in directories that move or vanish, and then discarded."""
+    home = volume(log)
+    log.do(snapshots.SetTrash(home, 30 * 86_400))
+    outer = directory(log, home, b"outer")
+    inner = directory(log, outer, b"inner")
+    log.do(meta.SetXattr(inner, b"user.a", b"value", 0))
+    deleted = []
+    for _ in range(3):
+        deleted.append(small_file(log, inner, b"again").inode)
+        log.do(meta.Unlink(inner, b"again"))
+    log.do(entries.Reap(deleted))
+    moved = directory(log, home, b"moved")
+    log.do(meta.Rename(outer, b"inner", moved, b"inner", 0))
+    log.now_ns += HOUR_NS
+    log.do(meta.RemoveDirectory(moved, b"inner"))
+    log.do(meta.RemoveDirectory(home, b"outer"))
+    log.do(entries.Reap([inner, outer]))
+    top = views.inode_in(views.TRASH, home)
+    if log.release not in BEFORE_SNAPSHOTS:  # see ``_names_a_view``
+        batch(log, meta.RemoveDirectory(top, b"absent"), meta.Unlink(top, b"absent"))
+    for number in range(1, 25):  # the numbers of bins and of trash directories are not replied
+        in_tree = views.inode_in(views.TRASH_DIRECTORIES, number)
+        in_bin = partial(views.inode_in, views.TRASH + number)
+        for request in (
+            meta.Unlink(in_tree, b"again"),
+            meta.Unlink(in_bin(inner), b"again"),
+            meta.Unlink(in_bin(inner), b"again.~1~"),
+            meta.RemoveDirectory(in_bin(moved), b"inner"),
+            meta.RemoveDirectory(in_bin(home), b"outer"),
+        ):
+            log.race(request, request)
+    log.do(entries.Reap([*deleted, inner, outer]))
+    log.do(RemoveVolume(home, True))
+    for _ in range(3):
+        log.do(entries.Reap([home, *deleted, inner, outer]))
 
 
 def quotas_and_feeds(log):
@@ -357,12 +398,19 @@ def handles_of_aliases(log):
     log.do(entries.ReserveHandles(10))
 
 
+def too_many_snapshots(log):
+    home = directory(log)
+    names = [b"%d" % number for number in range(SNAPSHOTS_MAX + 2)]
+    log.race(*(snapshots.CreateSnapshot(home, name) for name in names))
+
+
 def play_all(log):
     for scene in (
         names,
         chunks,
         batches,
         trash_and_snapshots,
+        trash_directories,
         quotas_and_feeds,
         access,
         administration,
@@ -423,11 +471,17 @@ def hostile(log, count):
     for _ in range(count // 3):
         made = [client.request(kind) for kind in chance.choices(changes, k=3)]
         made = [(request, payload, None) for request, payload in made if not _adds_chunks(request)]
+        made = [one for one in made if not _affects_root_volume(one[0])]
         if log.release in BEFORE_SNAPSHOTS:
             made = [one for one in made if not _names_a_view(fields_of(one[0]))]
         for (request, _, _), reply in zip(made, log.race(*made), strict=True):
             if reply is not None:
                 client.learn(request, reply)
+
+
+def _affects_root_volume(request):
+    """It must stay writable for the later scenes."""
+    return 1 in (getattr(request, "root", 0), getattr(request, "volume", 0))
 
 
 def _names_a_view(fields):
