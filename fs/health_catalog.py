@@ -66,12 +66,6 @@ GROUPS = (
                 "Free space on the leader's disk, or repair the disk",
             ),
             Check(
-                "MIGRATION_PAUSED",
-                WARNING,
-                "The leader lacks the space to migrate metadata after an upgrade",
-                "Free the space that the finding states on the leader's disk",
-            ),
-            Check(
                 "METADATA_DISK_LOW",
                 WARNING,
                 "The free space on the leader's disk is below twice the reserve. The reserve is"

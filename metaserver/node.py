@@ -30,7 +30,7 @@ from .replication.peers.snapshot_receiver import SnapshotReceiver
 from .replication.peers.snapshot_sender import SnapshotSender
 from .replication.peers.transport import Transport
 from .replication.start import start_driver
-from .replication.upgrade import Upgrade
+from .replication.upgrade import upgrade
 from .service.admission import Admission
 from .service.member_status import MemberView
 from .service.monitoring.monitor import Monitor
@@ -174,7 +174,6 @@ class _Node:
             self._sender.needed_from,
         )
         self._handover = SpaceHandover(self._transport, driver, config.server)
-        self._upgrade = Upgrade(self._transport, driver, config.server, config.session_lease)
         self._view = MemberView(
             config,
             driver,
@@ -208,7 +207,6 @@ class _Node:
         for task in (
             self._checkpointer.run,
             self._handover.run,
-            self._upgrade.run,
             self._sender.run,  # needed before a term begins: a commit may require a snapshot
             self._router.keep_announcing_members,
             self._router.state_checks.run,
@@ -278,8 +276,10 @@ class _Node:
     async def _keep_leading(self) -> None:
         while True:
             number = await self._driver.wait_leading()
-            began_ns = self._ports.clock.monotonic_ns()
-            term = Term(self._config, self._ports, self._driver, self._view, number)
-            await term.run(partial(self._begin_term, began_ns))
+            await upgrade(self._driver, number, self._config.session_lease)
+            if not self._driver.is_upgrading:
+                began_ns = self._ports.clock.monotonic_ns()
+                term = Term(self._config, self._ports, self._driver, self._view, number)
+                await term.run(partial(self._begin_term, began_ns))
             await self._driver.wait_not_leading(number)
             await self._router.end_term()

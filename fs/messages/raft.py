@@ -152,17 +152,6 @@ class Greet(Request[Done]):
     run: int
 
 
-class ClusterVersion(Message):
-    """A member can apply the log under all cluster versions up to ``newest``."""
-
-    newest: int
-
-
-@method(0x040B)
-class GetClusterVersion(Request[ClusterVersion]):
-    """Query a member's cluster version."""
-
-
 RaftMessage: TypeAlias = (
     RequestVote
     | VoteReply

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import trio
 
-from ...fs.errors import Code, TideError
 from ...fs.messages.check import CompareCopies, Divergence, ReplicasCompared
 from ..state.machine import State
 from ..state.records import ChunkRecord
@@ -19,8 +18,6 @@ async def compare_replicas(
     state: State, chunks: ChunkManager, request: CompareCopies
 ) -> ReplicasCompared:
     """Answer a ``CompareCopies``."""
-    if not state.writers.are_recorded:
-        raise TideError(Code.NOT_SUPPORTED, "it needs cluster version 4: upgrade all metaservers")
     records, last = state.tables.chunks.some(request.after, CHUNKS_AT_ONCE)
     found: list[Divergence] = []
     divergent = chunks.reverted.divergent

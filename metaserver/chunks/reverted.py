@@ -60,7 +60,7 @@ class RevertedServers:
 
     def advance(self, server: int, generation: int) -> None:
         """Log the generation of a heartbeat. After a failure, the next heartbeat does."""
-        if generation > self.logged(server) and self._state.totals.rules.generations:
+        if generation > self.logged(server):
             with suppress(TideError):
                 self._driver.propose(NoteGeneration(server, generation), lambda *_: None)
 

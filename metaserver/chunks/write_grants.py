@@ -415,7 +415,7 @@ class Grants:
         chunk = self._state.chunk(handle)
         if chunk is None or chunk.in_doubt:  # no client has read it since an invalidation
             return
-        if self._state.writers.are_recorded and self._servers.is_unclean(handle, chunk.version):
+        if self._servers.is_unclean(handle, chunk.version):
             await self._driver.perform(AddWriter(FAULT, [handle]))
 
     def next_version(self, handle: int) -> ChunkVersion:

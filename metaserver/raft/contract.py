@@ -156,10 +156,6 @@ class Core(Protocol):
     ``raft/core.py`` has the only implementation. The driver may rely only on this interface.
     """
 
-    reports_vote_timeout: bool
-    """Whether the other members understand ``HeartbeatReply.vote_timeout_ms``. Set by the
-    driver."""
-
     # --- state ---
 
     @property

@@ -49,7 +49,6 @@ class Member(Core):
     """The implementation of ``Core``, which documents the methods."""
 
     def __init__(self, begin: Begin) -> None:
-        self.reports_vote_timeout = False
         self._state = MemberState(begin)
         self._election = Election(self._state)
         self._ready: Ready | None = None
@@ -202,9 +201,7 @@ class Member(Core):
         state = self._state
         state.leader_heard(sender)
         state.log.commit(message.commit_index)
-        vote_timeout_ms = (
-            state.timing.election_min_ns // NS_PER_MS if self.reports_vote_timeout else 0
-        )
+        vote_timeout_ms = state.timing.election_min_ns // NS_PER_MS
         last_index = state.log.last_index
         reply = HeartbeatReply(state.term, message.round, last_index, vote_timeout_ms)
         state.outbox.send(sender, reply)

@@ -15,6 +15,7 @@ from ..state.machine import State
 from ..storage.log import Log
 from ..storage.log_entries import entry_of
 from ..storage.store import Store
+from ..upgrade.opening import after_entry, is_upgrading
 from .log_suffix import LogSuffix
 
 SLICE_ENTRIES = 256
@@ -51,6 +52,7 @@ class Applier:
         self.store = store
         self._changed = store.changed
         self.state = state
+        self.is_upgrading = is_upgrading(state)
         self._log = oplog
         self._suffix = suffix
         self._clock = clock
@@ -110,6 +112,9 @@ class Applier:
         self._half_applied = True
         applied = self.state.apply(entry)
         self._half_applied = False
+        if self.is_upgrading:
+            self.state = after_entry(self.state)
+            self.is_upgrading = is_upgrading(self.state)
         if applied.effects:
             self._follow(record.term, applied.effects)
         self._answer(record.index, applied.reply)
@@ -127,6 +132,7 @@ class Applier:
         self.store.close()
         self.store = store
         self.state = state
+        self.is_upgrading = is_upgrading(state)
         self._changed = store.changed
         self.replaced_count += 1
         self._unapplied.clear()

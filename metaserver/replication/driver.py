@@ -110,8 +110,13 @@ class Driver:
 
     @property
     def state(self) -> State:
-        """The applied state. Installing a checkpoint replaces the object."""
+        """The applied state. A received checkpoint and the end of an upgrade replace the object."""
         return self._applier.state
+
+    @property
+    def is_upgrading(self) -> bool:
+        """Whether the state still follows the rules of an older cluster version."""
+        return self._applier.is_upgrading
 
     @property
     def store(self) -> Store:

@@ -10,10 +10,10 @@ from typing import Any, NamedTuple
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import FRAME_PAYLOAD_MAX_BYTES, LOG_BATCH_MAX_ENTRIES, MIB
-from ...fs.messages.base import Message, Request, to_version_1, to_wire
+from ...fs.messages.base import Message, Request, to_wire
 from ...fs.ports.clock import Clock
 from ..raft.contract import Record
-from ..state.entries import LogEntry, RaiseVersion
+from ..state.entries import LogEntry
 from ..state.records import Totals
 from .timestamps import Timestamper
 
@@ -76,14 +76,10 @@ class Proposals:
         return bodies
 
     def _stamp(self, proposal: Proposal, index: int, term: int, totals: Totals) -> bytes:
-        """Timestamp and pack an entry. The entry that raises the cluster version uses the format of
-        the new version, so a member that wrongly claimed to support that version cannot read it,
-        and stops."""
+        """Timestamp and pack an entry."""
         request = proposal.request
         origin = proposal.origin
-        with_wall = totals.rules.wall_times or isinstance(request, RaiseVersion)
-        time_ns, wall_ns = self._stamper.stamp(term, totals, with_wall=with_wall)
-        fields = to_wire(request) if totals.rules.protocol_2_fields else to_version_1(request)
+        time_ns, wall_ns = self._stamper.stamp(term, totals)
         return LogEntry(
             index=index,
             term=term,
@@ -92,7 +88,7 @@ class Proposals:
             slot=origin.slot,
             sequence=origin.sequence,
             method=request.METHOD,
-            fields=list(fields),
+            fields=list(to_wire(request)),
             payload=bytes(proposal.payload),
             wall_ns=wall_ns,
         ).packed()

@@ -26,11 +26,11 @@ from ...fs.rpc.wakeups import WakeupEvent
 from ..raft.contract import Core, Envelope, HardState, Ready, Record, Role
 from ..raft.validation import LostRecordsError
 from ..state.effects import Effect
-from ..state.machine import State
 from ..storage.checkpoint import Checkpoint
 from ..storage.hard_state import PATH, HardStateFile
 from ..storage.recovery import Recovered, restart_log
 from ..storage.store import Store
+from ..upgrade.opening import open_state
 from .apply import Applier
 from .conditions import Conditions
 from .core_timer import CoreTimer
@@ -281,10 +281,9 @@ class ReadyLoop:
         self._core.advance(ready, elapsed_ns(self._clock))
 
     def _post(self, envelopes: Sequence[Envelope]) -> None:
-        if self.applier.state.totals.rules.wall_times:  # older members may not know the field
-            envelopes = self._group_clock.stamp(envelopes)
-            if errors := internal_errors():
-                envelopes = [_with_errors(envelope, errors) for envelope in envelopes]
+        envelopes = self._group_clock.stamp(envelopes)
+        if errors := internal_errors():
+            envelopes = [_with_errors(envelope, errors) for envelope in envelopes]
         self._appends.post(envelopes)
 
     async def _store_hard_state(self, state: HardState) -> None:
@@ -330,15 +329,10 @@ class ReadyLoop:
 
     async def _apply(self) -> None:
         """Apply a slice of the committed entries, and yield to other tasks if more remain."""
-        before = self.applier.applied_index
         recorder.set_paused(self._core.role is not Role.LEADER)  # it would repeat the leader
         await self.applier.apply_slice()
         recorder.set_paused(False)
-        applied_index = self.applier.applied_index
-        self._read_index.applied(applied_index)
-        if applied_index > before:
-            rules = self.applier.state.totals.rules
-            self._core.reports_vote_timeout = rules.timeout_in_heartbeats
+        self._read_index.applied(self.applier.applied_index)
         if self.applier.is_behind:
             await trio.lowlevel.checkpoint()
 
@@ -350,7 +344,7 @@ class ReadyLoop:
 
     async def _install(self, checkpoint: Checkpoint, store: Store, installed: trio.Event) -> None:
         """Install a received checkpoint. Called between two Readies."""
-        state = State(store.kv)
+        state = open_state(store.kv)
         index = state.totals.applied_index
         term = state.totals.applied_term
         if self.leads():

@@ -24,17 +24,13 @@ class Timestamper:
         self._stamped_ns = clock.monotonic_ns()
         self._wall_ns = 0
 
-    def stamp(self, term: int, totals: Totals, *, with_wall: bool) -> tuple[int, int]:
-        """The cluster time and the wall time of the next entry. Without ``with_wall``, as in
-        version 0, the first value serves as both and never goes back, and the second is 0."""
+    def stamp(self, term: int, totals: Totals) -> tuple[int, int]:
+        """The cluster time and the wall time of the next entry."""
         now_ns = self._clock.monotonic_ns()
         wall_ns = self._clock.wall_ns()
         passed_ns = now_ns - self._stamped_ns
         self._stamped_ns = now_ns
         least_ns = max(self._time_ns, totals.time_ns) + 1
-        if not with_wall:
-            self._time_ns = max(least_ns, wall_ns)
-            return self._time_ns, 0
         self._time_ns = max(least_ns, self._time_ns + passed_ns)
         before_ns = self._wall_ns if self._term == term else totals.wall_ns
         if wall_ns <= before_ns < wall_ns + STEP_BACK_NS:

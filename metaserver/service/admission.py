@@ -94,11 +94,12 @@ class Admission:
             nursery.start_soon(self._replacement.run)
 
     async def _import_authority(self) -> None:
-        """Import the authority from its files once this member leads and the cluster version allows
-        it."""
+        """Import the authority from its files once this member leads."""
         while True:
             term = await self._driver.wait_leading()
-            await self._driver.until(lambda: self._has_version() or not self._driver.leads())
+            await self._driver.until(
+                lambda: not self._driver.is_upgrading or not self._driver.leads()
+            )
             key = self._files.text(AUTHORITY_KEY)
             if key and self._driver.leads() and self._driver.state.authority() is None:
                 entry = SecureCluster(self._files.text(AUTHORITY).encode(), key.encode())
@@ -107,9 +108,6 @@ class Admission:
                 except TideError as error:
                     log.warning("the cluster has no authority yet: %s", error)
             await self._driver.wait_not_leading(term)
-
-    def _has_version(self) -> bool:
-        return self._driver.state.totals.rules.access
 
     # --- identities --------------------------------------------------------------------------
 
@@ -172,8 +170,6 @@ class Admission:
     async def _record(self, certificate: bytes) -> None:
         """Record the key in a new certificate. If that fails, its holder reports it later."""
         state = self._driver.state
-        if not state.totals.rules.authority_replacement:
-            return
         holder = examine(certificate, [])
         stage = wanted_stage(trust_in(state, state.tables.key_records.rotation()))
         record = KeyRecord(
@@ -187,7 +183,5 @@ class Admission:
     def _authority(self) -> Authority:
         found = self._driver.state.authority()
         if found is None:
-            raise TideError(
-                Code.UNAVAILABLE, "the metaservers are being upgraded: try again when all are"
-            )
+            raise TideError(Code.UNAVAILABLE, "the cluster is still starting: try again")
         return Authority(*found)

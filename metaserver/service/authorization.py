@@ -246,7 +246,7 @@ _REFUSED = meta.SetAttributes(0)
 
 
 class PathAuthorization:
-    """The path checks of one leader. Until the migration is complete, every request passes."""
+    """The path checks of one leader."""
 
     def __init__(self, state: State, sessions: SessionManager) -> None:
         self._state = state
@@ -264,7 +264,7 @@ class PathAuthorization:
     ) -> None:
         """Raise TideError if the session has no path to an inode of the request. Checks that share
         ``paths`` share one bound on their work."""
-        if not self._applies or isinstance(request, _WITHOUT_PATH):
+        if isinstance(request, _WITHOUT_PATH):
             return
         paths = paths or PathRights(self._state, access)
         for inode in inodes_of(request):
@@ -275,8 +275,6 @@ class PathAuthorization:
 
     def admitted(self, access: Access, request: Request[Any], session: int) -> Request[Any]:
         """Return the part of a request for which the session has paths, or raise TideError."""
-        if not self._applies:
-            return request
         paths = PathRights(self._state, access)
 
         def has_path(inode: int) -> bool:
@@ -301,7 +299,7 @@ class PathAuthorization:
         """Verify the open files and leases that a session is about to reclaim. A new leader cannot
         confirm that the session had them, so only orphans, which have no path, are accepted
         unverified."""
-        if not self._applies or not access.is_limited_by_path:
+        if not access.is_limited_by_path:
             return
         session = request.session
         paths = PathRights(self._state, access)
@@ -359,15 +357,11 @@ class PathAuthorization:
     def may_lease(self, access: Access, reply: Message) -> bool:
         """Whether a reply may grant leases. A directory without search permission can be listed,
         but gives no path to its files."""
-        if not self._applies or not isinstance(reply, meta.Listing):
+        if not isinstance(reply, meta.Listing):
             return True
         tables = self._state.tables
         directory = tables.inodes.get(reply.directory.inode)
         return directory is None or Rights(tables, access).may_search(tables, directory)
-
-    @property
-    def _applies(self) -> bool:
-        return self._state.totals.rules.has_back_references
 
     def _admitted_batch(
         self, paths: PathRights, access: Access, request: modlog.Reintegrate, session: int

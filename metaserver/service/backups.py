@@ -146,7 +146,6 @@ class Backups:
             entry = NoteBackup(request.run)
         elif isinstance(request, ReleaseBackup):
             entry = EndPins(totals.applied_index, 0)
-        self._driver.state.precheck(entry)  # members of earlier releases do not know the entry
         await perform_with_retry(self._driver, entry)
         incoming.reply(Done())
 

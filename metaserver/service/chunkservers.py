@@ -44,7 +44,6 @@ from ...fs.ports.network import Principal
 from ...fs.process.quantities import format_size
 from ..chunks import locations
 from ..chunks.replica_check import files_only_on
-from ..state.earlier.refusals import check_available
 from ..state.entries import DrainServers, ForgetServers
 from ..state.read_requests import Answer
 from .leader import Leader
@@ -84,7 +83,6 @@ class ChunkserverAdministration:
 
     async def drain(self, request: DrainChunkservers) -> Answer:
         """Answer a ``DrainChunkservers``."""
-        check_available(self._leader.state.totals.rules, DrainChunkservers)
         async with self._deciding:
             draining = self._leader.state.draining()
             new = [server for server in request.servers if server not in draining]
@@ -98,7 +96,6 @@ class ChunkserverAdministration:
 
     async def forget(self, request: ForgetChunkservers) -> Answer:
         """Answer a ``ForgetChunkservers``."""
-        check_available(self._leader.state.totals.rules, ForgetChunkservers)
         await self._leader.chunks.wait_settled()
         async with self._deciding:
             for server in request.servers:

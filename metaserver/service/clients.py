@@ -192,7 +192,7 @@ async def check_history(leader: Leader, request: CheckHistory) -> Answer:
     """Answer ``CheckHistory``."""
     tables = leader.state.tables
     totals = leader.state.totals
-    if totals.rules.named_terms and tables.terms.last_in(totals.applied_term) is None:
+    if tables.terms.last_in(totals.applied_term) is None:
         try:
             await leader.driver.perform(NameTerm(leader.ports.randomness.bytes(NAME_BYTES)))
         except TideError as error:

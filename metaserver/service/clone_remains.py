@@ -1,7 +1,7 @@
 """Removes what clones leave: the temporary snapshots of ended sessions, and unfinished clones that
 were deleted into the trash.
 
-The leader does both with ordinary entries, so members of release 0.6 reach the same state.
+The leader does both with ordinary entries.
 """
 
 import logging

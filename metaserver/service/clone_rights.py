@@ -30,7 +30,6 @@ from ...fs.messages.locks import SetLock
 from ...fs.messages.modlog import BatchedChange, BeginLog, Guard, Reintegrate
 from ...fs.messages.own_snapshots import CreateOwnSnapshot, ListOwnSnapshots, RemoveOwnSnapshot
 from ...fs.messages.volumes import ListVolumes, Volumes
-from ..state.earlier.refusals import check_available
 from ..state.machine import State
 from ..state.operations.reintegrate import foreseen_errors
 from ..state.path_rights import PathRights
@@ -71,7 +70,6 @@ class CloneRights:
     """The rights of the user of one request, which has arrived in ``session``."""
 
     def __init__(self, state: State, request: CloneAsUser, session: int) -> None:
-        check_available(state.totals.rules, CloneAsUser)  # the cluster version may be too old
         if not request.top:
             raise TideError(Code.INVALID, "the user has reached no directory")
         self._state = state

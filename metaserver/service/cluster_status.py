@@ -17,7 +17,6 @@ from ..state.read_requests import Answer
 from ..state.snapshot_reads import live_inode_for
 from ..state.snapshots.charges import TOTAL
 from ..state.tables.inode import Inode
-from ..state.versions import NEWEST
 from . import chunkservers
 from .health.checks import alerts
 from .leader import Leader
@@ -127,7 +126,7 @@ def status(leader: Leader, *, limited: bool) -> Status:
         has_referrals=any(record.location for record in leader.state.tables.volume_states.all()),
         repair=leader.maintenance.repair_progress(),
         cluster_version=totals.version,
-        cluster_version_max=NEWEST,
+        cluster_version_max=totals.version,
         older_sessions=_older_sessions(leader),
     )
 
@@ -153,7 +152,6 @@ def _notes(leader: Leader) -> Iterator[str]:
     if stored_bytes := leader.state.tables.trash.stored_bytes():
         yield f"deleted files take {format_size(stored_bytes)} in the trash, until space is needed"
     yield from chunkservers.notes(leader)
-    yield from leader.migration.notes()
     if note := leader.view.storage_note():
         yield note
 

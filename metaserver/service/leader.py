@@ -52,12 +52,12 @@ from .feeds import FeedKeeper
 from .incidents import IncidentLog
 from .maintenance_windows import MaintenanceWindows
 from .member_status import MemberView
-from .migration import Migration
 from .moves.coordinator import MoveCoordinator
 from .moves.participant import MoveParticipant
 from .moves.writers import WriterSearch
 from .mutations import Mutations
 from .reachability import Reachability
+from .size_propagation import propagate_sizes
 from .snapshot_schedule import SnapshotScheduler
 from .snapshots import SnapshotCreator
 from .state_check import Corrections
@@ -139,7 +139,6 @@ class Leader:
         self.coordinator = MoveCoordinator(driver, self.coherence)
         search = WriterSearch(state, self.sessions.open_files, self.connections)
         self.participant = MoveParticipant(ports, driver, self.coherence, search, self.coordinator)
-        self.migration = Migration(state, driver)
         self.corrections = Corrections(driver, self.coherence)
         self.trash = TrashPurger(
             state,
@@ -187,7 +186,7 @@ class Leader:
             nursery.start_soon(self.volume_remover.run)
             nursery.start_soon(self.snapshot_scheduler.run)
             nursery.start_soon(self.trash.run)
-            nursery.start_soon(self.migration.run)
+            nursery.start_soon(propagate_sizes, self.driver)
             nursery.start_soon(self.coordinator.run)
             nursery.start_soon(self.participant.run)
             self.feeds.maintain_in(nursery)

@@ -339,7 +339,7 @@ class Mutations:
             self._coherence.end(in_flight.pending)
             if isinstance(outcome, ReservedError):
                 outcome = self._budgets.recall_budgets(outcome)
-            elif isinstance(outcome, QuotaError) and self._state.repeats_quota_errors:
+            elif isinstance(outcome, QuotaError):
                 if self._makes_space(outcome):
                     outcome = TideError(Code.BUSY, outcome.detail, delay_ms=BUSY_DELAY_MS)
                 self._remember(mutation, outcome)
@@ -365,7 +365,7 @@ class Mutations:
                 step.inode for step in request.changes if isinstance(step.request, CREATING_CHANGES)
             ]
             self._coherence.grant_on_created(mutation.session, created)
-        logged = for_log(self._state, request)
+        logged = for_log(request)
         try:
             self._driver.propose(logged, answered, payload=payload, origin=Origin(*mutation))
         except TideError as error:

@@ -51,7 +51,6 @@ class _View(NamedTuple):
 
     authority: Authority
     rotation: Rotation
-    has_records: bool
 
 
 class Renewals:
@@ -106,7 +105,7 @@ class Renewals:
         if authority is None:
             return None
         rotation = state.tables.key_records.rotation()
-        view = _View(Authority(*authority), rotation, state.totals.rules.authority_replacement)
+        view = _View(Authority(*authority), rotation)
         if self._signed is None or self._signed[0] != view:
             trust = trust_in(state, rotation)
             signature = sign(rotation.next_key or view.authority.key, trust_statement(trust))
@@ -257,8 +256,6 @@ class Renewals:
         is_open = (
             view.rotation.phase is Phase.STEADY and holder.issuer == view.authority.certificate
         )
-        if not view.has_records and is_open:
-            return []
         records = self._records_of(holder)
         entries = [
             RecordKey(replace(recorded, stage=request.stage), is_vouched=False)

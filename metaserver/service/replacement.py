@@ -36,7 +36,6 @@ from ...fs.tls.certificates import new_authority, sign
 from ..config import MetaserverConfig
 from ..replication.driver import Driver
 from ..replication.peers.transport import Transport
-from ..state.earlier.refusals import check_available
 from ..state.entries import AdvanceReplacement, BeginReplacement, ForceReplacement, RecordKey
 from ..state.machine import State
 from ..state.operations.access import check_secured
@@ -135,7 +134,6 @@ class AuthorityReplacement:
         await self._driver.confirm()
         if not self._driver.leads():
             raise TideError(Code.NOT_LEADER, "another metaserver leads")
-        check_available(self._driver.state.totals.rules, BeginReplacement)
         check_secured(self._driver.state.tables)
         return self._progress(owner)
 

@@ -23,7 +23,6 @@ from ...fs.messages.raft import (
     ChangeMembers,
     Configuration,
     Digest,
-    GetClusterVersion,
     GetDigest,
     GetMember,
     GetMetrics,
@@ -50,6 +49,7 @@ from ..replication.fencing import Fencing
 from ..replication.peers.snapshot_receiver import SnapshotReceiver
 from ..replication.peers.transport import Transport
 from ..replication.reconfiguration_plan import name_of
+from ..replication.upgrade import upgrade_progress
 from ..state.read_requests import READS
 from .admission import Admission
 from .backups import Backups
@@ -106,7 +106,6 @@ class Router:
             ReleaseBackup: self._change_recovery_records,
             RecordBackup: self._change_recovery_records,
             AcceptRecovery: self._change_recovery_records,
-            GetClusterVersion: transport.answer_version,
             OfferSnapshot: receiver.handle,
             SnapshotPiece: receiver.handle,
             ChangeMembers: self._change_members,
@@ -212,6 +211,10 @@ class Router:
     def _not_leader(self) -> TideError:
         core = self._driver.core
         server = self._view.server
+        if core.role is Role.LEADER and self._driver.is_upgrading:
+            return TideError(
+                Code.UNAVAILABLE, upgrade_progress(self._driver), delay_ms=ELECTION_RETRY_MS
+            )
         if core.role is Role.LEADER:
             return TideError(
                 Code.UNAVAILABLE,
@@ -240,6 +243,8 @@ class Router:
     async def _read(self, incoming: Incoming) -> None:
         """Answer a linearizable read on a follower (Raft thesis section 6.4)."""
         await self._driver.confirm()
+        if self._driver.is_upgrading:
+            raise self._not_leader()
         message, payload = READS[type(incoming.request)](self._driver.state, incoming.request)
         payloads: tuple[Buffer, ...] = (payload,) if payload else ()
         incoming.reply(message, payloads)
@@ -272,6 +277,8 @@ class Router:
 
     async def _check_state(self, incoming: Incoming) -> None:
         assert isinstance(incoming.request, CheckState)
+        if self._driver.is_upgrading:
+            raise TideError(Code.UNAVAILABLE, "the metadata of this metaserver is not upgraded yet")
         incoming.reply(await self.state_checks.answer(incoming.request))
 
     # --- administrative requests for the leader ----------------------------------------------

@@ -51,7 +51,7 @@ class SessionRequests:
         """Answer an ``OpenSession``."""
         access = self._authorization.limits(caller.peer)
         nonce = nonce_of(request.nonce, 0 if access is None else access.number)
-        ends = not request.reclaims and self._state.totals.rules.silent_sessions
+        ends = not request.reclaims
         entry = StartSession(
             nonce, request.host, request.pid, request.leases, request.retains_replies, ends
         )

@@ -43,7 +43,6 @@ PROBLEMS_LISTED = 10
 _REMEDIES = {
     Code.NO_SPACE: "`tidefs snapshot list SOURCE` shows all snapshots and their space",
     Code.UNAVAILABLE: "start the chunkservers that are down, or wait until they answer",
-    Code.NOT_SUPPORTED: "upgrade all servers",
 }
 _OTHER_REMEDY = "see the log of the leader, or end the schedule with `tidefs snapshot keep`"
 

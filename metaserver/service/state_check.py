@@ -128,7 +128,7 @@ class Corrections:
 
     async def apply(self, changes: Sequence[Change[Any]]) -> int:
         """Apply the corrections, and return how many succeeded. Records that have changed since the
-        check are skipped. Raises NOT_SUPPORTED while a metaserver runs an earlier release."""
+        check are skipped."""
         applied = 0
         refused = []
         for start in range(0, len(changes), PROPOSED_AT_ONCE):
@@ -139,7 +139,7 @@ class Corrections:
             applied += outcomes.count(None)
             refused += [error for error in outcomes if error is not None]
         for error in refused:
-            if error.code in (Code.NOT_SUPPORTED, Code.NOT_LEADER, Code.NO_SPACE):
+            if error.code in (Code.NOT_LEADER, Code.NO_SPACE):
                 raise error
             log.info("a correction of the state was not made: %s", error)
         log.warning("%d corrections of the state were made", applied)

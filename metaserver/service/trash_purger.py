@@ -136,7 +136,6 @@ class TrashPurger:
         purge = oldest.purge
         if not (
             isinstance(purge, PurgeHour)
-            and self._state.totals.rules.protocol_2_fields
             and 2 * oldest.age_ns < (tables.trash.retention_s(oldest.volume) or 0) * 10**9
             and (self._is_over_quota(oldest.volume) or self._is_disk_full())
         ):
@@ -149,11 +148,9 @@ class TrashPurger:
             await self._driver.perform(part)
 
     async def _set_default(self) -> None:
-        """Set the default retention. An older cluster gets it once all members support the
-        trash."""
+        """Set the default retention."""
         trash = self._state.tables.trash
-        rules = self._state.totals.rules
-        if self._retention_s and trash.retention_s(DEFAULT) is None and rules.snapshots:
+        if self._retention_s and trash.retention_s(DEFAULT) is None:
             await self._driver.perform(SetTrash(DEFAULT, self._retention_s))
 
     def _is_idle(self) -> bool:
@@ -201,9 +198,6 @@ class TrashPurger:
         fullest = max(oldest, key=lambda hour: trash.of(hour.volume).inodes)
         if trash.inodes() > INODES_MAX and not fullest.is_only:
             due[fullest] = f"is purged early: the trash has more than {INODES_MAX:,} files"
-        if trash.bins.are_too_many:
-            with_most = max(oldest, key=lambda hour: trash.bins.count_in(hour.volume))
-            due[with_most] = "is purged early: there are too many hours"
         return list(due.items())
 
     def _is_purging(self) -> bool:

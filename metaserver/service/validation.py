@@ -1,7 +1,7 @@
 """Validates a client's request before it is logged or enters the leader's tables.
 
-``apply`` answers any entry without raising. The leader validates nevertheless: members of an
-earlier release apply the same log, and what an operation accepts is fixed for a cluster version.
+``apply`` answers any entry without raising. The leader validates nevertheless: what an
+operation accepts is fixed for a cluster version, and a refused request should not reach the log.
 
 This module rejects values that no correct client sends, so one such value fails a whole batch. Each
 operation checks the limits that an application can exceed, such as the size of a file.
@@ -29,7 +29,6 @@ from ...fs.messages.meta import Change, Publish, ReturnGrants, ShareData
 from ...fs.messages.modlog import BatchedChange, Reintegrate
 from ...fs.messages.snapshots import CreateSnapshot
 from ...fs.replicated_limits import GUARDS_MAX
-from ..state.earlier.older_members import for_older_members
 from ..state.machine import State
 from ..state.operations.checks import TIME_END, check_not_in_trash
 from ..state.operations.feeds import check_closes
@@ -55,11 +54,11 @@ def check_files(state: State, request: Request[Any]) -> None:
             _check_source(state, change.source)
 
 
-def for_log(state: State, request: Change[Any]) -> Change[Any]:
+def for_log(request: Change[Any]) -> Change[Any]:
     """The form in which a valid request is logged."""
     if isinstance(request, Reintegrate) and request.needs_leases:  # it concerns only this leader
         request = replace(request, needs_leases=False)
-    return request if state.totals.rules.all_in_force else for_older_members(state.tables, request)
+    return request
 
 
 def shares_data(request: Change[Any]) -> bool:

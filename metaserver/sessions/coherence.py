@@ -686,6 +686,6 @@ async def perform_own(driver: Driver, coherence: Coherence, change: Change[Any])
     """Recall the leases that a change affects, then apply it. Raises TideError if it is refused."""
     with coherence.changing(NO_SESSION, change) as pending:
         await coherence.wait_free(pending)
-        driver.state.precheck(change)  # members of earlier releases may not know the entry
+        driver.state.precheck(change)  # a refused change needs no entry
         coherence.proposed(pending)  # no other task runs between this and ``perform``
         await driver.perform(change)

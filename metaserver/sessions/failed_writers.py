@@ -82,8 +82,6 @@ class FailedWriters:
         writers = self._state.writers
         handles = []
         inodes = set(self._state.overwritten_in(session))
-        if not writers.are_recorded:
-            inodes.update(self._leases.exclusive_to(session))
         for number, inode in enumerate(sorted(inodes)):
             if number % INODES_PER_SLICE == 0:
                 await trio.lowlevel.checkpoint()  # followers must receive heartbeats meanwhile

@@ -41,7 +41,7 @@ async def end_long_waits(state: State, driver: Driver) -> None:
 
 def _free_waits(state: State) -> set[tuple[int, int]]:
     """The ticket and the inode of each waiting lock that no held lock conflicts with."""
-    if not state.totals.rules.locks_out_of_order or not state.totals.locks_held:
+    if not state.totals.locks_held:
         return set()
     locks = state.tables.locks
     arbiter = LockArbiter(locks)

@@ -92,12 +92,10 @@ class Silence:
 
     def applies_to(self, session: int) -> bool:
         """Whether a live session will become silent when its lease ends."""
-        return self._state.totals.rules.silent_sessions and session not in self._excluded
+        return session not in self._excluded
 
     async def volumes_of(self, inodes: list[int]) -> tuple[int, ...]:
-        """The volumes of a session's write leases, if the cluster version can record them."""
-        if not self._state.totals.rules.leased_volumes:
-            return ()
+        """The volumes of a session's write leases."""
         volumes: set[int] = set()
         for number, inode in enumerate(inodes, 1):
             volumes.add(volume_of(self._state.tables, inode))
@@ -130,8 +128,7 @@ class Silence:
                 for orphan in orphans
                 if orphan < self._first_new_inode and orphan not in opened
             ]
-        can_protect = self._state.totals.rules.lock_protection and self._protection_ms > 0
-        protects = can_protect and not has_hung_up
+        protects = self._protection_ms > 0 and not has_hung_up
         return SilenceSession(session, inodes[:SILENT_OPEN_FILES_MAX], protects, leased_volumes)
 
     # --- effects

@@ -6,5 +6,6 @@ version can change the rules. An invalid entry is answered with an error: an exc
 every member.
 
 Begin with `machine.py`, which applies an entry. `keys.py` has the schema of the key-value store,
-`versions.py` the rules of each cluster version, and `earlier/` what only older versions need.
+and `earlier/` reads the snapshots and the trash that old clusters have left. This package knows one
+cluster version: `metaserver/upgrade/` replays the entries of the older ones.
 """

@@ -111,11 +111,10 @@ class Ancestry:
 
 
 def may_be_in_snapshot(tables: Tables, inode: int, directory: int) -> bool:
-    """Whether a snapshot of the directory, if created now, could contain the file. Before the
-    migration, nothing tells where a file is, except its volume."""
+    """Whether a snapshot of the directory, if created now, could contain the file."""
     file = tables.inodes.get(inode)
     top = tables.inodes.get(directory)
     if file is None or top is None or file.volume != top.volume or not file.links:
         return False
     ancestry = Ancestry(tables, directory, volume=top.volume)
-    return not tables.totals.rules.has_back_references or ancestry.of(file) is not Reach.OUTSIDE
+    return ancestry.of(file) is not Reach.OUTSIDE

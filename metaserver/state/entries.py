@@ -35,8 +35,7 @@ class LogEntry(Message):
     wall_ns: int = 0
 
     def packed(self) -> bytes:
-        """Encode the entry for the log. A release that lacks ``wall_ns`` can read only entries
-        without that field."""
+        """Encode the entry for the log."""
         return pack(to_wire(self))
 
 
@@ -240,8 +239,9 @@ class DropWriter(Change[Done]):
 
 
 @method(0x030B)
-class RaiseVersion(Request[Done]):
-    """Raise the cluster version to one that all members support. Its rules apply to later entries.
+class Upgrade(Request[Done]):
+    """Raise the cluster version (`metaserver/upgrade/`). Its rules apply to later entries. A member
+    whose release does not know the version exits.
 
     ``lease_ms``: the session lease that this leader grants; see ``SetSessionLease``.
     """
@@ -417,7 +417,7 @@ class PurgeHour(Request[Done]):
 
 @method(0x0330)
 class Migrate(Request[Done]):
-    """Continue the migration to cluster version 3. No effect if it is complete."""
+    """Convert the next records after an ``Upgrade``. No effect if none are left."""
 
 
 @method(0x0331)

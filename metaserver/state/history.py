@@ -19,7 +19,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from itertools import islice
 
 from ...fs.codec import pack, unpack
-from ...fs.replicated_limits import SNAPSHOTS_MAX, VERSIONS_AT_ONCE
+from ...fs.replicated_limits import INDEXED_SNAPSHOTS_MAX, SNAPSHOTS_MAX, VERSIONS_AT_ONCE
 from . import keys
 from .earlier.snapshots import EarlierSnapshots
 from .kv import KeyValue
@@ -44,17 +44,19 @@ _NUMBERED_BYTES = len(keys.numbered(keys.LISTING, 0))
 class History:
     """A key-value store that preserves what snapshots need before it changes a record."""
 
+    earlier_class = EarlierSnapshots
+    versions_class = Versions
+
     def __init__(self, kv: KeyValue, totals: Totals) -> None:
         self._kv = kv
-        self._totals = totals
         self.get: Callable[[bytes], bytes | None] = kv.get
         self.scan = kv.scan
         self.put: Callable[[bytes, bytes], None]
         self.delete: Callable[[bytes], bool]
         self.list = SnapshotList(kv)
         """Only ``begin``, ``end`` and ``sweep`` change it."""
-        self.earlier = EarlierSnapshots(kv, self.list.epochs, totals)
-        self.versions = Versions(kv, self.list, totals, self.earlier.count_unindexed)
+        self.earlier = self.earlier_class(kv, self.list.epochs, totals)
+        self.versions = self.versions_class(kv, self.list, self.earlier.count_unindexed)
         self.reach = SnapshotReach(kv, self.list, self.versions, self.earlier)
         self.space = SnapshotCharges(kv, self.reach)
         self._snapshots_changed()
@@ -94,6 +96,10 @@ class History:
         """The write floor: chunks are not written at this version or an older one."""
         return self.list.floor
 
+    @property
+    def snapshots_max(self) -> int:
+        return INDEXED_SNAPSHOTS_MAX
+
     def begin(self, record: SnapshotRecord) -> None:
         """Add a snapshot, for which later changes preserve the earlier versions."""
         self.list.add(record)
@@ -127,8 +133,7 @@ class History:
         """Process up to ``most`` versions: index those from before the migration, and pass on or
         delete those of removed snapshots. Return the chunks that have left their last snapshot,
         with their lengths."""
-        is_indexed = self._totals.rules.indexed_versions
-        left = min(most, VERSIONS_AT_ONCE) if is_indexed else most
+        left = min(most, VERSIONS_AT_ONCE)
         if self.list.removed and (volume := self._ending_volume()):
             self.end_all(volume)
             return []
@@ -146,7 +151,7 @@ class History:
             if left > 0:
                 self.list.forget(epoch)
                 self.earlier.forget_cursor()
-                left -= is_indexed
+                left -= 1
         return unpinned
 
     def _pass_on(self, version: Version) -> list[tuple[int, int]]:
@@ -189,18 +194,18 @@ class History:
             self._pin(unpack(value))
 
     def _holder(self, key: bytes, until: int) -> int:
-        if key[0] in _DATA and self._totals.rules.indexed_versions:
+        if key[0] in _DATA:
             return self.reach.holder(key, until)
         return newest_of(self.list.live, until)
 
     def _store(self, version: Version) -> None:
         self.versions.put(version)
-        if version.key[0] in _DATA and self._totals.rules.indexed_versions:
+        if version.key[0] in _DATA:
             self.space.charge(version)
 
     def _drop(self, version: Version) -> None:
         self.versions.delete(version.key, version.epoch)
-        if version.key[0] in _DATA and self._totals.rules.indexed_versions:
+        if version.key[0] in _DATA:
             self.space.release(version)
         if version.key[0] in _DECIDE_REACH:
             self.reach.forget()

@@ -23,7 +23,6 @@ from .queries import Queries
 from .records import SlotRecord
 from .tables.catalog import Tables
 from .tables.quotas import QuotaError, ReservedError
-from .tables.sessions import cacheable
 from .volume_rules import FrozenError
 
 _PAST_STATES_MAX = 64
@@ -32,9 +31,9 @@ _PAST_STATES_MAX = 64
 class State(Queries):
     """The replicated state. ``Queries`` has the methods that read it."""
 
-    def __init__(self, kv: KeyValue) -> None:
+    def __init__(self, kv: KeyValue, tables_class: type[Tables] = Tables) -> None:
         """Open the state in ``kv``. Nothing is written before the first entry is applied."""
-        super().__init__(Tables(kv))
+        super().__init__(tables_class(kv))
         self._past: dict[int, State] = {}
         """The states at snapshots, by epoch."""
 
@@ -101,25 +100,18 @@ class State(Queries):
             return error
         reply = self._execute(entry, effects)
         if isinstance(reply, ReservedError | FrozenError) or (
-            isinstance(reply, QuotaError) and self.repeats_quota_errors
+            isinstance(reply, QuotaError) and sessions.repeats_quota_errors
         ):
             return reply
         if isinstance(reply, TideError) and reply.data.is_moved:
             return reply  # a slot stores only the code, which alone means "deleted"
-        answer = cacheable(reply, self.tables.totals.rules)
+        answer = sessions.cacheable(reply)
         sessions.remember(entry.session, entry.slot, entry.sequence, entry.method, answer)
         return reply
-
-    @property
-    def repeats_quota_errors(self) -> bool:
-        """Whether a change that ``apply`` refuses for a quota leaves its slot unused."""
-        return self.totals.rules.quota_errors_repeated or bool(self.tables.sessions.silent)
 
     def _execute(self, entry: LogEntry, effects: list[Effect]) -> Message | TideError:
         try:
             request = logged_request(entry.method, entry.fields)
-            if not self.tables.totals.rules.closes_in_batches and getattr(request, "closes", None):
-                raise TideError(Code.MALFORMED, "earlier releases cannot decode closes in a batch")
             if getattr(request, "needs_leases", False):
                 raise TideError(Code.MALFORMED, "no leader logs a field that concerns only itself")
             perform = decide(self.tables, request, entry.payload, entry.session)

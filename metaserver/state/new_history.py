@@ -20,7 +20,7 @@ from ...fs.messages.locations import ServerAddress
 from ...fs.messages.raft import Configuration
 from ...fs.snapshot_inodes import TRASH
 from . import keys
-from .entries import DoubtChunks, EndSession, LogEntry, RaiseVersion
+from .entries import DoubtChunks, EndSession, LogEntry
 from .machine import State
 from .operations.access import SUCCESSIONS_MAX
 from .tables.accesses import ROLES, Rotation
@@ -28,7 +28,6 @@ from .tables.catalog import Tables
 from .tables.inode import Inode
 from .tables.recovery import RecoveryRecord
 from .tables.trash_records import Deleted, TrashDirectory
-from .versions import NEWEST
 
 
 class AuthorityChoice(NamedTuple):
@@ -123,11 +122,10 @@ def clock_term(now_ns: int) -> int:
 
 
 def begin_new_history(state: State, founding: Founding, progress: Callable[[], None]) -> None:
-    """Rewrite the state; afterwards no log continues it. ``progress`` is called whenever the store
-    may be committed."""
+    """Rewrite an upgraded state; afterwards no log continues it. ``progress`` is called whenever
+    the store may be committed."""
     tables = state.tables
     totals = state.totals
-    _apply(state, RaiseVersion(NEWEST))
     _end_sessions(state, progress)
     tables.pins.end(tables.pins.live, 0)  # the lost history may have deleted their chunks
     while tables.pins.has_ended:
@@ -158,7 +156,8 @@ def _above(by_clock: int, known: int, gap: int) -> int:
     return by_clock if by_clock > known else known + gap
 
 
-def _apply(state: State, request: Request[Any]) -> None:
+def apply_unlogged(state: State, request: Request[Any]) -> None:
+    """Apply a request to a state that no log continues. Raises the error of the request."""
     totals = state.totals
     position = totals.applied_index + 1, totals.applied_term, totals.time_ns
     fields = unpack(pack(request))
@@ -172,11 +171,11 @@ def _end_sessions(state: State, progress: Callable[[], None]) -> None:
     date. A client whose session has expired relies on none of them."""
     for record in list(state.sessions()):
         for inode in sorted(set(state.overwritten_in(record.session))):
-            _apply(state, DoubtChunks(list(state.handles_of(inode))))
-        _apply(state, EndSession(record.session, expired=True))
+            apply_unlogged(state, DoubtChunks(list(state.handles_of(inode))))
+        apply_unlogged(state, EndSession(record.session, expired=True))
         progress()
     for silent in list(state.tables.sessions.silent.all()):
-        _apply(state, EndSession(silent.record.session, expired=True))
+        apply_unlogged(state, EndSession(silent.record.session, expired=True))
     for log in list(state.tables.write_back_logs.all()):
         state.tables.write_back_logs.drop(log.number)
 

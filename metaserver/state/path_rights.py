@@ -19,7 +19,7 @@ from .tables.catalog import Tables
 
 
 class PathRights:
-    """The paths of one machine, for one request. The migration must be complete."""
+    """The paths of one machine, for one request."""
 
     def __init__(self, state: State, access: Access) -> None:
         self._state = state

@@ -88,7 +88,7 @@ class Queries:
         found = tables.inodes.get(inode)
         if found is None or inode in tables.history.directories:
             return True
-        if scoped and tables.totals.rules.scoped_write_leases:
+        if scoped:
             return tables.volumes.get(found.volume).removed
         return found.volume != ROOT or bool(tables.quotas.kinds_in(ROOT))
 

@@ -8,7 +8,6 @@ from ...fs.messages.leases import Scope
 from ...fs.messages.quotas import ListQuotas, Owner, Quota, Quotas, Used, charged_owners
 from ...fs.messages.volumes import VolumeState
 from ...fs.process.quantities import format_size
-from .earlier.refusals import check_migrated
 from .keys import NUMBER_MAX
 from .tables.catalog import Tables
 from .tables.inode import Inode
@@ -36,7 +35,6 @@ def quota_of(tables: Tables, owner: Owner) -> Quota:
 
 def list_quotas(tables: Tables, request: ListQuotas) -> Quotas:
     """Answer ``ListQuotas``."""
-    check_migrated(tables.totals.rules)
     volume = request.volume
     require_volume(tables, volume)
     if not all(0 <= number <= NUMBER_MAX for number in request.after or ()):

@@ -25,7 +25,6 @@ from ...fs.snapshot_inodes import NAME as SNAPSHOTS
 from ...fs.snapshot_inodes import TRASH_NAMES, is_in_snapshot
 from . import keys
 from .ancestry import Ancestry, Reach
-from .earlier.refusals import check_available, check_migrated
 from .locks.queries import blocking_lock, list_locks, session_locks
 from .machine import State
 from .operations.access import check_secured
@@ -145,7 +144,6 @@ def _get_referral(state: State, request: referrals.GetReferral) -> Answer:
 
 
 def _list_access(state: State, request: access.ListAccess) -> Answer:
-    check_available(state.totals.rules, access.ListAccess)
     check_secured(state.tables)
     return Answer(access.Accesses(state.accesses()))
 
@@ -187,7 +185,6 @@ UNREPORTED_MAX = 500
 
 def get_names(state: State, request: GetNames) -> NamesOfInodes:
     """Answer ``GetNames``."""
-    check_migrated(state.totals.rules)
     inodes = request.inodes[:NAMES_MAX]
     if not all(
         0 <= number <= keys.NUMBER_MAX for number in (*inodes, request.directory, request.cookie)
@@ -213,7 +210,6 @@ def get_names(state: State, request: GetNames) -> NamesOfInodes:
 def get_tree_size(state: State, request: GetTreeSize) -> TreeTotals:
     """The stored size, plus what directories below have not reported yet."""
     tables = state.tables
-    check_migrated(tables.totals.rules)
     if is_in_snapshot(request.inode):
         raise TideError(Code.NOT_SUPPORTED, "snapshots and the trash have no recursive sizes")
     check_read(tables, request.inode, of_entries=True)

@@ -8,7 +8,9 @@ from ...fs.codec import convert
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ...fs.messages.base import METHODS, Message, reply_type
-from .versions import Rules, rules_at
+
+CLUSTER_VERSION = 7
+"""The version of the rules by which this package applies entries."""
 
 
 class ChunkRecord(Message):
@@ -135,7 +137,8 @@ class Totals(msgspec.Struct):
     """Inodes outside the root volume."""
     mounted_bytes: int = 0
     """Bytes stored outside the root volume."""
-    _version: int = 0
+    version: int = 0
+    """The cluster version. Only `metaserver/upgrade/` depends on it."""
     wall_ns: int = 0
     """The wall-clock time of the last entry that has one."""
     lease_ms: int = 0
@@ -143,34 +146,10 @@ class Totals(msgspec.Struct):
     snapshot: int = 0
     """The number of the last snapshot."""
     migration: bytes = b""
-    """The last key that the migration to version 3 has visited."""
+    """The last key that the migration has visited; empty if none is in progress."""
     migrated: int = 0
     """The number of records that the migration has visited."""
     migrated_index: int = 0
-    """The index of the entry that completed the migration; 0: not complete."""
+    """The index of the entry that completed the migration. Older snapshots lack back references."""
     trash_directory: int = 0
     """The number of the last directory in the trash."""
-    rules: Rules = Rules()
-    """Not stored: it follows from the version and from ``migrated_index``."""
-
-    def __post_init__(self) -> None:
-        self._derive_rules()
-
-    @property
-    def version(self) -> int:
-        """The cluster version (``versions.py``)."""
-        return self._version
-
-    @version.setter
-    def version(self, version: int) -> None:
-        self._version = version
-        self._derive_rules()
-
-    def complete_migration(self, index: int) -> None:
-        """Record that the entry with this index has completed the migration."""
-        self.migration = b""
-        self.migrated_index = index
-        self._derive_rules()
-
-    def _derive_rules(self) -> None:
-        self.rules = rules_at(self._version, is_migrated=self.migrated_index > 0)

@@ -51,7 +51,6 @@ from .role_rules import check_open_to_users
 from .tables.catalog import Tables
 from .tables.inode import Inode, decoded
 from .tables.xattrs import Xattrs
-from .versions import Rules
 
 
 class Need(Enum):
@@ -273,10 +272,7 @@ class Rights:
     def __init__(self, tables: Tables, access: Access) -> None:
         self._tables = tables
         self._directory = access.directory
-        # Until the migration is complete, a machine that is limited to a directory sees nothing.
-        self._volume = (
-            0 if access.directory and tables.totals.rules.has_back_references else access.volume
-        )
+        self._volume = tables.accesses.volume_limit(access)
         self._user = User(SUPERUSER if access.uid == ANY_USER else access.uid, access.groups)
         self._needs_open_volume = (
             tables.volume_roles.restrict and not access.volume and self._user.uid != SUPERUSER
@@ -362,7 +358,7 @@ class Rights:
         if inode is None or self._user.owns(inode.attributes()):
             return True
         entries = None if acl is None else decode(acl)
-        wanted = _sufficient(needed.need, inode, self._tables.totals.rules)
+        wanted = _sufficient(needed.need, inode)
         if not any(
             permits(self._user, permission, inode.attributes(), entries) for permission in wanted
         ):
@@ -461,10 +457,10 @@ def _needs(request: Request[Any]) -> list[Needed]:
     return list(needs(request))
 
 
-def _sufficient(need: Need, inode: Inode, rules: Rules) -> tuple[int, ...]:
+def _sufficient(need: Need, inode: Inode) -> tuple[int, ...]:
     """The permissions of which any one suffices for a user who does not own the inode."""
     is_directory = inode.kind is Kind.DIRECTORY
-    if need is Need.READ_OR_WRITE and rules.write_only_files and not is_directory:
+    if need is Need.READ_OR_WRITE and not is_directory:
         return (READ, SEARCH, WRITE)
     if need in (Need.READ, Need.READ_OR_WRITE):
         return (READ,) if is_directory else (READ, SEARCH)  # executing implies reading

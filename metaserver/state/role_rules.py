@@ -84,7 +84,7 @@ def _leaves_files_unchanged(request: Request[Any]) -> bool:
 def _read_only(tables: Tables, volume: int) -> TideError:
     name = tables.volumes.get(volume).name
     if tables.volume_roles.of(volume) is Role.STANDBY:
-        detail = "a standby, which only its mirror or migration changes (release 0.6 or later)"
+        detail = "a standby, which only its mirror or migration changes"
     else:
         detail = "retired, so use its active copy"
     return TideError(Code.READ_ONLY, f"volume {name} is {detail}")

@@ -16,6 +16,7 @@ from ...fs.process.identity import IDENTITY, not_vacant, unexpected_names
 from ...fs.rpc.handshake import Identity
 from ..state.machine import State
 from ..state.new_history import Founding, begin_new_history
+from ..upgrade.opening import after_entry, open_state, upgrade_unlogged
 from . import checkpoint, hard_state
 from .checkpoint import Checkpoints
 from .data_directory import write_identity
@@ -51,7 +52,7 @@ async def load(scratch: Store, pieces: AsyncIterator[list[tuple[bytes, bytes]]])
             scratch.commit()
             uncommitted = 0
     scratch.commit()
-    return State(scratch.kv)
+    return open_state(scratch.kv)
 
 
 async def load_survivor(scratch: Store, survivor: Recovered) -> State:
@@ -67,6 +68,7 @@ async def load_survivor(scratch: Store, survivor: Recovered) -> State:
     while state.totals.applied_index < oplog.last_index:
         for record in await oplog.read(state.totals.applied_index + 1, oplog.last_index):
             state.apply(entry_of(record, state.totals.time_ns))
+            state = after_entry(state)
         scratch.commit()
     if not state.totals.cluster:
         raise TideError(
@@ -86,6 +88,7 @@ async def found_group(
         scratch.commit()
         progress()
 
+    state = upgrade_unlogged(state, commit)
     begin_new_history(state, founding, commit)
     scratch.commit()
     totals = state.totals

@@ -43,6 +43,7 @@ from ..state.entries import (
     SilenceSession,
     StartSession,
     TrimFeed,
+    Upgrade,
 )
 
 POLL_INTERVAL_NS = 100 * 10**6
@@ -66,6 +67,7 @@ _ESSENTIAL = (
     PurgeHour,
     TrimFeed,
     # A leader begins its term, and clients come and go.
+    Upgrade,
     NameTerm,
     Noop,
     ReserveHandles,

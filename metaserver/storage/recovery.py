@@ -15,6 +15,7 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import LOG_SEGMENT_BYTES
 from ...fs.ports.disk import Disk
 from ..state.machine import State
+from ..upgrade.opening import open_state
 from .checkpoint import Checkpoint, Checkpoints
 from .log import Log
 from .store import Store, Stores
@@ -57,7 +58,7 @@ async def recover(
         if found and found[0].manifest.received:
             found[0], store = await _finish_installing(stores, checkpoints, found[0], store, oplog)
             phase_ended("installing a received checkpoint")
-            applied_index = State(store.kv).totals.applied_index if store else 0
+            applied_index = open_state(store.kv).totals.applied_index if store else 0
         if store is not None and applied_index + 1 < oplog.first_index:
             log.warning(
                 "the working copy ends at %d and the log begins at %d: using a checkpoint instead",
@@ -69,7 +70,7 @@ async def recover(
         if store is None:
             store = await _restore(stores, checkpoints, found, oplog)
             phase_ended("restoring the state")
-        state = State(store.kv)
+        state = open_state(store.kv)
         _check_reach(state, oplog)
     except BaseException as error:
         if store is not None:
@@ -90,7 +91,7 @@ async def _open_working_copy(stores: Stores) -> tuple[Store | None, int]:
     if store is None:
         return None, 0
     try:
-        return store, State(store.kv).totals.applied_index
+        return store, open_state(store.kv).totals.applied_index
     except Exception as error:  # damaged pages can cause any error, in LMDB or in a decoder
         log.warning("the working copy is rebuilt, because it cannot be read: %s", error)
         store.close()
@@ -138,13 +139,13 @@ async def _finish_installing(
     if oplog.first_index > index + 1 or oplog.terms.at(index) == term:
         return await checkpoints.update_manifest(checkpoint, index, term, received=False), store
     log.info("installing the received checkpoint in %s", checkpoint.directory)
-    if store is None or State(store.kv).totals.applied_index < index:
+    if store is None or open_state(store.kv).totals.applied_index < index:
         await checkpoints.verify(checkpoint)
         copy = await stores.open_copy(checkpoint.state_path)
         if store is not None:
             store.close()
         store = copy
-    return await restart_log(checkpoints, checkpoint, State(store.kv), oplog), store
+    return await restart_log(checkpoints, checkpoint, open_state(store.kv), oplog), store
 
 
 async def restart_log(

@@ -4,14 +4,14 @@ import pytest
 from tidefs.fs.attributes import Kind
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import TideError
-from tidefs.fs.messages.base import to_version_1, to_wire
+from tidefs.fs.messages.base import to_wire
 from tidefs.fs.messages.meta import Create, MakeDirectory
 from tidefs.metaserver.state.check.invariants import check
-from tidefs.metaserver.state.entries import FormatCluster, LogEntry, RaiseVersion, StartSession
+from tidefs.metaserver.state.entries import FormatCluster, LogEntry, StartSession, Upgrade
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
-from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.operations.registry import logged_request
-from tidefs.metaserver.state.versions import NEWEST
+from tidefs.metaserver.state.records import CLUSTER_VERSION
+from tidefs.metaserver.upgrade.opening import after_entry, open_state
 
 SECOND = 1_000_000_000
 
@@ -19,15 +19,15 @@ SECOND = 1_000_000_000
 class Cluster:
     """A state, and a stand-in leader that stamps its entries. Each entry takes one second."""
 
-    def __init__(self, version=NEWEST):
-        self.state = State(MemoryKeyValue())
+    def __init__(self, version=CLUSTER_VERSION):
+        self.state = open_state(MemoryKeyValue())
         self.index = 0
         self.days = 0
         self.sequence = 0
         self.effects = []
         self.log = []
         if version:
-            self.apply(RaiseVersion(version))
+            self.apply(Upgrade(version))
         self.apply(FormatCluster("test", 3, 0o755, 10, 20))
 
     @property
@@ -41,8 +41,7 @@ class Cluster:
     def apply(self, request, payload=b"", *, session=0, slot=0, sequence=0):
         """Apply a request as the next entry and return the reply, which may be an error."""
         self.index += 1
-        as_logged = to_wire if self.state.totals.rules.protocol_2_fields else to_version_1
-        fields = unpack(pack(as_logged(request)))
+        fields = unpack(pack(to_wire(request)))
         return self.apply_entry(
             LogEntry(
                 self.index,
@@ -67,6 +66,7 @@ class Cluster:
         elif entry.session == 0:
             assert not isinstance(applied.reply, TideError), "the precheck let it pass"
         self.effects = applied.effects
+        self.state = after_entry(self.state)
         return applied.reply
 
     def _compare_with_precheck(self, entry):
@@ -113,9 +113,10 @@ class Cluster:
 
     def check_twin(self):
         """Check that another member reaches an identical state from the same entries."""
-        twin = State(MemoryKeyValue())
+        twin = open_state(MemoryKeyValue())
         for entry in self.log:
             twin.apply(entry)
+            twin = after_entry(twin)
         assert twin.digest() == self.state.digest()
 
 

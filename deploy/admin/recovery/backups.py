@@ -23,6 +23,7 @@ from ....metaserver.state import keys
 from ....metaserver.state.kv_memory import MemoryKeyValue
 from ....metaserver.state.tables.catalog import Tables
 from ....metaserver.storage.backup_file import MAGIC, BackupHeader, BackupReader, BackupWriter
+from ....metaserver.upgrade.opening import open_state
 from ...local_cluster.cluster_directory import os_failures
 from ...terminal.console import count, echo
 from ...terminal.exits import Exit, Failure, failure_of
@@ -94,7 +95,7 @@ async def verify(path: Path) -> Backup:
                 if key in _SUMMARY_KEYS:
                     summary.put(key, value)
             progress.at(reader.offset, size_bytes)
-    tables = Tables(summary)
+    tables = open_state(summary).tables
     if tables.totals.cluster != header.cluster:
         raise TideError(Code.CORRUPT, f"{path} has no file system: use another backup")
     return Backup(path, header, tables, size_bytes)

@@ -27,9 +27,7 @@ from ....fs.messages.base import Done
 from ....fs.messages.hello import METASERVER
 from ....fs.messages.raft import (
     Append,
-    ClusterVersion,
     Configuration,
-    GetClusterVersion,
     Greet,
     RaftMessage,
 )
@@ -39,7 +37,6 @@ from ....fs.rpc.backoff import Backoff
 from ....fs.rpc.handshake import Identity
 from ....fs.rpc.peer import Handler, Incoming, Peer, connect, no_requests
 from ...raft.contract import Envelope, Record
-from ...state.versions import NEWEST
 from .accepted import AcceptedMembers
 from .addresses import MemberAddresses
 from .append_codec import append_from_wire, append_on_wire
@@ -153,10 +150,6 @@ class Transport:
         else:
             incoming.reply(Done())
 
-    def answer_version(self, incoming: Incoming) -> None:
-        """Answer a ``GetClusterVersion``."""
-        incoming.reply(ClusterVersion(NEWEST))
-
     def received(self, incoming: Incoming) -> Envelope:
         """Decode a message from another member, for ``Driver.deliver``.
 
@@ -177,8 +170,6 @@ class Transport:
     def _received_on_link(self, incoming: Incoming) -> None:
         """Handle a message on an outgoing connection, from a member without a connection of its
         own."""
-        if isinstance(incoming.request, GetClusterVersion):
-            return self.answer_version(incoming)
         if not incoming.is_notice:
             raise TideError(Code.UNKNOWN_METHOD, type(incoming.request).__name__)
         return self._deliver(self._envelope(self._accepted.check(incoming.peer), incoming))

@@ -135,9 +135,6 @@ def _count(leader: Leader) -> Iterator[Alert]:
         severity = NOTICE
         cause = f"{cause}; an administrator chose that count"
         remedy = ""
-    elif not state.totals.rules.cluster_settings:
-        severity = NOTICE
-        remedy = f"upgrade all metaservers, then run {command}"
     else:
         severity = WARNING if followers(state) else NOTICE
         remedy = f"run {command}, or confirm the low count with `--replicas {replicas}`"

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from ....fs.ids import ServerId, server_name
 from ....fs.internal_errors import internal_errors
 from ....fs.messages.disks import DRAINING, FAILED, DiskStatus
-from ....fs.messages.health import FREE_INODES, NOTICE, WARNING, Alert, from_sentence
+from ....fs.messages.health import FREE_INODES, NOTICE, WARNING, Alert
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
 from ....fs.process.quantities import format_size
 from ...chunks.chunk_manager import format_address
@@ -21,8 +21,6 @@ from ..server_list import all_servers, group_of, live_addresses, server_title
 def check_metaservers(leader: Leader) -> Iterator[Alert]:
     """The findings about the metaservers."""
     yield from group_of(leader).alerts()
-    for sentence in leader.migration.problems():
-        yield from_sentence("MIGRATION_PAUSED", WARNING, sentence)
     for cause in leader.view.duplicates():
         remedy = "stop the process whose directory is the copy; a new member needs its own id"
         yield Alert("DUPLICATE_ID", WARNING, cause, remedy)

@@ -1,8 +1,4 @@
-"""Checks counters and derived records: usage, back references, directory sizes, mount points.
-
-The migration to cluster version 3 creates the derived records, so they are checked once it is
-complete.
-"""
+"""Checks counters and derived records: usage, back references, directory sizes, mount points."""
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
@@ -80,10 +76,9 @@ class Usage:
 
 def check_derived(tables: Tables) -> Iterator[Finding]:
     """Yield all findings."""
-    if tables.totals.rules.all_usage_counted:
-        yield from _back_references(tables)
-        yield from _sizes(tables)
-        yield from _owners(tables)
+    yield from _back_references(tables)
+    yield from _sizes(tables)
+    yield from _owners(tables)
 
 
 def _back_references(tables: Tables) -> Iterator[Finding]:

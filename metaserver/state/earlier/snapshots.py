@@ -33,16 +33,14 @@ class EarlierSnapshots:
     @property
     def last_epoch(self) -> int:
         """Exactly the snapshots with a higher epoch have back references."""
-        return self._totals.migrated_index or keys.NUMBER_MAX
+        return self._totals.migrated_index
 
     def includes(self, epoch: int) -> bool:
         """Whether a snapshot lacks back references."""
-        return not 0 < self._totals.migrated_index < epoch
+        return epoch <= self.last_epoch
 
     def count_unindexed(self) -> int:
         """How many of the oldest snapshots may have versions that are not in the index."""
-        if not self._totals.migrated_index:
-            return len(self._epochs)
         if self._cursor == _COMPLETE:
             return 0
         return bisect_left(self._epochs, self._totals.migrated_index)
@@ -50,13 +48,12 @@ class EarlierSnapshots:
     @property
     def is_indexing(self) -> bool:
         """Whether ``index_next`` has work."""
-        return self._totals.migrated_index > 0 and self.count_unindexed() > 0
+        return self.count_unindexed() > 0
 
     def must_be_indexed(self, version: Version) -> bool:
         """Whether a version is in the index for certain."""
-        migrated = self._totals.migrated_index
         is_passed = keys.preserved(version.epoch, version.key) <= self._cursor
-        return migrated > 0 and (version.epoch > migrated or is_passed)
+        return version.epoch > self.last_epoch or is_passed
 
     def index_next(self, versions: Versions, most: int) -> list[Version]:
         """Index the next ``most`` versions of these snapshots, and return them."""

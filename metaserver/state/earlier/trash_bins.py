@@ -21,17 +21,15 @@ from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message
 from ....fs.messages.meta import Removed
 from ....fs.replicated_limits import NAME_MAX_BYTES
-from ....fs.snapshot_inodes import NUMBER_END, TRASH, inode_in, split
+from ....fs.snapshot_inodes import TRASH, inode_in, split
 from .. import keys
 from ..effects import Context, Orphaned
 from ..kv import KeyValue
 from ..tables.dentries import Dentry, Listed, Names
 from ..tables.inode import Inode, decoded
 from ..tables.inodes import Inodes
-from ..tables.trash_records import HOUR_NS
 from ..tables.xattrs import Xattrs
 
-BINS_MAX = NUMBER_END - TRASH - 1
 EARLIER_MAX = 9
 """The limit of earlier versions of a name in a bin: a database removes its journal at each
 commit."""
@@ -97,36 +95,10 @@ class Bins:
         """The number of unpurged bins of a volume."""
         return sum(trash_bin.volume == volume for trash_bin in self.live)
 
-    @property
-    def are_too_many(self) -> bool:
-        """Whether the leader must purge a bin early, so that a number stays free."""
-        return len(self.live) > BINS_MAX * 3 // 4
-
     def _put(self, record: Bin) -> None:
         self._kv.put(keys.numbered(keys.BIN, record.epoch), pack(record))
         others = [trash_bin for trash_bin in self._bins if trash_bin.epoch != record.epoch]
         self._bins = sorted([*others, record], key=lambda trash_bin: trash_bin.epoch)
-
-    def _bin(self, volume: int, context: Context) -> Bin | None:
-        """Return the bin of the current hour, creating it if necessary. None: no number is free,
-        which the leader prevents, or a client has sent a time whose hour cannot be stored."""
-        hour_ns = context.time_ns - context.time_ns % HOUR_NS
-        if hour_ns < -(1 << 63):
-            return None
-        for trash_bin in reversed(self._bins):
-            if (
-                trash_bin.volume == volume
-                and trash_bin.begun_ns == hour_ns
-                and not trash_bin.removed
-            ):
-                return trash_bin
-        if len(self._bins) >= BINS_MAX:
-            return None
-        taken = {trash_bin.number for trash_bin in self._bins}
-        number = next(number for number in range(TRASH + 1, NUMBER_END) if number not in taken)
-        created = Bin(context.log_index, number, volume, hour_ns)
-        self._put(created)
-        return created
 
     def purge(self, epoch: int) -> None:
         """Hide a bin, if it exists; ``sweep`` deletes its records."""
@@ -148,25 +120,18 @@ class Bins:
     # --- deletions
 
     def record_removal(
-        self, directory: Inode, name: bytes, dentry: Dentry, context: Context, *, is_retained: bool
+        self, directory: Inode, name: bytes, dentry: Dentry, context: Context, skipped: int = 0
     ) -> None:
-        """Record a name that is about to be removed from a directory, or given to another inode."""
-        if not (is_retained or self._bins):
+        """Record a directory that is about to be removed or replaced, in the bins that have names
+        from below it, except that with the epoch ``skipped``."""
+        if not self._bins or dentry.kind != Kind.DIRECTORY:
             return
-        now = self._bin(directory.volume, context) if is_retained else None
-        dentry = Dentry(dentry.inode, dentry.kind, dentry.cookie * _COOKIES)
-        if dentry.kind == Kind.DIRECTORY:
-            removed = self._inodes.require(dentry.inode)
-            for epoch in self._leads_into(removed):  # earlier hours still need it
-                if now is None or epoch != now.epoch:
-                    self._add_name(epoch, directory.number, name, dentry, context)
-                    if self._preserved(_inode_key(epoch, removed.number)) is None:
-                        self._preserve_directory(epoch, removed)
-            if now is not None:
-                self._preserve_directory(now.epoch, removed)
-        if now is not None:
-            self._preserve_directory(now.epoch, directory)
-            self._add_name(now.epoch, directory.number, name, dentry, context)
+        removed = self._inodes.require(dentry.inode)
+        for epoch in self._leads_into(removed):
+            if epoch != skipped:
+                self._add_name(epoch, directory.number, name, dentry, context)
+                if self._preserved(_inode_key(epoch, removed.number)) is None:
+                    self._preserve_directory(epoch, removed)
 
     def moved(self, directory: Inode) -> None:
         """Record the new path of a moved directory, so that names removed below it are found
@@ -189,7 +154,8 @@ class Bins:
         if before is not None:
             self._preserve_earlier(epoch, directory, name, before)
             self._forget_name(epoch, directory, name, before, context)
-        self._put_name(epoch, directory, name, dentry)
+        spaced = Dentry(dentry.inode, dentry.kind, dentry.cookie * _COOKIES)
+        self._put_name(epoch, directory, name, spaced)
 
     def _preserve_earlier(self, epoch: int, directory: int, name: bytes, dentry: Dentry) -> None:
         """Preserve an earlier version of a name under the next free number, if there is one."""

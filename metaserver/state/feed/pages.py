@@ -14,7 +14,6 @@ from ....fs.limits import FEED_PAGE_BYTES, FEED_PAGE_STEPS_MAX, FEED_RESUME_STEP
 from ....fs.messages.feed import Event, EventKind, FeedPage
 from ....fs.snapshot_inodes import is_in_snapshot
 from .. import keys
-from ..earlier.refusals import check_migrated
 from ..machine import State
 from ..tables.catalog import Tables
 from ..tables.feeds import FeedRecord, Recorded
@@ -108,7 +107,6 @@ _RENAMES = (EventKind.MOVE, EventKind.EXCHANGE)
 
 def watched_volume(state: State, watcher: Watcher) -> int:
     """The volume of a directory. Raises TideError if the watcher may not watch it at present."""
-    check_migrated(state.totals.rules)
     if is_in_snapshot(watcher.directory):
         raise TideError(Code.INVALID, "snapshots and the trash have no change feed")
     directory = state.tables.inodes.directory(watcher.directory)

@@ -43,6 +43,10 @@ class Locks:
         found = self._kv.scan(keys.lock_prefix(inode, kind))
         return sorted((_held(*pair) for pair in found), key=by_start)
 
+    def is_appended_by_another(self, inode: int, session: int) -> bool:
+        """Whether another session holds the append lock of a file."""
+        return any(lock.session != session for lock in self.held(inode, LockKind.APPEND))
+
     def overlapping(
         self, inode: int, kind: LockKind, start: int, end: int, modes: Iterable[bool]
     ) -> Iterator[LockRecord]:

@@ -45,22 +45,28 @@ def secure_cluster(tables: Tables, request: SecureCluster, payload: Buffer) -> P
 @operation(AddAccess)
 def add_access(tables: Tables, request: AddAccess, payload: Buffer) -> Perform:
     """Apply ``AddAccess``."""
+    check_new_access(tables, request.access)
+    if request.access.directory:
+        tables.inodes.linked_directory(request.access.directory)
+    return decide_access(tables, request.access)
+
+
+def check_new_access(tables: Tables, access: Access) -> None:
+    """Raise TideError unless the cluster can admit a machine with this name and number."""
     check_secured(tables)
     check_no_replacement(tables)
-    access = request.access
     _check_name(access.name)
     if not 0 < access.number < NUMBER_END:
         raise TideError(Code.INVALID, f"access number {access.number}")
-    if access.directory and tables.totals.rules.has_back_references:
-        tables.inodes.linked_directory(access.directory)
+
+
+def decide_access(tables: Tables, access: Access) -> Perform:
+    """Add a valid access, change its servers, or replace the access with its name."""
     before = tables.accesses.named(access.name)
-    may_change = tables.totals.rules.access_servers_change
-    is_update = (
-        may_change and before is not None and replace(before, servers=access.servers) == access
-    )
+    is_update = before is not None and replace(before, servers=access.servers) == access
     if tables.accesses.get(access.number) is not None and not is_update:
         raise TideError(Code.EXISTS, f"access number {access.number:016x}")
-    _check_no_member(tables, before, access.servers if may_change else ())
+    check_no_member(tables, before, access.servers)
     if before is None and sum(1 for _ in tables.accesses.all()) >= ACCESSES_MAX:
         raise TideError(Code.NO_SPACE, f"{ACCESSES_MAX} machines have access, which is the limit")
 
@@ -81,7 +87,7 @@ def remove_access(tables: Tables, request: RemoveAccess, payload: Buffer) -> Per
     found = tables.accesses.named(request.name)
     if found is None:
         raise TideError(Code.NO_ENTRY, f"no machine {request.name!r} has access")
-    _check_no_member(tables, found)
+    check_no_member(tables, found)
 
     def perform(context: Context) -> Message:
         _remove(tables, found)
@@ -122,8 +128,6 @@ def use_token(tables: Tables, request: UseToken, payload: Buffer) -> Perform:
 def _remove(tables: Tables, access: Access) -> None:
     """Remove an access with its keys, and record a machine that knows the authority's key."""
     tables.accesses.remove(access)
-    if not tables.totals.rules.authority_replacement:
-        return
     records = tables.key_records
     for role, number in [(CLIENT, access.number), *access.servers]:
         records.remove(role, number)
@@ -149,7 +153,7 @@ def check_secured(tables: Tables) -> None:
         raise TideError(Code.UNAVAILABLE, "this cluster is not secured")
 
 
-def _check_no_member(
+def check_no_member(
     tables: Tables, access: Access | None, retained: Sequence[tuple[str, int]] = ()
 ) -> None:
     """Raise IN_USE if the machine runs a member of the group: a member has all names and small

@@ -39,7 +39,6 @@ from ..tables.inode import Inode
 from ..tables.quotas import Credit
 from ..tables.xattrs import Xattrs
 from .checks import (
-    TIME_END,
     check_caching,
     check_mode,
     check_owner,
@@ -139,11 +138,10 @@ def update_atimes(tables: Tables, request: NoteReadings, payload: Buffer) -> Per
         check_time(update.atime_ns)
 
     def perform(context: Context) -> Message:
-        latest_ns = context.time_ns if tables.totals.rules.no_future_atimes else TIME_END
         for update in request.readings:
             inode = tables.inodes.get(update.inode)
             if inode is not None and inode.change == update.change:
-                inode.atime_ns = max(min(inode.atime_ns, latest_ns), update.atime_ns)
+                inode.atime_ns = max(min(inode.atime_ns, context.time_ns), update.atime_ns)
                 tables.inodes.put(inode)
         return Done()
 

@@ -153,7 +153,7 @@ def check_lock(request: SetLock | Unlock | TestLock, session: int, *, pid: int =
         raise TideError(Code.INVALID, f"a lock belongs to a session, and {session} is none")
 
 
-def writes_to_trash(tables: Tables, request: Request[Any]) -> bool:
+def _writes_to_trash(tables: Tables, request: Request[Any]) -> bool:
     """Whether a request would change the content of a file in the trash."""
     if not isinstance(request, Commit | Punch | Publish | ShareData | SetAttributes | GetLayout):
         return False
@@ -162,12 +162,12 @@ def writes_to_trash(tables: Tables, request: Request[Any]) -> bool:
     if isinstance(request, GetLayout) and not request.write:
         return False
     source = request.source if isinstance(request, Publish) else 0
-    return tables.inodes.is_trashed(request.inode) or tables.inodes.is_trashed(source)
+    return tables.inodes.is_unwritable(request.inode) or tables.inodes.is_unwritable(source)
 
 
 def check_not_in_trash(tables: Tables, request: Request[Any]) -> None:
     """Raise STALE_HANDLE for a write to a file in the trash, which counts as deleted."""
-    if writes_to_trash(tables, request):
+    if _writes_to_trash(tables, request):
         raise TideError(Code.STALE_HANDLE, "the file was deleted")
 
 

@@ -17,8 +17,6 @@ from ..entries import (
     HandlesReserved,
     ReserveHandles,
 )
-from ..keys import NUMBER_MAX
-from ..records import FIRST_ALIAS
 from ..tables.catalog import Tables
 from ..tables.chunk_writers import FAULT
 from ..tables.chunks import NO_CUT
@@ -32,8 +30,7 @@ def reserve_handles(tables: Tables, request: ReserveHandles, payload: Buffer) ->
     """Reserve the next ``count`` handles for the leader."""
     if not 0 < request.count <= RESERVATION_MAX:
         raise TideError(Code.INVALID, f"{request.count} handles cannot be reserved")
-    end = FIRST_ALIAS if tables.totals.rules.shared_data else NUMBER_MAX
-    if tables.totals.next_handle + request.count > end:
+    if tables.totals.next_handle + request.count > tables.chunks.handles_end:
         raise TideError(Code.NO_SPACE, "all chunk handles are used up")
 
     def perform(context: Context) -> Message:
@@ -82,8 +79,7 @@ def grant_chunk(tables: Tables, request: GrantChunk, payload: Buffer) -> Perform
             cut_version = version
         granted = replace(chunk, version=version, cut=cut, cut_version=cut_version, in_doubt=False)
         tables.chunks.put(handle, granted)
-        if tables.writers.are_recorded:  # the chunks of the lost writers are then settled
-            tables.recoveries.superseded(handle, chunk.version)
+        tables.recoveries.superseded(handle, chunk.version)
         if request.writer:
             tables.writers.add(handle, request.writer, chunk.inode)
         return Done()

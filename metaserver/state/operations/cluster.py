@@ -1,4 +1,4 @@
-"""Operations on the cluster itself: its format, servers, members, settings and version."""
+"""Operations on the cluster itself: its format, servers, members and settings."""
 
 from ....fs.attributes import Kind
 from ....fs.codec import Buffer
@@ -6,7 +6,6 @@ from ....fs.errors import Code, TideError
 from ....fs.ids import ROOT
 from ....fs.messages.base import Done, Message
 from ....fs.messages.hello import CHUNKSERVER
-from ..earlier.migration import continue_migration
 from ..effects import ChunkserversChanged, Context
 from ..entries import (
     AdmitServer,
@@ -14,10 +13,8 @@ from ..entries import (
     DrainServers,
     ForgetServers,
     FormatCluster,
-    Migrate,
     NameTerm,
     Noop,
-    RaiseVersion,
     SetMembers,
     SetSessionLease,
     SetWindows,
@@ -26,7 +23,6 @@ from ..records import ServerRecord
 from ..tables.catalog import Tables
 from ..tables.dentries import FIRST_COOKIE
 from ..tables.servers import mark_replica_count_chosen, put_maintenance_windows
-from ..versions import check_version
 from .checks import check_mode, check_owner, check_replica_count
 from .registry import Perform, operation, unconditional
 
@@ -85,21 +81,6 @@ def admit_server(tables: Tables, request: AdmitServer, payload: Buffer) -> Perfo
 def set_members(tables: Tables, request: SetMembers, context: Context) -> None:
     """Store the configuration. Raft has already decided it, so there is nothing to check."""
     tables.servers.put_group(request.configuration)
-
-
-@unconditional(RaiseVersion)
-def raise_version(tables: Tables, request: RaiseVersion, context: Context) -> None:
-    """Apply ``RaiseVersion``. The version only increases, so a repetition changes nothing."""
-    check_version(request.version)  # its error ends this process, which must not continue
-    tables.totals.version = max(tables.totals.version, request.version)
-    tables.totals.lease_ms = tables.totals.lease_ms or request.lease_ms
-    continue_migration(tables, context)  # a small cluster needs no further entry
-
-
-@unconditional(Migrate)
-def migrate(tables: Tables, request: Migrate, context: Context) -> None:
-    """Apply ``Migrate``."""
-    continue_migration(tables, context)
 
 
 @unconditional(SetSessionLease)

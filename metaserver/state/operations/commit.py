@@ -77,9 +77,7 @@ def finish_write(
         inode.data_version += 1
         tables.inodes.note_content(inode)
     inode.mtime_ns = context.time_ns if request.mtime_ns is None else request.mtime_ns
-    written_ns = None
-    if tables.totals.rules.write_times and not isinstance(request, ShareData):
-        written_ns = request.written_ns
+    written_ns = None if isinstance(request, ShareData) else request.written_ns
     inode.changed(ctime_after_write(inode.ctime_ns, written_ns, context.time_ns))
     tables.inodes.put(inode)
     return Node(inode.attributes())

@@ -31,6 +31,11 @@ _CORRECTED = frozenset(
         keys.VOLUME,
         keys.TRASHED,
         keys.BACK_REFERENCE,
+        keys.WRITER,
+        keys.WRITTEN,
+        keys.ALIAS,
+        keys.REFERENCE,
+        keys.BASE,
     )
 )
 """The tables of files and volumes. Other tables may also have data in memory."""
@@ -39,11 +44,8 @@ _CORRECTED = frozenset(
 @operation(CorrectRecords)
 def correct_records(tables: Tables, request: CorrectRecords, payload: Buffer) -> Perform:
     """Apply ``CorrectRecords``."""
-    corrected = _CORRECTED.union(keys.WRITER + keys.WRITTEN if tables.writers.are_recorded else ())
-    if tables.totals.rules.shared_data:
-        corrected = corrected.union(keys.ALIAS + keys.REFERENCE + keys.BASE)
     for change in request.changes:
-        if not change.key or change.key[0] not in corrected:
+        if not change.key or change.key[0] not in _CORRECTED:
             raise TideError(Code.INVALID, f"record {change.key!r} cannot be corrected")
         _check_unchanged(tables, change.key, change.before)
 

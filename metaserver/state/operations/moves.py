@@ -221,7 +221,7 @@ def _enter(
     elif record.state is VolumeState.PREPARED and standing == (VolumeState.ACTIVE, True):
         _rename(tables, record.root, record.name)
         tables.volume_roles.clear(record.root)
-    elif is_reopened and tables.totals.rules.volume_roles:
+    elif is_reopened:
         # Old working directories and offline changes still name the inodes of this copy.
         tables.volume_roles.put(RoleRecord(record.root, Role.RETIRED))
     if standing == (VolumeState.ACTIVE, False):

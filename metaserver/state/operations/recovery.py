@@ -24,7 +24,7 @@ def note_backup(tables: Tables, request: NoteBackup, payload: Buffer) -> Perform
         live = tables.pins.live
         if own := [at for at, pin in enumerate(live) if request.run in (0, pin.run)]:
             tables.pins.end(live[: own[-1]], 0)
-        elif tables.totals.rules.backup_pins:
+        else:
             tables.pins.end([], NOT_PINNED)  # earlier pins still protect most of its chunks
         return Done()
 

@@ -15,51 +15,40 @@ the changes and cannot fail. So an error changes nothing, and a precheck is the 
 Only a lock operation can fail after a change: after it has released the flock(2) lock that it
 converts, or revoked the locks of silent sessions. Its perform phase returns that error instead of
 raising it.
-
-An operation does not check that the cluster version has its request: ``decide`` does.
-
-The texts of errors that can occur at cluster version 0 must not change: see ``error_codes_only`` in
-``versions.py``.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 from ....fs.codec import Buffer, convert
 from ....fs.errors import Code, TideError
 from ....fs.ids import NO_SESSION
 from ....fs.messages.base import Done, Message, Request
-from ..earlier.refusals import check_available
 from ..effects import Context
 from ..rights import check_rights
-from ..tables.catalog import Tables
+from ..tables.catalog import OPERATIONS, Perform, Row, Tables
 from ..volume_rules import check_change
 from .checks import check_not_in_trash
 
-Q = TypeVar("Q", bound=Request[Any])
+__all__ = [
+    "OPERATIONS",
+    "Perform",
+    "decide",
+    "logged_request",
+    "operation",
+    "session_operation",
+    "unconditional",
+]
 
-Perform: TypeAlias = Callable[[Context], Message | TideError]
-"""The perform phase: makes the changes, and returns the reply."""
+Q = TypeVar("Q", bound=Request[Any])
 
 Operation: TypeAlias = Callable[[Tables, Q, Buffer], Perform]
 
 SessionOperation: TypeAlias = Callable[[Tables, Q, int], Perform]
 """An operation that depends on the session. It has no payload."""
-
-
-class Row(NamedTuple):
-    """A request type and its operation. Exactly one of the two operation fields is set."""
-
-    request: type[Request[Any]]
-    operation: Operation[Any] | None = None
-    of_session: SessionOperation[Any] | None = None
-
-
-OPERATIONS: dict[int, Row] = {}
-"""All operations, by method number."""
 
 
 def operation(request: type[Q]) -> Callable[[Operation[Q]], Operation[Q]]:
@@ -124,14 +113,10 @@ def decide(
     ``session``, because the machine of its log has the rights, but the ``sender`` of the batch."""
     if session != NO_SESSION and (machine := tables.sessions.machine(session)):
         check_rights(tables, machine, request)
-    rules = tables.totals.rules
-    if rules.unchanged_in_trash:
-        check_not_in_trash(tables, request)
+    check_not_in_trash(tables, request)
     if tables.volume_states.any or tables.volume_roles.restrict:
         check_change(tables, request, sender or session)
-    if not rules.all_in_force:
-        check_available(rules, type(request))
-    row = OPERATIONS[request.METHOD]
+    row = tables.operations[request.METHOD]
     if row.of_session is not None:
         return row.of_session(tables, request, session)
     assert row.operation is not None

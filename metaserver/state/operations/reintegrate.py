@@ -10,7 +10,6 @@ from ....fs.attributes import Attributes
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message
-from ....fs.messages.locks import LockKind
 from ....fs.messages.meta import (
     Change,
     Commit,
@@ -34,14 +33,11 @@ from ....fs.messages.modlog import (
 )
 from ....fs.replicated_limits import OVERWRITTEN_MAX, REINTEGRATED_AT_ONCE_MAX
 from ....fs.snapshot_inodes import is_in_trash
-from ..earlier.refusals import check_batched_changes
 from ..effects import Context
 from ..feed.recording import Recorder
-from ..kv_overlay import Overlay
 from ..rights import check_rights
 from ..tables.catalog import Tables
 from ..tables.quotas import ReservedError
-from ..tables.sessions import cacheable
 from ..tables.write_back_logs import WriteBackLogRecord, last_reply
 from ..volume_rules import check_batch
 from .feeds import check_closes
@@ -82,8 +78,6 @@ def reintegrate(tables: Tables, request: Reintegrate, payload: Buffer) -> Perfor
     if tables.volume_states.any:
         check_batch(tables, request)
     todo = [(batched, batched.request) for batched in request.changes]
-    if not tables.totals.rules.all_in_force:
-        check_batched_changes(tables.totals.rules, request)
 
     def run(tables: Tables, log: WriteBackLogRecord, context: Context) -> _Result:
         with tables.quotas.drawing_on(log.session):
@@ -95,7 +89,7 @@ def reintegrate(tables: Tables, request: Reintegrate, payload: Buffer) -> Perfor
             if not _holds(tables, guard):
                 detail = f"inode {guard.inode} was changed by others meanwhile"
                 return [(len(todo), TideError(Code.STALE_VERSION, detail))], []
-        errors, _ = run(Tables(Overlay(tables.kv)), copy(log), context._replace(effects=[]))
+        errors, _ = run(tables.scratch(), copy(log), context._replace(effects=[]))
         return (errors[:1], []) if errors else run(tables, log, context)
 
     def perform(context: Context) -> Message | TideError:
@@ -111,7 +105,7 @@ def reintegrate(tables: Tables, request: Reintegrate, payload: Buffer) -> Perfor
         log.batch = request.batch
         log.used_ns = context.cluster_ns
         log.overwritten = request.overwritten
-        answer = cacheable(reply, tables.totals.rules)
+        answer = tables.sessions.cacheable(reply)
         assert not isinstance(answer, TideError)
         log.reply = list(answer)
         tables.write_back_logs.put(log)
@@ -132,7 +126,7 @@ def foreseen_errors(
     if not all(_holds(tables, guard) for guard in request.guards or ()):
         return []
     _check(log, request, payload)
-    scratch = Tables(Overlay(tables.kv))
+    scratch = tables.scratch()
     todo = [(logged, logged.request) for logged in request.changes]
     index = totals.applied_index + 1
     wall_ns = totals.wall_ns
@@ -256,7 +250,7 @@ def _keep_latest_ctime(tables: Tables, latest: dict[int, int], now: Attributes) 
 
 
 def _add_ancestors(tables: Tables, ancestors: dict[int, Ancestor], batched: BatchedChange) -> None:
-    for stated in batched.ancestors if tables.totals.rules.stated_ancestors else ():
+    for stated in batched.ancestors:
         if stated.inode in ancestors:
             tables.trash.tree.forget_paths()
         ancestors[stated.inode] = stated
@@ -275,9 +269,9 @@ def _check_unchanged(
             )
     if batched.base and isinstance(request, SetAttributes | Commit | Publish):
         change = tables.inodes.require(request.inode).change
-        is_resized = request.size is not None and tables.totals.rules.appends_conflict
-        appends = tables.locks.held(request.inode, LockKind.APPEND) if is_resized else ()
-        if change != batched.base or any(lock.session != session for lock in appends):
+        if change != batched.base or (
+            request.size is not None and tables.locks.is_appended_by_another(request.inode, session)
+        ):
             raise TideError(
                 Code.STALE_VERSION, f"inode {request.inode} was changed by others meanwhile"
             )

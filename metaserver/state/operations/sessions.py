@@ -84,12 +84,12 @@ def silence_session(tables: Tables, request: SilenceSession, context: Context) -
     """End all of a session that its client can acquire again, or that others wait for."""
     session = request.session
     sessions = tables.sessions
-    if tables.totals.rules.silent_sessions and (record := sessions.get(session)) is not None:
+    if (record := sessions.get(session)) is not None:
         silent = SilentSession(record, context.cluster_ns)
         sessions.silent.add(silent, request.open_inodes)
-        if request.leased_volumes and tables.totals.rules.leased_volumes:
+        if request.leased_volumes:
             sessions.silent.set_leased_volumes(session, request.leased_volumes)
-        protects = request.protects and tables.totals.rules.lock_protection
+        protects = request.protects
         granted = silence_locks(tables.locks, session, context.log_index, is_protected=protects)
         if protects and needs_protection(tables.locks, session):
             sessions.silent.protect(session)

@@ -4,7 +4,7 @@ from ....fs.codec import Buffer, pack
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Done, Message
 from ....fs.messages.snapshots import CreateSnapshot, RemoveSnapshot, SetSchedule, Snapshot
-from ....fs.replicated_limits import INDEXED_SNAPSHOTS_MAX, SCHEDULED_MAX, SNAPSHOTS_MAX
+from ....fs.replicated_limits import SCHEDULED_MAX
 from ....fs.snapshot_inodes import EXTENDED_END, EXTENDED_INODE_END, INODE_END, NUMBER_END, TRASH
 from .. import keys
 from ..effects import ChunksDropped, Context
@@ -129,7 +129,7 @@ def _check_limits(tables: Tables) -> None:
     """Raise NO_SPACE if no further snapshot can be created."""
     snapshots = tables.history.list
     count = len(snapshots.live)
-    most = INDEXED_SNAPSHOTS_MAX if tables.totals.rules.indexed_versions else SNAPSHOTS_MAX
+    most = tables.history.snapshots_max
     if count >= most:
         raise TideError(
             Code.NO_SPACE, f"there are {most} snapshots, which is the limit: remove some"
@@ -147,8 +147,7 @@ def _check_limits(tables: Tables) -> None:
 def _next_number(tables: Tables) -> int:
     """Choose a number that has long been unused: programs and clients may cache inode numbers.
 
-    The numbers form a cycle. It includes the extended range if half of the first range is in use,
-    which the limit before the migration rules out.
+    The numbers form a cycle. It includes the extended range if half of the first range is in use.
     """
     number = tables.totals.snapshot
     may_extend = tables.totals.next_inode <= EXTENDED_INODE_END

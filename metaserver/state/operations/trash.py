@@ -15,7 +15,6 @@ from ....fs.messages.trash import Restore, Restored, RestoredEntries, RestoreEnt
 from ....fs.replicated_limits import RESTORED_AT_ONCE
 from ....fs.snapshot_inodes import TRASH, is_in_trash, split
 from .. import trash_view
-from ..earlier.refusals import check_migrated
 from ..effects import Context
 from ..entries import EmptyBin, PurgeHour
 from ..tables.catalog import Tables
@@ -66,7 +65,7 @@ def purge_hour(tables: Tables, request: PurgeHour, context: Context) -> None:
 def discard(tables: Tables, parent: int, name: bytes, *, is_directory: bool) -> Perform:
     """Remove a name permanently from a directory in the trash."""
     is_top = split(parent)[0] == TRASH
-    if not tables.totals.rules.trash_tree or not (is_top or trash_view.is_in_tree(tables, parent)):
+    if not (is_top or trash_view.is_in_tree(tables, parent)):
         return tables.trash.bins.decide_discard(parent, name)
     tree = tables.trash.tree
     where = f"{printable(name)} in the trash"
@@ -186,7 +185,6 @@ def restore_entries(tables: Tables, request: RestoreEntries, payload: Buffer) ->
 
 def source_of(tables: Tables, number: int) -> TrashDirectory:
     """Return the directory from which names are restored. CROSS_DEVICE: they can only be copied."""
-    check_migrated(tables.totals.rules)
     if not is_in_trash(number) or not trash_view.is_in_tree(tables, number):
         raise TideError(Code.CROSS_DEVICE, "this part of the trash can only be copied")
     return trash_view.directory_at(tables, number)

@@ -19,7 +19,6 @@ from ....fs.messages.base import Message
 from ....fs.snapshot_inodes import NUMBER_END
 from .. import keys
 from ..kv import KeyValue
-from ..records import Totals
 
 
 class SnapshotRecord(Message):
@@ -176,27 +175,22 @@ class Versions:
         self,
         kv: KeyValue,
         snapshots: SnapshotList,
-        totals: Totals,
         count_unindexed: Callable[[], int],
     ) -> None:
         """``count_unindexed``: how many of the oldest snapshots may be missing from the index."""
         self._kv = kv
         self._epochs = snapshots.epochs
-        self._totals = totals
         self._count_unindexed = count_unindexed
 
     def put(self, version: Version) -> None:
         """Add a version."""
-        key, epoch, value = version
-        self._kv.put(keys.preserved(epoch, key), _ABSENT if value is None else _PRESENT + value)
-        if self._totals.rules.indexed_versions:
-            self._kv.put(*index_row(version))
+        self._kv.put(*stored_row(version))
+        self._kv.put(*index_row(version))
 
     def delete(self, key: bytes, epoch: int) -> None:
         """Delete a version."""
         self._kv.delete(keys.preserved(epoch, key))
-        if self._totals.rules.indexed_versions:
-            self._kv.delete(_index_key(key, epoch))
+        self._kv.delete(_index_key(key, epoch))
 
     # --- by key
 
@@ -289,6 +283,12 @@ class Versions:
                 seek_key = _index_key(key, epoch - 1 if key > after else keys.NUMBER_MAX)
                 rows = self._kv.scan(keys.VERSION_INDEX + prefix, seek_key)
                 skipped = 0
+
+
+def stored_row(version: Version) -> tuple[bytes, bytes]:
+    """The key and the value under which a version is stored."""
+    key, epoch, value = version
+    return keys.preserved(epoch, key), _ABSENT if value is None else _PRESENT + value
 
 
 def index_row(version: Version) -> tuple[bytes, bytes]:

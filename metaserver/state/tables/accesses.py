@@ -35,6 +35,10 @@ class Accesses:
         packed = self._kv.get(keys.numbered(keys.ACCESS, number))
         return None if packed is None else decode(Access, packed)
 
+    def volume_limit(self, access: Access) -> int:
+        """The only volume that a machine may use; 0: any, or its paths are checked instead."""
+        return 0 if access.directory else access.volume
+
     def named(self, name: str) -> Access | None:
         """The access record of the machine with this name, or None."""
         return next((access for access in self.all() if access.name == name), None)

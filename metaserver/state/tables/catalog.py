@@ -1,16 +1,23 @@
 """The catalog of all tables that operations use, in one key-value store."""
 
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple, TypeAlias
+
 import msgspec
 
-from ....fs.codec import pack, unpack_stored
+from ....fs.codec import Buffer, pack, unpack_stored
+from ....fs.errors import TideError
+from ....fs.messages.base import Message, Request
 from .. import keys
-from ..earlier.stored_forms import earlier_totals
 from ..earlier.trash_bins import Bins
+from ..effects import Context
 from ..history import History
 from ..kv import KeyValue
+from ..kv_overlay import Overlay
 from ..locks.table import Locks
-from ..records import Totals
-from ..versions import check_version
+from ..records import CLUSTER_VERSION, Totals
 from .accesses import Accesses, KeyRecords
 from .aliases import Aliases
 from .back_references import BackReferences
@@ -36,40 +43,70 @@ from .volumes import Volumes
 from .write_back_logs import WriteBackLogs
 from .xattrs import Xattrs
 
-_VERSION_AT = Totals.__struct_fields__.index("_version")
-_RULES_AT = Totals.__struct_fields__.index("rules")
+Perform: TypeAlias = Callable[[Context], Message | TideError]
+"""The perform phase of an operation: makes the changes, and returns the reply."""
+
+
+class Row(NamedTuple):
+    """A request type and its operation. Exactly one of the two operation fields is set."""
+
+    request: type[Request[Any]]
+    operation: Callable[[Tables, Any, Buffer], Perform] | None = None
+    of_session: Callable[[Tables, Any, int], Perform] | None = None
+
+
+OPERATIONS: dict[int, Row] = {}
+"""All operations, by method number. `operations/registry.py` adds them."""
 
 
 class Tables:
-    """The tables. Memory holds only the totals, and data derived from the records."""
+    """The tables. Memory holds only the totals, and data derived from the records.
+
+    The replay of old logs replaces the operations and the classes that are named here."""
+
+    operations: Mapping[int, Row] = OPERATIONS
+    history_class = History
+    usage_class = UsageCounting
+    inodes_class = Inodes
+    writers_class = ChunkWriters
+    retention_class = ChunkRetention
+    chunks_class = Chunks
+    bins_class = Bins
+    trash_class = Trash
+    sessions_class = Sessions
+    accesses_class = Accesses
+    recoveries_class = Recoveries
+    locks_class = Locks
+    logs_class = WriteBackLogs
+    roles_class = VolumeRoles
 
     def __init__(self, kv: KeyValue) -> None:
         packed = kv.get(keys.TOTALS)
         self.kv = kv
-        self.totals = _totals_in(packed)
+        self.totals = self._new_totals() if packed is None else Totals(*unpack_stored(packed))
         self.volumes = Volumes(kv, self.totals)
         self.volume_states = VolumeStates(kv)
-        self.volume_roles = VolumeRoles(kv)
+        self.volume_roles = self.roles_class(kv)
         self.moves = MoveRecords(kv)
-        self.history = history = History(kv, self.totals)
+        self.history = history = self.history_class(kv, self.totals)
         self.back_references = BackReferences(history)
         self.sizes = TreeSizes(kv, self.back_references)
         self.owners = OwnerUsage(kv)
         self.quotas = Quotas(kv, self.volumes, self.owners)
-        self.usage = UsageCounting(kv, self.totals, self.back_references, self.sizes, self.owners)
-        self.inodes = Inodes(history, self.totals, self.volumes, self.usage)
+        self.usage = self.usage_class(kv, self.back_references, self.sizes, self.owners)
+        self.inodes = self.inodes_class(history, self.totals, self.volumes, self.usage)
         self.names = Names(history, self.usage)
         self.xattrs = Xattrs(history)
         self.inline = InlineData(history, self.inodes)
-        self.writers = ChunkWriters(kv, self.totals)
+        self.writers = self.writers_class(kv)
         self.tails = TailTable(kv)
         self.pins = BackupPins(kv)
         self.aliases = Aliases(kv)
         chunk_map = ChunkMap(history)
-        self.retention = ChunkRetention(
-            history, chunk_map, self.totals, self.writers, self.pins, self.aliases
+        self.retention = self.retention_class(
+            history, chunk_map, self.writers, self.pins, self.aliases
         )
-        self.chunks = Chunks(
+        self.chunks = self.chunks_class(
             history,
             self.inodes,
             self.totals,
@@ -80,39 +117,33 @@ class Tables:
             self.retention,
         )
         tree = TrashTree(kv, self.totals, self.inodes, self.back_references, self.xattrs)
-        bins = Bins(kv, self.inodes, self.names, self.xattrs)
-        self.trash = Trash(kv, self.totals, self.volumes, self.inodes, tree, bins)
-        self.sessions = Sessions(kv)
+        bins = self.bins_class(kv, self.inodes, self.names, self.xattrs)
+        self.trash = self.trash_class(kv, self.volumes, self.inodes, tree, bins)
+        self.sessions = self.sessions_class(kv)
         self.terms = NamedTerms(kv, self.totals)
         self.servers = Servers(kv)
-        self.accesses = Accesses(kv)
-        self.recoveries = Recoveries(kv)
+        self.accesses = self.accesses_class(kv)
+        self.recoveries = self.recoveries_class(kv)
         self.key_records = KeyRecords(kv)
         self.feeds = Feeds(kv)
-        self.locks = Locks(kv, self.totals)
-        self.write_back_logs = WriteBackLogs(kv, self.totals, self.sessions)
+        self.locks = self.locks_class(kv, self.totals)
+        self.write_back_logs = self.logs_class(kv, self.totals, self.sessions)
 
     def put_totals(self) -> None:
         """Write the totals and the buffered counters, at the end of each entry."""
         self.sizes.counters.flush()
         self.owners.counters.flush()
         self.history.end_entry()
-        totals = self.totals
-        if totals.rules.all_totals_stored:
-            fields = msgspec.structs.astuple(totals)[:_RULES_AT]
-        else:
-            fields = earlier_totals(totals)
-        self.kv.put(keys.TOTALS, pack(fields))
+        self.kv.put(keys.TOTALS, pack(msgspec.structs.astuple(self.totals)))
+
+    def scratch(self) -> Tables:
+        """A copy of the tables whose changes are discarded."""
+        return type(self)(Overlay(self.kv))
+
+    def _new_totals(self) -> Totals:
+        return Totals(version=CLUSTER_VERSION)
 
 
 def applied_index_in(packed: bytes | None) -> int:
     """The applied index in stored totals."""
-    return _totals_in(packed).applied_index
-
-
-def _totals_in(packed: bytes | None) -> Totals:
-    if packed is None:
-        return Totals()
-    fields = unpack_stored(packed)
-    check_version(fields[_VERSION_AT] if len(fields) > _VERSION_AT else 0)
-    return Totals(*fields)
+    return 0 if packed is None else int(unpack_stored(packed)[0])

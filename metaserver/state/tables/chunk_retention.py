@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from ....fs.replicated_limits import CHUNK_BYTES
 from .. import keys
 from ..history import History
-from ..records import FIRST_ALIAS, ChunkRecord, Totals
+from ..records import FIRST_ALIAS, ChunkRecord
 from .aliases import Aliases
 from .chunk_map import ChunkMap
 from .chunk_records import stored_record
@@ -26,14 +26,12 @@ class ChunkRetention:
         self,
         history: History,
         chunk_map: ChunkMap,
-        totals: Totals,
         writers: ChunkWriters,
         pins: BackupPins,
         aliases: Aliases,
     ) -> None:
         self._history = history
         self._map = chunk_map
-        self._totals = totals
         self._writers = writers
         self._pins = pins
         self._aliases = aliases
@@ -45,8 +43,9 @@ class ChunkRetention:
             return True
         if self._aliases.may_exist and self._aliases.refer_to(handle):
             return True
-        if not self._totals.rules.detached_chunks_retained:
-            return False
+        return self._retains_detached(handle, chunk)
+
+    def _retains_detached(self, handle: int, chunk: ChunkRecord) -> bool:
         key = self._map.detached_key(chunk.inode, chunk.index, handle)
         return key is not None and (self._history.is_shared(key) or self._pins.covers(handle))
 

@@ -14,7 +14,6 @@ from ....fs.codec import pack, unpack_stored
 from ....fs.replicated_limits import WRITERS_DROPPED_MAX
 from .. import keys
 from ..kv import KeyValue
-from ..records import Totals
 
 FAULT = 0
 """The writer that stands for an abandoned write or a power loss: a session that has ended."""
@@ -23,17 +22,12 @@ FAULT = 0
 class ChunkWriters:
     """The writers by chunk, and the chunks by writer and file."""
 
-    def __init__(self, kv: KeyValue, totals: Totals) -> None:
+    def __init__(self, kv: KeyValue) -> None:
         self._kv = kv
-        self._totals = totals
-
-    @property
-    def are_recorded(self) -> bool:
-        return self._totals.rules.chunk_writers
 
     def lacks(self, handle: int, session: int) -> bool:
         """Whether the session has yet to be recorded as a writer of the chunk."""
-        return self.are_recorded and self._kv.get(keys.paired(keys.WRITER, handle, session)) is None
+        return self._kv.get(keys.paired(keys.WRITER, handle, session)) is None
 
     def of(self, handle: int) -> list[int]:
         """The writers of a chunk."""

@@ -114,9 +114,16 @@ class Chunks:
         self.map.put(chunk.inode, chunk.index, copy)
         for session in self._writers.take_all(handle):
             self._writers.add(copy, session, chunk.inode)
-        if self._totals.rules.copies_drop_tombstones:
-            self._tombstones.drop_if_below(chunk.inode, chunk.index, copy)
+        self._drop_tombstone_below(chunk, copy)
         return self._retention.release([handle])
+
+    def _drop_tombstone_below(self, chunk: ChunkRecord, copy: int) -> None:
+        self._tombstones.drop_if_below(chunk.inode, chunk.index, copy)
+
+    @property
+    def handles_end(self) -> int:
+        """The handles of chunks are below this number."""
+        return FIRST_ALIAS
 
     def handle_at(self, inode: int, index: int) -> int:
         """The handle of a file's chunk, 0 where there is none."""
@@ -222,10 +229,7 @@ class Chunks:
     def dropped_at_once(self) -> int:
         """How many chunks and tombstones one entry may delete. Preserving a chunk for a snapshot
         takes more time than deleting it."""
-        if self._totals.rules.indexed_versions and self._kv.list.live:
-            return -(-CHUNKS_DROPPED_MAX // 2)
-        in_pieces = self._totals.rules.bounded_deletion
-        return CHUNKS_DROPPED_MAX if in_pieces else INDEX_END
+        return -(-CHUNKS_DROPPED_MAX // 2) if self._kv.list.live else CHUNKS_DROPPED_MAX
 
     def drop_all(self, inode: Inode, most: int) -> tuple[list[int], int]:
         """Remove all chunks and tombstones of a file that is deleted. Return the deleted handles,

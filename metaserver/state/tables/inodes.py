@@ -9,7 +9,7 @@ from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
 from ....fs.flight_recorder import recorder
 from ....fs.ids import ROOT
-from ....fs.snapshot_inodes import FIRST, is_in_snapshot
+from ....fs.snapshot_inodes import is_in_snapshot
 from .. import keys
 from ..effects import Context, Orphaned
 from ..kv import KeyValue
@@ -41,7 +41,7 @@ class Inodes:
 
     def require(self, number: int) -> Inode:
         """The inode; raises STALE_HANDLE if it was deleted, READ_ONLY if it is in a snapshot."""
-        if is_in_snapshot(number) and (number >= FIRST or self._totals.rules.extended_views):
+        if is_in_snapshot(number):
             raise TideError(Code.READ_ONLY, "nothing in a snapshot can be changed")
         inode = self.get(number)
         if inode is None:
@@ -115,8 +115,7 @@ class Inodes:
 
     def note_content(self, file: Inode) -> None:
         """Record that the contents of a file date from its current data version."""
-        if self._totals.rules.content_versions:
-            file.content_version = file.data_version
+        file.content_version = file.data_version
 
     def set_stored(self, inode: Inode, stored_bytes: int) -> None:
         """Set the stored bytes of an inode, and update the usage of its volume and the totals."""
@@ -166,6 +165,9 @@ class Inodes:
         if not 0 < number < self._totals.next_inode:
             return False
         return self._kv.get(keys.numbered(keys.TRASHED, number)) is not None
+
+    is_unwritable = is_trashed
+    """Whether a file counts as deleted for a write that names it by its number."""
 
     def enter_trash(self, inode: Inode) -> None:
         """Move an orphan to the trash, so that it is not reaped."""

@@ -13,31 +13,16 @@ from msgspec.structs import replace
 
 from ....fs.codec import pack, unpack_stored
 from ....fs.errors import Code, TideError
-from ....fs.messages.base import Message, to_version_1, to_wire
+from ....fs.messages.base import Message, to_wire
 from ....fs.messages.modlog import Reintegrated
 from ....fs.replicated_limits import RETAINED_SESSIONS_MAX, SESSION_SLOTS
 from .. import keys
-from ..earlier.stored_forms import reply_with_texts
 from ..kv import KeyValue
 from ..records import SessionRecord, SlotRecord
-from ..versions import Rules
 from .silent_sessions import SilentSessions
 
 CachedReply = tuple[object, ...] | TideError
 """The fields of a reply, or an error."""
-
-
-def cacheable(reply: Message | TideError, rules: Rules) -> CachedReply:
-    """Return the reply without error texts and trailing default fields. These may differ between
-    releases, and all members must store the same bytes."""
-    if not rules.error_codes_only:
-        return reply_with_texts(reply)
-    if isinstance(reply, TideError):
-        return TideError(reply.code)
-    if isinstance(reply, Reintegrated):
-        reply = replace(reply, refused=[replace(refusal, detail="") for refusal in reply.refused])
-    return to_wire(reply) if rules.protocol_2_fields else to_version_1(reply)
-
 
 NONCE_BYTES = 16
 MACHINE_BYTES = 8
@@ -65,6 +50,22 @@ class Sessions:
     def __init__(self, kv: KeyValue) -> None:
         self._kv = kv
         self.silent = SilentSessions(kv)
+
+    @property
+    def repeats_quota_errors(self) -> bool:
+        """Whether no slot stores a refusal for a quota, so that the change can be repeated once an
+        interrupted upload has been deleted."""
+        return True
+
+    def cacheable(self, reply: Message | TideError) -> CachedReply:
+        """Return the reply without error texts and trailing default fields. These may differ
+        between releases, and a replay must store the same bytes."""
+        if isinstance(reply, TideError):
+            return TideError(reply.code)
+        if isinstance(reply, Reintegrated):
+            refused = [replace(refusal, detail="") for refusal in reply.refused]
+            reply = replace(reply, refused=refused)
+        return to_wire(reply)
 
     def get(self, session: int) -> SessionRecord | None:
         """The session, or None when it has ended or never existed."""

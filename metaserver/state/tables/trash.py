@@ -15,7 +15,6 @@ from .. import keys
 from ..earlier.trash_bins import Bins
 from ..effects import Context
 from ..kv import KeyValue
-from ..records import Totals
 from .dentries import Dentry
 from .inode import Inode
 from .inodes import Inodes
@@ -45,14 +44,12 @@ class Trash:
     def __init__(
         self,
         kv: KeyValue,
-        totals: Totals,
         volumes: Volumes,
         inodes: Inodes,
         tree: TrashTree,
         bins: Bins,
     ) -> None:
         self._kv = kv
-        self._totals = totals
         self._volumes = volumes
         self._inodes = inodes
         self.tree = tree
@@ -115,13 +112,8 @@ class Trash:
         process: int = 0,
     ) -> None:
         """Record a name that is about to be removed from a directory, or given to another inode."""
-        volume = directory.volume
-        is_retained = bool(self.retention_s(volume)) and not self._volumes.get(volume).removed
-        has_tree = self._totals.rules.trash_tree
-        self.bins.record_removal(
-            directory, name, dentry, context, is_retained=is_retained and not has_tree
-        )
-        if is_retained and has_tree:
+        self.bins.record_removal(directory, name, dentry, context)
+        if self.retention_s(directory.volume) and not self._volumes.get(directory.volume).removed:
             inode = self._inodes.require(dentry.inode)
             self.tree.add(directory, name, inode, context, is_replaced=is_replaced, process=process)
 
@@ -131,7 +123,7 @@ class Trash:
         stays = self.bins.names_of(inode.number) > 0 or self.tree.has_name(inode.number)
         if not stays:
             self.release(inode)
-        elif self._totals.rules.trash_tree and self._inodes.is_trashed(inode.number):
+        elif self._inodes.is_trashed(inode.number):
             self._inodes.enter_trash(inode)  # it still has a name in the bins or the tree
         else:
             self._inodes.enter_trash(inode)

@@ -231,8 +231,7 @@ class TrashTree:
         self, record: TrashDirectory, name: bytes, source: Inode, context: Context
     ) -> None:
         """Report the record of an unfinished clone, so that the leader purges it."""
-        has_name = name.startswith(UNFINISHED) and self._totals.rules.shared_data
-        if has_name and self._xattrs.of_name(source, MARK_XATTR) is not None:
+        if name.startswith(UNFINISHED) and self._xattrs.of_name(source, MARK_XATTR) is not None:
             context.effects.append(UnfinishedCloneTrashed(record.number))
 
     def _known(self, directory: Inode) -> TrashDirectory | None:

@@ -19,9 +19,7 @@ from typing import NamedTuple
 from ....fs.attributes import Kind, occupied_bytes
 from ....fs.messages.quotas import Owner, OwnerKind, Used
 from .. import keys
-from ..earlier.migration import has_counted
 from ..kv import KeyValue
-from ..records import Totals
 from .back_references import BackReferences
 from .counters import Counters
 from .inode import Inode, decoded
@@ -151,57 +149,45 @@ class UsageCounting:
     def __init__(
         self,
         kv: KeyValue,
-        totals: Totals,
         back_references: BackReferences,
         sizes: TreeSizes,
         owners: OwnerUsage,
     ) -> None:
         self._kv = kv
-        self._totals = totals
         self._back_references = back_references
         self._sizes = sizes
         self._owners = owners
 
-    def is_counted(self, number: int) -> bool:
-        """Whether an inode is in the counters."""
-        return self._totals.rules.all_usage_counted or has_counted(self._totals, number)
-
     def inode_changes(self, number: int, new: Inode | None) -> None:
         """Account for an inode that is about to be written, or deleted (None)."""
-        if not self.is_counted(number):
-            return
         old = self._stored(number)
         if old is None or new is None or _charged(old) != _charged(new):
             self._charge(number, old, new)
         if old is None or new is None or size_of(old) != size_of(new):
             self._resize(number, old, new)
 
-    def count_first(self, inode: Inode) -> None:
-        """Count an inode that the migration has reached."""
-        self._charge(inode.number, None, inode)
-        self._resize(inode.number, None, inode)
-
     def trash_changes(self, number: int, *, is_trashed: bool) -> None:
         """Account for an inode that is about to enter or leave the trash."""
-        inode = self._stored(number) if self.is_counted(number) else None
+        inode = self._stored(number)
         if inode is not None and self._is_trashed(number) != is_trashed:
             self._owners.count(inode, -1 if is_trashed else 1)
 
     def name_changes(self, number: int, directory: int, cookie: int, name: bytes | None) -> None:
         """Account for an inode that gains a name, or loses it (None)."""
-        if not self._totals.rules.writes_back_references:
-            return
         references = self._back_references
         inode = self._stored(number)
         before = 0 if inode is None else references.primary_directory(number)
         references.set(number, directory, cookie, name)
         if inode is None or (after := references.primary_directory(number)) == before:
             return
-        sizes = [self._sizes.reported(number)] if inode.kind is Kind.DIRECTORY else []
-        sizes += [size_of(inode)] if self.is_counted(number) else []
-        for size in filter(any, sizes):
+        for size in filter(any, self._sizes_of(inode)):
             self._sizes.add(before, size, -1)
             self._sizes.add(after, size)
+
+    def _sizes_of(self, inode: Inode) -> list[Sequence[int]]:
+        """What an inode adds to the size of its primary directory: what lies below, and itself."""
+        below = [self._sizes.reported(inode.number)] if inode.kind is Kind.DIRECTORY else []
+        return [*below, size_of(inode)]
 
     def _charge(self, number: int, old: Inode | None, new: Inode | None) -> None:
         if not self._is_trashed(number):

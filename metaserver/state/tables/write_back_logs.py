@@ -115,7 +115,7 @@ class WriteBackLogs:
         The size of the old range is unknown, so the new range has the maximum size.
         """
         found = self.get(ended)
-        if not self._totals.rules.growing_log_ranges or (ended and found is None):
+        if ended and found is None:
             return LOG_INODES
         used = 0 if found is None else found.next_inode - found.first_inode
         return min(max(LOG_INODES_GROWTH * used, LOG_INODES_MIN), LOG_INODES)
@@ -175,7 +175,6 @@ class WriteBackLogs:
         """Delete the logs of a session that was closed cleanly. The logs of an expired session can
         be continued in another session for a day. Logs also last as long as the replies of their
         session, because a mount that goes offline with a batch in flight closes that session."""
-        keeps_all = self._totals.rules.logs_retained_with_session
         for summary in list(self._summaries):
             retention_ns = _NS_PER_MS * (
                 DURABLE_LOG_RETENTION_MS if summary.is_durable else WRITE_BACK_LOG_RETENTION_MS
@@ -186,14 +185,14 @@ class WriteBackLogs:
                 and self._sessions.retained_for(summary.session) is None
             ):
                 self.drop(summary.number)
-            elif summary.session == session and keeps_all:
+            elif summary.session == session:
                 log = self.require(summary.number)
                 log.used_ns = time_ns
                 self.put(log)
             elif (
                 time_ns - summary.used_ns > retention_ns
                 and self._sessions.retained_for(summary.session) is None
-                and not (keeps_all and self._sessions.get(summary.session) is not None)
+                and self._sessions.get(summary.session) is None
             ):
                 self.drop(summary.number)
 
