@@ -11,7 +11,6 @@ from ...fs.messages.modlog import Reintegrated
 from ...fs.replicated_limits import (
     CHUNKS_DROPPED_MAX,
     LOG_INODES,
-    WRITE_BACK_LOG_RETENTION_MS,
 )
 from ...fs.snapshot_inodes import FIRST
 from ..state import keys
@@ -176,6 +175,8 @@ class ReplayWriteBackLogs(WriteBackLogs):
             super().end(session, time_ns, expired=expired)
             return
         for summary in list(self._summaries):
-            is_closed = summary.session == session and not expired
-            if is_closed or time_ns - summary.used_ns > WRITE_BACK_LOG_RETENTION_MS * 10**6:
+            is_closed = summary.session == session and self._ends_with_session(
+                summary, expired=expired
+            )
+            if is_closed or self._is_outdated(summary, time_ns):
                 self.drop(summary.number)

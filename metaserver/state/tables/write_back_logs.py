@@ -176,25 +176,31 @@ class WriteBackLogs:
         be continued in another session for a day. Logs also last as long as the replies of their
         session, because a mount that goes offline with a batch in flight closes that session."""
         for summary in list(self._summaries):
-            retention_ns = _NS_PER_MS * (
-                DURABLE_LOG_RETENTION_MS if summary.is_durable else WRITE_BACK_LOG_RETENTION_MS
-            )
-            if (
-                summary.session == session
-                and not (expired or summary.is_durable)
-                and self._sessions.retained_for(summary.session) is None
-            ):
+            if summary.session != session:
+                if (
+                    self._is_outdated(summary, time_ns)
+                    and self._sessions.get(summary.session) is None
+                ):
+                    self.drop(summary.number)
+            elif self._ends_with_session(summary, expired=expired):
                 self.drop(summary.number)
-            elif summary.session == session:
+            else:
                 log = self.require(summary.number)
                 log.used_ns = time_ns
                 self.put(log)
-            elif (
-                time_ns - summary.used_ns > retention_ns
-                and self._sessions.retained_for(summary.session) is None
-                and self._sessions.get(summary.session) is None
-            ):
-                self.drop(summary.number)
+
+    def _ends_with_session(self, summary: _Summary, *, expired: bool) -> bool:
+        is_continued = expired or summary.is_durable
+        return not is_continued and self._sessions.retained_for(summary.session) is None
+
+    def _is_outdated(self, summary: _Summary, time_ns: int) -> bool:
+        retention_ms = (
+            DURABLE_LOG_RETENTION_MS if summary.is_durable else WRITE_BACK_LOG_RETENTION_MS
+        )
+        return (
+            time_ns - summary.used_ns > retention_ms * _NS_PER_MS
+            and self._sessions.retained_for(summary.session) is None
+        )
 
     def all(self) -> Iterator[WriteBackLogRecord]:
         """Every log."""
