@@ -177,6 +177,13 @@ def unchecked(log, version, is_migrating=False):
     scenes.handles_of_aliases(log)
 
 
+def unchecked_silence(log):
+    """The log ends while the session is silent, with fields that version 5 ignores."""
+    log.lead("0.7", 5)
+    log.is_checked = False
+    scenes.lasting_silence(log)
+
+
 HISTORIES = {
     **{
         f"version-{version}-by-{release}": partial(at_one_version, release=release, version=version)
@@ -191,6 +198,7 @@ HISTORIES = {
     },
     **{f"unchecked-version-{old}": partial(unchecked, version=old) for old in range(6)},
     "unchecked-migration": partial(unchecked, version=6, is_migrating=True),
+    "unchecked-silence": unchecked_silence,
 }
 
 

@@ -392,6 +392,12 @@ def locks_and_silence(log):
         log.do(entries.RevokeLocks(file, [heir]))
 
 
+def lasting_silence(log):
+    file, writer = small_file(log, directory(log), b"file").inode, start_session(log)
+    log.do(lock(file), session=writer)
+    log.do(entries.SilenceSession(writer, [file], protects=True, leased_volumes=(1,)))
+
+
 def handles_of_aliases(log):
     log.do(entries.ReserveHandles(1))
     log.do(entries.RaiseNumbers(1, (1 << 63) - 1))
