@@ -12,6 +12,7 @@ import msgpack
 from tidefs.fs.codec import convert, pack
 from tidefs.fs.messages.base import reply_type
 from tidefs.fs.messages.meta import Change
+from tidefs.fs.messages.trash import RestoreEntries
 from tidefs.metaserver.state import entries
 from tidefs.tests.sim.harness.ports import EPOCH_NS
 
@@ -177,6 +178,13 @@ def unchecked(log, version, is_migrating=False):
     scenes.handles_of_aliases(log)
 
 
+def unchecked_restore(log):
+    """A request that only follows one that version 2 refuses."""
+    log.lead("0.7", 2)
+    log.is_checked = False
+    log.do(RestoreEntries(1, 0))
+
+
 def unchecked_silence(log):
     """The log ends while the session is silent, with fields that version 5 ignores."""
     log.lead("0.7", 5)
@@ -198,6 +206,7 @@ HISTORIES = {
     },
     **{f"unchecked-version-{old}": partial(unchecked, version=old) for old in range(6)},
     "unchecked-migration": partial(unchecked, version=6, is_migrating=True),
+    "unchecked-restore": unchecked_restore,
     "unchecked-silence": unchecked_silence,
 }
 

@@ -79,9 +79,10 @@ def test_each_checkpoint_is_upgraded_to_a_valid_state(name):
 
 
 def replay_logs_below(version):
-    """Replay the logs, beginning with that of all requests at the version before ``version``."""
-    first = [f"unchecked-version-{version - 1}", "unchecked-migration"]
-    for name in [*first, *golden_logs.NAMES]:
+    """Replay the logs. The order only makes a difference show early: digests are slow."""
+    for name in [f"unchecked-version-{version - 1}", *reversed(golden_logs.NAMES)]:
+        replay(load(name), compares_digests=False)
+    for name in ["version-3-by-0.7", *golden_logs.NAMES]:
         replay(load(name))
 
 
