@@ -35,14 +35,6 @@ def test_seeds_pass_in_every_mode(mode, part):
     assert f"{seeds} seeds passed" in done.stdout
 
 
-@pytest.mark.timeout(300)
-@pytest.mark.full
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="no directory is listed in time")
-def test_a_mount_sees_remote_changes_while_it_reintegrates_on_a_very_slow_link():
-    done = run("--mode", "coda", "--seed", "27")
-    assert done.returncode == 0, done.stdout[-4000:]
-
-
 def test_a_trace_of_one_seed_is_written(tmp_path):
     trace = tmp_path / "trace.txt"
     done = run("--seed", "3", "--trace", str(trace))

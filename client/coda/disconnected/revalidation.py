@@ -8,7 +8,7 @@ planner (``_Pins``).
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from functools import cached_property, partial
 from typing import Any, NamedTuple
 
@@ -21,6 +21,7 @@ from ....fs.limits import READDIR_ENTRIES_MAX
 from ....fs.messages.base import Request
 from ....fs.messages.leases import Confirm
 from ....fs.messages.meta import GetAttributes, GetXattr, ListXattrs, Lookup, ReadDirectory
+from ....fs.rpc.backoff import exact_delay
 from ....fs.snapshot_inodes import is_in_snapshot
 from ....metaserver.state.tables.dentries import Dentry
 from ...servers.interface import MetaServers
@@ -159,7 +160,8 @@ class Revalidation:
         self._merged: dict[int, int] = {}
         """The remote data version at which the cached entries of a directory were all right."""
         self._after = 0
-        """Where the pass continues, also after an outage."""
+        """The next batch follows this inode, also after an outage, so that a link which fails
+        during each pass starves no part of the cache."""
 
     # --- leases
 
@@ -207,29 +209,41 @@ class Revalidation:
     async def run(self) -> None:
         """Refresh forever. Most reintegrations end before the first pass."""
         due_s = trio.current_time() + INTERVAL_S
+        failures = 0
         while True:
             await trio.sleep(RECALLED_S)
             if not self._is_active:
                 due_s = trio.current_time() + INTERVAL_S - RECALLED_S
+                failures = 0
                 continue
-            try:
-                recalled = self._recalled
-                self._recalled = set()
-                await self.refresh(recalled)
-                if trio.current_time() >= due_s:
-                    await self._pass()
-                    due_s = trio.current_time() + INTERVAL_S
-            except TideError as error:
-                log.debug("the cache cannot be compared with the servers yet: %s", error)
+            recalled = self._recalled
+            self._recalled = set()
+            await _succeeds(self.refresh(recalled))
+            if trio.current_time() < due_s:
+                continue
+            if await _succeeds(self._pass()):
+                due_s = trio.current_time() + INTERVAL_S
+                failures = 0
+            else:
+                due_s = trio.current_time() + exact_delay(failures, RECALLED_S, INTERVAL_S)
+                failures += 1
 
     async def _pass(self) -> None:
+        """Visit every cached inode, in a circle that begins where the last pass was interrupted."""
         self.unpin()
+        start = self._after
+        has_wrapped = False
         while self._is_active:
             inodes = self._tree.numbers(self._after, BATCH)
+            if has_wrapped:
+                inodes = [inode for inode in inodes if inode <= start]
             self._after = inodes[-1] if inodes else 0
-            if not inodes:
+            if inodes:
+                await self.refresh(inodes)
+            elif has_wrapped or not start:
                 return
-            await self.refresh(inodes)
+            else:
+                has_wrapped = True
 
     # --- one comparison
 
@@ -408,3 +422,12 @@ class Revalidation:
         else:
             self._pinned.add(directory)
         return bool(new)
+
+
+async def _succeeds(comparison: Awaitable[None]) -> bool:
+    try:
+        await comparison
+    except TideError as error:
+        log.debug("the cache cannot be compared with the servers yet: %s", error)
+        return False
+    return True
