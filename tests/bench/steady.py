@@ -60,6 +60,9 @@ METASERVER = {
 CHUNKSERVER = {"journal_segment": "5 MiB"}
 """A segment is deleted once all its chunks have had a checkpoint."""
 
+AUDITED_SNAPSHOT = re.compile(rb"audit: .*: asks for (Create|Remove)OwnSnapshot\(")
+"""docs/spec/access-control.md promises a line for each of this run's administrative requests."""
+
 
 class Measure(NamedTuple):
     """How the samples of a quarter become one figure, and which rise of that figure is noise."""
@@ -90,8 +93,13 @@ class Process(NamedTuple):
         status = Path(f"/proc/{self.pid}/status").read_text()
         memory = (int(re.search(rf"{key}:\s+(\d+)", status)[1]) for key in ("VmRSS", "RssAnon"))
         descriptors = len(os.listdir(f"/proc/{self.pid}/fd"))
-        disk = allocated_kib(self.data), self.messages.stat().st_size // 1024
+        disk = allocated_kib(self.data), messages_kib(self.messages)
         return dict(zip(MEASURES, (*memory, descriptors, *disk), strict=True))
+
+
+def messages_kib(path: Path) -> int:
+    lines = path.read_bytes().splitlines(keepends=True)
+    return sum(len(line) for line in lines if not AUDITED_SNAPSHOT.search(line)) // 1024
 
 
 def allocated_kib(top: Path) -> int:
