@@ -420,7 +420,7 @@ class GarbageSweeper:
         return ()
 
     def _delete(self, server: int, garbage: list[Garbage]) -> None:
-        log.info("deleting %d unused replicas on chunkserver %016x", len(garbage), server)
+        log.debug("deleting %d unused replicas on chunkserver %016x", len(garbage), server)
         for handle, _ in garbage:
             self._garbage.deleted(server, handle)
         unused = [(found.handle, found.version_max) for found in garbage]

@@ -163,7 +163,9 @@ class ChunkExchange:
         if error.code in UNREACHABLE:
             self.suspect(replica)  # the connection pool has logged it
         else:
-            log.info("chunkserver %s: %s", server_name(ServerId(replica.server)), error)
+            # Each snapshot outdates the layouts of the files that are being written.
+            level = logging.DEBUG if error.code is Code.STALE_VERSION else logging.INFO
+            log.log(level, "chunkserver %s: %s", server_name(ServerId(replica.server)), error)
 
     def suspect(self, replica: ServerAddress) -> None:
         """Prefer the other replicas for SUSPECT_NS."""
