@@ -30,7 +30,6 @@ from measuring import MIB, cpu_ns, median
 from tidefs.client.mount.status_file import log_name
 from tidefs.deploy.local_cluster import cluster_file
 from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
-from tidefs.fs.limits import LOG_FILE_MAX_BYTES
 from tidefs.tests.live_cluster import LiveCluster, temporary_stage
 
 ROUND_S = 60
@@ -77,8 +76,7 @@ MEASURES = {
     "descriptors": Measure(median, 2),
     # Operation logs and journals fill and are cut again, so only their peaks are comparable.
     "data KiB": Measure(max, 2048),
-    # The file is rotated at a size that this load reaches only after days.
-    "messages KiB": Measure(max, LOG_FILE_MAX_BYTES // 1024),
+    "messages KiB": Measure(max, 16),
 }
 
 
