@@ -12,20 +12,22 @@ import time
 import pytest
 import tidefs.admin
 from tidefs.deploy.local_cluster.processes import STOP_TIMEOUT_MS, wait_for_end
+from tidefs.metaserver.service.snapshot_schedule import RUN_INTERVAL_S
 from tidefs.tests.live_cluster import LiveCluster
 from tidefs.tests.mount.laptop import Laptop
-
-pytestmark = [
-    pytest.mark.mount,
-    pytest.mark.full,
-    pytest.mark.requires(programs=["faketime"]),
-    pytest.mark.timeout(1_800),
-]
 
 MONTHS = 36
 MONTH_S = 31 * 86_400
 RETAINED = 2
 LARGE = bytes(range(256)) * 400
+
+pytestmark = [
+    pytest.mark.mount,
+    pytest.mark.full,
+    pytest.mark.requires(programs=["faketime"]),
+    # A schedule whose first run after a restart fails is repeated after RUN_INTERVAL_S.
+    pytest.mark.timeout(1_800 + MONTHS * RUN_INTERVAL_S),
+]
 
 
 @pytest.fixture
@@ -82,8 +84,7 @@ def test_a_month_passes_at_each_of_36_restarts(stage, set_month, wait_until):
             file.write(b"%d" % month + LARGE)
             os.fsync(file.fileno())
         (steady.point / "new").replace(steady.point / "latest")
-        if month % 9 == 0:  # on a busy machine, a schedule may need its retry after 30 s
-            wait_until(lambda month=month: has_snapshot_of(month))
+        wait_until(lambda month=month: has_snapshot_of(month))
 
     absent.mount(None, invitation.partition("@")[2])
     assert (absent.point / "first").read_bytes() == LARGE
