@@ -337,7 +337,8 @@ def test_hoarded_files_are_available_offline(laptop, office):
     assert f"/{laptop.file.name}" in done.stdout
     laptop.call("reconnect")
     fetched, found, _ = laptop.cluster.call("hoard", "walk", laptop.point).stdout.splitlines()
-    assert fetched in ("1 file fetched (14 B)", "0 files fetched (0 B)")  # an automatic walk races
+    # An automatic walk races. tests/client/wholefile/test_hoard.py counts without one.
+    assert fetched in ("1 file fetched (14 B)", "0 files fetched (0 B)")
     assert found == "1 file or directory in the hoard (14 B): all are available offline"
     status = ("hoard", "status", laptop.point)
     assert "compared with the servers just now" in laptop.cluster.call(*status).stdout

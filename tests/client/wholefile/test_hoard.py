@@ -5,6 +5,7 @@ import os
 import pytest
 import trio
 from tidefs.client.coda.hoard import refresh
+from tidefs.client.coda.hoard.hoard import Hoard
 from tidefs.client.coda.tree.records import HoardCheck
 from tidefs.client.wholefile import space
 from tidefs.client.wholefile.fetch import Fetcher
@@ -70,6 +71,26 @@ async def test_hoarded_files_are_available_offline(autojump_clock, cluster):
         assert await mount.getxattr(large, b"user.kind") == b"large"
         assert await refused(mount.getxattr(large, b"security.capability")) is Code.NO_ATTRIBUTE
         assert await refused(mount.hoard.walk()) is Code.DISCONNECTED
+
+
+async def test_a_walk_counts_exactly_what_it_has_fetched(autojump_clock, cluster, monkeypatch):
+    """Automatic walks are off: they would fetch the files first."""
+    monkeypatch.setattr(Hoard, "_walk_regularly", lambda _: trio.sleep_forever())
+
+    async def fetched():
+        await trio.sleep(REFRESHED_S)
+        walked = await mount.hoard.walk()
+        return walked.fetched, walked.fetched_bytes
+
+    async with hoarding(cluster) as (mount, other):
+        await other.write_file(ROOT, b"small", SMALL)
+        await other.write_file(ROOT, b"large", LARGE)
+        mount.hoard.add("/small", 10, recursive=False)
+        assert await fetched() == (1, len(SMALL))
+        assert await fetched() == (0, 0)
+        mount.hoard.add("/large", 10, recursive=False)
+        await other.write_file(ROOT, b"small", 2 * SMALL)
+        assert await fetched() == (2, 2 * len(SMALL) + len(LARGE))
 
 
 async def test_a_walk_without_changes_sends_no_requests(autojump_clock, cluster):
