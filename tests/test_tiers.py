@@ -6,7 +6,7 @@ import sys
 import pytest
 from tidefs.tests import journal, tiers
 
-MARKERS = "[pytest]\nmarkers =\n full\n smoke\n exhaustive\n ci\n crossed"
+MARKERS = "[pytest]\nmarkers =\n full\n smoke\n exhaustive\n ci\n outside_ci\n crossed"
 TESTS = """
 import pytest
 from tidefs.tests import tiers
@@ -17,6 +17,9 @@ def test_plain(): pass
 def test_costly(): pass
 
 def test_servers(stage): pass
+
+@pytest.mark.outside_ci
+def test_long(): pass
 
 @pytest.mark.ci
 def test_chosen(stage): pass
@@ -33,6 +36,9 @@ tiers.CORE = ("test_it.py",)
 each = pytest.mark.parametrize
 
 def test_servers(stage): pass
+
+@pytest.mark.outside_ci
+def test_long(): pass
 
 @pytest.mark.slow
 @each("n", [1, 2, tiers.exhaustive(3)])
@@ -61,7 +67,7 @@ def test_b(fails_at_first_teardown): print(end="b", file=open("ran", "a"), flush
 """
 QUICK = {"plain", "smoke[1]"}
 CI = {*QUICK, "chosen"}
-FULL = {*CI, "costly", "servers", "smoke[2]"}
+FULL = {*CI, "costly", "long", "servers", "smoke[2]"}
 
 
 def run(directory, source, *options):
@@ -93,7 +99,7 @@ def test_the_ci_tier_runs_each_scene_of_the_core_once(tmp_path):
         for name in ("seeded", "crossed")
     )
     assert {"servers", "named[1]", "named[2]", "seeded[a-0]"} <= ran
-    assert "named[3]" not in ran
+    assert ran.isdisjoint({"named[3]", "long"})
     assert [mode for mode, _ in seeded] == [mode for mode, _ in crossed] == ["a", "b", "c"]
     assert {size for _, size in crossed} == {"1", "2"}
     assert cases_of("ci", tmp_path, OF_THE_CORE) == ran

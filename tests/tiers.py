@@ -3,12 +3,13 @@
 The first rule that applies to a case decides whether it is *basic*:
 
 1. The marker ``exhaustive``: only that tier runs it, with the other tests of the same file.
-2. The marker ``full`` or ``slow``: it is not basic.
+2. The marker ``full``, ``slow`` or ``outside_ci``: it is not basic.
 3. The marker ``smoke``: it is basic.
 4. Any other case is basic unless it needs server processes.
 
 The quick tier has the basic cases. ``make test`` collects only the paths in ``quick.txt``. The CI
 tier has all basic cases, those with the marker ``ci``, and each scene of each function in ``CORE``.
+It has no case with the marker ``outside_ci``.
 """
 
 import random
@@ -35,6 +36,7 @@ def select(tier, items):
         return set(items)
     chosen = set(filter(_is_basic, items))
     if tier == "ci":
+        items = [item for item in items if not _has(item, "outside_ci")]
         chosen.update(item for item in items if _has(item, "ci"))
         for function, cases in _by_function(items).items():
             if function.startswith(CORE):
@@ -77,7 +79,7 @@ def _scenes_of(case):
 
 
 def _is_basic(item):
-    if _has(item, "slow", "full"):
+    if _has(item, "slow", "full", "outside_ci"):
         return False
     return _has(item, "smoke") or SERVER_PROCESSES not in item.fixturenames
 
