@@ -97,7 +97,7 @@ def repair_rate(copies, servers: int, lost: int, *, are_small: bool) -> float:
 
 @pytest.mark.full
 @pytest.mark.parametrize(
-    ("lost", "are_small"), [(44, False), pytest.param(120, True, marks=pytest.mark.exhaustive)]
+    ("lost", "are_small"), [(44, False), pytest.param(120, True, marks=pytest.mark.outside_ci)]
 )
 def test_twelve_servers_repair_much_faster_than_four(copies, lost, are_small):
     four, twelve = (repair_rate(copies, count, lost, are_small=are_small) for count in (4, 12))
