@@ -75,7 +75,7 @@ async def test_hoarded_files_are_available_offline(autojump_clock, cluster):
 
 async def test_a_walk_counts_exactly_what_it_has_fetched(autojump_clock, cluster, monkeypatch):
     """Automatic walks are off: they would fetch the files first."""
-    monkeypatch.setattr(Hoard, "_walk_regularly", lambda _: trio.sleep_forever())
+    monkeypatch.setattr(Hoard, "_walk_regularly", staticmethod(trio.sleep_forever))
 
     async def fetched():
         await trio.sleep(REFRESHED_S)
