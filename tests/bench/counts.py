@@ -154,7 +154,7 @@ def _remove(top: Path) -> None:
 def main() -> None:
     """Measure."""
     options = _options()
-    builds = [options.build, *filter(None, [options.against])]
+    builds = [options.build, options.against] if options.against else [options.build]
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(".tidefs-tree")))
         tree = Tree(options.tar or library_archive(), options.entries, directory)

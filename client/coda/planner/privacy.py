@@ -280,7 +280,7 @@ def _private(draft: Draft, directories: list[int]) -> list[tuple[int, int]]:
 def _has_left(draft: Draft, inode: int, now: Attributes, private: int) -> bool:
     """Whether another client has given an inode a name outside a private directory."""
     entry = draft.entry(inode)
-    entries = draft.entries(inode) or [*filter(None, [entry])]
+    entries = draft.entries(inode) or ([entry] if entry else [])
     # A name that the log has removed remains if another client has moved it.
     known = min(draft.base(inode).attributes.links, max(draft.last(inode)[0].links, len(entries)))
     is_linked = now.kind is not Kind.DIRECTORY and now.links > known

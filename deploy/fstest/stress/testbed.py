@@ -323,7 +323,8 @@ class Testbed:
     def _processes(self) -> list[Process]:
         if self._servers is None:
             return [*self._clients]
-        return [*self._servers.all, *self._clients, *filter(None, [self._servers.network])]
+        network = [self._servers.network] if self._servers.network else []
+        return [*self._servers.all, *self._clients, *network]
 
     def _with_logs(self) -> list[Process]:
         """The processes, including the clients that workloads have started."""

@@ -57,7 +57,8 @@ class Clusters:
         return False
 
     def report(self, location, error):
-        self.errors += filter(None, [error])
+        if error:
+            self.errors.append(error)
 
 
 class Kernel:

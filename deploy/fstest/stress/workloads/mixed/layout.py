@@ -149,7 +149,8 @@ def remove(setting: Setting) -> None:
     if setting.laptop is not None:
         with suppress(OSError):  # a mount that is gone sends nothing
             control.order(setting.laptop, Order.NONE)
-    for mount in [*setting.mounts, *filter(None, [setting.laptop])]:
+    laptops = [setting.laptop] if setting.laptop else []
+    for mount in [*setting.mounts, *laptops]:
         if mount.mode == control.OFFLINE_MODE:
             with suppress(OSError):  # the round may have ended before the path was added
                 control.ask(mount, RemoveFromHoard(hoard_path(setting, mount.name)))
