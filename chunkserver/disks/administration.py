@@ -13,15 +13,11 @@ import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.messages.disks import (
-    ADD,
-    ADOPT,
     DISKS_MAX,
-    DRAIN,
     ONLY_DISK,
     PATH_MAX_BYTES,
-    REMOVE,
-    UNDO_DRAIN,
     ApplyToDisk,
+    DiskAction,
     Disks,
 )
 from ...fs.ports.ballast import BALLAST
@@ -67,8 +63,13 @@ class DiskAdministration:
 
     async def apply(self, request: ApplyToDisk) -> Disks:
         """Apply the action of an ApplyToDisk request, and return the new status of all disks."""
-        actions = {ADD: self._add, DRAIN: self._drain, UNDO_DRAIN: self._undo, REMOVE: self._remove}
-        actions[ADOPT] = partial(self._adopt, in_service=request.in_service)
+        actions: dict[str, Callable[[str], Awaitable[bool]]] = {
+            DiskAction.ADD: self._add,
+            DiskAction.ADOPT: partial(self._adopt, in_service=request.in_service),
+            DiskAction.DRAIN: self._drain,
+            DiskAction.UNDO_DRAIN: self._undo,
+            DiskAction.REMOVE: self._remove,
+        }
         if request.action not in actions:
             raise TideError(Code.INVALID, f"{request.action[:20]!r} is not a disk action")
         check_path(request.path)

@@ -17,7 +17,7 @@ import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle
-from ...fs.messages.disks import DRAINING, FAILED, OK, DiskStatus, ScrubStatus
+from ...fs.messages.disks import DiskState, DiskStatus, ScrubStatus
 from ...fs.ports import Ports
 from ...fs.ports.directories import Directories, DirectoryLock
 from ...fs.ports.disk import Disk
@@ -110,9 +110,13 @@ class DiskSet:
             if disk is None and record.failure == UNOPENED:
                 continue
             if disk is None:
-                found.append(DiskStatus(path, record.id, FAILED, record.failure, 0, 0, 0, 0))
+                found.append(
+                    DiskStatus(path, record.id, DiskState.FAILED, record.failure, 0, 0, 0, 0)
+                )
                 continue
-            state, cause = (DRAINING, disk.obstacle) if record.draining else (OK, "")
+            state, cause = (
+                (DiskState.DRAINING, disk.obstacle) if record.draining else (DiskState.OK, "")
+            )
             figures = *disk.space(), disk.store.table.stored_bytes_estimate, disk.chunks
             found.append(
                 DiskStatus(path, record.id, state, cause, *figures, disk.disk.lacks_inodes())

@@ -1,10 +1,16 @@
 """Requests to the leader about chunkservers (method numbers 0x09..)."""
 
+from enum import StrEnum
+
 from .base import Done, Message, Request, Since2, method
 
-UP = "up"
-DOWN = "down"
-REPORTING = "reporting"
+
+class ChunkserverState(StrEnum):
+    """The state of a chunkserver, as the leader sees it."""
+
+    UP = "up"
+    DOWN = "down"
+    REPORTING = "reporting"
 
 
 class Chunkserver(Message):

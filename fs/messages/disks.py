@@ -4,16 +4,29 @@ A command sends its request to the leader, which passes it on to the chunkserver
 stores its disks itself; the replicated state has no record of them.
 """
 
+from enum import StrEnum
+
 from .base import Message, Request, Since2, method
 
-OK = "ok"
-DRAINING = "draining"
-FAILED = "failed"
-ADD = "add"
-ADOPT = "adopt"
-DRAIN = "drain"
-UNDO_DRAIN = "undo-drain"
-REMOVE = "remove"
+
+class DiskState(StrEnum):
+    """The state of a disk."""
+
+    OK = "ok"
+    DRAINING = "draining"
+    FAILED = "failed"
+
+
+class DiskAction(StrEnum):
+    """A change of a disk. A request may have any string, which the chunkserver validates."""
+
+    ADD = "add"
+    ADOPT = "adopt"
+    DRAIN = "drain"
+    UNDO_DRAIN = "undo-drain"
+    REMOVE = "remove"
+
+
 ONLY_DISK = ""
 """In place of a disk id, for a chunkserver that has not reported its disks."""
 

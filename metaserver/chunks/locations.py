@@ -10,7 +10,7 @@ from typing import NamedTuple
 from ...fs.labels import value_of
 from ...fs.limits import CHUNK_BYTES, FRAME_PAYLOAD_MAX_BYTES
 from ...fs.messages.chunk import ChunkReport
-from ...fs.messages.disks import FAILED, OK, DiskStatus, ScrubStatus
+from ...fs.messages.disks import DiskState, DiskStatus, ScrubStatus
 from ...fs.messages.health import InternalErrors
 from ...fs.messages.locations import ServerAddress
 from .handle_sets import HandleSet
@@ -109,17 +109,17 @@ class Chunkserver:
     @property
     def has_failed_disk(self) -> bool:
         """Whether a disk that is out of service may hold replicas."""
-        return any(disk.state == FAILED and disk.id for disk in self.disks)
+        return any(disk.state == DiskState.FAILED and disk.id for disk in self.disks)
 
     @property
     def disks_in_service(self) -> int:
         """A server that reports no disks has one."""
-        return sum(disk.state != FAILED for disk in self.disks) if self.disks else 1
+        return sum(disk.state != DiskState.FAILED for disk in self.disks) if self.disks else 1
 
     @property
     def is_short_of_space(self) -> bool:
         """Whether a disk is full, and its chunks may fit on no other disk of this server."""
-        free = [disk.free_bytes for disk in self.disks if disk.state == OK]
+        free = [disk.free_bytes for disk in self.disks if disk.state == DiskState.OK]
         return max(free, default=0) < 2 * CHUNK_BYTES and any(
             disk.chunks and disk.free_bytes < FRAME_PAYLOAD_MAX_BYTES for disk in self.disks
         )

@@ -13,28 +13,24 @@ from ...fs.ids import ServerId, server_name
 from ...fs.messages.access import OWNER
 from ...fs.messages.base import Done
 from ...fs.messages.chunkservers import (
-    DOWN,
-    REPORTING,
-    UP,
     CheckChunkservers,
     Chunkserver,
     Chunkservers,
+    ChunkserverState,
     DownChunkservers,
     DrainChunkservers,
     ForgetChunkservers,
     ListChunkservers,
 )
 from ...fs.messages.disks import (
-    ADD,
-    ADOPT,
-    FAILED,
     ONLY_DISK,
     PATH_MAX_BYTES,
-    REMOVE,
     ApplyToDisk,
     ChangeDisk,
     ClusterDisks,
+    DiskAction,
     Disks,
+    DiskState,
     GetDisks,
     ListDisks,
     ServerDisks,
@@ -141,7 +137,9 @@ def _described(server: locations.Chunkserver) -> Chunkserver:
         server.server,
         server.address.host,
         tuple(server.labels),
-        (REPORTING if server.is_report_incomplete else UP) if server.connected else DOWN,
+        (ChunkserverState.REPORTING if server.is_report_incomplete else ChunkserverState.UP)
+        if server.connected
+        else ChunkserverState.DOWN,
         server.draining,
         server.total_bytes,
         server.free_bytes,
@@ -263,15 +261,15 @@ class DiskRequests:
         """Answer a ``ChangeDisk``."""
         if len(request.path) > PATH_MAX_BYTES or len(request.action) > PATH_MAX_BYTES:
             raise TideError(Code.INVALID, f"the path of a disk has at most {PATH_MAX_BYTES} bytes")
-        if request.action in (ADD, ADOPT):
+        if request.action in (DiskAction.ADD, DiskAction.ADOPT):
             self._check_may_add(request.server, principal)
         server = self._servers.get(request.server)
         name = f"chunkserver {server_name(ServerId(request.server))}"
         if server is None or not server.connected:
             raise TideError(Code.UNAVAILABLE, f"{name} is down: start it first")
-        if request.action == REMOVE and not request.accept_loss:
+        if request.action == DiskAction.REMOVE and not request.accept_loss:
             await self._check_no_loss(server, request.path)
-        in_service = await self._in_service() if request.action == ADOPT else ()
+        in_service = await self._in_service() if request.action == DiskAction.ADOPT else ()
         order = ApplyToDisk(request.action, request.path, in_service)
         return Answer(await self._connections.call(server.server, order, CHANGE_TIMEOUT_MS))
 
@@ -284,7 +282,7 @@ class DiskRequests:
                 (chunkserver.server, disk.id)
                 for chunkserver in up
                 for disk in chunkserver.disks
-                if disk.state != FAILED
+                if disk.state != DiskState.FAILED
             ),
         )
 
@@ -305,13 +303,13 @@ class DiskRequests:
         """Refuse to remove a failed disk that may hold the last replica of a chunk, which would
         then count as lost."""
         disks = (await self._connections.call(server.server, GetDisks(), LIST_TIMEOUT_MS)).disks
-        failed = {disk.id for disk in disks if disk.state == FAILED and disk.id}
+        failed = {disk.id for disk in disks if disk.state == DiskState.FAILED and disk.id}
         if not failed or any(disk.path == path and disk.id not in failed for disk in disks):
             return
         await self._leader.chunks.wait_settled()
         if any(
             chunkserver.is_report_incomplete for chunkserver in self._servers.up()
-        ) or not failed <= {d.id for d in server.disks if d.state == FAILED}:
+        ) or not failed <= {d.id for d in server.disks if d.state == DiskState.FAILED}:
             raise TideError(Code.BUSY, "a chunkserver is reporting its replicas", delay_ms=200)
         if files := await files_only_on(self._leader.state, self._servers, [NO_SERVER]):
             shown = file_list(self._leader, files)

@@ -25,7 +25,7 @@ from tidefs.fs.attributes import Kind
 from tidefs.fs.chunk_blocks import block_sum
 from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import CHUNK_BYTES, KIB, LAYOUT_CHUNKS_MAX
-from tidefs.fs.messages.chunkservers import UP, ListChunkservers
+from tidefs.fs.messages.chunkservers import ChunkserverState, ListChunkservers
 from tidefs.fs.messages.meta import Commit, Create, GetLayout, NewChunk
 from tidefs.tests.live_cluster import LiveCluster, kill_and_wait, temporary_stage
 
@@ -87,7 +87,7 @@ def wait_for_replicas(cluster: LiveCluster, wanted: int) -> None:
 
     async def count(session):
         servers = (await session.call(ListChunkservers())).servers
-        return sum(server.chunks for server in servers if server.state == UP)
+        return sum(server.chunks for server in servers if server.state == ChunkserverState.UP)
 
     while in_session(Target(str(cluster.directory)), count) != wanted:
         time.sleep(POLL_S)

@@ -8,6 +8,7 @@ root of the file system is marked first and unmarked last: its mark means an unf
 
 import os
 from collections.abc import Collection
+from enum import StrEnum
 from functools import partial
 
 from ....fs.attributes import RESTORE_XATTR, UNLISTED_XATTRS, Attributes, Kind
@@ -39,11 +40,14 @@ from .volume_settings import SettingsRestore
 _MOUNT_OPTIONS = "--mode=strict", "-onoatime"
 """The mode overrides those of restored directories, between which link(2) would fail."""
 
-BEGUN = "begun"
-DONE = "done"
-ACCEPTED = "accepted"
-ENDING = "ending"
-"""The states in a mark. ENDING: all volumes have their files, and some may be unmarked."""
+
+class Stage(StrEnum):
+    """The state in a mark. ENDING: all volumes have their files, and some may be unmarked."""
+
+    BEGUN = "begun"
+    DONE = "done"
+    ACCEPTED = "accepted"
+    ENDING = "ending"
 
 
 class FileRestore:
@@ -81,7 +85,7 @@ class FileRestore:
                     f"warning: volume {name} exceeds its quota, perhaps because the program has"
                     " filled sparse files: raise the quota with `tidefs volume quota`"
                 )
-        await self._mark(ROOT, ENDING)
+        await self._mark(ROOT, Stage.ENDING)
         for root in (*{volume.root for volume in self._volumes.values()} - {ROOT}, ROOT):
             await remove_xattr(self._leader, root, RESTORE_XATTR)
         self._report()
@@ -98,7 +102,7 @@ class FileRestore:
                 async with reporting_wait(f"volume {volume.name}"):
                     await self._restore_files(volume)
                     if is_selective:
-                        await self._mark(self._volumes[volume.name].root, DONE)
+                        await self._mark(self._volumes[volume.name].root, Stage.DONE)
             except (Failure, TideError) as error:
                 echo(f"volume {volume.name} has failed: {error}")
                 failed.append(volume.name)
@@ -110,7 +114,7 @@ class FileRestore:
                 " excludes files, add `--accept VOLUME`",
             )
         for volume in () if is_selective else missing:
-            await self._mark(self._volumes[volume.name].root, DONE)
+            await self._mark(self._volumes[volume.name].root, Stage.DONE)
 
     def _report(self) -> None:
         """State what was compared. Failure(PARTIAL) if something is missing."""
@@ -166,7 +170,7 @@ class FileRestore:
             volume.name: volumes[volume.name].root for volume in saved if volume.name in volumes
         }
         progress = await self._state(ROOT)
-        unmarked = DONE if progress == ENDING else ""
+        unmarked = Stage.DONE if progress == Stage.ENDING else ""
         states = {name: await self._state(root) or unmarked for name, root in roots.items()}
         ours = {name for name, state in states.items() if state}
         # An attempt that was killed may have created a volume without marking it.
@@ -188,7 +192,7 @@ class FileRestore:
                 " or run the command without the option first",
             )
         if not progress:
-            await self._mark(ROOT, BEGUN)
+            await self._mark(ROOT, Stage.BEGUN)
         for volume in saved:
             if volume.name not in volumes:
                 request = CreateVolume(
@@ -196,15 +200,15 @@ class FileRestore:
                 )
                 volumes[volume.name] = await self._call(request)
             if volume.name not in ours:
-                states[volume.name] = BEGUN
-                await self._mark(volumes[volume.name].root, BEGUN)
-            elif states[volume.name] == BEGUN and volume.name in self._accepted:
-                states[volume.name] = ACCEPTED
-                await self._mark(volumes[volume.name].root, ACCEPTED)
+                states[volume.name] = Stage.BEGUN
+                await self._mark(volumes[volume.name].root, Stage.BEGUN)
+            elif states[volume.name] == Stage.BEGUN and volume.name in self._accepted:
+                states[volume.name] = Stage.ACCEPTED
+                await self._mark(volumes[volume.name].root, Stage.ACCEPTED)
             await self._call(SetVolume(volumes[volume.name].root, Settings(copies=volume.replicas)))
-        self._accepted |= {name for name, state in states.items() if state == ACCEPTED}
+        self._accepted |= {name for name, state in states.items() if state == Stage.ACCEPTED}
         self._volumes = {volume.name: volumes[volume.name] for volume in saved}
-        return [volume for volume in saved if states[volume.name] == BEGUN]
+        return [volume for volume in saved if states[volume.name] == Stage.BEGUN]
 
     async def _restore_files(self, saved: SavedVolume) -> None:
         root = self._volumes[saved.name].root

@@ -15,10 +15,9 @@ from ....fs.errors import Code, TideError
 from ....fs.ids import ServerId, server_name
 from ....fs.labels import check_labels, value_of
 from ....fs.messages.chunkservers import (
-    DOWN,
-    UP,
     Chunkserver,
     Chunkservers,
+    ChunkserverState,
     DrainChunkservers,
     ForgetChunkservers,
     ListChunkservers,
@@ -84,7 +83,7 @@ def reports(target: Target) -> list[ChunkserverReport]:
 
 def state_of(chunkserver: Chunkserver) -> str:
     """The state as in ``ChunkserverReport``."""
-    if chunkserver.state != UP or not chunkserver.draining:
+    if chunkserver.state != ChunkserverState.UP or not chunkserver.draining:
         return chunkserver.state
     return "draining" if chunkserver.chunks else "empty"
 
@@ -139,7 +138,7 @@ def _check_separates(now: Chunkservers, labels: Sequence[str]) -> None:
     if value and {
         value_of(chunkserver.labels, key)
         for chunkserver in now.servers
-        if chunkserver.state != DOWN
+        if chunkserver.state != ChunkserverState.DOWN
     } == {value}:
         raise Failure(
             Exit.USAGE,
@@ -161,12 +160,13 @@ def drain(target: Target, selectors: Sequence[str]) -> list[str]:
         down[:] = [
             name_of(target, chunkserver.server)
             for chunkserver in selected
-            if chunkserver.state == DOWN
+            if chunkserver.state == ChunkserverState.DOWN
         ]
         left = "; ".join(
             f"{name_of(target, chunkserver.server)}: {count(chunkserver.chunks, 'chunk')} left"
             for chunkserver in selected
-            if chunkserver.state != DOWN and (chunkserver.state != UP or chunkserver.chunks)
+            if chunkserver.state != ChunkserverState.DOWN
+            and (chunkserver.state != ChunkserverState.UP or chunkserver.chunks)
         )
         if left:
             lines.show(f"{left}. The drain cannot finish: {now.obstacle}" if now.obstacle else left)
@@ -240,7 +240,7 @@ def remove(target: Target, selectors: Sequence[str], *, accept_loss: bool = Fals
     running = {
         chunkserver.server
         for chunkserver in call_leader(target, ListChunkservers()).servers
-        if chunkserver.state != DOWN
+        if chunkserver.state != ChunkserverState.DOWN
     }
     for server in running.intersection(_remote(target, servers)):
         remedy = _how_to_remove(target, server, is_remote=True)
@@ -265,7 +265,11 @@ def wait_detected(target: Target, servers: Sequence[int], *, up: bool) -> None:
     """Wait until the leader has detected that servers have started (``up``) or stopped."""
 
     def is_detected(now: Chunkservers) -> bool:
-        present = {chunkserver.server for chunkserver in now.servers if chunkserver.state != DOWN}
+        present = {
+            chunkserver.server
+            for chunkserver in now.servers
+            if chunkserver.state != ChunkserverState.DOWN
+        }
         return present.issuperset(servers) if up else present.isdisjoint(servers)
 
     poll_leader(target, ListChunkservers(), is_detected, DETECTION_TIMEOUT_MS)

@@ -9,15 +9,11 @@ import msgspec
 from ....fs.errors import Code, TideError
 from ....fs.ids import ServerId, server_name
 from ....fs.messages.disks import (
-    ADD,
-    DRAIN,
-    DRAINING,
-    FAILED,
-    REMOVE,
-    UNDO_DRAIN,
     ChangeDisk,
     ClusterDisks,
+    DiskAction,
     Disks,
+    DiskState,
     DiskStatus,
     ListDisks,
 )
@@ -63,10 +59,10 @@ def reports(target: Target) -> list[DiskReport]:
         for disk in server.disks or [DiskStatus("", "", UNKNOWN, "", 0, 0, 0, 0)]:
             state = disk.state
             cause = disk.cause
-            if silence and state != FAILED:
+            if silence and state != DiskState.FAILED:
                 state = UNKNOWN
                 cause = f"the chunkserver {silence}"
-            elif state == DRAINING and not disk.chunks:
+            elif state == DiskState.DRAINING and not disk.chunks:
                 state = "drained"
             figures = disk.total_bytes, disk.free_bytes, disk.stored_bytes, disk.chunks
             found.append(DiskReport(*owner, disk.path, disk.id, state, cause, *figures))
@@ -92,13 +88,13 @@ class DiskCommands:
     def _change(self, action: str, *, accept_loss: bool = False) -> Disks:
         return call_leader(self._target, ChangeDisk(self._server, action, self._path, accept_loss))
 
-    def add(self, action: str = ADD) -> str:
+    def add(self, action: DiskAction = DiskAction.ADD) -> str:
         """Put a directory into service. ``action``: ADD or ADOPT."""
         return f"{self._name} is {'' if self._change(action).changed else 'already '}in service"
 
     def undo_drain(self) -> str:
         """Cancel the drain of the disk."""
-        if self._change(UNDO_DRAIN).changed:
+        if self._change(DiskAction.UNDO_DRAIN).changed:
             return f"{self._name} accepts replicas again"
         return f"{self._name} is not draining"
 
@@ -106,19 +102,19 @@ class DiskCommands:
         """Remove an empty or failed disk. ``confirm`` is called with a description of possible data
         loss, and may raise to abort."""
         try:
-            self._change(REMOVE)
+            self._change(DiskAction.REMOVE)
         except TideError as error:
             if error.code is not Code.WOULD_BLOCK:
                 raise
             confirm(error.detail)
-            self._change(REMOVE, accept_loss=True)
+            self._change(DiskAction.REMOVE, accept_loss=True)
         return f"{self._name} is removed"
 
     def drain(self) -> str:
         """Move all replicas to the other disks, and wait until the disk is empty."""
         try:
-            begun = self._change(DRAIN)
-            draining = [disk for disk in begun.disks if disk.state == DRAINING]
+            begun = self._change(DiskAction.DRAIN)
+            draining = [disk for disk in begun.disks if disk.state == DiskState.DRAINING]
             # The chunkserver may know the path under another name, through a symbolic link.
             named = [disk for disk in draining if disk.path == self._path.rstrip("/")] or draining
             ids = {disk.id for disk in named}
@@ -147,13 +143,13 @@ class DiskCommands:
         """Describe the remaining work; empty if the drain is complete. Raises Failure if the disk
         has failed or the drain was cancelled."""
         for disk in disks:
-            if disk.state == FAILED:
+            if disk.state == DiskState.FAILED:
                 raise Failure(
                     Exit.FAILURE,
                     f"{self._name} has failed ({disk.cause}): its remaining replicas are copied"
                     " from other chunkservers",
                 )
-            if disk.state != DRAINING:
+            if disk.state != DiskState.DRAINING:
                 raise Failure(Exit.FAILURE, f"the drain of {self._name} was ended with --undo")
         chunks = sum(disk.chunks for disk in disks)
         size = sum(disk.stored_bytes for disk in disks)

@@ -4,7 +4,7 @@ import click
 import msgspec
 
 from ....fs.escapes import on_one_line
-from ....fs.messages.disks import ADOPT
+from ....fs.messages.disks import DiskAction
 from ....fs.process.quantities import format_size
 from ...admin.leader.sources import HELP
 from ...admin.leader.target import Target
@@ -73,7 +73,7 @@ def adopt(source: str, chunkserver: str, path: str) -> None:
     The former owner must be down, or have reported the disk as failed. It cannot use the disk
     afterwards.
     """
-    click.echo(DiskCommands(Target(source), chunkserver, path).add(ADOPT))
+    click.echo(DiskCommands(Target(source), chunkserver, path).add(DiskAction.ADOPT))
 
 
 @disk.command("drain", short_help="Move all replicas to the other disks of the chunkserver")

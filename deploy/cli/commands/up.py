@@ -7,7 +7,7 @@ import click
 from ....fs.errors import Code, TideError
 from ....fs.ids import ServerId, server_name
 from ....fs.limits import REPLICAS_DEFAULT
-from ....fs.messages.disks import REMOVE, ChangeDisk
+from ....fs.messages.disks import ChangeDisk, DiskAction
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
 from ...admin.leader.group_view import GroupView
 from ...admin.leader.leader_client import call_leader
@@ -146,7 +146,7 @@ def _remove_disk(cluster: Cluster, name: str, path: str) -> bool:
     (server,) = (member.server for member in cluster.file.members if member.name == name)
     try:
         wait_detected(target, [server], up=True)
-        call_leader(target, ChangeDisk(server, REMOVE, path))
+        call_leader(target, ChangeDisk(server, DiskAction.REMOVE, path))
     except TideError as error:
         arguments = f"{cluster.directory} {name}"
         echo(

@@ -10,11 +10,11 @@ from .contents import words_of
 from .model import (
     ANY,
     BLOCKED,
-    REQUEST,
     UNSUPPORTED,
     Litmus,
     LitmusResult,
     LitmusRun,
+    MessageKind,
     agrees,
     is_error,
 )
@@ -90,6 +90,8 @@ def _is_local(run: LitmusRun, step: Step | ServerRead) -> bool:
     if event is None or run.messages is None:
         return False
     requests = (
-        message for message in run.messages if (message.who, message.kind) == (event.who, REQUEST)
+        message
+        for message in run.messages
+        if (message.who, message.kind) == (event.who, MessageKind.REQUEST)
     )
     return not any(event.began_us <= request.at_us <= event.ended_us for request in requests)

@@ -19,14 +19,14 @@ from ....fs.messages.leases import Recall, Returned
 from ....fs.messages.meta import GetAttributes
 from ..testbed.recordings import read_since
 from . import model
-from .model import ANSWER, RECALL, REQUEST, Message
+from .model import Message, MessageKind
 
 BACKGROUND = frozenset({"KeepAlive", "GetMember", "Release", "NoteReadings", "ListVolumes"})
 """Background and deferred requests, which are not attributed to a step."""
 DIRECTORY = "directory"
 _OF_RECALLS = {
-    RECALL_RECEIVED: (RECALL, Recall.__name__),
-    RECALL_ANSWERED: (ANSWER, Returned.__name__),
+    RECALL_RECEIVED: (MessageKind.RECALL, Recall.__name__),
+    RECALL_ANSWERED: (MessageKind.ANSWER, Returned.__name__),
 }
 
 
@@ -63,7 +63,7 @@ def messages_of(
 def _belongs(message: Message, steps: Sequence[model.ExecutedStep]) -> bool:
     """Omit the recalls of other experiments' files, and the GetAttributes that ``RoundTripMeter``
     causes between two steps."""
-    if message.kind != REQUEST and not message.about:
+    if message.kind != MessageKind.REQUEST and not message.about:
         return False
     if message.name == GetAttributes.__name__:
         return any(step.began_us <= message.at_us <= step.ended_us for step in steps)
@@ -88,4 +88,4 @@ def _messages(
             about = sorted({names[event.inode] for event in alike if event.inode in names})
             yield Message(who, times_us[0], *_OF_RECALLS[kind], ", ".join(about))
         elif (name := str(details["name"])) not in BACKGROUND:
-            yield from (Message(who, at_us, REQUEST, name) for at_us in times_us)
+            yield from (Message(who, at_us, MessageKind.REQUEST, name) for at_us in times_us)

@@ -3,6 +3,7 @@
 import errno
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from enum import StrEnum
 from typing import NamedTuple, TypeAlias
 
 from .steps import FAULTS, NAMES, InitialFile, Part, Race, ServerRead, Step, Until
@@ -158,9 +159,12 @@ class ExecutedStep(NamedTuple):
     line: int = 0
 
 
-REQUEST = "request"
-RECALL = "recall"
-ANSWER = "answer"
+class MessageKind(StrEnum):
+    """The kind of a message between a mount and the servers."""
+
+    REQUEST = "request"
+    RECALL = "recall"
+    ANSWER = "answer"
 
 
 class Message(NamedTuple):

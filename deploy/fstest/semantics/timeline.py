@@ -15,7 +15,7 @@ from typing import NamedTuple
 from ....fs.escapes import on_one_line
 from .formatting import TIMES, time_of
 from .guarantees import AFS, CODA
-from .model import BLOCKED, RECALL, ExecutedStep, LitmusRun, Message, value_of
+from .model import BLOCKED, ExecutedStep, LitmusRun, Message, MessageKind, value_of
 from .steps import NAMES, disconnects, goes_down, is_cut_off, reconnects, restarts
 
 LABEL_WIDTH = 104
@@ -185,7 +185,7 @@ def _merged(run: LitmusRun) -> Iterator[tuple[Message, int]]:
 
 
 def _label(message: Message, count: int, mode: str) -> tuple[str, ...]:
-    is_recall = message.kind == RECALL
+    is_recall = message.kind == MessageKind.RECALL
     words = message.name, message.about if is_recall else "", f"{TIMES}{count}" if count > 1 else ""
     width = max(ARROW_CHARACTERS, len(message.name))
     lines = textwrap.wrap(" ".join(filter(None, words)), width)
@@ -197,7 +197,7 @@ def _arrow(labelled: _Labelled, y: int, lanes: _Lanes) -> Arrow:
     x = lanes.xs[message.who]
     to_x = lanes.servers_x
     label_x = to_x + (REACH if x > to_x else -REACH) // 2
-    if message.kind == RECALL:
+    if message.kind == MessageKind.RECALL:
         x, to_x = to_x, x
     return Arrow(x, to_x, y, message.kind, label_x, texts)
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from ....fs.ids import ServerId, server_name
 from ....fs.internal_errors import internal_errors
-from ....fs.messages.disks import DRAINING, FAILED, DiskStatus
+from ....fs.messages.disks import DiskState, DiskStatus
 from ....fs.messages.health import FREE_INODES, NOTICE, WARNING, Alert
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
 from ....fs.process.quantities import format_size
@@ -187,7 +187,7 @@ def _of_disk(server: Chunkserver, disk: DiskStatus) -> Iterator[Alert]:
     arguments = f"SOURCE {name} {disk.path}"
     if disk.lacks_inodes:
         yield _inodes_low(subject)
-    if disk.state == FAILED:
+    if disk.state == DiskState.FAILED:
         yield Alert(
             "DISK_FAILED",
             WARNING,
@@ -195,17 +195,17 @@ def _of_disk(server: Chunkserver, disk: DiskStatus) -> Iterator[Alert]:
             f"repair or mount it and run `tidefs disk add {arguments}`, or abandon it with"
             f" `tidefs disk remove {arguments}`",
         )
-    elif disk.state == DRAINING and disk.cause:
+    elif disk.state == DiskState.DRAINING and disk.cause:
         yield Alert(
             "DISK_DRAIN_STALLED",
             WARNING,
             f"{subject} cannot be drained ({disk.cause})",
             f"add a disk, or end the drain with `tidefs disk drain {arguments} --undo`",
         )
-    elif disk.state == DRAINING and disk.chunks:
+    elif disk.state == DiskState.DRAINING and disk.chunks:
         cause = f"{subject} is draining, with {disk.chunks:,} replicas left"
         yield Alert("DISK_DRAINING", NOTICE, cause, "")
-    elif disk.state == DRAINING:
+    elif disk.state == DiskState.DRAINING:
         remedy = f"remove it with `tidefs disk remove {arguments}`"
         yield Alert("DISK_DRAINING", NOTICE, f"{subject} is drained", remedy)
     elif disk.free_bytes < disk.total_bytes // NEARLY_FULL_PARTS:

@@ -12,8 +12,8 @@ from ....fs.codec import pack
 from ....fs.errors import TideError
 from ....fs.ids import ServerId, server_name
 from ....fs.messages.base import Done, Message
-from ....fs.messages.chunkservers import DOWN
-from ....fs.messages.disks import DRAINING, FAILED
+from ....fs.messages.chunkservers import ChunkserverState
+from ....fs.messages.disks import DiskState
 from ....fs.messages.health import ERROR, NOTICE, WARNING
 from ....fs.messages.hello import METASERVER
 from ....fs.messages.monitoring import Sample
@@ -175,14 +175,15 @@ def _chunkservers(leader: Leader) -> Iterator[Sample]:
     servers = listed(leader)
     yield Sample("space_size_bytes", sum(server.total_bytes for server in servers))
     yield Sample(
-        "space_free_bytes", sum(server.free_bytes for server in servers if server.state != DOWN)
+        "space_free_bytes",
+        sum(server.free_bytes for server in servers if server.state != ChunkserverState.DOWN),
     )
     for chunkserver in servers:
         labels = {
             "chunkserver": server_name(ServerId(chunkserver.server)),
             "host": chunkserver.host,
         }
-        yield Sample("chunkserver_up", int(chunkserver.state != DOWN), labels)
+        yield Sample("chunkserver_up", int(chunkserver.state != ChunkserverState.DOWN), labels)
         yield Sample("chunkserver_draining", int(chunkserver.draining), labels)
         yield Sample("chunkserver_size_bytes", chunkserver.total_bytes, labels)
         yield Sample("chunkserver_free_bytes", chunkserver.free_bytes, labels)
@@ -195,8 +196,8 @@ def _disks(leader: Leader) -> Iterator[Sample]:
         # A repeated path would repeat a series.
         for path, disk in {disk.path: disk for disk in server.disks}.items():
             labels = {"chunkserver": name, "host": server.address.host, "path": path}
-            yield Sample("chunkserver_disk_up", int(disk.state != FAILED), labels)
-            yield Sample("chunkserver_disk_draining", int(disk.state == DRAINING), labels)
+            yield Sample("chunkserver_disk_up", int(disk.state != DiskState.FAILED), labels)
+            yield Sample("chunkserver_disk_draining", int(disk.state == DiskState.DRAINING), labels)
             yield Sample("chunkserver_disk_size_bytes", disk.total_bytes, labels)
             yield Sample("chunkserver_disk_free_bytes", disk.free_bytes, labels)
             yield Sample("chunkserver_disk_replicas", disk.chunks, labels)

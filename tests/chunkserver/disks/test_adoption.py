@@ -6,7 +6,7 @@ from itertools import count
 import pytest
 from tidefs.chunkserver.disks.server_files import FLOOR, TERM, read_file, read_number
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.messages.disks import ADD, ADOPT, FAILED, OK, ONLY_DISK
+from tidefs.fs.messages.disks import ONLY_DISK, DiskAction, DiskState
 from tidefs.fs.ports.replace_file import replace_file
 from tidefs.tests.chunkserver.disks_bench import FIRST, SECOND, THIRD, Machine, in_virtual_time
 
@@ -28,7 +28,9 @@ def plug(device, machine, path=SECOND):
 
 
 def adopt(machine, *in_service, path=SECOND):
-    return machine.apply(ADOPT, path, ((machine.identity.server, ONLY_DISK), *in_service))
+    return machine.apply(
+        DiskAction.ADOPT, path, ((machine.identity.server, ONLY_DISK), *in_service)
+    )
 
 
 @pytest.mark.full
@@ -75,8 +77,8 @@ def test_the_higher_version_term_and_floor_prevail(version, data):
     [
         ({"cluster": "other"}, adopt, "belongs to cluster other"),
         ({"term": 9}, adopt, "leader of term 9"),
-        ({}, lambda new: new.apply(ADD, SECOND), "`tidefs disk adopt`"),
-        ({}, lambda new: new.apply(ADOPT, SECOND), "upgrade"),
+        ({}, lambda new: new.apply(DiskAction.ADD, SECOND), "`tidefs disk adopt`"),
+        ({}, lambda new: new.apply(DiskAction.ADOPT, SECOND), "upgrade"),
         ({}, lambda new: adopt(new, (7, ONLY_DISK)), "still uses"),
         ({}, lambda new: adopt(new, (7, "0" * 16)), "still uses"),
         ({}, lambda new: new.claim(SECOND) and adopt(new), "is in use"),
@@ -89,7 +91,7 @@ def test_a_refused_disk_stays_with_its_owner(options, attempt, reason):
         async with new.running():
             with pytest.raises(TideError, match=reason):
                 await attempt(new)
-            assert (new.states(), new.disk(THIRD).names("")) == ({FIRST: OK}, [])
+            assert (new.states(), new.disk(THIRD).names("")) == ({FIRST: DiskState.OK}, [])
         async with old.running():
             assert await old.get(1) == b"fresh"
 
@@ -116,15 +118,15 @@ def test_a_damaged_identity_is_refused_and_a_damaged_term_is_not():
 def test_the_former_owner_uses_the_disk_only_after_adopting_it_back(path):
     async def main():
         async with Machine().running() as old:
-            await old.apply(ADD, SECOND)
+            await old.apply(DiskAction.ADD, SECOND)
         async with plug(old.disk(SECOND), Machine(1, 8)).running() as new:
             await adopt(new)
         async with old.running():
-            assert old.states() == {FIRST: OK, SECOND: FAILED}
+            assert old.states() == {FIRST: DiskState.OK, SECOND: DiskState.FAILED}
             with pytest.raises(TideError) as caught:
-                await old.apply(ADD, SECOND)
+                await old.apply(DiskAction.ADD, SECOND)
             assert caught.value.code is Code.FOREIGN_FOLDER
             await adopt(plug(old.devices.pop(SECOND), old, path), path=path)
-            assert old.states() == {FIRST: OK, path: OK}
+            assert old.states() == {FIRST: DiskState.OK, path: DiskState.OK}
 
     in_virtual_time(main)

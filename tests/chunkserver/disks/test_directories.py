@@ -9,7 +9,7 @@ from tidefs.chunkserver.disks import mover, open_disk
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KIB
 from tidefs.fs.messages.chunk import LocateChunk, ReadChunk, WriteChunk
-from tidefs.fs.messages.disks import ADD, DRAIN, FAILED, OK, ApplyToDisk, GetDisks
+from tidefs.fs.messages.disks import ApplyToDisk, DiskAction, DiskState, GetDisks
 from tidefs.fs.process.process import locked
 from tidefs.tests.capabilities import has
 
@@ -70,12 +70,15 @@ async def test_unsuitable_directories_are_refused_before_anything_changes(open_h
         with locked(str(base / "busy"), "server"):
             before = tree(base), tree(other.directory), tree(ours.directory)
             for path, reason in reasons.items():
-                assert reason in (await refused(leader.call(ApplyToDisk(ADD, str(path))))).detail
+                assert (
+                    reason
+                    in (await refused(leader.call(ApplyToDisk(DiskAction.ADD, str(path))))).detail
+                )
             assert (tree(base), tree(other.directory), tree(ours.directory)) == before
-        again = await leader.call(ApplyToDisk(ADD, f"{ours.directory}/"))
+        again = await leader.call(ApplyToDisk(DiskAction.ADD, f"{ours.directory}/"))
         assert (again.changed, len(again.disks)) == (False, 1)
         client = await house.client(ours)
-        error = await refused(client.call(ApplyToDisk(ADD, str(made(base / "good")))))
+        error = await refused(client.call(ApplyToDisk(DiskAction.ADD, str(made(base / "good")))))
         assert error.code is Code.WRONG_ROLE
 
 
@@ -95,7 +98,9 @@ async def test_lost_and_returning_replicas_are_reported_to_the_leader(open_house
         else:
             second.rename(tmp_path / "away")
             second.mkdir()
-        await meta.until(lambda: meta.complete and meta.disks[server.server][1].state == FAILED)
+        await meta.until(
+            lambda: meta.complete and meta.disks[server.server][1].state == DiskState.FAILED
+        )
         assert set(meta.reports[server.server]) == set(range(1, 31)) - lost
         repeated = client.call(WriteChunk(min(lost), 5, 1, True, 0, []), payload=[b"y"])
         assert (await refused(repeated)).code is Code.OUT_OF_ORDER
@@ -103,9 +108,9 @@ async def test_lost_and_returning_replicas_are_reported_to_the_leader(open_house
         if how == "replaced":
             second.rmdir()
             (tmp_path / "away").rename(second)
-            await meta.peers[server.server].call(ApplyToDisk(ADD, str(second)))
+            await meta.peers[server.server].call(ApplyToDisk(DiskAction.ADD, str(second)))
             await meta.until(lambda: len(meta.reports[server.server]) == 31)
-            assert meta.disks[server.server][1].state == OK
+            assert meta.disks[server.server][1].state == DiskState.OK
 
 
 async def test_pipelined_writes_keep_their_order_during_a_move(open_house, tmp_path):
@@ -114,8 +119,8 @@ async def test_pipelined_writes_keep_their_order_during_a_move(open_house, tmp_p
         client, leader = await house.client(server), house.metaserver.peers[server.server]
         expected, serial, outcomes = bytearray(b"x" * 300 * KIB), 1, []
         await client.call(WriteChunk(7, 5, 0, True, serial, []), payload=[bytes(expected)])
-        await leader.call(ApplyToDisk(ADD, str(made(tmp_path / "second"))))
-        await leader.call(ApplyToDisk(DRAIN, str(server.directory)))
+        await leader.call(ApplyToDisk(DiskAction.ADD, str(made(tmp_path / "second"))))
+        await leader.call(ApplyToDisk(DiskAction.DRAIN, str(server.directory)))
         is_draining = True
         while is_draining:
             is_draining = (await leader.call(GetDisks())).disks[0].chunks > 0

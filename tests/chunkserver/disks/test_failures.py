@@ -9,14 +9,14 @@ from tidefs.chunkserver.storage.chunk_format import chunk_path
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import MIB
 from tidefs.fs.messages.chunk import ReadAll
-from tidefs.fs.messages.disks import ADD, FAILED, OK, REMOVE
+from tidefs.fs.messages.disks import DiskAction, DiskState
 from tidefs.tests.chunkserver.disks_bench import FIRST, SECOND, THIRD, Machine, in_virtual_time
 from tidefs.tests.chunkserver.store_bench import refused, refused_later
 
 
 async def fill(machine):
     """Create chunks on two disks; return the handles by disk."""
-    await machine.apply(ADD, SECOND)
+    await machine.apply(DiskAction.ADD, SECOND)
     for handle in range(1, 21):
         await machine.put(handle, b"%d" % handle)
     return {disk.path: sorted(disk.handles()) for disk in machine.stores.disks}
@@ -31,7 +31,7 @@ def test_a_failed_disk_costs_only_its_own_replicas(bad, good, code):
             machine.disk(bad).error = code
             assert await refused_later(machine.put(held[bad][0], b"x")) is Code.DEVICE_ERROR
             await machine.until(lambda: not machine.disk(bad).is_claimed)
-            assert machine.states() == {bad: FAILED, good: OK}
+            assert machine.states() == {bad: DiskState.FAILED, good: DiskState.OK}
             assert sorted(machine.stores.handles()) == held[good]
             for handle in held[good]:
                 await machine.put(handle, b"still", 10)
@@ -47,11 +47,13 @@ def test_one_failed_fsync_fails_the_disk_and_one_unreadable_file_does_not():
             for number in range(UNREADABLE_FILES_MAX - 1):
                 port.read_failed(f"file {number}", TideError(Code.DEVICE_ERROR, "reading"))
             await trio.sleep(10)
-            assert machine.states() == {FIRST: OK, SECOND: OK}
+            assert machine.states() == {FIRST: DiskState.OK, SECOND: DiskState.OK}
             await machine.put(held[SECOND][0], b"in use")
             machine.disk(SECOND).failing.add(chunk_path(held[SECOND][0]))
             await refused_later(machine.put(held[SECOND][0], b"x" * MIB, MIB))
-            await machine.until(lambda: machine.states() == {FIRST: OK, SECOND: FAILED})
+            await machine.until(
+                lambda: machine.states() == {FIRST: DiskState.OK, SECOND: DiskState.FAILED}
+            )
 
     in_virtual_time(main)
 
@@ -64,8 +66,8 @@ def test_a_hung_disk_fails_and_releases_its_waiters():
             machine.tasks.start_soon(machine.disks.files.write, "term", b"9\n")
             assert await refused_later(machine.put(held[SECOND][0], b"x")) is Code.DEVICE_ERROR
             assert "did not complete" in machine.disks.status()[1].cause
-            assert await refused_later(machine.apply(ADD, SECOND)) is Code.IN_USE
-            await machine.apply(REMOVE, SECOND)
+            assert await refused_later(machine.apply(DiskAction.ADD, SECOND)) is Code.IN_USE
+            await machine.apply(DiskAction.REMOVE, SECOND)
             assert (await load_term_fence(machine.disks.files)).term == 9
             machine.disk(SECOND).hangs = False
 
@@ -80,12 +82,12 @@ def test_without_the_first_disk_the_server_keeps_its_other_disks_term_and_floor(
             held = await fill(machine)
         unmounted = machine.devices.pop(FIRST)
         async with machine.running():
-            assert machine.states() == {FIRST: FAILED, SECOND: OK}
+            assert machine.states() == {FIRST: DiskState.FAILED, SECOND: DiskState.OK}
             assert sorted(machine.stores.handles()) == held[SECOND]
             fence = await load_term_fence(machine.disks.files)
             assert (fence.term, (await load_write_floor(machine.disks.files)).version) == (4, 77)
             await fence.accept(None, 5)
-            assert await refused_later(machine.apply(ADD, FIRST)) is Code.FOREIGN_FOLDER
+            assert await refused_later(machine.apply(DiskAction.ADD, FIRST)) is Code.FOREIGN_FOLDER
             assert machine.disk(FIRST).names("") == []
         machine.devices[FIRST] = unmounted
         async with machine.running():
@@ -106,12 +108,12 @@ def test_a_disk_that_returns_has_its_stale_replicas_deleted(bad, online):
         async with Machine().running() as machine:
             stale = (await fill(machine))[bad][0]
             machine.disk(bad).error = Code.DEVICE_ERROR
-            await machine.until(lambda: machine.states()[bad] == FAILED)
+            await machine.until(lambda: machine.states()[bad] == DiskState.FAILED)
             machine.stores.creation_floor = 5
             await machine.put(stale, b"newer", version=9)
             if online:
                 machine.disk(bad).error = None
-                await machine.apply(ADD, bad)
+                await machine.apply(DiskAction.ADD, bad)
                 await check(machine, stale)
         async with machine.running():
             await check(machine, stale)
@@ -126,9 +128,9 @@ def test_a_disk_that_returns_may_have_lost_unsynced_bytes():
             store, device = machine.stores.writable(handle, 1), machine.disk(SECOND)
             store.write_nowait(handle, 1, [(MIB, memoryview(b"x" * MIB))])
             device.error = Code.DEVICE_ERROR
-            await machine.until(lambda: machine.states()[SECOND] == FAILED)
+            await machine.until(lambda: machine.states()[SECOND] == DiskState.FAILED)
             device.error = None
-            await machine.apply(ADD, SECOND)
+            await machine.apply(DiskAction.ADD, SECOND)
             assert not machine.stores.reports([handle])[0].clean
 
     in_virtual_time(main)
@@ -139,7 +141,7 @@ def test_a_chunk_of_a_failed_disk_is_not_created_again_at_its_version():
         async with Machine().running() as machine:
             lost, stores = (await fill(machine))[SECOND][0], machine.stores
             machine.disk(SECOND).error = Code.DEVICE_ERROR
-            await machine.until(lambda: machine.states()[SECOND] == FAILED)
+            await machine.until(lambda: machine.states()[SECOND] == DiskState.FAILED)
             assert refused(lambda: stores.create(lost, 1, 0)) is Code.OUT_OF_ORDER
             assert await refused_later(stores.set_version(lost, 1, 2, -1)) is Code.DEVICE_ERROR
 
@@ -166,15 +168,19 @@ def test_configured_disks_are_added_once_and_stay_removed():
         machine.disk(THIRD).open("holiday.jpg", create=True)
         machine.disk("/etc").error = Code.READ_ONLY
         async with machine.running():
-            assert machine.states() == {FIRST: OK, SECOND: OK, THIRD: FAILED}
+            assert machine.states() == {
+                FIRST: DiskState.OK,
+                SECOND: DiskState.OK,
+                THIRD: DiskState.FAILED,
+            }
             assert "holiday.jpg" in machine.disks.status()[2].cause
-            assert await refused_later(machine.apply(ADD, "/fourth")) is Code.BAD_CONFIG
+            assert await refused_later(machine.apply(DiskAction.ADD, "/fourth")) is Code.BAD_CONFIG
             assert machine.disk("/fourth").names("") == []
-            await machine.apply(REMOVE, SECOND)
+            await machine.apply(DiskAction.REMOVE, SECOND)
             assert machine.disk(SECOND).names("") == []
         del machine.devices[THIRD]
         async with machine.running():
-            assert machine.states() == {FIRST: OK, THIRD: OK}
+            assert machine.states() == {FIRST: DiskState.OK, THIRD: DiskState.OK}
 
     in_virtual_time(main)
 

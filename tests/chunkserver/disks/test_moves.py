@@ -10,7 +10,7 @@ from tidefs.chunkserver.storage.chunk_format import DATA_START, chunk_path
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KIB, MIB
 from tidefs.fs.messages.chunk import SyncedEnd
-from tidefs.fs.messages.disks import ADD, DRAIN, DRAINING, FAILED, OK, REMOVE, UNDO_DRAIN
+from tidefs.fs.messages.disks import DiskAction, DiskState
 from tidefs.tests.chunkserver.disks_bench import FIRST, SECOND, THIRD, Machine, in_virtual_time
 from tidefs.tests.tiers import full, seeds
 
@@ -46,8 +46,8 @@ class Writer:
 
 async def begin_drain(machine, writer):
     await machine.put(1, writer.synced, end=writer.synced_end)
-    await machine.apply(ADD, SECOND)
-    await machine.apply(DRAIN, FIRST)
+    await machine.apply(DiskAction.ADD, SECOND)
+    await machine.apply(DiskAction.DRAIN, FIRST)
     while not machine.stores.is_staging_on(machine.stores.disks[1]):  # noqa: ASYNC110
         await trio.sleep(0.001)
     machine.tasks.start_soon(writer.run)
@@ -65,7 +65,7 @@ def test_a_power_cut_at_each_step_of_a_move_loses_no_synced_byte(seed):
             await machine.until(lambda: not machine.disk(FIRST).exists(chunk_path(1)), 0.005)
             is_complete = True
         async with machine.running():
-            assert machine.states() == {FIRST: DRAINING, SECOND: OK}
+            assert machine.states() == {FIRST: DiskState.DRAINING, SECOND: DiskState.OK}
             await writer.check()
             await machine.until(lambda: not machine.chunks()[FIRST])
             await writer.check()
@@ -79,8 +79,8 @@ def test_a_move_retains_the_end_and_a_failed_move_blocks_a_later_one():
         machine, end = Machine(), SyncedEnd(1, 4, 2)
         async with machine.running():
             await machine.put(1, b"data", end=end)
-            await machine.apply(ADD, SECOND)
-            await machine.apply(DRAIN, FIRST)
+            await machine.apply(DiskAction.ADD, SECOND)
+            await machine.apply(DiskAction.DRAIN, FIRST)
             await machine.until(lambda: machine.chunks() == {FIRST: 0, SECOND: 1})
             machine.stores.freeze(1, 1)
             with pytest.raises(TideError) as caught:
@@ -102,12 +102,12 @@ def test_a_disk_that_fails_at_each_step_of_a_move_returns_without_harm(broken):
             machine.after_steps(
                 step, lambda: setattr(machine.disk(broken), "error", Code.READ_ONLY)
             )
-            await machine.until(lambda: machine.states()[broken] == FAILED, 0.005)
+            await machine.until(lambda: machine.states()[broken] == DiskState.FAILED, 0.005)
             await trio.sleep(0.01)
             if machine.stores.version(1):
                 await writer.check()
         async with machine.running():
-            assert FAILED not in machine.states().values()
+            assert DiskState.FAILED not in machine.states().values()
             await writer.check()
             await machine.until(lambda: machine.chunks() == {FIRST: 0, SECOND: 1})
             await writer.check()
@@ -124,14 +124,14 @@ def test_a_power_cut_at_each_step_of_add_and_remove_leaves_a_repeatable_command(
             await machine.put(1, b"kept")
             machine.after_steps(step, machine.cut_power)
             with suppress(TideError):
-                await machine.apply(ADD, SECOND)
-                await machine.apply(REMOVE, SECOND)
+                await machine.apply(DiskAction.ADD, SECOND)
+                await machine.apply(DiskAction.REMOVE, SECOND)
                 await trio.lowlevel.checkpoint()
                 is_complete = True
         async with machine.running():
-            assert FAILED not in machine.states().values()
-            await machine.apply(ADD, SECOND)
-            assert machine.states() == {FIRST: OK, SECOND: OK}
+            assert DiskState.FAILED not in machine.states().values()
+            await machine.apply(DiskAction.ADD, SECOND)
+            assert machine.states() == {FIRST: DiskState.OK, SECOND: DiskState.OK}
             assert await machine.get(1) == b"kept"
         return is_complete
 
@@ -152,8 +152,8 @@ def test_a_move_preserves_versions_truncations_deletions_and_the_suspect_flag():
             await stores.set_version(2, 1, 2, -1)
             before = stores.entry(3)
             assert before.suspect
-            await machine.apply(ADD, SECOND)
-            await machine.apply(DRAIN, FIRST)
+            await machine.apply(DiskAction.ADD, SECOND)
+            await machine.apply(DiskAction.DRAIN, FIRST)
             while not stores.is_staging_on(stores.disks[1]):  # noqa: ASYNC110
                 await trio.sleep(0.0005)
             machine.tasks.start_soon(stores.delete, [(2, 2)])
@@ -175,14 +175,14 @@ def test_a_damaged_replica_stalls_the_drain_and_is_not_given_new_checksums():
             await machine.put(2, b"y")
             await trio.sleep(20)
             machine.disk(FIRST).flip_bit(chunk_path(1), DATA_START)
-            await machine.apply(ADD, SECOND)
-            await machine.apply(DRAIN, FIRST)
+            await machine.apply(DiskAction.ADD, SECOND)
+            await machine.apply(DiskAction.DRAIN, FIRST)
             await trio.sleep(20)
             assert machine.chunks() == {FIRST: 1, SECOND: 1}
             assert "checksum" in machine.disks.status()[0].cause
-            await machine.apply(UNDO_DRAIN, FIRST)
+            await machine.apply(DiskAction.UNDO_DRAIN, FIRST)
         async with machine.running():
-            assert machine.states() == {FIRST: OK, SECOND: OK}
+            assert machine.states() == {FIRST: DiskState.OK, SECOND: DiskState.OK}
 
     in_virtual_time(main)
 
@@ -192,17 +192,17 @@ def test_a_drain_without_space_or_of_the_last_disk_is_refused():
         with pytest.raises(TideError) as caught:
             await machine.apply(action, path)
         assert caught.value.code is Code.IN_USE
-        assert DRAINING not in machine.states().values()
+        assert DiskState.DRAINING not in machine.states().values()
         return caught.value.detail
 
     async def main():
         async with Machine().running() as machine:
             await machine.put(1, b"x" * 4 * MIB)
-            assert "last disk" in await refusal(machine, DRAIN, FIRST)
+            assert "last disk" in await refusal(machine, DiskAction.DRAIN, FIRST)
             machine.disk(SECOND).capacity_bytes = 3 * MIB
-            await machine.apply(ADD, SECOND)
-            assert "4 MiB must move" in await refusal(machine, DRAIN, FIRST)
-            assert "empty it first" in await refusal(machine, REMOVE, FIRST)
+            await machine.apply(DiskAction.ADD, SECOND)
+            assert "4 MiB must move" in await refusal(machine, DiskAction.DRAIN, FIRST)
+            assert "empty it first" in await refusal(machine, DiskAction.REMOVE, FIRST)
 
     in_virtual_time(main)
 
@@ -215,9 +215,9 @@ def test_a_full_disk_is_not_failed_and_chunks_move_off_it():
             with pytest.raises(TideError, match="no space"):  # noqa: PT012
                 for handle in range(1, 100):
                     await machine.put(handle, b"x" * 256 * KIB)
-            await machine.apply(ADD, THIRD)
+            await machine.apply(DiskAction.ADD, THIRD)
             await trio.sleep(30)
-            assert machine.states() == {FIRST: OK, THIRD: OK}
+            assert machine.states() == {FIRST: DiskState.OK, THIRD: DiskState.OK}
             assert 0 < machine.chunks()[THIRD] < 10
             await machine.put(1, b"y" * 256 * KIB, 256 * KIB)
 
@@ -231,7 +231,7 @@ def test_a_chunk_that_needs_space_moves_to_a_disk_with_little_space(is_replaced)
         machine.disk(SECOND).capacity_bytes = 30 * MIB
         async with machine.running():
             await machine.put(1, b"x" * 256 * KIB)
-            await machine.apply(ADD, SECOND)
+            await machine.apply(DiskAction.ADD, SECOND)
             stores, first = machine.stores, machine.disk(FIRST)
             first.capacity_bytes -= first.space().free_bytes
             await trio.sleep(1)  # a store caches its free space
@@ -251,7 +251,7 @@ def test_a_writer_does_not_wait_for_a_move_that_fails():
         async with Machine().running() as machine:
             await machine.put(1, b"x" * 256 * KIB)
             machine.disk(SECOND).capacity_bytes = 30 * MIB
-            await machine.apply(ADD, SECOND)
+            await machine.apply(DiskAction.ADD, SECOND)
             await trio.sleep(1)
             for device in machine.disk(FIRST), machine.disk(SECOND):
                 device.capacity_bytes -= device.space().free_bytes

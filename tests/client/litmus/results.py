@@ -3,12 +3,11 @@
 from hypothesis import strategies as st
 from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
 from tidefs.deploy.fstest.semantics.model import (
-    RECALL,
-    REQUEST,
     ExecutedStep,
     LitmusResult,
     LitmusRun,
     Message,
+    MessageKind,
 )
 
 STALE = LitmusRun(
@@ -78,7 +77,7 @@ def runs(draw, mounts=4):
         Message(
             draw(st.integers(0, mounts - 1)),
             at_us,
-            draw(st.sampled_from([REQUEST, RECALL])),
+            draw(st.sampled_from([MessageKind.REQUEST, MessageKind.RECALL])),
             f"M{at}",
         )
         for at, at_us in enumerate(sorted(draw(st.lists(st.integers(0, 45), max_size=6))))

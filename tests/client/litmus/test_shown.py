@@ -16,7 +16,6 @@ from tidefs.deploy.fstest.semantics.model import (
     BLOCKED,
     FAILED,
     NOT_EXERCISED,
-    RECALL,
     UNFORESEEN,
     UNSUPPORTED,
     ExecutedStep,
@@ -24,6 +23,7 @@ from tidefs.deploy.fstest.semantics.model import (
     LitmusResult,
     LitmusRun,
     Message,
+    MessageKind,
 )
 from tidefs.deploy.fstest.semantics.page import SIGNS, Heading, page
 from tidefs.deploy.fstest.semantics.style import SHEET
@@ -287,7 +287,7 @@ def test_the_text_of_an_experiment_stays_text(text):
     allowed = {"nfs": Guarantee(frozenset({f"{text}!"}), text)}
     fields = dict.fromkeys(("name", "question", "source", "setup_description"), text)
     events = [ExecutedStep(0, text, text, 0, 9), ExecutedStep(None, text, "", 10, 11)]
-    run = LitmusRun(text, {}, events, messages=[Message(1, 5, RECALL, "Recall", text)])
+    run = LitmusRun(text, {}, events, messages=[Message(1, 5, MessageKind.RECALL, "Recall", text)])
     results = [LitmusResult(OPEN._replace(**fields, guarantees=allowed), "nfs", "nfs", [run])]
     html = page(HEADING._replace(source=text, fit=[text]), results)
     reader = Reader(html)
@@ -299,7 +299,7 @@ def test_the_text_of_an_experiment_stays_text(text):
     assert all(line.isprintable() for line in (*lines, *html.split("\n")))
 
 
-@pytest.mark.parametrize("messages", [None, [], [Message(1, 5, RECALL, "Recall", "x")]])
+@pytest.mark.parametrize("messages", [None, [], [Message(1, 5, MessageKind.RECALL, "Recall", "x")]])
 def test_unrecorded_messages_are_not_taken_for_none(messages):
     results = [LitmusResult(OPEN, "nfs", "nfs", [FRESH._replace(messages=messages)])]
     assert run_of(as_json(results)[0]).messages == messages

@@ -5,12 +5,10 @@ from xml.etree import ElementTree
 
 from hypothesis import given
 from tidefs.deploy.fstest.semantics.model import (
-    ANSWER,
-    RECALL,
-    REQUEST,
     ExecutedStep,
     LitmusRun,
     Message,
+    MessageKind,
 )
 from tidefs.deploy.fstest.semantics.steps import disconnects, reconnects
 from tidefs.deploy.fstest.semantics.svg import drawn
@@ -81,7 +79,7 @@ def test_a_message_is_drawn_within_the_steps_during_which_it_was_sent(run):
     timeline, steps = placed(run)
     for message, arrow in zip(run.messages, timeline.arrows, strict=True):
         ends = timeline.lines[message.who].x, timeline.lines[-1].x
-        assert (arrow.x, arrow.to_x) == (ends[::-1] if message.kind == RECALL else ends)
+        assert (arrow.x, arrow.to_x) == (ends[::-1] if message.kind == MessageKind.RECALL else ends)
         for event, bar in steps:
             if event.began_us < event.ended_us:
                 is_during = event.began_us <= message.at_us < event.ended_us
@@ -96,13 +94,18 @@ def labels(messages, mode):
 
 
 def test_a_recall_breaks_a_callback_only_under_session_semantics():
-    recall = [Message(1, 3_000, RECALL, "Recall", "x"), Message(1, 3_001, ANSWER, "Returned", "x")]
+    recall = [
+        Message(1, 3_000, MessageKind.RECALL, "Recall", "x"),
+        Message(1, 3_001, MessageKind.ANSWER, "Returned", "x"),
+    ]
     assert labels(recall, "strict") == ["Recall x", "Returned"]
     assert labels(recall, "afs") == ["Recall x callback break", "Returned"]
 
 
 def test_the_many_messages_of_a_poll_are_counted():
-    polls = [Message(1, 20_000 + at, REQUEST, ("Lookup", "Open")[at % 2]) for at in range(99)]
+    polls = [
+        Message(1, 20_000 + at, MessageKind.REQUEST, ("Lookup", "Open")[at % 2]) for at in range(99)
+    ]
     assert labels(polls[:3], "nfs") == ["Lookup", "Open", "Lookup"]
     assert labels(polls, "nfs") == ["Lookup \xd750", "Open \xd749"]
 

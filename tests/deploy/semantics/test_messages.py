@@ -5,7 +5,7 @@ from mmap import mmap
 
 import pytest
 from tidefs.deploy.fstest.semantics.messages import messages_of
-from tidefs.deploy.fstest.semantics.model import ANSWER, RECALL, REQUEST, ExecutedStep, Message
+from tidefs.deploy.fstest.semantics.model import ExecutedStep, Message, MessageKind
 from tidefs.deploy.fstest.testbed.recordings import RINGS
 from tidefs.fs.flight_recorder import (
     NAMED,
@@ -53,11 +53,11 @@ def test_only_the_messages_of_the_steps_are_taken(tmp_path):
         sent(31, "GetAttributes"),
     )
     assert messages_of([a, b], 0, 1, STEPS) == [
-        Message(0, 11, REQUEST, "Claim"),
-        Message(1, 13, RECALL, "Recall", "directory, x"),
-        Message(1, 15, ANSWER, "Returned", "x"),
-        Message(0, 26, REQUEST, "Commit"),
-        Message(1, 31, REQUEST, "GetAttributes"),
+        Message(0, 11, MessageKind.REQUEST, "Claim"),
+        Message(1, 13, MessageKind.RECALL, "Recall", "directory, x"),
+        Message(1, 15, MessageKind.ANSWER, "Returned", "x"),
+        Message(0, 26, MessageKind.REQUEST, "Commit"),
+        Message(1, 31, MessageKind.REQUEST, "GetAttributes"),
     ]
     assert messages_of([a, client(tmp_path / "full disk")], 0, 1, STEPS) is None
 

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 from tidefs.fs.limits import MIB
-from tidefs.fs.messages.disks import DRAINING, FAILED, OK, DiskStatus
+from tidefs.fs.messages.disks import DiskState, DiskStatus
 from tidefs.fs.messages.health import NOTICE, WARNING
 from tidefs.fs.messages.locations import ServerAddress
 from tidefs.metaserver.chunks.locations import Chunkservers
@@ -18,11 +18,11 @@ from tidefs.tests.metaserver.chunks.facts import ALL_KNOWN
 @pytest.mark.parametrize(
     ("state", "cause", "free_bytes", "expected"),
     [
-        (OK, "", 50, []),
-        (OK, "", 49, [("DISK_NEARLY_FULL", WARNING)]),
-        (FAILED, "Input/output error", 0, [("DISK_FAILED", WARNING)]),
-        (DRAINING, "", 0, [("DISK_DRAINING", NOTICE)]),
-        (DRAINING, "no space left", 0, [("DISK_DRAIN_STALLED", WARNING)]),
+        (DiskState.OK, "", 50, []),
+        (DiskState.OK, "", 49, [("DISK_NEARLY_FULL", WARNING)]),
+        (DiskState.FAILED, "Input/output error", 0, [("DISK_FAILED", WARNING)]),
+        (DiskState.DRAINING, "", 0, [("DISK_DRAINING", NOTICE)]),
+        (DiskState.DRAINING, "no space left", 0, [("DISK_DRAIN_STALLED", WARNING)]),
     ],
 )
 def test_each_finding_names_host_path_and_cause(state, cause, free_bytes, expected):
@@ -45,7 +45,9 @@ def test_each_finding_names_host_path_and_cause(state, cause, free_bytes, expect
 def test_the_trash_is_purged_for_a_full_disk_whose_chunks_cannot_move(free_mib, is_purged):
     servers = Chunkservers(ALL_KNOWN, dead_ns=1)
     servers.register(ServerAddress(9, "alpha", []), 1, 600 * MIB, sum(free_mib) * MIB, 0)
-    servers.set_disks(9, [DiskStatus("/", "1", OK, "", 300 * MIB, n * MIB, 1, 1) for n in free_mib])
+    servers.set_disks(
+        9, [DiskStatus("/", "1", DiskState.OK, "", 300 * MIB, n * MIB, 1, 1) for n in free_mib]
+    )
     keeper = SimpleNamespace(
         _driver=SimpleNamespace(space=None), _chunks=SimpleNamespace(servers=servers)
     )

@@ -1,7 +1,7 @@
 """What a machine with limited access sees of the health checks."""
 
 from tidefs.fs.ids import ROOT
-from tidefs.fs.messages.disks import FAILED, DiskStatus, ReportDisks
+from tidefs.fs.messages.disks import DiskState, DiskStatus, ReportDisks
 from tidefs.fs.messages.health import WARNING
 from tidefs.fs.messages.meta import GetStatus
 from tidefs.fs.messages.volumes import Settings, SetVolume
@@ -19,7 +19,9 @@ async def test_a_limited_machine_learns_no_disk_and_no_retired_machine(server, m
     monkeypatch.setattr(KeyRecords, "rotation", lambda _: Rotation(exposed_to=("secret-host",)))
     server.network.principal = None
     chunkserver = await FakeChunkserver(server, 11).start()
-    failed = [DiskStatus(f"/secret-{name}", name, FAILED, "gone", 0, 0, 0, 0) for name in "ab"]
+    failed = [
+        DiskStatus(f"/secret-{name}", name, DiskState.FAILED, "gone", 0, 0, 0, 0) for name in "ab"
+    ]
     await chunkserver.peer.call(ReportDisks(failed, False))
     whole = repr(await server.owner.call(GetStatus()))
     assert all(word in whole for word in ("secret-host", "/secret-a", "AUTHORITY_EXPOSED"))

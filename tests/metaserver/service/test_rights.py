@@ -189,5 +189,5 @@ async def test_a_machine_without_a_metaserver_adds_disks_only_to_its_own_chunkse
     office = await server.reach("trusted")
     for chunkserver, code in ((9, Code.UNAVAILABLE), (10, Code.ACCESS_DENIED)):
         with pytest.raises(TideError) as caught:
-            await office.call(disks.ChangeDisk(chunkserver, disks.ADD, "/mnt/disk"))
+            await office.call(disks.ChangeDisk(chunkserver, disks.DiskAction.ADD, "/mnt/disk"))
         assert caught.value.code is code

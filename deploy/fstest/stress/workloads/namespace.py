@@ -24,7 +24,7 @@ from . import tree_calls
 from .base import WITHHELD, Workload, may_go_offline, may_withhold, once_caches_expire
 from .file_calls import sync_directory
 from .tree_calls import perform, show_call, show_entry, show_path, unsupported_verbs
-from .tree_model import DIRECTORY, CallRefusedError, ModelEntry, Names, TreeCall, TreeState
+from .tree_model import CallRefusedError, ModelEntry, Names, NodeKind, TreeCall, TreeState
 
 PREDICTED = "names and attributes behave as on a local disk"
 PREFIX = "a fault leaves all durable changes of names, and a prefix of the others"
@@ -94,7 +94,7 @@ class PrivateTree:
         path = rng.choice([(), *state.names])
         shown = f"{self.name}/{show_path(path)}"
         wrong = ""
-        if not path or (state.kind(path) == DIRECTORY and rng.random() < 0.5):
+        if not path or (state.kind(path) == NodeKind.DIRECTORY and rng.random() < 0.5):
             with self._operation(self.owner, f"list {shown}") as step:
                 names = sorted(os.listdir(self._top.joinpath(*path)))
                 step.result = _show_names(names)

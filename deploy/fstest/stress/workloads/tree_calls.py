@@ -9,13 +9,11 @@ from pathlib import Path
 
 from .....fs.linux import rename_exchange, rename_noreplace
 from .tree_model import (
-    DIRECTORY,
     DIRECTORY_MODE,
-    FILE,
     FILE_MODE,
-    SYMLINK,
     ModelEntry,
     Names,
+    NodeKind,
     TreeCall,
     TreeState,
     target_of,
@@ -110,7 +108,7 @@ def _choose_path(tree: TreeState, rng: random.Random, existing_share: float) -> 
     parents = [
         path
         for path in [(), *tree.names]
-        if len(path) <= PARENT_DEPTH_MAX and (any_kind or tree.kind(path) == DIRECTORY)
+        if len(path) <= PARENT_DEPTH_MAX and (any_kind or tree.kind(path) == NodeKind.DIRECTORY)
     ]
     return (*rng.choice(parents), rng.choice(NAMES))
 
@@ -119,12 +117,14 @@ def look_at(path: Path, *, with_xattr: bool) -> ModelEntry:
     """What a name shows."""
     found = path.lstat()
     if stat.S_ISLNK(found.st_mode):
-        return ModelEntry(SYMLINK, links=found.st_nlink, target=os.readlink(path))
+        return ModelEntry(NodeKind.SYMLINK, links=found.st_nlink, target=os.readlink(path))
     mode = found.st_mode & 0o777
     xattr = os.getxattr(path, XATTR) if with_xattr and XATTR in os.listxattr(path) else None
     if stat.S_ISDIR(found.st_mode):
-        return ModelEntry(DIRECTORY, mode, xattr=xattr)
-    return ModelEntry(FILE, mode, found.st_size, found.st_nlink, int(found.st_mtime), xattr=xattr)
+        return ModelEntry(NodeKind.DIRECTORY, mode, xattr=xattr)
+    return ModelEntry(
+        NodeKind.FILE, mode, found.st_size, found.st_nlink, int(found.st_mtime), xattr=xattr
+    )
 
 
 def scan(top: Path, below: Names = (), *, with_xattr: bool) -> dict[Names, ModelEntry]:
@@ -133,7 +133,7 @@ def scan(top: Path, below: Names = (), *, with_xattr: bool) -> dict[Names, Model
     for name in os.listdir(top.joinpath(*below)):
         path = (*below, name)
         found[path] = look_at(top.joinpath(*path), with_xattr=with_xattr)
-        if found[path].kind == DIRECTORY:
+        if found[path].kind == NodeKind.DIRECTORY:
             found |= scan(top, path, with_xattr=with_xattr)
     return found
 

@@ -5,6 +5,7 @@ Symbolic links point into a missing directory, so a call that follows one fails 
 
 from copy import copy
 from dataclasses import dataclass
+from enum import StrEnum
 from errno import EEXIST, EISDIR, ENODATA, ENOENT, ENOTDIR, ENOTEMPTY, EPERM
 from typing import NamedTuple
 
@@ -15,9 +16,16 @@ from ..checkers import tree
 
 Names = tuple[str, ...]
 """A path below the top of the tree."""
-FILE = "file"
-DIRECTORY = "directory"
-SYMLINK = "symlink"
+
+
+class NodeKind(StrEnum):
+    """The kind of an entry of the tree."""
+
+    FILE = "file"
+    DIRECTORY = "directory"
+    SYMLINK = "symlink"
+
+
 FILE_MODE = 0o600
 DIRECTORY_MODE = 0o700
 _RENAMES = {
@@ -79,7 +87,7 @@ class TreeState:
     """One state of the tree, which never changes. ``names``: all paths below the top."""
 
     def __init__(self, top: _Node | None = None) -> None:
-        self._top = top or _new(ModelEntry(DIRECTORY))
+        self._top = top or _new(ModelEntry(NodeKind.DIRECTORY))
         self.names = {path: node for path, node in self._top.walk() if path}
 
     def after(self, call: TreeCall) -> "TreeState":
@@ -105,7 +113,7 @@ class TreeState:
     def kind(self, path: Names) -> str:
         """The kind of an entry; empty if it is missing."""
         if not path:
-            return DIRECTORY
+            return NodeKind.DIRECTORY
         return self.names[path].shows.kind if path in self.names else ""
 
     def entry(self, path: Names) -> ModelEntry:
@@ -127,7 +135,14 @@ class TreeState:
 
     def _error_of_parent(self, path: Names) -> int:
         kinds = (self.kind(path[:depth]) for depth in range(1, len(path)))
-        return next((ENOTDIR if kind == FILE else ENOENT for kind in kinds if kind != DIRECTORY), 0)
+        return next(
+            (
+                ENOTDIR if kind == NodeKind.FILE else ENOENT
+                for kind in kinds
+                if kind != NodeKind.DIRECTORY
+            ),
+            0,
+        )
 
 
 def _apply(top: _Node, call: TreeCall) -> None:
@@ -135,11 +150,11 @@ def _apply(top: _Node, call: TreeCall) -> None:
     name = call.path[-1]
     match call.verb:
         case "create" | "create_exclusive" if call.verb != "create" or name not in parent.names:
-            parent.make(name, _new(ModelEntry(FILE, FILE_MODE)))
+            parent.make(name, _new(ModelEntry(NodeKind.FILE, FILE_MODE)))
         case "mkdir":
-            parent.make(name, _new(ModelEntry(DIRECTORY, DIRECTORY_MODE)))
+            parent.make(name, _new(ModelEntry(NodeKind.DIRECTORY, DIRECTORY_MODE)))
         case "symlink":
-            parent.make(name, _new(ModelEntry(SYMLINK, target=target_of(call.number))))
+            parent.make(name, _new(ModelEntry(NodeKind.SYMLINK, target=target_of(call.number))))
         case "link":
             top.find(*call.other[:-1]).link(call.other[-1], parent.find(name))
         case "unlink":
@@ -155,16 +170,18 @@ def _apply(top: _Node, call: TreeCall) -> None:
 
 def _changed(entry: ModelEntry, call: TreeCall) -> ModelEntry:
     """The result of a call that follows symbolic links."""
-    if entry.kind == SYMLINK:
+    if entry.kind == NodeKind.SYMLINK:
         raise CallRefusedError(ENOENT)
-    if entry.kind == DIRECTORY and call.verb in ("create", "truncate"):
+    if entry.kind == NodeKind.DIRECTORY and call.verb in ("create", "truncate"):
         raise CallRefusedError(EISDIR)
     if entry.xattr is None and call.verb == "removexattr":
         raise CallRefusedError(ENODATA)
     return {
         "create": entry,
         "chmod": entry._replace(mode=call.number),
-        "utimens": entry if entry.kind == DIRECTORY else entry._replace(mtime_s=call.number),
+        "utimens": entry
+        if entry.kind == NodeKind.DIRECTORY
+        else entry._replace(mtime_s=call.number),
         "truncate": entry._replace(size=call.number, mtime_s=None),
         "setxattr": entry._replace(xattr=b"%d" % call.number),
         "removexattr": entry._replace(xattr=None),

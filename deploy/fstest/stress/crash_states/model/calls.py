@@ -15,11 +15,8 @@ from ......client.call_trace import Record
 from ......fs import acl
 from ......fs.attributes import Kind
 from .edits import (
-    GID,
-    MODE,
-    MTIME,
     NO_INODE,
-    UID,
+    Attribute,
     Bind,
     Edit,
     Put,
@@ -33,7 +30,12 @@ FILES = "files"
 OUTPUT = "output"
 SHOWN_OUTPUT_BYTES = 40
 _CREATIONS = {Kind.FILE: "create", Kind.DIRECTORY: "mkdir", Kind.SYMLINK: "symlink"}
-_SETTERS = {MODE: "chmod", UID: "chown", GID: "chown", MTIME: "set the time of"}
+_SETTERS = {
+    Attribute.MODE: "chmod",
+    Attribute.UID: "chown",
+    Attribute.GID: "chown",
+    Attribute.MTIME: "set the time of",
+}
 
 
 class NotModelledError(Exception):
@@ -201,7 +203,11 @@ class _Reader:
 
     def _note_inode(self, record: trace.Created) -> None:
         self.inodes[record.inode] = len(self.calls)
-        self._attributes[record.inode] = {MODE: record.mode, UID: record.uid, GID: record.gid}
+        self._attributes[record.inode] = {
+            Attribute.MODE: record.mode,
+            Attribute.UID: record.uid,
+            Attribute.GID: record.gid,
+        }
 
     def _print(self, call: TracedCall, data: bytes) -> TracedCall:
         """Consecutive writes count as one call, because a program can print a line in pieces."""
@@ -299,20 +305,25 @@ class _Reader:
     ) -> tuple[list[Edit], str]:
         known = self._attributes[record.inode]
         if isinstance(record, trace.AttributesSet):
-            new = {UID: record.uid, GID: record.gid, MODE: record.mode, MTIME: record.mtime_ns}
+            new = {
+                Attribute.UID: record.uid,
+                Attribute.GID: record.gid,
+                Attribute.MODE: record.mode,
+                Attribute.MTIME: record.mtime_ns,
+            }
         elif is_modelled_xattr(record.name):
             name = record.name.decode(errors="backslashreplace")
             verb = "remove" if record.value is None else "set"
             edit = SetXattr(at, record.inode, record.name, record.value)
             return [edit], f"{verb} the attribute {name} of {path}"
         else:
-            new = {MODE: _mode_after(record, known[MODE], path)}
+            new = {Attribute.MODE: _mode_after(record, known[Attribute.MODE], path)}
         edits = [
             SetAttribute(at, record.inode, name, value)
             for name, value in new.items()
             if value is not None and value != known.get(name)
         ]
-        known.update((edit.name, edit.value) for edit in edits if edit.name != MTIME)
+        known.update((edit.name, edit.value) for edit in edits if edit.name != Attribute.MTIME)
         return [*edits], f"{_SETTERS[edits[0].name]} {path}" if edits else ""
 
 

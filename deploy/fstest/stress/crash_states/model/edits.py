@@ -3,13 +3,19 @@
 ``call`` is the index of the call. An edit applies to any state, whichever edits are lost before it.
 """
 
+from enum import StrEnum
 from typing import NamedTuple
 
 NO_INODE = 0
-MODE = "mode"
-UID = "uid"
-GID = "gid"
-MTIME = "mtime"
+
+
+class Attribute(StrEnum):
+    """An attribute of an inode that a call can set."""
+
+    MODE = "mode"
+    UID = "uid"
+    GID = "gid"
+    MTIME = "mtime"
 
 
 class Bind(NamedTuple):
@@ -71,11 +77,11 @@ class Grow(NamedTuple):
 
 
 class SetAttribute(NamedTuple):
-    """Set MODE, UID, GID or MTIME."""
+    """Set an attribute of an inode."""
 
     call: int
     inode: int
-    name: str
+    name: Attribute
     value: int
 
 

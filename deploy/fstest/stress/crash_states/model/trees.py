@@ -11,10 +11,7 @@ from ......fs.attributes import Kind
 from .calls import TracedRun
 from .changes import AtomicChange
 from .edits import (
-    GID,
-    MODE,
-    MTIME,
-    UID,
+    Attribute,
     Bind,
     DataEdit,
     Grow,
@@ -195,7 +192,11 @@ class Trees:
             if not isinstance(edit, Bind)
         ]
         edits.sort(key=lambda edit: edit.call)  # a publication follows later attributes
-        values = {MODE: created.mode, UID: created.uid, GID: created.gid}
+        values = {
+            Attribute.MODE: created.mode,
+            Attribute.UID: created.uid,
+            Attribute.GID: created.gid,
+        }
         xattrs: dict[bytes, bytes | None] = {}
         written_ns = calls[self._run.inodes[inode]].time_ns
         for edit in edits:
@@ -205,14 +206,16 @@ class Trees:
                 xattrs[edit.name] = edit.value
             else:
                 written_ns = calls[edit.call].time_ns
-                values.pop(MTIME, None)
+                values.pop(Attribute.MTIME, None)
         present = sorted((name, value) for name, value in xattrs.items() if value is not None)
         content = self._digest(numbers, edits) if created.kind is Kind.FILE else created.target
-        owner = values[UID], values[GID]
+        owner = values[Attribute.UID], values[Attribute.GID]
         node = ComparedInode(
-            created.kind, values[MODE], *owner, created.device, tuple(present), content
+            created.kind, values[Attribute.MODE], *owner, created.device, tuple(present), content
         )
-        return Inode(node, values.get(MTIME, written_ns), MTIME in values, edits)
+        return Inode(
+            node, values.get(Attribute.MTIME, written_ns), Attribute.MTIME in values, edits
+        )
 
     def _digest(self, numbers: list[int], edits: list[InodeEdit]) -> bytes:
         key = xxhash.xxh3_128_digest(array("I", numbers).tobytes())

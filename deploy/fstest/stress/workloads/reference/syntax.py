@@ -10,6 +10,7 @@ import mmap
 import os
 import re
 from collections.abc import Callable
+from enum import StrEnum
 from functools import lru_cache, reduce
 from itertools import chain
 from operator import or_
@@ -22,14 +23,20 @@ Program: TypeAlias = tuple[str, ...]
 PROCESSES = "p0", "p1", "p2", "p3"
 """On two mounts, the odd processes use the second mount."""
 OF_OTHER_USER = PROCESSES[2:]
-DISCONNECT, RECONNECT, PAUSE, SUSPEND, TAKEOVER, REMOUNT = EVENTS = (
-    "disconnect",
-    "reconnect",
-    "pause",
-    "suspend",
-    "takeover",
-    "remount",
-)
+
+
+class Event(StrEnum):
+    """A line of a program that acts on the mount, and is not a call."""
+
+    DISCONNECT = "disconnect"
+    RECONNECT = "reconnect"
+    PAUSE = "pause"
+    SUSPEND = "suspend"
+    TAKEOVER = "takeover"
+    REMOUNT = "remount"
+
+
+EVENTS = tuple(Event)
 NUMBER_MAX = 1 << 27
 """The final comparison reads each file into memory."""
 
