@@ -68,11 +68,9 @@ milliseconds of CPU."""
 # --- Snapshots ---
 
 INDEXED_SNAPSHOTS_MAX = 16_000
-"""The maximum number of snapshots in a cluster that was created at cluster version 3 or later, or
-that has completed the migration to it."""
+"""The maximum number of snapshots in a cluster."""
 SNAPSHOTS_MAX = 1_000  # without the snapshot index, a read visits each later snapshot
-"""The maximum number of snapshots in a cluster from an earlier release, until its migration to
-cluster version 3 is complete."""
+"""The maximum number of snapshots in the replay of a log from before the end of the migration."""
 VERSIONS_AT_ONCE = 250
 """The number of preserved versions that one log entry indexes, reassigns to another snapshot, or
 deletes."""
