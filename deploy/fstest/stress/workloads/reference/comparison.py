@@ -19,7 +19,7 @@ from ..file_calls import remove_tree
 from .caller import Caller, Result
 from .calls import ProgramSite
 from .descriptions import Times, describe_times
-from .syntax import EVENTS, OF_OTHER_USER, PROCESSES, Event, Program, events_of
+from .syntax import EVENTS, OF_OTHER_USER, PROCESSES, MountEvent, Program, events_of
 from .traveller import Traveller
 
 CLOCK_REALTIME_COARSE = 5
@@ -92,13 +92,13 @@ class _Run:
         used = sorted({line.split()[0] for line in program if line not in EVENTS})
         self.lines: list[str] = []
         for line in program:
-            if line == Event.REMOUNT:
+            if line == MountEvent.REMOUNT:
                 self.lines += [f"{process} close_all" for process in used]
             self.lines.append(line)
         self.lines += [f"{process} close_all" for process in used]
         self.lines += [f"{process} tree" for process in PROCESSES[: len(site.views)]]
         if site.traveller is not None:
-            self.lines += [Event.RECONNECT, TREE]
+            self.lines += [MountEvent.RECONNECT, TREE]
         self.places: set[tuple[str, ProgramSite]] = set()
         self.local: dict[int, Result] = {}
         self.steps: list[WorkloadStep] = []

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from itertools import count, cycle
 
 from .....machine.user_ids import MADE_UP
-from .syntax import EVENTS, PROCESSES, Event, Program
+from .syntax import EVENTS, PROCESSES, MountEvent, Program
 
 CALLS_MIN = 8
 CALLS_MAX = 40
@@ -83,9 +83,13 @@ def random_events(rng: random.Random) -> Program:
     for _ in range(rng.randint(1, 4)):
         if rng.random() < 0.6:
             is_offline = not is_offline
-            events.append(Event.DISCONNECT if is_offline else Event.RECONNECT)
+            events.append(MountEvent.DISCONNECT if is_offline else MountEvent.RECONNECT)
         else:
-            others = [event for event in EVENTS if event not in (Event.DISCONNECT, Event.RECONNECT)]
+            others = [
+                event
+                for event in EVENTS
+                if event not in (MountEvent.DISCONNECT, MountEvent.RECONNECT)
+            ]
             events.append(rng.choice(others))
     return tuple(events)
 

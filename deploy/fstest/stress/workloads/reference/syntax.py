@@ -25,7 +25,7 @@ PROCESSES = "p0", "p1", "p2", "p3"
 OF_OTHER_USER = PROCESSES[2:]
 
 
-class Event(StrEnum):
+class MountEvent(StrEnum):
     """A line of a program that acts on the mount, and is not a call."""
 
     DISCONNECT = "disconnect"
@@ -36,7 +36,7 @@ class Event(StrEnum):
     REMOUNT = "remount"
 
 
-EVENTS = tuple(Event)
+EVENTS = tuple(MountEvent)
 NUMBER_MAX = 1 << 27
 """The final comparison reads each file into memory."""
 

@@ -23,8 +23,8 @@ from . import syntax
 QUOTA_BYTES = 100 * GIB
 """No program reaches it, but any quota changes how the mount sends its log."""
 PAUSES_S: dict[str, float] = {
-    syntax.Event.PAUSE: 1.5,
-    syntax.Event.SUSPEND: SESSION_LEASE_MS / 1000 + 2,
+    syntax.MountEvent.PAUSE: 1.5,
+    syntax.MountEvent.SUSPEND: SESSION_LEASE_MS / 1000 + 2,
 }
 """Beyond the delay of write-back, and beyond the session lease."""
 EVENT_MAX_S = 100
@@ -61,7 +61,7 @@ class Traveller:
     def execute(self, event: str) -> str:
         """Execute an event, and return "ok" or the reason for its failure."""
         try:
-            if event == syntax.Event.DISCONNECT:
+            if event == syntax.MountEvent.DISCONNECT:
                 control.order(self._mount, Order.DISCONNECT)
             else:
                 trio.run(self._execute, event)
@@ -74,11 +74,11 @@ class Traveller:
     async def _execute(self, event: str) -> None:
         client = self._client
         with trio.fail_after(EVENT_MAX_S):
-            if event == syntax.Event.RECONNECT:
+            if event == syntax.MountEvent.RECONNECT:
                 await client.reintegrate()
-            elif event == syntax.Event.TAKEOVER:
+            elif event == syntax.MountEvent.TAKEOVER:
                 await client.take_over()
-            elif event == syntax.Event.REMOUNT:
+            elif event == syntax.MountEvent.REMOUNT:
                 await client.stop()
                 await client.start()
             else:
