@@ -17,8 +17,6 @@ from ..fs.imports import on_demand
 from ..fs.limits import CACHE_BYTES, FILE_CACHE_BYTES, MOUNT_CONNECT_TIMEOUT_MS
 from ..fs.messages.hello import ANY_CLUSTER
 from ..fs.ports import Ports
-from .coda.disconnected.connectivity import Order
-from .coda.disconnected.phases import State
 from .feed.closes import FeedLink
 from .modes import Mode, mode_named
 from .options import OFFLINE_AFTER_MS, AccessTimes, AppendTime, MountOptions
@@ -43,8 +41,11 @@ from .vfs.vfs import Vfs
 
 if TYPE_CHECKING:
     from . import persistent
+    from .coda.disconnected import connectivity, phases
 else:
     persistent = on_demand(".persistent", __package__)
+    connectivity = on_demand(".coda.disconnected.connectivity", __package__)
+    phases = on_demand(".coda.disconnected.phases", __package__)
 
 
 log = logging.getLogger(__name__)
@@ -91,7 +92,7 @@ class Disconnection(NamedTuple):
     guarded: persistent.Guarded
     sessions: ReintegrationSessions
 
-    def order(self, order: Order) -> None:
+    def order(self, order: connectivity.Order) -> None:
         """Apply a connectivity order. Later mounts follow it too, once the journal is committed."""
         self.local.store_order(order)
         self.servers.connectivity.order = order
@@ -334,7 +335,7 @@ def assemble(
             MetaClient, ports, identity.addresses, owner, identity.readdress, None, identity.memory
         ),
         feed.to_remote,
-        lambda: servers is not None and servers.state is State.DISCONNECTED,
+        lambda: servers is not None and servers.state is phases.State.DISCONNECTED,
         tasks,
     )
     environment = Environment(
@@ -391,7 +392,7 @@ def assemble(
             lost.is_pending,
         )
         if servers.emulates and inherited is None:  # a predecessor has made the switch already
-            hoard.cut_off(is_disconnected=servers.state is State.DISCONNECTED)
+            hoard.cut_off(is_disconnected=servers.state is phases.State.DISCONNECTED)
         guarded = persistent.Guarded(
             vfs, servers, local.tree, containers, ports.disk, sessions.open
         )

@@ -7,13 +7,14 @@ it; a test compares the two.
 """
 
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from msgspec.structs import replace
 
 from ...fs import acl
 from ...fs.attributes import CAPABILITY, Attributes, Kind, ctime_after_write
+from ...fs.imports import on_demand
 from ...fs.limits import BUFFERED_DELETION_DEPTH_MAX, INLINE_MAX_BYTES, LINKS_MAX
 from ...fs.messages.base import Message
 from ...fs.messages.leases import Scope
@@ -41,7 +42,11 @@ from ...fs.messages.meta import (
 from ...fs.messages.modlog import Ancestor
 from ..cache.attributes import ROOT_SCOPE, AttributesCache
 from ..cache.dentries import ABSENT, Absence, DentryCache
-from .openings import leased_below
+
+if TYPE_CHECKING:
+    from . import openings
+else:
+    openings = on_demand(".openings", __package__)
 
 SYMLINK_MODE = 0o777
 _USER = b"user."
@@ -144,7 +149,7 @@ class ExclusiveView:
 
     def below(self, directory: Attributes) -> tuple[Attributes, ...] | None:
         """See ``leased_below``."""
-        return leased_below(directory, self._attributes, self._names)
+        return openings.leased_below(directory, self._attributes, self._names)
 
     def in_one_volume(self, inode: int, other: int) -> bool:
         """Whether two leased inodes are in the same volume. Links cannot cross volumes (EXDEV)."""

@@ -26,7 +26,7 @@ the mount is connected again, there is no write-back log and nothing is sent.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Container, Coroutine, Sequence
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import trio
 from msgspec.structs import replace
@@ -35,6 +35,7 @@ from ...fs.attributes import Attributes, Kind
 from ...fs.codec import Buffer
 from ...fs.errors import TideError
 from ...fs.ids import ROOT
+from ...fs.imports import on_demand
 from ...fs.limits import (
     BUFFERED_DELETION_DEPTH_MAX,
     BUFFERED_FILE_MAX_BYTES,
@@ -69,13 +70,17 @@ from .cluster_space import ClusterSpace
 from .flusher import Flusher, Renumbered
 from .in_place_sync import InPlaceSyncs
 from .log import BufferedFile, LoggedCloses, Record, SentBatch, WriteBackLog
-from .openings import opens_directory
 from .ordering import RequestOrder
 from .predict import PREDICTORS, ExclusiveView, Prediction
 from .schedule import SendSchedule
 from .sender import BatchSender
 from .tails import Tails
 from .transmission import Mispredicted, Transmission, WriteBackUsers
+
+if TYPE_CHECKING:
+    from . import openings
+else:
+    openings = on_demand(".openings", __package__)
 
 R = TypeVar("R", bound=Message)
 
@@ -178,7 +183,9 @@ class WriteBack:
         guarantee them all."""
         request = record.request
         if type(request) is SetAttributes:
-            if before.kind is not Kind.DIRECTORY or not opens_directory(before, record.after[0]):
+            if before.kind is not Kind.DIRECTORY:
+                return True
+            if not openings.opens_directory(before, record.after[0]):
                 return True
             below = self._view.below(before)
             record.opened = below or ()

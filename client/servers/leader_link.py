@@ -9,7 +9,7 @@ are returned.
 import logging
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 import trio
 
@@ -18,6 +18,7 @@ from ...fs.discovery.members import Members, Readdress
 from ...fs.discovery.members_file import MembersFile
 from ...fs.errors import Code, TideError
 from ...fs.flight_recorder import NO_INODE, RECALL_ANSWERED, RECALL_RECEIVED, recorder
+from ...fs.imports import on_demand
 from ...fs.internal_errors import internal_errors
 from ...fs.limits import CALL_TIMEOUT_MS, RECALL_TIMEOUT_MS, SESSION_KEEPALIVE_MS
 from ...fs.messages.base import Done, Request
@@ -38,8 +39,12 @@ from ..takeover_record import LinkRecord, SessionRecord
 from .interface import ReclaimEvents
 from .known_history import KnownHistory
 from .open_gate import OpenGate
-from .reclaim import fetch_replies, reclaim_locks
 from .session import OpenInodes, Session, resumption
+
+if TYPE_CHECKING:
+    from . import reclaim
+else:
+    reclaim = on_demand(".reclaim", __package__)
 
 
 class RecallAnswers:
@@ -484,12 +489,12 @@ class LinkKeeper:
         """The callers get their replies first: a lock that was released must not count as lost."""
         locked: set[int] = set()
         for silent in self.silent:
-            await fetch_replies(peer, silent, self._ports.randomness)
+            await reclaim.fetch_replies(peer, silent, self._ports.randomness)
             self._waiters.unpark_all()
             while any(mutation.slot in silent.replies for mutation in silent.in_flight()):
                 self._slot_freed = trio.Event()
                 await self._slot_freed.wait()
-            locked = await reclaim_locks(peer, silent, session, self._ports.randomness)
+            locked = await reclaim.reclaim_locks(peer, silent, session, self._ports.randomness)
         log.info("session %d continues as session %d", self.silent[0].id, session.id)
         self.silent = []
         self._events.reclaimed(session.id, locked)

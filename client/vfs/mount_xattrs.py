@@ -24,16 +24,16 @@ import json
 import os
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
 from msgspec.structs import asdict, replace
 
 from ...fs.attributes import MODE_XATTR, QUOTA_XATTR, SHARING_XATTR
 from ...fs.errors import Code, TideError
+from ...fs.imports import on_demand
 from ...fs.messages.locks import LockKind
 from ...fs.messages.meta import SHARING_VERSION, GetSpace
-from ...fs.messages.tree_size import GetTreeSize, TreeTotals
 from ...fs.ports.clock import Clock
 from ...fs.snapshot_inodes import is_in_snapshot, is_in_trash
 from ..cache.attributes import NS_PER_MS, Cached
@@ -47,6 +47,11 @@ from ..servers.maybe_awaitable import MaybeAwaitable
 from .emulation import Emulation
 from .metadata import FileCache, Metadata
 from .open_files import OpenFiles
+
+if TYPE_CHECKING:
+    from ...fs.messages import tree_size
+else:
+    tree_size = on_demand("...fs.messages.tree_size", __package__)
 
 _FIELDS = {
     b"user.tidefs.rbytes": "occupied_bytes",
@@ -108,7 +113,7 @@ class TreeSizeXattrs:
             return json.dumps({"error": reason}).encode()
         return json.dumps(asdict(totals), separators=(",", ":")).encode()
 
-    async def _totals(self, inode: int) -> TreeTotals:
+    async def _totals(self, inode: int) -> tree_size.TreeTotals:
         if is_in_snapshot(inode):
             where = "the trash has" if is_in_trash(inode) else "snapshots have"
             raise TideError(Code.NOT_SUPPORTED, f"{where} no recursive sizes: use du(1)")
@@ -116,7 +121,7 @@ class TreeSizeXattrs:
             raise TideError(Code.NOT_CACHED, _OFFLINE)
         is_all_sent = await self._send_changes()
         try:
-            totals = await self._meta.call(GetTreeSize(inode))
+            totals = await self._meta.call(tree_size.GetTreeSize(inode))
         except TideError as error:
             if error.code is Code.NOT_A_DIRECTORY:
                 raise TideError(Code.NO_ATTRIBUTE, f"inode {inode} is not a directory") from None

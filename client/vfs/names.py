@@ -12,12 +12,14 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from ...fs import acl
 from ...fs.attributes import Kind, referral_epoch
 from ...fs.errors import Code, TideError
+from ...fs.imports import on_demand
 from ...fs.limits import NAME_MAX_BYTES, SYMLINK_MAX_BYTES
 from ...fs.messages.meta import (
     Create,
@@ -46,13 +48,17 @@ from ..modlog.predict import ExclusiveView, inherited_acls
 from ..servers.future import finally_, then
 from ..servers.interface import MetaServers
 from ..servers.maybe_awaitable import MaybeAwaitable
-from ..servers.trash_fill import fill_directory
 from .interface import Caller, Known
 from .kernel import Kernel
 from .local_changes import LocalChanges
 from .metadata import Metadata
 from .open_files import OpenFiles
 from .prefetch.listings import Prefetch
+
+if TYPE_CHECKING:
+    from ..servers import trash_fill
+else:
+    trash_fill = on_demand("..servers.trash_fill", __package__)
 
 _COPY_INSTEAD = (Code.NOT_SUPPORTED, Code.WRONG_ROLE)
 """The errors of servers that cannot restore. They become EXDEV, after which mv(1) copies."""
@@ -72,7 +78,7 @@ class Restoring:
             restored = await self._restore(request)
             if restored.attributes.kind is Kind.DIRECTORY:
                 source = request.parent, request.name, restored.source
-                await fill_directory(*source, self._restore_entries, self._meta.call)
+                await trash_fill.fill_directory(*source, self._restore_entries, self._meta.call)
         finally:
             # The kernel moves its dentry, which leads into the trash. After an error it caches the
             # new name as absent.

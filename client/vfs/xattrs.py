@@ -9,12 +9,14 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable
+from typing import TYPE_CHECKING
 
 import trio
 
 from ...fs import acl
 from ...fs.attributes import MODE_XATTR, OWN_MODE_XATTR, UNLISTED_XATTRS
 from ...fs.errors import Code, TideError
+from ...fs.imports import on_demand
 from ...fs.limits import NAMES_SCANNED_MAX, XATTR_NAME_MAX_BYTES, XATTR_VALUE_MAX_BYTES
 from ...fs.messages.clones import RELAY_XATTR
 from ...fs.messages.feed import FEED_XATTR
@@ -24,7 +26,6 @@ from ...fs.messages.own_snapshots import REQUEST_XATTR
 from ...fs.permissions import User
 from ..cache.attributes import Cached
 from ..feed.closes import FeedLink
-from ..feed.relay import relayed
 from ..modes import mode_named
 from ..modlog.predict import ExclusiveView, certainly_lacks, equivalent_mode, stored_access_acl
 from ..servers.future import settled
@@ -37,6 +38,11 @@ from .local_changes import LocalChanges
 from .metadata import Metadata
 from .mount_xattrs import MountXattrs
 from .snapshot_xattrs import SnapshotXattrs
+
+if TYPE_CHECKING:
+    from ..feed import relay as feed_relay
+else:
+    feed_relay = on_demand("..feed.relay", __package__)
 
 log = logging.getLogger(__name__)
 
@@ -146,7 +152,7 @@ class ExtendedAttributes:
         self, inode: int, name: bytes, *, user: User | None = None
     ) -> MaybeAwaitable[bytes]:
         if user is not None and self._feed is not None and name.startswith(FEED_XATTR):
-            return relayed(self._feed, inode, name, user)
+            return feed_relay.relayed(self._feed, inode, name, user)
         if user is not None and self._clones is not None and name.startswith(RELAY_XATTR):
             return self._clones.get(inode, name, user)
         if name in self._mount_xattrs.values:

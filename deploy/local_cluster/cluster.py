@@ -37,7 +37,6 @@ from .cluster_directory import (
     write_safely,
 )
 from .cluster_file import ClusterFile, Member, Shape, compose, read, toml_lines, write
-from .metrics_ports import metrics_addresses, unusable_warning
 from .processes import (
     Spawned,
     is_server_process,
@@ -50,8 +49,10 @@ from .processes import (
 
 if TYPE_CHECKING:
     from ...chunkserver.storage import format as disk_format
+    from . import metrics_ports
 else:
     disk_format = on_demand("...chunkserver.storage.format", __package__)
+    metrics_ports = on_demand(".metrics_ports", __package__)
 
 
 LOOPBACK = "127.0.0.1"
@@ -261,9 +262,9 @@ class Cluster:
         names = [member.name for member in self.file.members if member.name not in failures]
         self._check_majority(failures, names)
         missing = [member for member in missing if member.name not in failures]
-        endpoints = metrics_addresses(self.directory, self.file)
+        endpoints = metrics_ports.metrics_addresses(self.directory, self.file)
         for name in (member.name for member in missing if member.name in endpoints):
-            if warning := unusable_warning(name, endpoints[name]):
+            if warning := metrics_ports.unusable_warning(name, endpoints[name]):
                 echo(warning)
         failures |= wait_ready(self.launch(missing), echo)
         names = [member.name for member in missing if member.name not in failures]
@@ -508,7 +509,7 @@ class Cluster:
             if member.labels:
                 values["labels"] = member.labels
             values |= self.file.chunkserver
-        if endpoint := metrics_addresses(self.directory, self.file).get(member.name):
+        if endpoint := metrics_ports.metrics_addresses(self.directory, self.file).get(member.name):
             values["metrics"] = str(endpoint)
         lines = ["# Written at each start from ../cluster.toml: change that file instead."]
         lines += toml_lines(values)

@@ -36,7 +36,6 @@ from ...fs.ports.randomness import RealRandomness
 from ...fs.ports.replace_file import replace_file
 from ...fs.process.identity import ADOPTED_BY, IDENTITY, LOST_FOUND
 from ...fs.rpc.handshake import Identity
-from ...metaserver.storage import fence_mark
 from .cluster_directory import NEW_DIRECTORY, os_failures
 from .cluster_file import Member
 
@@ -44,12 +43,13 @@ if TYPE_CHECKING:
     from ...chunkserver.disks import formatting
     from ...chunkserver.disks import table as disk_table
     from ...chunkserver.storage import format as disk_format
-    from ...metaserver.storage import data_directory
+    from ...metaserver.storage import data_directory, fence_mark
 else:
     formatting = on_demand("...chunkserver.disks.formatting", __package__)
     disk_table = on_demand("...chunkserver.disks.table", __package__)
     disk_format = on_demand("...chunkserver.storage.format", __package__)
     data_directory = on_demand("...metaserver.storage.data_directory", __package__)
+    fence_mark = on_demand("...metaserver.storage.fence_mark", __package__)
 
 
 DATA = "data"

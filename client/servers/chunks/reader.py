@@ -5,10 +5,12 @@ from __future__ import annotations
 from array import array
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
+from typing import TYPE_CHECKING
 
 from ....fs.chunk_blocks import BLOCK_BYTES
 from ....fs.codec import Buffer
 from ....fs.errors import TABLE, Code, TideError
+from ....fs.imports import on_demand
 from ....fs.limits import (
     CALL_TIMEOUT_MS,
     FRAME_PAYLOAD_MAX_BYTES,
@@ -31,7 +33,6 @@ from ....fs.ports.happy_eyeballs import AllFailedError, first_success
 from ....fs.ports.rounds import at_end_of_round
 from ....fs.round_trip import FIRST_CALL_ROUND_TRIPS
 from ....fs.rpc.peer import Peer
-from ..cached_reads import CachedReads
 from ..connection_pool import Connections
 from ..counters import LOCAL_READ, TransferMeter
 from ..disk_cache import DiskCache
@@ -41,6 +42,11 @@ from ..local_chunks import LocalChunks
 from ..maybe_awaitable import MaybeAwaitable
 from ..pace import Paces
 from .exchange import UNREACHABLE, ChunkExchange, R, slice_of
+
+if TYPE_CHECKING:
+    from .. import cached_reads
+else:
+    cached_reads = on_demand("..cached_reads", __package__)
 
 
 class ChunkReader:
@@ -66,9 +72,11 @@ class ChunkReader:
         self._exchange = exchange
         self._downlinks = downlinks
         self._local = LocalChunks(ports.disk)
-        self._cached: CachedReads | None = None
+        self._cached: cached_reads.CachedReads | None = None
         if disk_cache is not None:
-            self._cached = CachedReads(disk_cache, cluster, self._fetch, self._fetch_checksums)
+            self._cached = cached_reads.CachedReads(
+                disk_cache, cluster, self._fetch, self._fetch_checksums
+            )
 
     def learn(self, layout: Layout, *, write: bool) -> None:
         """Drop the checksums of the disk cache that a layout outdates."""

@@ -46,7 +46,6 @@ from ....fs.messages.hello import ANY_CLUSTER
 from ....fs.messages.referrals import ListMoves, Location, Phase
 from ....fs.messages.volumes import ListVolumes
 from ....fs.ports import reactor
-from ....fs.ports.cache_files_real import RealCacheFiles
 from ....fs.ports.disk_real import RealDisk
 from ....fs.ports.network_real import wait_resolved
 from ....fs.ports.real import real_ports
@@ -58,9 +57,11 @@ from ...terminal.exits import Failure
 from .urls import is_url, split_url
 
 if TYPE_CHECKING:
+    from ....fs.ports import cache_files_real
     from ...admin.leader import member_clusters
 else:
     member_clusters = on_demand("...admin.leader.member_clusters", __package__)
+    cache_files_real = on_demand("....fs.ports.cache_files_real", __package__)
 
 
 class Settings(NamedTuple):
@@ -333,7 +334,7 @@ async def _connected(
         target.check_running()
     disk_cache = None
     if settings.disk_cache is not None:
-        files = RealCacheFiles(settings.disk_cache, settings.disk_cache_bytes)
+        files = cache_files_real.RealCacheFiles(settings.disk_cache, settings.disk_cache_bytes)
         disk_cache = DiskCache(files, DiskCacheCounters())
     with ExitStack() as caches:
         home = _Connector(target, settings, caches, disk_cache)
