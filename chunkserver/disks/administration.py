@@ -171,7 +171,7 @@ class DiskAdministration:
         try:
             await self._inherit_fences(path)
             creator = Identity(own.cluster, own.role, new.creator)
-            await write_identity_file(disk, creator, new.lines())
+            await write_identity_file(disk, creator, new.identity_keys())
         finally:
             claim.release()
         return await self._add(path)
@@ -221,7 +221,9 @@ class DiskAdministration:
             others = await self._check_new(path, label, placeholder)
             claim = self._directories.claim(path)
             try:
-                await format_directory(directory, setup.identity, setup.settings, label.lines())
+                await format_directory(
+                    directory, setup.identity, setup.settings, label.identity_keys()
+                )
             finally:
                 claim.release()
         is_first = self._directories.resolve(path) == self._directories.resolve(setup.data)

@@ -49,6 +49,6 @@ async def format_data(
                 former_disk.path = former_disk.path or f"{unused}-{table.generation}"
             table.disks = [DiskRecord(FIRST_PATH, label.id), *former]
             await replace_file(disk_at(parent), name, [table.pack()])
-        lines = label.lines() if had_disk else []
-        await format_directory(disk, identity, Settings(identity.server), lines)
+        more = label.identity_keys() if had_disk else None
+        await format_directory(disk, identity, Settings(identity.server), more)
     return [record.path for record in former]

@@ -14,7 +14,7 @@ import msgspec
 from ...fs.errors import Code, TideError
 from ...fs.ports.disk import Disk
 from ...fs.ports.randomness import Randomness
-from ...fs.process.identity import ADOPTED_BY, IDENTITY, read_identity, toml_value
+from ...fs.process.identity import ADOPTED_BY, IDENTITY, read_identity
 from ...fs.rpc.handshake import Identity
 from .server_files import read_file
 
@@ -78,10 +78,10 @@ class Label(NamedTuple):
     creator: int
     owner: int
 
-    def lines(self) -> list[str]:
-        """The additional lines for the identity file of the creator."""
-        adoption = [f"{ADOPTED_BY} = {self.owner}"] if self.owner != self.creator else []
-        return [f"disk = {toml_value(self.id)}", *adoption]
+    def identity_keys(self) -> dict[str, object]:
+        """The additional keys for the identity file of the creator."""
+        adoption = {ADOPTED_BY: self.owner} if self.owner != self.creator else {}
+        return {"disk": self.id, **adoption}
 
 
 def new_label(randomness: Randomness, server: int) -> Label:

@@ -1,6 +1,6 @@
 """Opens a data directory: formats an empty one, and refuses one with foreign content."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping
 
 from ...fs.errors import Code, TideError
 from ...fs.ports.disk import Disk
@@ -55,9 +55,9 @@ def check_vacant(disk: Disk, directory: str) -> None:
 
 
 async def format_directory(
-    disk: Disk, identity: Identity, settings: Settings, more: Sequence[str] = ()
+    disk: Disk, identity: Identity, settings: Settings, more: Mapping[str, object] | None = None
 ) -> None:
-    """Create an empty store in a vacant directory. ``more``: extra lines for its identity file."""
+    """Create an empty store in a vacant directory. ``more``: extra keys for its identity file."""
     if disk.exists(JOURNAL):
         disk.remove(JOURNAL)  # left by an attempt that was interrupted
     await make_directories(disk, settings)

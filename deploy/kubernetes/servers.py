@@ -14,10 +14,10 @@ The files on the persistent volume claim of a server::
 """
 
 import tomllib
-from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import tomli_w
 import trio
 from msgspec.structs import asdict, replace
 
@@ -48,7 +48,7 @@ from ...metaserver.storage.data_directory import format_directory
 from ..admin.recovery.authority import trusted_in
 from ..admin.recovery.census import answers_anonymously
 from ..local_cluster.access import write_secrets
-from ..local_cluster.cluster_file import new_server_id, toml_lines
+from ..local_cluster.cluster_file import new_server_id
 from ..terminal.console import echo
 from ..terminal.exits import Exit, Failure
 from .cluster_secret import ClusterSecret, Founder, SecretRecord, pod_of
@@ -172,7 +172,7 @@ def prepare_metaserver(pod: Pod, *, may_format: bool = True) -> str:
         owner, founders = patiently(lambda: _admit(pod, number))
     _identify(pod, claim, owner)
     own = ServerAddress(owner.number, pod_of(pod.address), [pod.address])
-    _configure(pod, claim, owner, {"host": own.host}, ["[[members]]", *toml_lines(asdict(own))])
+    _configure(pod, claim, owner, {"host": own.host, "members": [asdict(own)]})
     if is_empty and not may_format:
         return f"{_name(owner)} has no data, and its claim stays unformatted"
     data = str(claim.data)
@@ -276,9 +276,7 @@ def _other_cluster(secret: ClusterSecret, record: SecretRecord, cluster: str) ->
     )
 
 
-def _configure(
-    pod: Pod, claim: Claim, owner: Principal, of_role: dict[str, Any], tables: Sequence[str] = ()
-) -> None:
+def _configure(pod: Pod, claim: Claim, owner: Principal, of_role: dict[str, Any]) -> None:
     """Validate and write the configuration file."""
     fixed = {
         "cluster": owner.cluster,
@@ -290,7 +288,7 @@ def _configure(
     }
     if taken := sorted(pod.settings.keys() & {*fixed, "members", "access"}):
         raise Failure(Exit.CONFIG, f"{SETTINGS}: remove {', '.join(taken)}, which the pod sets")
-    text = "\n".join([*toml_lines(fixed | pod.settings), *tables, ""])
+    text = tomli_w.dumps(fixed | pod.settings)
     if owner.role == METASERVER:
         parse(text, SETTINGS, MetaserverConfig).check(SETTINGS)
     else:

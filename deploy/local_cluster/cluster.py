@@ -36,7 +36,7 @@ from .cluster_directory import (
     other_owner,
     write_safely,
 )
-from .cluster_file import ClusterFile, Member, Shape, compose, read, toml_lines, write
+from .cluster_file import ClusterFile, Member, Shape, compose, read, write
 from .processes import (
     Spawned,
     is_server_process,
@@ -48,11 +48,14 @@ from .processes import (
 )
 
 if TYPE_CHECKING:
+    import tomli_w
+
     from ...chunkserver.storage import format as disk_format
     from . import metrics_ports
 else:
     disk_format = on_demand("...chunkserver.storage.format", __package__)
     metrics_ports = on_demand(".metrics_ports", __package__)
+    tomli_w = on_demand("tomli_w")
 
 
 LOOPBACK = "127.0.0.1"
@@ -511,16 +514,13 @@ class Cluster:
             values |= self.file.chunkserver
         if endpoint := metrics_ports.metrics_addresses(self.directory, self.file).get(member.name):
             values["metrics"] = str(endpoint)
-        lines = ["# Written at each start from ../cluster.toml: change that file instead."]
-        lines += toml_lines(values)
         if member.role == METASERVER:
-            for metaserver in self.file.of(METASERVER):
-                lines += [
-                    "",
-                    "[[members]]",
-                    *toml_lines(msgspec.structs.asdict(self.address_of(metaserver))),
-                ]
-        return "\n".join(lines) + "\n"
+            values["members"] = [
+                msgspec.structs.asdict(self.address_of(metaserver))
+                for metaserver in self.file.of(METASERVER)
+            ]
+        heading = "# Written at each start from ../cluster.toml: change that file instead.\n"
+        return heading + tomli_w.dumps(values)
 
 
 def open_cluster(directory: Path) -> Cluster:

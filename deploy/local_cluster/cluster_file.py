@@ -9,19 +9,24 @@ repeating the command completes it.
 import tomllib
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
 from ...fs.errors import TideError
+from ...fs.imports import on_demand
 from ...fs.labels import check_labels
 from ...fs.limits import MEMBERS_MAX, REPLICAS_MAX
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.ports.randomness import RealRandomness
 from ...fs.process.config import decode_text
-from ...fs.process.identity import toml_value
 from ..terminal.exits import Exit, Failure
 from .cluster_directory import CLUSTER_FILE, os_failures, write_safely
+
+if TYPE_CHECKING:
+    import tomli_w
+else:
+    tomli_w = on_demand("tomli_w")
 
 FORMAT_VERSION = 4
 """Version 2 adds multiple metaservers, version 3 secured clusters, and version 4 labels and
@@ -199,21 +204,16 @@ def new_server_id() -> int:
 
 def write(directory: Path, cluster: ClusterFile) -> None:
     """Write the file durably. A crash leaves the old file or the new one."""
-    lines = ["# A TideFS cluster on this machine: see `tidefs up --help`."]
     values: dict[str, Any] = msgspec.to_builtins(cluster.with_version())
     if not cluster.secured:
         del values["secured"], values["address"]
-    if not cluster.elsewhere:
-        del values["elsewhere"]
-    tables = values.pop("members")
-    more = {role: values.pop(role) for role in (METASERVER, CHUNKSERVER)}
-    lines += toml_lines(values)
-    for role, settings in more.items():
-        if settings:
-            lines += ["", f"[{role}]", *toml_lines(settings)]
-    for member in tables:
-        lines += ["", "[[members]]", *toml_lines(member)]
-    write_safely(directory / CLUSTER_FILE, "\n".join(lines) + "\n")
+    for key in ("elsewhere", METASERVER, CHUNKSERVER):
+        if not values[key]:
+            del values[key]
+    # tomli_w would put short members into an inline array, but users edit them as tables.
+    members = "".join(f"\n[[members]]\n{tomli_w.dumps(member)}" for member in values.pop("members"))
+    heading = "# A TideFS cluster on this machine: see `tidefs up --help`.\n"
+    write_safely(directory / CLUSTER_FILE, heading + tomli_w.dumps(values) + members)
 
 
 def read(directory: Path) -> ClusterFile:
@@ -281,8 +281,3 @@ def _check_member(member: Member) -> None:
         check_labels(member.labels)
     except TideError as error:
         raise ValueError(f"{member.name}: {error.detail}") from None
-
-
-def toml_lines(values: dict[str, Any]) -> list[str]:
-    """Format ``key = value`` lines for strings, integers, booleans and lists of these."""
-    return [f"{key} = {toml_value(value)}" for key, value in values.items()]

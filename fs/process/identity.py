@@ -4,18 +4,23 @@ The file is written last when a directory is formatted, so a directory without i
 of value.
 """
 
-import json
 import tomllib
-from collections.abc import Iterable, Sequence
-from typing import Any
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING, Any
 
 from ..errors import Code, TideError
 from ..ids import ServerId, server_name
+from ..imports import on_demand
 from ..messages.hello import CHUNKSERVER
 from ..ports.ballast import BALLAST
 from ..ports.disk import Disk
 from ..ports.replace_file import replace_file, temporary_path
 from ..rpc.handshake import Identity
+
+if TYPE_CHECKING:
+    import tomli_w
+else:
+    tomli_w = on_demand("tomli_w")
 
 IDENTITY = "identity"
 LOCK = "lock"
@@ -24,6 +29,7 @@ LOST_FOUND = "lost+found"
 ADOPTED_BY = "adopted_by"
 """The key of the chunkserver that owns a disk which another one, ``server``, has formatted."""
 
+_HEADING = "# Made by TideFS. Do not change it, and do not move it to another folder.\n"
 _HARMLESS = frozenset({BALLAST, LOCK, temporary_path(IDENTITY), LOST_FOUND})
 
 
@@ -97,29 +103,18 @@ def not_vacant(directory: str, unexpected: list[str]) -> TideError:
     )
 
 
-async def write_identity_file(disk: Disk, identity: Identity, more: Sequence[str] = ()) -> None:
+async def write_identity_file(
+    disk: Disk, identity: Identity, more: Mapping[str, object] | None = None
+) -> None:
     """Write the identity file; it is on stable storage when this returns.
 
-    ``more``: additional lines of TOML for this kind of server.
+    ``more``: additional keys for this kind of server.
     """
-    await replace_file(disk, IDENTITY, [_text(identity, more).encode()])
-
-
-def toml_value(value: object) -> str:
-    """A text, integer or boolean, or a list of these, as TOML.
-
-    The JSON of such a value is valid TOML, except for DEL, which TOML requires to be escaped.
-    """
-    return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
-
-
-def _text(identity: Identity, more: Sequence[str]) -> str:
-    lines = (
-        "# Made by TideFS. Do not change it, and do not move it to another folder.",
-        f"format = {FORMAT}",
-        f"role = {toml_value(identity.role)}",
-        f"cluster = {toml_value(identity.cluster)}",
-        f"server = {identity.server}",
-        *more,
-    )
-    return "\n".join(lines) + "\n"
+    values = {
+        "format": FORMAT,
+        "role": identity.role,
+        "cluster": identity.cluster,
+        "server": identity.server,
+        **(more or {}),
+    }
+    await replace_file(disk, IDENTITY, [(_HEADING + tomli_w.dumps(values)).encode()])

@@ -16,7 +16,6 @@ from ...fs.ports.disk import Disk
 from ...fs.process.identity import (
     not_vacant,
     read_identity,
-    toml_value,
     unexpected_names,
     write_identity_file,
 )
@@ -56,7 +55,7 @@ async def write_identity(
     disk: Disk, identity: Identity, founders: Sequence[ServerAddress] | None
 ) -> None:
     """Write the identity file, which is the last step of formatting a directory."""
-    await write_identity_file(disk, identity, _lines(founders))
+    await write_identity_file(disk, identity, _keys(founders))
 
 
 async def open_directory(
@@ -99,18 +98,15 @@ def configuration_of(founders: Sequence[ServerAddress]) -> Configuration:
     )
 
 
-def _lines(founders: Sequence[ServerAddress] | None) -> list[str]:
-    """The lines of the identity file."""
+def _keys(founders: Sequence[ServerAddress] | None) -> dict[str, object]:
+    """The keys that a metaserver adds to the identity file."""
     if founders is None:
-        return [f"{_JOINING} = true"]
-    lines = []
-    for address in founders:
-        addresses = ", ".join(map(toml_value, address.addresses))
-        lines.append(
-            f"  {{ server = {address.server}, host = {toml_value(address.host)},"
-            f" addresses = [{addresses}] }},"
-        )
-    return [f"{_FOUNDERS} = [", *lines, "]"]
+        return {_JOINING: True}
+    tables = [
+        {"server": address.server, "host": address.host, "addresses": address.addresses}
+        for address in founders
+    ]
+    return {_FOUNDERS: tables}
 
 
 def _founders_in(

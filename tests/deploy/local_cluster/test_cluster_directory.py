@@ -6,6 +6,7 @@ import threading
 import tomllib
 from pathlib import Path
 
+import msgspec
 import pytest
 from tidefs.deploy.admin.leader.sources import parse_source
 from tidefs.deploy.local_cluster import cluster as clusters
@@ -16,7 +17,7 @@ from tidefs.deploy.local_cluster.cluster import (
     open_or_create,
 )
 from tidefs.deploy.local_cluster.cluster_directory import locked, write_safely
-from tidefs.deploy.local_cluster.cluster_file import EMBEDDED, Shape, read, toml_lines, write
+from tidefs.deploy.local_cluster.cluster_file import EMBEDDED, Shape, read, write
 from tidefs.deploy.terminal.exits import Exit, Failure
 
 THREE = Shape(metaservers=1, chunkservers=3, replicas=3, tcp=True)
@@ -138,9 +139,20 @@ def test_a_cluster_file_with_invalid_utf8_is_reported(tmp_path):
 
 
 @pytest.mark.parametrize("text", ["plain", 'a"b', "back\\slash", "ü漢😀", "tab\tand\x7f", "\n"])
-def test_text_survives_toml(text):
-    lines = toml_lines({"key": text, "list": [text, "other"], "number": 7})
-    assert tomllib.loads("\n".join(lines)) == {"key": text, "list": [text, "other"], "number": 7}
+def test_text_survives_toml(text, tmp_path):
+    file = msgspec.structs.replace(
+        new(tmp_path).file, metaserver={"key": text, "number": 7}, elsewhere=[text, "other"]
+    )
+    write(tmp_path, file)
+    assert read(tmp_path) == file.with_version()
+
+
+def test_each_member_is_a_table_to_which_a_user_can_add_a_line(tmp_path):
+    members = new(tmp_path).file.members
+    path = tmp_path / "cluster.toml"
+    assert path.read_text().count("\n[[members]]\n") == len(members)
+    path.write_text(path.read_text() + 'labels = ["disk=ssd"]\n[metaserver]\nreplicas = 1\n')
+    assert read(tmp_path).members[-1].labels == ["disk=ssd"]
 
 
 def test_a_directory_name_with_invalid_utf8_is_refused(tmp_path):
