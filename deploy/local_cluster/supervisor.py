@@ -29,6 +29,7 @@ from ...fs.errors import TideError
 from ...fs.limits import START_TIMEOUT_MS
 from ...fs.messages.health import WARNING, Alert
 from ...fs.ports.clock import Clock
+from ...fs.ports.replace_file import replace_file_blocking
 from ...fs.process.start_progress import StartProgress
 from ...fs.rpc.backoff import exact_delay
 from ..terminal.console import shell_word
@@ -62,9 +63,8 @@ class SupervisorState(msgspec.Struct, frozen=True):
 def write_state(directory: Path, state: SupervisorState) -> None:
     """Replace the file; may raise OSError. It is not synced, because a reboot invalidates its
     content."""
-    new = directory / f"{STATE_FILE}.new"
-    new.write_bytes(msgspec.json.encode(state))
-    new.rename(directory / STATE_FILE)
+    content = msgspec.json.encode(state)
+    replace_file_blocking(directory / STATE_FILE, content, mode=0o666, durable=False)
 
 
 def remove_state(directory: Path) -> None:

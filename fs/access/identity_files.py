@@ -25,6 +25,7 @@ from .. import local_paths
 from ..errors import Code, TideError
 from ..messages.authority import Renew, Renewal
 from ..ports.disk import Disk
+from ..ports.replace_file import replace_file_blocking
 from ..tls.certificates import Authority, certificates_in, fingerprint, sign
 from ..tls.network import NEW_IDENTITY, Credentials
 from .trust import TrustState, stage_statement
@@ -158,31 +159,16 @@ def _optional(path: Path) -> bytes:
 
 @contextmanager
 def _locked(directory: Path) -> Iterator[None]:
-    with _opened(directory) as descriptor:
-        fcntl.flock(descriptor, fcntl.LOCK_EX)
-        yield
-
-
-@contextmanager
-def _opened(directory: Path) -> Iterator[int]:
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        yield descriptor
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
     finally:
         os.close(descriptor)
 
 
 def _replace(path: Path, content: bytes) -> None:
-    """Replace a file by the steps of ``fs/ports/replace_file.py``. The file belongs to the owner of
-    its directory, even if root renews it."""
-    temporary = path.with_name(f"{path.name}.renewed")
-    temporary.unlink(missing_ok=True)
-    with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
-        if os.geteuid() == 0:
-            os.fchown(file.fileno(), path.parent.stat().st_uid, -1)
-        file.write(content)
-        file.flush()
-        os.fsync(file.fileno())
-    temporary.replace(path)
-    with _opened(path.parent) as descriptor:
-        os.fsync(descriptor)
+    """The file belongs to the owner of its directory, even if root renews it. An enrolment may
+    write it at the same time."""
+    owner = path.parent.stat().st_uid if os.geteuid() == 0 else None
+    replace_file_blocking(path, content, owner=owner, suffix=".renewed")

@@ -28,6 +28,7 @@ from ..messages.access import OWNER, Enrolled
 from ..messages.known_members import FILE, decode
 from ..ports import Ports
 from ..ports.network import Listener, Stream
+from ..ports.replace_file import replace_file_blocking
 from ..ports.resolver import not_counted
 from ..tls.certificates import load_cryptography
 from ..tls.network import NEW_IDENTITY, Credentials
@@ -119,13 +120,7 @@ class Keyring:
             ("key.pem", key),
             ("addresses", addresses.encode()),
         ):
-            new = directory / f"{name}.new"
-            new.unlink(missing_ok=True)
-            with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
-                file.write(content)
-                file.flush()
-                os.fsync(file.fileno())
-            new.replace(directory / name)
+            replace_file_blocking(directory / name, content)
 
 
 def limits_in(directory: Path | None) -> Limits:

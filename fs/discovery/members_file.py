@@ -7,7 +7,7 @@ of a stored address must check the cluster id of the server that answers there.
 
 import logging
 from collections.abc import Collection, Iterable
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
@@ -17,6 +17,7 @@ from ..errors import TideError
 from ..messages.known_members import FILE, KnownMembers, decode, known_members_of
 from ..messages.raft import Configuration
 from ..ports.disk import Disk
+from ..ports.replace_file import replace_file, temporary_path
 
 RETRY_S = 60
 
@@ -43,7 +44,7 @@ class MembersFile:
 
     def __init__(self, disk: Disk, writer: int, configured: Collection[str] = ()) -> None:
         self._disk = disk
-        self._temporary = f"{FILE}.{writer:x}.new"
+        self._suffix = f".{writer:x}.new"
         self._configured = frozenset(configured)
         self._latest = KnownMembers()
         self._changed = trio.Event()
@@ -70,19 +71,13 @@ class MembersFile:
         after = before.merged(newer)
         if after == before:
             return
-        # As ``replace_file``, but with a temporary file of this writer.
-        file = self._disk.open(self._temporary, create=True)
+        content = msgspec.json.encode(after) + b"\n"
         try:
-            with closing(file):
-                file.truncate(0)
-                file.write(0, [msgspec.json.encode(after) + b"\n"])
-                await file.sync()
-            self._disk.rename(self._temporary, FILE)
+            await replace_file(self._disk, FILE, [content], suffix=self._suffix)
         except BaseException:
-            with suppress(TideError):
-                self._disk.remove(self._temporary)
+            with suppress(TideError):  # no later writer has this suffix
+                self._disk.remove(temporary_path(FILE, self._suffix))
             raise
-        await self._disk.sync_directory("")
 
     async def save(self, newer: KnownMembers) -> bool:
         """Like ``add``, but only logs an error. Return whether the view is stored."""

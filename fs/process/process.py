@@ -25,6 +25,7 @@ from ..internal_errors import count_internal_errors
 from ..log import set_up
 from ..ports import ballast
 from ..ports.clock import Clock
+from ..ports.replace_file import replace_file_blocking
 from .identity import LOCK
 from .local_mounts import sync_mounts
 
@@ -155,9 +156,8 @@ async def stop_at_signal(
 def write_ready_file(path: str, addresses: list[str]) -> None:
     """Signal readiness to the parent process by writing the configured ``ready_file``."""
     if path:
-        new = Path(path + ".new")
-        new.write_text(json.dumps({"pid": os.getpid(), "addresses": addresses}) + "\n")
-        new.rename(path)
+        line = json.dumps({"pid": os.getpid(), "addresses": addresses}) + "\n"
+        replace_file_blocking(Path(path), line.encode(), mode=0o666, durable=False)
 
 
 def raise_file_limit() -> None:

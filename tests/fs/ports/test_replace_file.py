@@ -1,11 +1,12 @@
 """Replacing a file: a crash at any step leaves the old content or the new one."""
 
+import os
 from itertools import count
 
 import pytest
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ports.disk_real import RealDisk
-from tidefs.fs.ports.replace_file import replace_file, temporary_path
+from tidefs.fs.ports.replace_file import replace_file, replace_file_blocking, temporary_path
 from tidefs.tests.metaserver.stepped_disk import SteppedDisk
 from tidefs.tests.sim.harness.crash_disk import Died
 
@@ -71,3 +72,26 @@ async def test_a_longer_leftover_temporary_file_has_no_effect(tmp_path):
     await replace_file(RealDisk(str(tmp_path)), "name", [b"short"])
     assert [one.name for one in tmp_path.iterdir()] == ["name"]
     assert (tmp_path / "name").read_bytes() == b"short"
+
+
+@pytest.mark.parametrize("durable", [True, False])
+def test_the_blocking_variant_syncs_the_file_before_the_rename(tmp_path, monkeypatch, durable):
+    path = tmp_path / "file"
+    path.write_bytes(b"old")
+    synced = []
+
+    def fsync(descriptor):
+        synced.append((os.readlink(f"/proc/self/fd/{descriptor}"), path.read_bytes()))
+
+    monkeypatch.setattr(os, "fsync", fsync)
+    replace_file_blocking(path, b"new", durable=durable)
+    assert synced == ([(f"{path}.new", b"old"), (str(tmp_path), b"new")] if durable else [])
+    assert (os.listdir(tmp_path), path.read_bytes()) == (["file"], b"new")
+
+
+def test_the_blocking_variant_does_not_reuse_a_temporary_file(tmp_path):
+    other = tmp_path / "other"
+    other.write_bytes(b"other")
+    (tmp_path / "key.new").symlink_to(other)
+    replace_file_blocking(tmp_path / "key", b"secret")
+    assert (other.read_bytes(), (tmp_path / "key").lstat().st_mode) == (b"other", 0o100600)
