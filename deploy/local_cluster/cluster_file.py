@@ -19,7 +19,7 @@ from ...fs.labels import check_labels
 from ...fs.limits import MEMBERS_MAX, REPLICAS_MAX
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.ports.randomness import RealRandomness
-from ...fs.process.config import decode_text
+from ...fs.text_files import decode_text
 from ..terminal.exits import Exit, Failure
 from .cluster_directory import CLUSTER_FILE, os_failures, write_safely
 
@@ -232,7 +232,7 @@ def read(directory: Path) -> ClusterFile:
             )
         cluster = msgspec.convert(values, ClusterFile)
         _check(cluster)
-    except UnicodeDecodeError:
+    except UnicodeError:
         raise Failure(Exit.FOREIGN, f"{path} is not UTF-8 text: save it as UTF-8") from None
     except (ValueError, msgspec.ValidationError) as error:
         raise Failure(

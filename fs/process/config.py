@@ -4,7 +4,6 @@ A record is a class derived from ``Config``. A field of type ``Size`` holds byte
 as "64 MiB". A field of type ``Duration`` holds milliseconds and is written as "5s".
 """
 
-import codecs
 import os
 import re
 import tomllib
@@ -16,6 +15,7 @@ import msgspec
 
 from .. import local_paths
 from ..errors import Code, TideError
+from ..text_files import decode_text
 from .quantities import parse_duration, parse_size
 
 
@@ -38,13 +38,6 @@ PATH_KEYS = frozenset({"data", "disks", "identity", "access", "ready_file"})
 """The keys whose value is a path or a list of paths. A leading ``~`` is a home directory."""
 
 
-def decode_text(data: bytes) -> str:
-    """Decode an edited file: UTF-8, or what its byte order mark says, which editors on Windows
-    write. Raises UnicodeDecodeError."""
-    is_utf_16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return re.sub(r"\r\n?", "\n", data.decode("utf-16" if is_utf_16 else "utf-8-sig"))
-
-
 def load(path: str | Path, kind: type[C]) -> C:
     """Load the file as a ``kind``. Raises BAD_CONFIG, which names the file, key and expected
     value."""
@@ -52,7 +45,7 @@ def load(path: str | Path, kind: type[C]) -> C:
         text = decode_text(Path(path).read_bytes())
     except OSError as error:
         raise _bad(str(path), f"cannot be read ({error.strerror or error})") from None
-    except UnicodeDecodeError:
+    except UnicodeError:
         raise _bad(str(path), "is not UTF-8 text: save it as UTF-8") from None
     return parse(text, str(path), kind)
 

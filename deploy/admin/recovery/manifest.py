@@ -3,7 +3,6 @@
 Paths and the names of extended attributes are percent-encoded, because they need not be UTF-8.
 """
 
-import codecs
 import hashlib
 from pathlib import Path
 from typing import Annotated, Literal
@@ -11,6 +10,7 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Struct
 
+from ....fs.text_files import decode_text
 from ...local_cluster.cluster_directory import os_failures
 from ...terminal.exits import Exit, Failure
 from .inventory import Inventory
@@ -116,10 +116,7 @@ def read(path: Path) -> Manifest:
     try:
         with os_failures(path):
             data = path.read_bytes()
-        # Editors and shells may add a byte order mark (RFC 8259, section 8.1).
-        is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-        text = data.decode("utf-16" if is_utf16 else "utf-8-sig")
-        file = msgspec.json.decode(text.encode(), type=_File)
+        file = msgspec.json.decode(decode_text(data).encode(), type=_File)
         if file.sha256 == _digest(file.manifest):
             return msgspec.json.decode(file.manifest, type=Manifest)
         reason = "wrong checksum"

@@ -1,12 +1,12 @@
 """Reads the text of an experiment (docs/reference/experiments.md). Does no I/O."""
 
-import codecs
 import re
 import unicodedata
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 
+from ....fs.text_files import decode_text
 from .claims import Claims
 from .guarantees import CODA, MODES
 from .model import NO_EXPECTATION, Litmus
@@ -33,10 +33,8 @@ _TOGETHER = "together"
 
 def parse(name: str, data: bytes) -> Litmus:
     """The experiment in the contents of a file. MistakeError, whose text begins with the line."""
-    is_wide = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    text = data.decode("utf-16" if is_wide else "utf-8", errors="replace")
     reader = _Reader(name)
-    for at, line in enumerate(re.split(r"\r*\n|\r", text), 1):
+    for at, line in enumerate(decode_text(data, strict=False).split("\n"), 1):
         with _on_line(at):
             if cleaned := _cleaned(line):
                 reader.read(at, cleaned)
