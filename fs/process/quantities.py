@@ -1,6 +1,7 @@
 """Sizes and durations in configuration files, options and output: ``64 MiB``, ``5s``."""
 
 import re
+from enum import Enum, auto
 
 from ..errors import Code, TideError
 from ..limits import GIB, KIB, MIB, TIB
@@ -30,9 +31,9 @@ DURATION_UNITS_MS = {
     "d": 86_400_000,
 }
 
-UNIT_WORDS = "day hour minute second"
+_UNIT_WORDS = "day hour minute second"
 _SHOWN_UNITS_MS = DURATION_UNITS_MS | {
-    word: DURATION_UNITS_MS[word[0]] for word in UNIT_WORDS.split()
+    word: DURATION_UNITS_MS[word[0]] for word in _UNIT_WORDS.split()
 }
 
 _QUANTITY = re.compile(r"\s*(\d+(?:\.\d+)?)\s*([a-z]*)\s*", re.ASCII | re.IGNORECASE)
@@ -59,16 +60,38 @@ def format_size(size_bytes: int) -> str:
     return f"{size_bytes} B"
 
 
-def in_largest_unit(
-    time_ms: int, units: str, *, at_least: int = 1, exact: bool = False
-) -> tuple[float, str]:
-    """A duration in the first of ``units``, such as ``"h min s"``, that it contains ``at_least``
-    times, or else in the last. ``exact``: in the first that leaves no remainder."""
+class Precision(Enum):
+    """Which unit ``format_duration`` chooses, and how it rounds."""
+
+    ROUGH = auto()
+    """A whole number of the first unit that the duration contains twice: ``90 minutes``."""
+    EXACT = auto()
+    """The first unit that leaves no remainder: ``1 hour``, ``61 minutes``."""
+    FINE = auto()
+    """The first unit that the duration contains, with decimals: ``0.04 ms``, ``2.4 s``."""
+
+
+def format_duration(
+    time_ms: float,
+    units: str = _UNIT_WORDS,
+    precision: Precision = Precision.ROUGH,
+    *,
+    compact: bool = False,
+) -> str:
+    """Format a duration in one of ``units``, such as ``"h min s"``, or in the last if none suits.
+    Words get a plural. ``compact``: as an option takes it, such as ``1500ms``."""
+    at_least = 2 if precision is Precision.ROUGH else 1
     for unit in units.split():
-        whole, rest = divmod(time_ms, _SHOWN_UNITS_MS[unit])
-        if (not rest) if exact else whole >= at_least:
+        amount = time_ms / _SHOWN_UNITS_MS[unit]
+        if amount.is_integer() if precision is Precision.EXACT else round(amount, 3) >= at_least:
             break
-    return time_ms / _SHOWN_UNITS_MS[unit], unit
+    decimals = 0
+    if precision is Precision.FINE:
+        decimals = 1 if unit != "ms" else 2 if amount < 1 else 1 if amount < 10 else 0
+    if compact:
+        return f"{amount:.{decimals}f}{unit}"
+    number = f"{amount:,.{decimals}f}"
+    return f"{number} {unit}" if unit in DURATION_UNITS_MS or number == "1" else f"{number} {unit}s"
 
 
 def format_clock(seconds: float, *, with_hours: bool = False) -> str:

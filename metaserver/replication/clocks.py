@@ -10,7 +10,7 @@ src/vsr/clock.zig.)
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from ...fs.process.quantities import UNIT_WORDS, in_largest_unit
+from ...fs.process.quantities import format_duration
 
 _SECOND_NS = 10**9
 SKEW_MAX_NS = 10 * _SECOND_NS
@@ -60,7 +60,5 @@ def ahead_or_behind(error_ns: int) -> str:
 
 
 def format_time_span(time_ns: int) -> str:
-    """Format a duration in the largest unit that it contains at least twice."""
-    seconds = round(time_ns / _SECOND_NS)
-    amount, unit = in_largest_unit(seconds * 1000, UNIT_WORDS, at_least=2)
-    return f"{round(amount):,} {unit}s"
+    """``format_duration`` for nanoseconds."""
+    return format_duration(time_ns / 10**6)

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from ....fs.escapes import on_one_line
 from ....fs.messages.mount import ConnectionStatus
-from ....fs.process.quantities import UNIT_WORDS, format_size, in_largest_unit
+from ....fs.process.quantities import format_duration, format_size
 from ...terminal.console import count
 
 if TYPE_CHECKING:
@@ -17,9 +17,8 @@ HOUR_S = 3_600
 
 
 def duration(ms: int) -> str:
-    """``3 days``, ``2 hours``, ``12 s``: the largest whole unit."""
-    amount, unit = in_largest_unit(ms, UNIT_WORDS)
-    return f"{ms // 1000} s" if unit == "second" else count(int(amount), unit)
+    """``3 days``, ``2 hours``, ``12 s``."""
+    return format_duration(ms, "day hour minute s")
 
 
 def describe_backlog(status: ConnectionStatus | MountConnection) -> str:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 import click
 
 from ....fs.escapes import on_one_line
-from ....fs.process.quantities import format_size, in_largest_unit
+from ....fs.process.quantities import format_duration, format_size
 from ...admin.leader.sources import HELP
 from ...admin.leader.target import Target
 from ...admin.reports.client_sessions import LOSS
@@ -96,17 +96,11 @@ def _row(session: ClientSession) -> list[str]:
         on_one_line(session.access) or "-",
         on_one_line(session.address) or "-",
         session.state,
-        _duration(session.age_ms),
-        _duration(session.idle_ms),
+        format_duration(session.age_ms, "d h min s", compact=True),
+        format_duration(session.idle_ms, "d h min s", compact=True),
         str(session.leases) if session.caches else "-",
         str(session.locks),
         str(session.open_files),
         format_size(session.held_bytes) if session.silent else "-",
         session.release or "-",
     ]
-
-
-def _duration(time_ms: int) -> str:
-    """Format a duration in the largest unit that gives a value of at least 2."""
-    amount, unit = in_largest_unit(time_ms, "d h min s", at_least=2)
-    return f"{int(amount)}{unit}"

@@ -9,7 +9,7 @@ import click
 from ....client.coda.disconnected.phases import State
 from ....fs.escapes import on_one_line
 from ....fs.messages.health import ERROR, NOTICE
-from ....fs.process.quantities import format_size, in_largest_unit
+from ....fs.process.quantities import format_duration, format_size
 from ...admin.leader.sources import HELP
 from ...admin.leader.target import Target, authority_of
 from ...admin.offline import unsent_work
@@ -171,12 +171,12 @@ def _findings(report: Status) -> list[str]:
 def _repair_line(repair: Repair) -> str:
     if repair.remaining_s is None:
         return "repair   running, no chunk copied recently"
-    amount, unit = in_largest_unit(repair.remaining_s * 1000, "h min s", at_least=2)
+    left = format_duration(repair.remaining_s * 1000, "h min s")
     chunks = (
         f"{repair.chunks_per_s:,.0f}" if repair.chunks_per_s >= 10 else f"{repair.chunks_per_s:.2g}"
     )
     rate = f"{chunks} chunks/s, {format_size(repair.bytes_per_s)}/s"
-    return f"repair   {rate}, about {amount:,.0f} {unit} left"
+    return f"repair   {rate}, about {left} left"
 
 
 def _scrub_lines(servers: Sequence[Server]) -> Iterator[str]:
@@ -190,8 +190,7 @@ def _scrub_lines(servers: Sequence[Server]) -> Iterator[str]:
 def _last_pass(scrub: Scrub) -> str:
     if scrub.age_ms is None:
         return f"none ({scrub.percent} % of the first)"
-    amount, unit = in_largest_unit(scrub.age_ms, "d h min", at_least=2)
-    return f"{amount:,.0f} {unit} ago"
+    return f"{format_duration(scrub.age_ms, 'd h min')} ago"
 
 
 def _mount_line(mount: Mount, *, is_reachable: bool) -> str:

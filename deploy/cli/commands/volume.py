@@ -12,9 +12,9 @@ from ....fs.imports import on_demand
 from ....fs.limits import MOVE_PAUSE_MS
 from ....fs.messages.volumes import MIRROR_STATE_VOLUME
 from ....fs.process.quantities import (
-    UNIT_WORDS,
+    Precision,
+    format_duration,
     format_size,
-    in_largest_unit,
     parse_duration,
     parse_size,
 )
@@ -24,7 +24,7 @@ from ...admin.leader.sources import HELP
 from ...admin.leader.target import Target
 from ...admin.results import Volume
 from ...api.admin.commands import with_session
-from ...terminal.console import count, table
+from ...terminal.console import table
 from ...terminal.exits import Exit, Failure
 from .common import (
     as_duration,
@@ -252,7 +252,8 @@ def set_(
     if trash_ms is not None:
         target, seconds = Target(source), -(-trash_ms // 1000)  # rounded up: 0 disables the trash
         with_session(target, lambda admin: admin.set_trash_retention(name, seconds))
-        how = f"for {_exact_duration(seconds)}" if seconds else "no more"
+        retention = format_duration(seconds * 1000, precision=Precision.EXACT)
+        how = f"for {retention}" if seconds else "no more"
         click.echo(f"volume {name} keeps deleted files {how}")
     if any(value is not None for value in chosen.values()):
         _change(source, name, _chosen(**chosen))
@@ -464,12 +465,6 @@ def reopen(source: str, name: str, writable: bool, force: bool) -> None:
             " own permissions do: `tidefs volume mount` gives it a path",
             err=True,
         )
-
-
-def _exact_duration(seconds: int) -> str:
-    """Format a duration in the largest unit that needs no rounding."""
-    amount, unit = in_largest_unit(seconds * 1000, UNIT_WORDS, exact=True)
-    return count(int(amount), unit)
 
 
 def _check_location(path: str | None, nowhere: bool) -> None:

@@ -6,6 +6,7 @@ from typing import Any
 import click
 
 from ....client.modes import mode_named
+from ....fs.process.quantities import Precision, format_duration
 from ...admin.mounts.attributes import WHY, read_json
 from ...terminal.console import count, shell_word
 from .common import json_option
@@ -72,4 +73,4 @@ def _bytes(values: dict[str, Any]) -> str:
 
 
 def _seconds(ms: int) -> str:
-    return f"{ms / 1000:.1f} s"
+    return format_duration(ms, "s", Precision.FINE)

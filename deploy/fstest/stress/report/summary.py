@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
-from .....fs.process.quantities import in_largest_unit
+from .....fs.process.quantities import Precision, format_duration
 from ....terminal.console import count
 from ..faults import FAULTS
 from ..latencies import Histogram, combined
@@ -56,8 +56,7 @@ def shell_words(plan: StressPlan, words: list[str]) -> list[str]:
 
 def duration_option(seconds: float) -> str:
     """A value of ``--duration``."""
-    amount, unit = in_largest_unit(round(seconds * 1000), "h m s ms", exact=True)
-    return f"{int(amount)}{unit}"
+    return format_duration(round(seconds * 1000), "h m s ms", Precision.EXACT, compact=True)
 
 
 def _selection(
@@ -100,9 +99,7 @@ class Table(NamedTuple):
 
 def duration_text(seconds: float) -> str:
     """``0.04 ms``, ``3.1 ms``, ``120 ms``, ``2.4 s``."""
-    if seconds >= 0.9995:
-        return f"{seconds:,.1f} s"
-    return f"{seconds * 1000:.{2 if seconds < 0.001 else 1 if seconds < 0.01 else 0}f} ms"
+    return format_duration(seconds * 1000, "s ms", Precision.FINE)
 
 
 def totals(outcome: StressOutcome) -> dict[str, Histogram]:
