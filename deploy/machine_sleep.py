@@ -14,6 +14,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
+import psutil
 import trio
 
 from ..client.fuse import mountinfo
@@ -28,7 +29,7 @@ FREEZE_TIMEOUT_MS = 20_000
 """As that of the kernel (/sys/power/pm_freeze_timeout)."""
 PASSES = 5
 """A process that forks while it is moved can leave its child behind."""
-_SERVES = re.compile(rb"[\0/]tidefs(\.deploy)?\0(mount|up|metaserver|chunkserver)\0")
+_SERVES = re.compile(r"[\0/]tidefs(\.deploy)?\0(mount|up|metaserver|chunkserver)(\0|$)")
 
 
 def pause() -> None:
@@ -69,10 +70,11 @@ def _others(group: Path) -> list[int]:
     """The processes of a group, except for clients and servers."""
     found = []
     with suppress(OSError):
-        for pid in (group / "cgroup.procs").read_text().split():
-            with suppress(OSError):
-                if not _SERVES.search(Path(f"/proc/{pid}/cmdline").read_bytes()):
-                    found.append(int(pid))
+        for pid in map(int, (group / "cgroup.procs").read_text().split()):
+            with suppress(psutil.NoSuchProcess):
+                words = psutil.Process(pid).as_dict(["cmdline"], ad_value=[])["cmdline"]
+                if not _SERVES.search("\0".join(words)):
+                    found.append(pid)
     return found
 
 

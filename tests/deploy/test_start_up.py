@@ -24,7 +24,16 @@ TLS = "cryptography.x509"
 CLIENT = "tidefs.client.vfs.vfs"
 OFFLINE = {"tidefs.client.persistent", "tidefs.client.mount.cache_contents"}
 FORMATTING = "tidefs.chunkserver.storage.store"
-UNUSED = {TLS, *OFFLINE, FORMATTING, "tidefs.metaserver.state", "prometheus_client", "lmdb"}
+OF_TOOLS = {"psutil", "tqdm"}
+UNUSED = {
+    TLS,
+    *OFFLINE,
+    *OF_TOOLS,
+    FORMATTING,
+    "tidefs.metaserver.state",
+    "prometheus_client",
+    "lmdb",
+}
 OF_NEWER_PYTHON = 14 if sys.version_info >= (3, 14) else 0
 """The same imports load more modules of Python's library, such as annotationlib and compression."""
 
@@ -70,6 +79,10 @@ def test_short_commands_import_what_they_use(make_cluster):
 )
 def test_a_long_command_postpones_no_import(command, needed):
     assert needed <= modules_of(*command.split(), "--help")
+
+
+def test_a_mount_imports_no_library_of_the_tools():
+    assert not OF_TOOLS & modules_of("mount", "--foreground", "--help")
 
 
 def test_the_library_postpones_no_import():

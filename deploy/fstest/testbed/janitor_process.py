@@ -16,9 +16,10 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import msgspec
+import psutil
 
 from ....client.fuse import mountinfo
-from ....client.fuse.attach import detach, process_ids
+from ....client.fuse.attach import detach
 from ....client.mount import status_file
 from ....client.mount.watchdog import abort
 from ....fs import linux, local_paths
@@ -43,7 +44,7 @@ class MarkedProcesses:
     marker counts. ``is_exempt``: whether a process must be left alone in any case."""
 
     def __init__(self, marker: str, own_session: int, is_exempt: Callable[[int], bool]) -> None:
-        self._entry = f"{marker}=".encode()
+        self._marker = marker
         self._own_session = own_session
         self._is_exempt = is_exempt
         self._sessions: set[int | None] = set()
@@ -53,9 +54,9 @@ class MarkedProcesses:
     def kill(self, spared_sessions: Iterable[int] = ()) -> None:
         """Send SIGKILL to all of them."""
         spared = {*spared_sessions}
-        self._sessions.update(_session_of(pid) for pid in process_ids() if self._is_marked(pid))
+        self._sessions.update(_session_of(pid) for pid in psutil.pids() if self._is_marked(pid))
         self._sessions -= {self._own_session, None}
-        for pid in process_ids():
+        for pid in psutil.pids():
             if pid not in self._dying and self._is_doomed(pid, spared):
                 self._kill(pid, spared)
 
@@ -66,10 +67,9 @@ class MarkedProcesses:
 
     def _is_marked(self, pid: int) -> bool:
         try:
-            entries = Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
-        except OSError:
+            return self._marker in psutil.Process(pid).environ()
+        except (psutil.Error, OSError):
             return False  # the process has exited, or belongs to another user
-        return any(entry.startswith(self._entry) for entry in entries)
 
     def _kill(self, pid: int, spared: set[int]) -> None:
         try:

@@ -9,10 +9,10 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+import psutil
 import trio
 
 from ....fs import linux, local_paths
-from ....fs.process.proc_stat import stat_fields
 from ...local_cluster.processes import last_log_line
 from .layout import LOG
 from .recordings import remove_ended
@@ -23,6 +23,12 @@ TRACEBACK_END_LINES = 25
 LOG_MAX_BYTES = 8 << 20
 STOP_POLL_S = 0.005
 ENDED_RINGS_MAX = 6
+NOT_RUNNING = {
+    psutil.STATUS_STOPPED,
+    psutil.STATUS_TRACING_STOP,
+    psutil.STATUS_ZOMBIE,
+    psutil.STATUS_DEAD,
+}
 
 
 class Process:
@@ -83,10 +89,10 @@ class Process:
 
     def _has_stopped(self) -> bool:
         try:
-            threads = [stat_fields(task) for task in Path(f"/proc/{self._pid}/task").glob("*")]
-        except OSError:
+            threads = psutil.Process(self._pid).threads()
+            return all(psutil.Process(thread.id).status() in NOT_RUNNING for thread in threads)
+        except psutil.Error:
             return False
-        return all(fields and fields[0] in b"TtZX" for fields in threads)
 
     async def kill(self) -> None:
         """Send SIGKILL, and wait until the process has exited. That does not count as a crash."""

@@ -11,10 +11,10 @@ import signal
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 
-from ....client.fuse.attach import process_ids
+import psutil
+
 from ....fs import linux
 from ....fs.errors import TideError
-from ....fs.process.proc_stat import stat_fields
 from ...terminal.exits import Exit, Failure, failure_of
 
 log = logging.getLogger(__name__)
@@ -47,8 +47,8 @@ def supervise(work: Callable[[], None], on_stop: Callable[[], None]) -> int:
 
 
 def children(parent: int) -> list[int]:
-    """The child processes of a process (proc(5): stat, field 4)."""
-    return [pid for pid in process_ids() if stat_fields(f"/proc/{pid}")[1:2] == [b"%d" % parent]]
+    """The child processes of a running process."""
+    return [child.pid for child in psutil.Process(parent).children()]
 
 
 def _reaped() -> Iterator[tuple[int, int]]:
