@@ -163,12 +163,9 @@ build/import/tidefs:
 	@PYTHON=$(call quote,$(PYTHON)) deploy/system-packages venv
 	$(call quote,$(PYTHON)) -m venv .venv
 
-# The kernel driver needs Linux 5.13 (client/fuse/protocol/negotiation.py); pyfuse3 serves older ones.
-EXTRA := $(shell printf '5.13\n%s\n' "$$(uname -r)" | sort -CV || echo pyfuse3)
-
 $(READY): setup.cfg pyproject.toml | .venv/bin/python
-	@PYTHON=$(BIN)/python deploy/system-packages $(EXTRA)
-	@deploy/install-into $(BIN)/python '.$(EXTRA:%=[%])'
+	@PYTHON=$(BIN)/python deploy/system-packages
+	@deploy/install-into $(BIN)/python .
 	@touch $@
 
 # A test that lacks a program or pyfuse3 is skipped, so this needs no compiler and no privileges.

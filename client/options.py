@@ -70,7 +70,7 @@ class MountOptions(NamedTuple):
     allow_other: bool | None = None
     """Whether other users may use the mount; None: if root mounts it."""
     driver: DriverName | None = None
-    """None: the first that works, in the order of DriverName."""
+    """None: the built-in driver."""
     suid: bool = False
     """Whether set-user-ID bits and file capabilities take effect. Only root can set it."""
     devices: bool = False
@@ -331,7 +331,7 @@ OPTIONS: dict[str, _Option] = {
         "driver",
         _driver_named,
         None,
-        "FUSE driver: kernel (built in; default from Linux 5.13) or pyfuse3",
+        "FUSE driver: kernel (built in; the default) or pyfuse3",
     ),
     "nosuid": _Option(
         "suid", None, False, "ignore set-user-ID bits and file capabilities (default)"

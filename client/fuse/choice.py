@@ -1,14 +1,14 @@
-"""Chooses the driver of a mount: the first that works.
+"""Opens the driver of a mount: the built-in one, or pyfuse3 with ``-o driver=pyfuse3``.
 
 The kernel driver needs only /dev/fuse. pyfuse3 is an optional dependency that needs libfuse, and is
-imported only when it is chosen.
+imported only when it is requested.
 """
 
 import contextlib
 import importlib
 import os
 import tempfile
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from typing import NamedTuple, Protocol
 
 from ...fs.errors import Code, TideError
@@ -43,22 +43,6 @@ class IdleDriver(NamedTuple):
     caches: KernelCaches
 
 
-def candidates(options: MountOptions) -> Sequence[DriverName]:
-    """The drivers to try, in order."""
-    if options.driver is None:
-        return tuple(DriverName)
-    if fallback_warning(options):
-        return (options.driver, DriverName.KERNEL)
-    return (options.driver,)
-
-
-def fallback_warning(options: MountOptions) -> str | None:
-    """One line for the user if the requested driver is not installed."""
-    if options.driver is DriverName.PYFUSE3 and (problem := _pyfuse3_problem()):
-        return f"warning: using the kernel driver, because {problem}"
-    return None
-
-
 def lost_guarantees(driver: MountedDriver, options: MountOptions) -> str:
     """The guarantees that the driver or the kernel prevents, in one line; empty if none."""
     if options.snapshot:  # it never changes
@@ -82,21 +66,20 @@ def lost_guarantees(driver: MountedDriver, options: MountOptions) -> str:
     return "; ".join(lost)
 
 
-def _pyfuse3_problem() -> str | None:
-    """Why pyfuse3 cannot be imported, with the remedy; None if the import succeeds."""
+def check_pyfuse3() -> None:
+    """Raise NOT_SUPPORTED, with the remedy, if pyfuse3 cannot be imported."""
     try:
         importlib.import_module("pyfuse3")
     except ImportError as error:
-        return (
-            f"pyfuse3 cannot be imported ({error}): install gcc, pkg-config, python3-dev and"
-            " libfuse3-dev, then `pip install pyfuse3`"
-        )
-    return None
+        raise TideError(
+            Code.NOT_SUPPORTED,
+            f"pyfuse3 cannot be imported ({error}): omit driver=pyfuse3, or install gcc,"
+            " pkg-config, python3-dev and libfuse3-dev, then `pip install pyfuse3`",
+        ) from None
 
 
 def open_driver(name: DriverName, file_system: FileSystem, target: MountTarget) -> IdleDriver:
-    """Mount with the named driver. Raises NOT_SUPPORTED if this driver is unusable here but another
-    might work. Any other TideError means that no driver can mount at this point."""
+    """Mount with the named driver. Raises TideError with cause and remedy."""
     if name is DriverName.PYFUSE3:
         return _open_pyfuse3(file_system, target)
     device = attach(target.point, target.name, target.options)
@@ -111,11 +94,13 @@ def open_driver(name: DriverName, file_system: FileSystem, target: MountTarget) 
 
 def _open_pyfuse3(file_system: FileSystem, target: MountTarget) -> IdleDriver:
     if target.root != ROOT:
-        raise TideError(Code.NOT_SUPPORTED, "pyfuse3 cannot mount a single volume or snapshot")
+        raise TideError(
+            Code.NOT_SUPPORTED,
+            "pyfuse3 cannot mount a single volume or snapshot: omit driver=pyfuse3",
+        )
     if target.access_log is not None:
         raise TideError(Code.NOT_SUPPORTED, "pyfuse3 cannot write an access log")
-    if problem := _pyfuse3_problem():
-        raise TideError(Code.NOT_SUPPORTED, problem)
+    check_pyfuse3()
     from .pyfuse3_driver import Invalidation, Pyfuse3Driver  # noqa: PLC0415 - optional dependency
 
     check_rights(target.options)

@@ -23,7 +23,7 @@ import trio
 
 from ...fs.access.keyring import client_network
 from ...fs.attributes import Attributes
-from ...fs.errors import Code, TideError
+from ...fs.errors import TideError
 from ...fs.limits import FORCED_UNMOUNT_MS
 from ...fs.ports import Ports
 from ...fs.ports.cache_files_real import RealCacheFiles
@@ -36,7 +36,7 @@ from ...fs.snapshot_inodes import split
 from ..fuse import helper_process, mountinfo
 from ..fuse.attach import detach
 from ..fuse.callers import pid_namespace
-from ..fuse.choice import MountedDriver, candidates, lost_guarantees, open_driver
+from ..fuse.choice import MountedDriver, lost_guarantees, open_driver
 from ..fuse.kernel_driver import KernelDriver
 from ..fuse.logged_device import AccessSink
 from ..notify.service import Inotify
@@ -167,7 +167,6 @@ class _Process:
             self._access = AccessSink(self._access_log.add, ports.clock)
         nursery.start_soon(network.keep_renewed, request.addresses)
         self._inherited: Inherited | None = None
-        self._reasons: list[str] = []
         self._snapshot: Attributes | None = None
         """The root of the snapshot, if the mount shows one."""
 
@@ -198,7 +197,7 @@ class _Process:
             await log_other_caches(
                 self._request.offline_directory if self._clients.disconnectable else ""
             )
-            await self._try_drivers()
+            await self._mount_and_serve()
 
     async def take_over(self, successor: Successor) -> None:
         """Take over an existing mount, and serve it."""
@@ -237,8 +236,7 @@ class _Process:
             what = self._clients, self._clients.identity.host, self._request.point
             self._nursery.start_soon(export_metrics, RealNetwork(), str(address), *what)
 
-    async def _try_drivers(self) -> None:
-        """Try each driver in turn. Raises NOT_SUPPORTED, with all reasons, if none works."""
+    async def _mount_and_serve(self) -> None:
         meta = self._clients.own.meta
         options = self._request.options
         if options.snapshot:
@@ -247,20 +245,10 @@ class _Process:
             )
             if warning := await omission(meta, split(self._snapshot.inode)[1]):
                 log.warning("%s", warning.decode())
-        for name in candidates(self._request.options):
-            try:
-                driver, caches = open_driver(
-                    name, *self._clients.target(self._snapshot, self._access)
-                )
-                self._clients.use_caches(caches)
-                await self._serve_driver(name, driver, mountinfo.mount_at(self._request.point))
-            except TideError as error:
-                if error.code is not Code.NOT_SUPPORTED:
-                    raise
-                self._reasons.append(f"the {name} driver cannot be used: {error.detail}")
-            else:
-                return
-        raise TideError(Code.NOT_SUPPORTED, "; ".join(self._reasons))
+        name = options.driver or DriverName.KERNEL
+        driver, caches = open_driver(name, *self._clients.target(self._snapshot, self._access))
+        self._clients.use_caches(caches)
+        await self._serve_driver(name, driver, mountinfo.mount_at(self._request.point))
 
     async def _serve_driver(
         self, name: DriverName, driver: MountedDriver, mount: mountinfo.Mount | None
@@ -279,9 +267,7 @@ class _Process:
                 try:
                     await (self._inherited or driver).serve_forever()
                 except TideError as error:
-                    # Raised below: the nursery would wrap it in a group, which ``_try_drivers``
-                    # does not catch.
-                    unusable = error
+                    unusable = error  # raised once the services have ended
                 nursery.cancel_scope.cancel()
         if unusable is not None:
             # The mount point may belong to another mount by now.
@@ -408,7 +394,7 @@ class _Process:
                 if error.errno != errno.ENONET:
                     raise
                 log.warning("the servers stopped answering: the mount is offline until they return")
-            why = "; ".join(self._reasons) or ("as asked for" if options.driver else "the default")
+            why = "as asked for" if options.driver else "the default"
             log.info("mounted on %s by the %s driver: %s", point, name, why)
         else:
             await self._inherited.announce(warning)

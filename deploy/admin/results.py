@@ -85,7 +85,7 @@ class MountConnection:
 
 @dataclass(frozen=True)
 class Mount:
-    """One mount on this machine. ``driver``: kernel or pyfuse3; empty before the driver is chosen,
+    """One mount on this machine. ``driver``: kernel or pyfuse3; empty before the driver starts,
     or if another user owns the mount. ``connection`` is set only for this user's mounts that can
     work offline. ``release``: as in ``Server``."""
 

@@ -52,7 +52,7 @@ def test_a_tilde_is_the_home_directory(tmp_path):
 
 
 def test_the_quick_tier_needs_no_checker_and_no_compiler():
-    command = ["make", "--dry-run", "--always-make", "test", "EXTRA="]
+    command = ["make", "--dry-run", "--always-make", "test"]
     planned = subprocess.check_output(command, cwd=ROOT, text=True)
     assert re.findall(r"system-packages.*", planned) == ["system-packages venv"]
     (extra,) = re.findall(r"install-into .*\[(.*)\]", planned)

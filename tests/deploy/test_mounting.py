@@ -274,21 +274,20 @@ def test_umount_after_a_killed_client_ends_the_cluster(embedded):
     assert embedded.pids() == {}
 
 
-@pytest.mark.parametrize("options", [[], ["-o", "driver=pyfuse3"]], ids=["default", "requested"])
 @pytest.mark.smoke
-def test_without_pyfuse3_the_kernel_driver_mounts(embedded, stage, options):
+def test_without_pyfuse3_only_the_kernel_driver_mounts(embedded, stage):
     point = stage / "mnt"
     point.mkdir()
     (stage / "pyfuse3.py").write_text("raise ImportError('no libfuse here')")
-    mounted = call("mount", embedded.directory, point, *options, release=stage)
+    words = ["mount", embedded.directory, point]
+    refused = call(*words, "-o", "driver=pyfuse3", release=stage, check=False)
+    assert refused.returncode == Exit.MISSING_PREREQUISITE
+    assert "no libfuse here" in refused.stderr
+    assert "pip install pyfuse3" in refused.stderr
+    assert not os.path.ismount(point)
+    assert "warning" not in call(*words, release=stage).stderr
     (point / "file").write_text("written")
     assert [one["driver"] for one in embedded.status()["mounts"]] == ["kernel"]
-    warnings = [line for line in mounted.stderr.splitlines() if line.startswith("warning")]
-    assert len(warnings) == (1 if options else 0)
-    for warning in warnings:
-        assert "using the kernel driver" in warning
-        assert "no libfuse here" in warning
-        assert "pip install pyfuse3" in warning
 
 
 class Listener:

@@ -14,7 +14,8 @@ import pytest
 import trio
 from tidefs.client.client import open_client
 from tidefs.client.file_io import writer as writeback
-from tidefs.client.fuse import choice, mountinfo
+from tidefs.client.fuse import mountinfo
+from tidefs.client.fuse.protocol import negotiation
 from tidefs.client.mount import status_file, unmount
 from tidefs.client.mount.point import free_point
 from tidefs.client.mount.process import run_mount
@@ -342,49 +343,15 @@ async def test_a_mount_that_goes_offline_during_its_start_stays(meta, point, mon
     assert "the mount is offline" in caplog.text
 
 
-class TooOld:
-    """A stub of the kernel driver on a kernel that does not support its protocol version."""
-
-    def __init__(self, device: int, file_system: object, target: object, **options: object) -> None:
-        self.caches = None
-        self._device = device
-
-    async def serve_forever(self) -> None:
-        os.close(self._device)
-        raise TideError(Code.NOT_SUPPORTED, "the kernel speaks FUSE 7.1")
-
-
-@pytest.mark.requires(modules=["pyfuse3"])
-async def test_the_mount_falls_back_to_another_driver(
-    meta: SmallMeta,
-    point: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    caplog: pytest.LogCaptureFixture,
+@pytest.mark.parametrize("words", [[], ["driver=kernel"]], ids=["default", "requested"])
+async def test_an_old_kernel_is_refused_and_no_other_driver_is_tried(
+    meta: SmallMeta, point: Path, monkeypatch: pytest.MonkeyPatch, words: list[str]
 ) -> None:
-    caplog.set_level("INFO")
-    monkeypatch.setattr(choice, "KernelDriver", TooOld)
-    async with mounted(meta, point):
-        mount = mountinfo.mount_at(str(point))
-        assert mount is not None
-        note = status_file.status_of(mount)
-        assert note is not None
-        assert note.driver == "pyfuse3"
-        await in_thread(lambda: unmount.detach(str(point), lazy=False))
-    assert "by the pyfuse3 driver: the kernel driver cannot be used: " in caplog.text
-    assert "FUSE 7.1" in caplog.text
-    assert mountinfo.mount_at(str(point)) is None
-
-
-async def test_an_explicitly_requested_driver_has_no_fallback(
-    meta: SmallMeta, point: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(choice, "KernelDriver", TooOld)
-    options = parse_options(["driver=kernel"], mode="nfs")
-    request = MountRequest([meta.address], str(point), "x", options)
-    with pytest.raises(TideError) as failed:
-        await run_mount(request, lambda: None)
+    monkeypatch.setattr(negotiation, "MINOR_MIN", 99)
+    request = MountRequest([meta.address], str(point), "x", parse_options(words, mode="nfs"))
+    with pytest.raises(TideError, match=r"too old .* upgrade to Linux 5\.15") as failed:
+        await run_mount(request, lambda: pytest.fail("mounted"))
     assert failed.value.code is Code.NOT_SUPPORTED
-    assert "FUSE 7.1" in str(failed.value)
     assert mountinfo.mount_at(str(point)) is None
 
 

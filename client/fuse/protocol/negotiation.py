@@ -11,6 +11,7 @@ MAJOR = 7
 MINOR = 45
 """The version that this package implements. Newer kernels support it as well."""
 MINOR_MIN = 33
+"""The first version with all of NEEDED. Linux 5.15, the oldest supported kernel, has 7.34."""
 MINOR_PRUNE = 45
 """FUSE_NOTIFY_PRUNE has no flag in INIT, only this version (include/uapi/linux/fuse.h)."""
 
@@ -31,7 +32,7 @@ NEEDED = (
     | InitFlag.HANDLE_KILLPRIV_V2
     | InitFlag.SETXATTR_EXT
 )
-"""Without these the replies of the vfs would have another meaning. Linux 5.13 has them all."""
+"""Without these the replies of the vfs would have another meaning."""
 
 WANTED = (
     NEEDED
@@ -94,8 +95,8 @@ _KNOWN = int(InitFlag(~0)) & ((1 << 63) - 1)
 
 def _too_old(reason: str) -> str:
     return (
-        f"this kernel is too old for the built-in driver ({reason}): use Linux 5.13 or later,"
-        " or mount with -o driver=pyfuse3"
+        f"this kernel is too old ({reason}): upgrade to Linux 5.15 or later. Until then,"
+        " -o driver=pyfuse3 may work, but its file locks are local to the mount"
     )
 
 

@@ -25,7 +25,14 @@ from ....client.mount.access_log import AccessFile
 from ....client.mount.point import free_point, is_automounted, own_mount_on
 from ....client.mount.request import MountRequest, Route, TakenOver, Takeover
 from ....client.mount.status_file import status_of
-from ....client.options import MountOptions, given_fields, help_text, parse_options, split_words
+from ....client.options import (
+    DriverName,
+    MountOptions,
+    given_fields,
+    help_text,
+    parse_options,
+    split_words,
+)
 from ....fs.access.keyring import Keyring, Limits, keyring_directory
 from ....fs.errors import Code, TideError
 from ....fs.imports import on_demand
@@ -384,15 +391,15 @@ def _checked(source: Source, *, must_exist: bool) -> Source:
 def _options(
     words: tuple[str, ...], mode: str | None, snapshot: str | None, unless_told: str | None
 ) -> MountOptions:
-    """Parse the mount options, and warn if the requested driver is missing. Failure(USAGE)."""
+    """Parse the mount options. Failure(USAGE); NOT_SUPPORTED if their driver is missing."""
     try:
         options = parse_options(words, mode=mode, snapshot=snapshot)
         if unless_told is not None:
             options = options._replace(mode=mode_named(unless_told))
     except TideError as error:
         raise Failure(Exit.USAGE, error.detail) from None
-    if options.driver is not None and (warning := choice.fallback_warning(options)):
-        note(warning)
+    if options.driver is DriverName.PYFUSE3:
+        choice.check_pyfuse3()
     if options.metrics and (warning := unusable_warning("the mount", options.metrics)):
         note(warning)
     for command in options.on_conflict[:1]:

@@ -137,6 +137,7 @@ def test_negotiation_uses_the_offered_features():
     ("major", "minor", "flags", "said"),
     [
         (7, 31, 0xFFFFFFFF, "7.31"),
+        (7, 32, 0xFFFFFFFF, "7.32"),
         (8, 50, 0xFFFFFFFF, "8.50"),
         (7, 45, int(NEEDED & ~InitFlag.SETXATTR_EXT), "SETXATTR_EXT"),
     ],
@@ -144,6 +145,7 @@ def test_negotiation_uses_the_offered_features():
 def test_an_unsupported_kernel_gets_an_explanatory_error(major, minor, flags, said):
     with pytest.raises(NegotiationError, match=said) as caught:
         negotiate(major, minor, 131072, flags, 0)
+    assert "upgrade to Linux 5.15" in str(caught.value)
     assert "driver=pyfuse3" in str(caught.value)
 
 
