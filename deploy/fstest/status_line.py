@@ -1,13 +1,9 @@
 """The progress of a long test on standard error: one line that a terminal rewrites, or a sparse
 log."""
 
-import shutil
-import sys
 import threading
 
-import click
-
-from ..terminal.console import ERASE_LINE
+from ..terminal.progress_line import ProgressLine
 from .testbed.time_source import now_s
 
 LOG_FIRST_S = 30.0
@@ -21,7 +17,7 @@ class StatusLine:
     threads may both find one due. ``every_s``: a fixed pause between two lines of a log."""
 
     def __init__(self, every_s: float | None = None) -> None:
-        self._is_terminal = sys.stderr.isatty()
+        self._line = ProgressLine()
         self._pause_s = every_s or LOG_FIRST_S
         self._pause_max_s = every_s or LOG_EVERY_MAX_S
         self._due_s = now_s() + self._pause_s
@@ -29,8 +25,9 @@ class StatusLine:
 
     def show(self, status: str, *, at_once: bool = False) -> None:
         """Replace the status. A log gets it only if a line is due, or with ``at_once``."""
-        if self._is_terminal:
-            self._write(status[: shutil.get_terminal_size().columns - 1])
+        if self._line.is_terminal:
+            with self._writing:
+                self._line.show(status)
         elif at_once or now_s() >= self._due_s:
             if not at_once:
                 self._pause_s = min(2 * self._pause_s, self._pause_max_s)
@@ -47,7 +44,4 @@ class StatusLine:
 
     def _write(self, text: str) -> None:
         with self._writing:
-            try:
-                click.echo(ERASE_LINE + text if self._is_terminal else text, err=True, nl=False)
-            except OSError:  # the terminal is gone, and the test must still clean up
-                self._is_terminal = False
+            self._line.write(text)

@@ -3,6 +3,7 @@
 import json
 import os
 import pty
+import select
 import signal
 import socket
 import stat
@@ -199,8 +200,9 @@ def test_an_upload_shows_progress_and_an_interruption_leaves_the_old_file(number
     command = [*TIDEFS, "cp", "-", f"{url}/file"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stderr=terminal) as copy:
         os.close(terminal)
-        copy.stdin.write(LARGE)
-        copy.stdin.flush()
+        while not select.select([screen], [], [], 0.2)[0]:
+            copy.stdin.write(LARGE)
+            copy.stdin.flush()
         copy.send_signal(number)
         assert copy.wait() == Exit.INTERRUPTED
     shown = b""

@@ -4,7 +4,6 @@ import errno
 import os
 import select
 import sys
-import unicodedata
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import TypeVar
@@ -20,12 +19,14 @@ from ...admin.leader.sources import HELP
 from ...admin.library_errors import command_errors
 from ...api.connect.connecting import connect
 from ...api.connect.urls import SCHEME, is_url, split_file_url
-from ...terminal.console import ERASE_LINE, count
+from ...terminal.console import count
 from ...terminal.exits import Exit, Failure
 from ...terminal.interruption import interruption
+from ...terminal.progress_line import ProgressLine
 
+FIRST_DRAW_NS = 1_000_000_000
+"""A shorter transfer shows no progress, and saves the 30 ms that importing tqdm takes."""
 REDRAW_NS = 100_000_000
-COLUMNS = 80
 
 
 class TransferProgress:
@@ -35,19 +36,21 @@ class TransferProgress:
         self.files = 0
         self.bytes = 0
         self._clock = RealClock()
-        self._began_ns = self._drawn_ns = 0
+        self._line = ProgressLine()
+        self._began_ns = self._due_ns = 0
         self._is_enabled = self._is_drawn = False
         self._name = ""
         self._size = self._done = 0
 
     def enable(self) -> None:
-        """Show the line, if standard error is a terminal."""
-        self._is_enabled = sys.stderr is not None and sys.stderr.isatty()
+        """Show the line after FIRST_DRAW_NS, if standard error is a terminal."""
+        self._is_enabled = True
         self._began_ns = self._clock.monotonic_ns()
+        self._due_ns = self._began_ns + FIRST_DRAW_NS
 
     def begin(self, name: str, size: int) -> None:
         """Start a file. A ``size`` of 0 may be unknown."""
-        self._name = name
+        self._name = name.rpartition("/")[2]
         self._size = size
         self._done = 0
         self.advance(0)
@@ -56,10 +59,10 @@ class TransferProgress:
         """Count bytes of the current file."""
         self._done += done
         now_ns = self._clock.monotonic_ns()
-        if self._is_enabled and (not self._is_drawn or now_ns - self._drawn_ns >= REDRAW_NS):
-            self._drawn_ns = now_ns
+        if self._is_enabled and self._line.is_terminal and now_ns >= self._due_ns:
+            self._due_ns = now_ns + REDRAW_NS
             self._is_drawn = True
-            self._write(self._line(max(now_ns - self._began_ns, 1)))
+            self._draw(now_ns - self._began_ns)
 
     def end(self) -> None:
         """Count the current file as complete."""
@@ -70,39 +73,17 @@ class TransferProgress:
         """Remove the line, so that a message can follow."""
         if self._is_drawn:
             self._is_drawn = False
-            self._write("")
+            self._line.write("")
 
-    def _line(self, elapsed_ns: int) -> str:
+    def _draw(self, elapsed_ns: int) -> None:
+        bytes_per_s = (self.bytes + self._done) * 10**9 // elapsed_ns
         state = format_size(self._done)
         if self._size:
-            state += f" of {format_size(self._size)} ({min(100, self._done * 100 // self._size)}%)"
-        state += f", {format_size((self.bytes + self._done) * 10**9 // elapsed_ns)}/s"
+            state += f" of {format_size(self._size)}"
+        state += f", {format_size(bytes_per_s)}/s"
         if self.files:
             state += f", {count(self.files, 'file')} done"
-        width = _columns() - 1
-        return f"{state}  {_end_of(self._name, width - len(state) - 2)}"[:width]
-
-    def _write(self, text: str) -> None:
-        try:
-            click.echo(ERASE_LINE + text, err=True, nl=False)
-        except OSError:  # the terminal is gone, and the transfer must still clean up
-            self._is_enabled = False
-
-
-def _columns() -> int:
-    try:
-        return os.get_terminal_size(sys.stderr.fileno()).columns or COLUMNS
-    except OSError:
-        return COLUMNS
-
-
-def _end_of(text: str, width: int) -> str:
-    """The longest suffix that fits into ``width`` columns."""
-    for at in reversed(range(len(text))):
-        width -= 2 if unicodedata.east_asian_width(text[at]) in "WF" else 1
-        if width < 0:
-            return text[at + 1 :]
-    return text
+        self._line.show(f"{state}  {self._name}", self._done, self._size, bytes_per_s)
 
 
 F = TypeVar("F", bound=Callable[..., None])
