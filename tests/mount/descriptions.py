@@ -16,6 +16,20 @@ def shown(root):
     return found
 
 
+def without_times_of_names(descriptions):
+    """Only the mtimes of regular files survive a reintegration."""
+    return {
+        path: facts if stat.S_ISREG(facts["mode"]) else facts | {"mtime_ns": 0}
+        for path, facts in descriptions.items()
+    }
+
+
+def retained_files(root):
+    """The paths of the regular files in the trash, and in the snapshots of ``a``."""
+    retained = [*root.glob(".trash/**/*"), *root.glob("a/.snapshots/**/*")]
+    return [str(path.relative_to(root)) for path in retained if stat.S_ISREG(path.lstat().st_mode)]
+
+
 def described(path):
     """Describe a path in the format of ``expected.json``, which counts links only for files."""
     status = path.lstat()

@@ -3,13 +3,12 @@
 import os
 import shutil
 import sqlite3
-import stat
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 from tidefs.tests.live_cluster import LiveCluster
-from tidefs.tests.mount.descriptions import shown
+from tidefs.tests.mount.descriptions import shown, without_times_of_names
 from tidefs.tests.mount.desk import (
     LARGE,
     Desk,
@@ -105,11 +104,7 @@ def work(top):
 
 
 def state_of(top):
-    """Only the mtimes of regular files are compared."""
-    return {
-        path: facts if stat.S_ISREG(facts["mode"]) else facts | {"mtime_ns": 0}
-        for path, facts in shown(top).items()
-    }
+    return without_times_of_names(shown(top))
 
 
 def diverge(desk, top):

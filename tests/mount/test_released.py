@@ -2,7 +2,7 @@
 
 ``tests/released/COMMIT.tar.xz`` contains a cluster directory as that commit left it, and
 ``expected.json``, which describes the files on its mount. Archives are added when a format changes,
-and are never edited.
+and are never edited. ``tests/released/README.md`` describes the special samples.
 
 From release 0.6 on, ``cloned`` and ``cloned-again`` share chunks with a snapshot, and ``journal``
 has an open tail: its writer was killed, and the servers stopped before they recovered its size.
@@ -12,10 +12,8 @@ import hashlib
 import json
 import os
 import shutil
-import stat
 import tarfile
 import time
-from pathlib import Path
 from unittest.mock import ANY
 from urllib.parse import quote
 
@@ -23,12 +21,11 @@ import pytest
 from click.testing import CliRunner
 from tidefs.deploy.cli.main import tidefs
 from tidefs.tests.live_cluster import LiveCluster
-from tidefs.tests.mount.descriptions import shown
-from tidefs.tests.released.source import AS_DATA, RELEASES
+from tidefs.tests.mount.descriptions import retained_files, shown, without_times_of_names
+from tidefs.tests.released.source import AS_DATA, RELEASES, SAMPLES, sample_of
 
 pytestmark = [pytest.mark.mount, pytest.mark.requires("root")]  # the stored files are root's
 
-ARCHIVES = Path(__file__).parents[1] / "released"
 WITH_BACKUP = [one for one in RELEASES if one not in ("0.1", "0.2")]
 """The archives that have a metadata backup and a quota."""
 LATEST = list(RELEASES)[-2:]
@@ -42,9 +39,9 @@ time.time_ns = lambda: real_ns() + {shift_ns}
 """
 
 
-def extract(release, directory):
+def extract(release, directory, kind=""):
     """Unpack the stored cluster of a release; returns its ``expected.json``."""
-    with tarfile.open(ARCHIVES / f"{RELEASES[release]}.tar.xz") as packed:
+    with tarfile.open(sample_of(release, kind)) as packed:
         packed.extractall(directory, **AS_DATA)
     expected = json.loads((directory / "expected.json").read_text())
     for facts in expected["files"].values():
@@ -73,10 +70,10 @@ def run(*words):
     return done.stdout
 
 
-def stored(release, stage):
+def stored(release, stage, kind=""):
     """The stopped cluster of a release, and its ``expected.json``. The stored trash expires after
     60 days, so the cluster runs on the day of the archive."""
-    expected = extract(release, stage)
+    expected = extract(release, stage, kind)
     clock = clock_at(expected["made"] + 60, stage / "clock") if "made" in expected else None
     return LiveCluster(stage / "cluster", clock), expected
 
@@ -163,33 +160,122 @@ def journal_at_backup(release, stage):
     return {"size": JOURNAL_IN_BACKUP_BYTES, "sha256": digest, "mtime_ns": ANY}
 
 
+def cases(kind, in_ci):
+    """The releases that have a kind of sample. The CI tier opens that of one release."""
+    return [
+        pytest.param(release, marks=pytest.mark.ci if release == in_ci else ())
+        for release in SAMPLES[kind]
+    ]
+
+
+@pytest.mark.parametrize("has_working_copy", [True, False])
+@pytest.mark.parametrize("release", cases("checkpoint", in_ci="0.7"))
+def test_a_checkpoint_and_the_log_after_it_open_intact(release, has_working_copy, stage):
+    cluster, expected = stored(release, stage, "checkpoint")
+    data = cluster.directory / "meta-1" / "data"
+    assert int(min(data.glob("log/*.log")).stem) > 1, "the log alone must not suffice"
+    if not has_working_copy:
+        shutil.rmtree(data / "working")
+    cluster.up()
+    mount = cluster.mount()
+    check_files(mount, expected)
+    check_writable(cluster, mount)
+
+
+@pytest.mark.parametrize("has_working_copy", [pytest.param(True, marks=pytest.mark.ci), False])
+@pytest.mark.parametrize("release", SAMPLES["migration"])
+def test_an_interrupted_migration_is_completed(release, has_working_copy, stage, wait_until):
+    cluster, expected = stored(release, stage, "migration")
+    if not has_working_copy:
+        shutil.rmtree(cluster.directory / "meta-1" / "data" / "working")
+    cluster.up()
+    mount = cluster.mount()
+    check_files(mount, expected)
+    listing = "quota", "list", cluster.directory, "root", "--json"
+    wait_until(lambda: cluster.call(*listing, check=False).returncode == 0)
+    run("quota", "set", cluster.directory, "root", "--user", 1000, "--files", 500)
+    (quota,) = (one for one in json.loads(run(*listing))["quotas"] if one["inodes_max"])
+    owned = {(mount / path).lstat().st_ino for path in owned_paths(expected)}
+    assert quota["inodes"] == len(owned)
+    check_writable(cluster, mount)
+
+
+@pytest.mark.parametrize("release", SAMPLES["lagging"])
+def test_a_lagging_metaserver_catches_up(release, stage, wait_until):
+    cluster, expected = stored(release, stage, "lagging")
+    cluster.up()
+    mount = cluster.mount()
+    check_files(mount, expected)
+    wait_until(lambda: len({member["applied"] for member in cluster.members()}) == 1)
+    assert len(cluster.pids("metaserver")) == 3
+    check_writable(cluster, mount)
+    run("cluster", "status", cluster.directory, "--verify")
+
+
+@pytest.mark.parametrize("release", cases("offline", in_ci="0.2"))
+def test_all_kinds_of_unsent_work_are_reintegrated(release, stage):
+    cluster, expected = stored(release, stage, "offline")
+    cluster.up()
+    mount = cluster.mount()
+    check_files(mount, expected)
+    laptop = mount_stored_cache(cluster, mount)
+    assert without_times_of_names(shown(laptop)) == expected["reintegrated"]
+    run("reconnect", laptop)
+    assert json.loads(run("conflicts", "list", laptop, "--json"))["conflicts"] == []
+    for point in (mount, laptop):
+        assert without_times_of_names(shown(point)) == expected["reintegrated"]
+    retained = digests(mount, retained_files(mount))
+    assert without_trash_paths(expected["hidden"]) <= without_trash_paths(retained)
+    run("umount", laptop)
+    check_writable(cluster, mount)
+
+
+def without_trash_paths(hidden):
+    """Only the names of files in the trash are stable. That of release 0.2 follows renamed
+    directories, and an hour of it gets a suffix if a later release deletes in the same hour."""
+    return {
+        (os.path.basename(path) if path.startswith(".trash/") else path, digest)
+        for path, digest in hidden.items()
+    }
+
+
+def owned_paths(expected):
+    return [path for path, facts in expected["files"].items() if facts["uid"] == 1000]
+
+
+def check_writable(cluster, mount):
+    """New changes succeed, and leave a state without findings."""
+    (mount / "a" / "f70000").write_bytes(b"changed" * 10_000)
+    (mount / "a" / "f70000").rename(mount / "a" / "f300000")
+    assert (mount / "a" / "f300000").read_bytes() == b"changed" * 10_000
+    run("fsck", cluster.directory, "--read")
+
+
 def check_files(mount, expected):
     assert shown(mount) == expected["files"]
-    retained = [*mount.glob(".trash/**/*"), *mount.glob("a/.snapshots/**/*")]
-    files = [str(path.relative_to(mount)) for path in retained if is_regular(path)]
-    assert digests(mount, files) == expected.get("hidden", {})
+    assert digests(mount, retained_files(mount)) == expected.get("hidden", {})
+
+
+def mount_stored_cache(cluster, mount):
+    cache, laptop = mount.with_name("cache"), mount.with_name("laptop")
+    (cache / "MOUNTPOINT+alone").rename(cache / f"{quote(str(laptop), safe='')}+alone")
+    return cluster.mount(laptop.name, "--mode", "coda", "-o", f"cache_dir={cache}")
 
 
 def check_offline_changes(cluster, mount, expected):
-    cache, laptop = mount.with_name("cache"), mount.with_name("laptop")
-    (cache / "MOUNTPOINT+alone").rename(cache / f"{quote(str(laptop), safe='')}+alone")
-    cluster.mount(laptop.name, "--mode", "coda", "-o", f"cache_dir={cache}")
+    laptop = mount_stored_cache(cluster, mount)
     run("reconnect", laptop)
     assert digests(mount, expected["offline"]) == expected["offline"]
     assert json.loads(run("conflicts", "list", laptop, "--json"))["conflicts"] == []
-    assert digests(mount, expected["hidden"]) == expected["hidden"]
+    retained = digests(mount, retained_files(mount))
+    assert without_trash_paths(expected["hidden"]) <= without_trash_paths(retained)
     run("umount", laptop)
 
 
 def check_quota(cluster, mount, expected):
     listed = json.loads(run("quota", "list", cluster.directory, "root", "--json"))
     (quota,) = (one for one in listed["quotas"] if (one["kind"], one["id"]) == ("user", 1000))
-    owned = sum(facts["uid"] == 1000 for facts in expected["files"].values())
+    owned = len(owned_paths(expected))
     assert (quota["bytes_max"], quota["inodes_max"], quota["inodes"]) == (50 << 20, 500, owned)
     with (mount / "a" / "f70000").open("r+b") as file, pytest.raises(OSError, match="quota"):
         os.posix_fallocate(file.fileno(), 0, 51 << 20)
-
-
-def is_regular(path):
-    """Whether a path is a regular file; symbolic links are not followed."""
-    return stat.S_ISREG(path.lstat().st_mode)

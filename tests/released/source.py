@@ -24,10 +24,23 @@ RELEASES = {
 FIRST_RELEASE, LAST_RELEASE = "0.1", "0.6"
 REFUSED_RELEASE = "0.5"
 """The newest release whose processes this one refuses."""
+SAMPLES = {
+    "checkpoint": ("0.1", "0.2", "0.3", "0.4", "0.5", "0.6", "0.7"),
+    "migration": ("0.3",),
+    "lagging": ("0.7",),
+    "offline": ("0.2", "0.7"),
+}
+"""The releases that have written each special kind of sample (README.md)."""
 PRODUCT = ("__init__.py", "admin.py", "chunkserver", "client", "deploy", "fs", "metaserver")
 
 # Python 3.11.2, as in Debian 12, has no extraction filters (tarfile, "Extraction filters").
 AS_DATA = {"filter": "data"} if hasattr(tarfile, "data_filter") else {}
+
+
+def sample_of(release, kind=""):
+    """The archive of what a release has stored."""
+    name = f"{RELEASES[release]}-{kind}" if kind else RELEASES[release]
+    return Path(__file__).with_name(f"{name}.tar.xz")
 
 
 def unpack(release):
