@@ -9,6 +9,7 @@ has an open tail: its writer was killed, and the servers stopped before they rec
 """
 
 import hashlib
+import itertools
 import json
 import os
 import shutil
@@ -37,6 +38,30 @@ import time
 real_ns = time.time_ns
 time.time_ns = lambda: real_ns() + {shift_ns}
 """
+
+KILL_AT_STEP = """
+import itertools, os, signal, sys
+
+def with_steps(function):
+    def run(*arguments):
+        step()
+        result = function(*arguments)
+        if function.__name__ == "_continue":
+            step()
+        return result
+    return run
+
+def step(steps=itertools.count()):
+    if next(steps) == {step} and os.path.exists({armed!r}):
+        os.unlink({armed!r})
+        os.kill(os.getpid(), signal.SIGKILL)
+
+if "metaserver" in sys.orig_argv and os.path.exists({armed!r}):
+    from tidefs.metaserver.upgrade import migration
+    migration._continue = with_steps(migration._continue)
+    os.fsync, os.fdatasync = with_steps(os.fsync), with_steps(os.fdatasync)
+"""
+"""A step is each sync, which follows a write, and both ends of each entry of the upgrade."""
 
 
 def extract(release, directory, kind=""):
@@ -198,6 +223,48 @@ def test_an_interrupted_migration_is_completed(release, has_working_copy, stage,
     owned = {(mount / path).lstat().st_ino for path in owned_paths(expected)}
     assert quota["inodes"] == len(owned)
     check_writable(cluster, mount)
+
+
+KILLED_IN_FULL_TIER = ("0.1", ""), ("0.3", "migration"), ("0.7", "checkpoint")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize(
+    ("release", "kind"),
+    [
+        pytest.param(
+            release,
+            kind,
+            marks=() if (release, kind) in KILLED_IN_FULL_TIER else pytest.mark.exhaustive,
+        )
+        for kind, releases in {"": RELEASES, **SAMPLES}.items()
+        for release in releases
+        if kind != "lagging"
+    ],
+)
+def test_an_upgrade_continues_after_a_kill_at_each_step(release, kind, stage):
+    for step in itertools.count():
+        directory = stage / str(step)
+        directory.mkdir()
+        expected = extract(release, directory, kind)
+        path = clock_at(expected.get("made", int(time.time())) + 60, directory / "hooks")
+        armed = directory / "armed"
+        armed.touch()
+        with (directory / "hooks" / "sitecustomize.py").open("a") as hooks:
+            hooks.write(KILL_AT_STEP.format(step=step, armed=str(armed)))
+        cluster = LiveCluster(directory / "cluster", path)
+        if cluster.call("up", cluster.directory, check=False).returncode:
+            assert not armed.exists()
+            cluster.up()
+        if armed.exists():  # the cluster serves, so all steps are over
+            assert step > 3
+            return
+        mount = cluster.mount()
+        check_files(mount, expected)
+        check_writable(cluster, mount)
+        run("umount", mount)
+        run("down", cluster.directory)
 
 
 @pytest.mark.parametrize("release", SAMPLES["lagging"])
