@@ -15,9 +15,8 @@ from tidefs.fs.limits import CHUNK_BYTES, REPORT_CHUNKS_PER_MESSAGE
 from tidefs.fs.messages.base import Request
 from tidefs.fs.messages.chunk import ChunkReport, ReportChunks
 from tidefs.fs.messages.hello import CHUNKSERVER
-from tidefs.metaserver.state.entries import AdmitServer, FormatCluster, LogEntry, RaiseVersion
+from tidefs.metaserver.state.entries import AdmitServer, FormatCluster, LogEntry
 from tidefs.metaserver.state.machine import State
-from tidefs.metaserver.state.versions import NEWEST
 
 CLUSTER = "bench"
 SERVERS = (11, 12, 13)
@@ -31,7 +30,6 @@ class Synthetic:
     def __init__(self, state: State, commit: Callable[[], None]) -> None:
         self.state = state
         self._commit = commit
-        self._apply(RaiseVersion(NEWEST))
         self._apply(FormatCluster(CLUSTER, len(SERVERS), 0o755, 0, 0))
         for server in SERVERS:
             self._apply(AdmitServer(server, CHUNKSERVER, f"host{server}", []))

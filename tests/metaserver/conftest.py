@@ -11,7 +11,7 @@ from tidefs.metaserver.state.entries import FormatCluster, LogEntry, StartSessio
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.operations.registry import logged_request
 from tidefs.metaserver.state.records import CLUSTER_VERSION
-from tidefs.metaserver.upgrade.opening import after_entry, open_state
+from tidefs.metaserver.upgrade.opening import after_entry, is_upgrading, next_step, open_state
 
 SECOND = 1_000_000_000
 
@@ -19,7 +19,7 @@ SECOND = 1_000_000_000
 class Cluster:
     """A state, and a stand-in leader that stamps its entries. Each entry takes one second."""
 
-    def __init__(self, version=CLUSTER_VERSION):
+    def __init__(self, version=CLUSTER_VERSION, name="test"):
         self.state = open_state(MemoryKeyValue())
         self.index = 0
         self.days = 0
@@ -28,7 +28,7 @@ class Cluster:
         self.log = []
         if version:
             self.apply(Upgrade(version))
-        self.apply(FormatCluster("test", 3, 0o755, 10, 20))
+        self.apply(FormatCluster(name, 3, 0o755, 10, 20))
 
     @property
     def now(self):
@@ -97,6 +97,11 @@ class Cluster:
         assert self.everything() == before
         assert str(reply)
         return reply.code
+
+    def upgrade(self):
+        """Apply the entries with which a leader upgrades the state."""
+        while is_upgrading(self.state):
+            self.do(next_step(self.state))
 
     def everything(self):
         """Return all key-value pairs of the store except the totals and the slots."""

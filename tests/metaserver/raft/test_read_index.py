@@ -50,9 +50,7 @@ def test_a_lease_lasts_no_longer_than_the_timeout_of_others():
     hasty = TIMING._replace(election_min_ns=100 * MS)
 
     def make(begin):
-        member = Member(begin if begin.server == 1 else begin._replace(timing=hasty))
-        member.reports_vote_timeout = True
-        return member
+        return Member(begin if begin.server == 1 else begin._replace(timing=hasty))
 
     world = World(make=make).start()
     world.elect(1)

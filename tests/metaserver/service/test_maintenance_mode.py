@@ -8,13 +8,10 @@ from tidefs.fs.messages.chunk import ChunkReport
 from tidefs.fs.messages.health import NOTICE, WARNING
 from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.maintenance import ListMaintenance, StartMaintenance, StopMaintenance
-from tidefs.fs.messages.raft import GetMetrics
 from tidefs.fs.process.config import Duration, Size
 from tidefs.metaserver.chunks.locations import Chunkservers
 from tidefs.metaserver.chunks.rereplication import due_need
 from tidefs.metaserver.service import maintenance_windows
-from tidefs.metaserver.state.entries import ChooseReplicaCount, SetWindows
-from tidefs.metaserver.state.versions import first_version
 from tidefs.tests.metaserver.chunks.facts import ALL_KNOWN
 from tidefs.tests.metaserver.group_live import LiveGroup
 from tidefs.tests.metaserver.live import FakeChunkserver, Metaserver, eventually, until
@@ -128,12 +125,6 @@ async def test_an_outage_is_refused_unless_forced(server):
 async def test_the_time_limit_ignores_the_clock_of_the_next_leader(tmp_path, nursery):
     group = await LiveGroup(tmp_path, nursery, 3, chunkserver_dead=Duration(100)).start()
     first = await group.leader()
-
-    async def is_upgraded():
-        values = dict((await first.tell(GetMetrics())).values)
-        return values["cluster_version"] >= first_version("cluster_settings")
-
-    await eventually(is_upgraded)
     for one in group.others(first):
         one.clock.ahead_ns = 30 * 24 * HOUR_MS * 10**6
     windows = await group.ask_leader(StartMaintenance([first.server], HOUR_MS))
@@ -150,10 +141,3 @@ async def test_the_time_limit_ignores_the_clock_of_the_next_leader(tmp_path, nur
         return notices >= {"METASERVER_DOWN", "MAJORITY_AT_RISK"}
 
     await eventually(is_planned)
-
-
-def test_the_entries_need_cluster_version_3(cluster, new_cluster):
-    old = new_cluster(version=first_version("cluster_settings") - 1)
-    for entry in (ChooseReplicaCount(2), SetWindows([(5, 1_000)])):
-        assert old.refused(entry) is Code.NOT_SUPPORTED
-        cluster.do(entry)

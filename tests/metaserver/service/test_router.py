@@ -20,6 +20,7 @@ class FakeDriver:
         self.core = types.SimpleNamespace(role=Role.LEADER, leader=1)
         self.term = 7
         self.lease = True
+        self.is_upgrading = False
         self.confirmed = 0
         self.on_confirm = lambda: None
 

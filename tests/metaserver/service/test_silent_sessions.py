@@ -15,10 +15,8 @@ from tidefs.fs.messages.quotas import OwnerKind, SetQuota
 from tidefs.fs.messages.snapshots import CreateSnapshot, SetTrash
 from tidefs.fs.messages.volumes import CreateVolume, ListVolumes, RemoveVolume, Settings, SetVolume
 from tidefs.fs.process.config import Duration
-from tidefs.metaserver.replication import upgrade
 from tidefs.metaserver.service import trash_purger
 from tidefs.metaserver.sessions import silence
-from tidefs.metaserver.state.versions import NEWEST, first_version
 
 from ..group_live import LiveGroup
 from ..live import TIMEOUT_S, Client, FakeChunkserver, Metaserver, eventually
@@ -262,10 +260,6 @@ async def test_a_tested_lock_is_revoked_durably(tmp_path, nursery, in_compound):
 async def test_a_group_retains_a_lock_under_a_leader_with_a_wrong_clock(tmp_path, nursery):
     group = await LiveGroup(tmp_path, nursery, 3).start()
 
-    async def is_upgraded():
-        return dict((await group.ask_leader(raft.GetMetrics())).values)["cluster_version"] == NEWEST
-
-    await eventually(is_upgraded)
     [old] = await mounts(first := await group.leader(), 1)
     held = await old.locked("file")
     await old.fall_silent()
@@ -281,10 +275,8 @@ async def test_a_group_retains_a_lock_under_a_leader_with_a_wrong_clock(tmp_path
 # --- the end
 
 
-@pytest.mark.parametrize("reason", ["version", "client", "failover", "eviction"])
-async def test_a_session_can_end_with_its_lease(tmp_path, nursery, monkeypatch, reason):
-    if reason == "version":
-        monkeypatch.setattr(upgrade, "NEWEST", first_version("silent_sessions") - 1)
+@pytest.mark.parametrize("reason", ["client", "failover", "eviction"])
+async def test_a_session_can_end_with_its_lease(tmp_path, nursery, reason):
     leader = await Metaserver(tmp_path, nursery, session_lease=Duration(200)).start()
     admin, one = (
         await leader.connect(),

@@ -14,6 +14,7 @@ from tidefs.metaserver.service.state_check import StateChecks
 from tidefs.metaserver.state.check.finding import Finding
 from tidefs.metaserver.state.entries import CorrectCounts, FormatCluster
 from tidefs.metaserver.storage.store_lmdb import LmdbStores
+from tidefs.metaserver.upgrade.opening import next_step
 
 from ..drivers import FakeClock, start_one
 from ..gated_disk import GatedDisk
@@ -30,6 +31,7 @@ async def checked(directory):
         nursery.start_soon(driver.run)
         nursery.start_soon(checks.run)
         await driver.wait_leading()
+        await driver.perform(next_step(driver.state))
         await driver.perform(FormatCluster("cluster", 3, 0o755, 0, 0))
         yield driver, checks
         nursery.cancel_scope.cancel()

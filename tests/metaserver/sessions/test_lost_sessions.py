@@ -1,6 +1,4 @@
-"""Losing a session with many write leases does not cost the leader its term."""
-
-from types import SimpleNamespace
+"""Losing a session with many overwritten files does not cost the leader its term."""
 
 import trio
 from tidefs.metaserver.sessions.failed_writers import FailedWriters
@@ -10,7 +8,7 @@ from tidefs.metaserver.state.machine import State
 INODES = 5_000
 
 
-async def test_other_tasks_run_while_the_write_leases_are_scanned(nursery):
+async def test_other_tasks_run_while_the_overwritten_files_are_scanned(nursery, monkeypatch):
     turns = []
 
     async def count():
@@ -19,6 +17,7 @@ async def test_other_tasks_run_while_the_write_leases_are_scanned(nursery):
             await trio.lowlevel.checkpoint()
 
     nursery.start_soon(count)
-    leases = SimpleNamespace(exclusive_to=lambda session: range(INODES))
-    await FailedWriters(State(MemoryKeyValue()), None, leases, None).before_expiry(1)
+    state = State(MemoryKeyValue())
+    monkeypatch.setattr(state, "overwritten_in", lambda session: range(INODES))
+    await FailedWriters(state, None, None, None).before_expiry(1)
     assert len(turns) >= INODES // 200

@@ -80,8 +80,6 @@ def busy_log(cluster):
         two.lock(7, start % 3 == 0, start + 2, start + 6, wait=True)
     one.unlock(7, 0, 10)
     cluster.do(EndSession(one.session, True))
-    if not cluster.state.totals.rules.silent_sessions:
-        return cluster.log
     two.flock(8, True)
     two.flock(9, True)
     cluster.do(SilenceSession(two.session, [7, 8]))
@@ -89,8 +87,6 @@ def busy_log(cluster):
     assert Process(cluster, session, 9).flock(9, True) == "held"
     cluster.do(InheritSession(cluster.session(b"p" * 16), two.session))
     cluster.do(SilenceSession(session, [9]))
-    if not cluster.state.totals.rules.lock_protection:
-        return cluster.log
     writer, reader = (Process(cluster, cluster.session(nonce * 16), 9) for nonce in (b"q", b"r"))
     writer.flock(8, True)
     cluster.do(SilenceSession(writer.session, [8], protects=True))

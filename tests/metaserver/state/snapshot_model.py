@@ -27,16 +27,16 @@ from tidefs.metaserver.state.entries import (
     CopyOnWrite,
     FormatCluster,
     LogEntry,
-    Migrate,
-    RaiseVersion,
     Reap,
     ReserveHandles,
+    Upgrade,
 )
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
-from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.read_requests import READS
+from tidefs.metaserver.state.records import CLUSTER_VERSION
 from tidefs.metaserver.state.snapshot_reads import chunks_of
 from tidefs.metaserver.state.snapshots.charges import TOTAL
+from tidefs.metaserver.upgrade.opening import after_entry, is_upgrading, next_step, open_state
 
 NAMES = [b"a", b"ab", b"a\1", b"b", b"c", b"d"]
 INDEXES = 6
@@ -54,16 +54,16 @@ def code_of(call, *arguments):
 class Model:
     """With ``is_exact``, only data that a snapshot contains may be held, copied or readable."""
 
-    def __init__(self, seed, version, *, is_exact):
+    def __init__(self, seed, version=CLUSTER_VERSION, *, is_exact):
         self.random = random.Random(seed)
         self.is_exact = is_exact
-        self.state = State(MemoryKeyValue())
+        self.state = open_state(MemoryKeyValue())
         self.log = []
         self.disks = {}
         self.stamps = count(1)
         self.snapshots = {}
         """(snapshot, volume, tree) by number, the oldest first."""
-        self.do(RaiseVersion(version))
+        self.do(Upgrade(version))
         self.do(FormatCluster("model", 1, 0o755, 0, 0))
         self.do(SetTrash(0, 0))
         self.handles = count(self.do(ReserveHandles(1 << 20)).first)
@@ -80,11 +80,16 @@ class Model:
         fields = unpack(pack(to_wire(request)))
         self.log.append(LogEntry(index, 1, index * 10**9, 0, 0, 0, request.METHOD, fields, payload))
         applied = self.state.apply(self.log[-1])
+        self.state = after_entry(self.state)
         for effect in applied.effects:
             for handle in effect.handles if isinstance(effect, ChunksDropped) else ():
                 self.disks.pop(handle, None)
         self.disks = {one: data for one, data in self.disks.items() if self.state.chunk(one)}
         return None if isinstance(applied.reply, TideError) else applied.reply
+
+    def upgrade(self):
+        while is_upgrading(self.state):
+            self.do(next_step(self.state))
 
     def ask(self, request):
         return READS[type(request)](self.state, request)
@@ -225,8 +230,6 @@ class Model:
             assert self.do(RemoveSnapshot(snapshot.directory, snapshot.name))
 
     def background(self):
-        if self.state.totals.version > 2 and not self.state.totals.migrated_index:
-            self.do(Migrate())
         self.do(Reap([one for one in self.state.orphans() if self.random.random() < 0.4]))
 
     def settle(self):
@@ -282,8 +285,9 @@ class Model:
     def verify_all(self):
         for number in self.snapshots:
             self.verify(number)
-        findings = check(self.state)
-        assert not findings, findings
+        if not is_upgrading(self.state):  # fsck knows only upgraded states
+            findings = check(self.state)
+            assert not findings, findings
 
     def verify_space(self):
         """Check that, after the background work, exactly the data in snapshots is held."""
@@ -332,8 +336,8 @@ class Model:
         state."""
         kv = MemoryKeyValue()
         for entry in self.log:
-            State(kv).apply(entry)
-        assert State(kv).digest() == self.state.digest()
+            open_state(kv).apply(entry)
+        assert open_state(kv).digest() == self.state.digest()
 
 
 def plain(inode):

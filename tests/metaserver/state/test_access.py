@@ -10,10 +10,9 @@ from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.raft import Configuration
 from tidefs.fs.replicated_limits import ACCESSES_MAX
 from tidefs.metaserver.state.effects import AccessChanged, Context
-from tidefs.metaserver.state.entries import RaiseVersion, SecureCluster, SetMembers, UseToken
+from tidefs.metaserver.state.entries import SecureCluster, SetMembers, UseToken
 from tidefs.metaserver.state.operations.registry import decide
 from tidefs.metaserver.state.read_requests import READS
-from tidefs.metaserver.state.versions import first_version
 
 TOKEN = sha256(b"secret").digest()
 LAPTOP = Access(7, "laptop", token=TOKEN)
@@ -65,27 +64,19 @@ def test_the_first_authority_stays(secured):
     assert secured.state.accesses() == []
 
 
-def test_access_entries_need_the_cluster_version(new_cluster):
-    cluster = new_cluster(version=first_version("access") - 1)
-    for request in (SecureCluster(b"", b""), AddAccess(LAPTOP), UseToken(TOKEN)):
-        assert cluster.refused(request) is Code.NOT_SUPPORTED, "nobody waits for an upgrade"
-    cluster.do(RaiseVersion(first_version("access")))
+def test_only_a_secured_cluster_takes_an_access(cluster):
     assert cluster.refused(AddAccess(LAPTOP)) is Code.UNAVAILABLE, "everybody may use it"
     cluster.do(SecureCluster(b"certificate", b"key"))
     cluster.do(AddAccess(LAPTOP))
     assert cluster.state.access(7) == LAPTOP
 
 
-def test_an_empty_list_means_that_no_machine_has_access(new_cluster):
+def test_an_empty_list_means_that_no_machine_has_access(cluster):
     """An empty list must not mean that every machine has access."""
-    cluster = new_cluster(version=first_version("access") - 1)
 
     def listed():
         return READS[ListAccess](cluster.state, ListAccess()).message.accesses
 
-    with pytest.raises(TideError, match="upgrade the others"):
-        listed()
-    cluster.do(RaiseVersion(first_version("access")))
     with pytest.raises(TideError, match="is not secured"):
         listed()
     cluster.do(SecureCluster(b"certificate", b"key"))
@@ -103,21 +94,13 @@ def test_a_machine_keeps_access_while_its_metaserver_is_a_member(secured):
     secured.do(RemoveAccess("office"))
 
 
-@pytest.mark.parametrize(
-    "version", [first_version("access"), first_version("access_servers_change")]
-)
-def test_the_servers_of_a_machine_change_only_while_its_member_stays_listed(new_cluster, version):
-    cluster = new_cluster(version=version)
+def test_the_servers_of_a_machine_change_only_while_its_member_stays_listed(cluster):
     cluster.do(SecureCluster(b"certificate", b"key"))
     cluster.do(AddAccess(Access(9, "office", servers=[(METASERVER, 77)])))
     places = [ServerAddress(77, "office", ["tcp:office:1"])]
     cluster.do(SetMembers(Configuration([77], [], [], places, [])))
     both = [(METASERVER, 77), (METASERVER, 78)]
     updated, invited = Access(9, "office", servers=both), Access(10, "office", servers=both)
-    if version == first_version("access"):
-        assert cluster.refused(AddAccess(updated)) is Code.EXISTS
-        assert cluster.refused(AddAccess(invited)) is Code.IN_USE
-        return
     assert cluster.refused(AddAccess(Access(9, "office", servers=both[1:]))) is Code.IN_USE
     assert cluster.refused(AddAccess(Access(9, "office", 5, servers=both))) is Code.EXISTS
     for access in (updated, invited):

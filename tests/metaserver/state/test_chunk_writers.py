@@ -13,12 +13,6 @@ from tidefs.tests.metaserver.conftest import Cluster
 from tidefs.tests.metaserver.state.commits import truncate, version_of, written
 
 
-def test_version_3_records_nothing():
-    old = Cluster(version=3)
-    written(old)
-    assert not list(old.state.writers.sessions())
-
-
 def test_records_outlive_a_grant_but_not_their_chunk(cluster):
     (session, file), writers = written(cluster), cluster.state.writers
     other = cluster.session(b"o" * 16)

@@ -5,7 +5,6 @@ from tidefs.fs.errors import Code
 from tidefs.fs.messages.hello import CHUNKSERVER, METASERVER
 from tidefs.metaserver.state.effects import ChunkserversChanged
 from tidefs.metaserver.state.entries import AdmitServer, DrainServers, ForgetServers
-from tidefs.metaserver.state.versions import first_version
 
 
 @pytest.fixture
@@ -35,10 +34,3 @@ def test_forgotten_chunkserver_stops_draining(served):
     assert [record.server for record in served.state.servers()] == [1, 3]
     served.do(AdmitServer(2, CHUNKSERVER, "h2", []))
     assert served.state.draining() == []
-
-
-def test_draining_and_forgetting_need_the_cluster_version(new_cluster):
-    old = new_cluster(version=first_version("draining") - 1)
-    old.do(AdmitServer(2, CHUNKSERVER, "h2", []))
-    assert old.refused(DrainServers([2], draining=True)) is Code.UNAVAILABLE
-    assert old.refused(ForgetServers([2])) is Code.UNAVAILABLE

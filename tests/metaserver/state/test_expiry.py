@@ -49,9 +49,7 @@ class Stamped:
         """Stamp an entry. Return its wall time, and the cluster time since the previous entry."""
         self.clock.passed_ns += after_ns
         before_ns = self.totals.time_ns
-        self.totals.time_ns, self.totals.wall_ns = self.stamper.stamp(
-            self.term, self.totals, with_wall=True
-        )
+        self.totals.time_ns, self.totals.wall_ns = self.stamper.stamp(self.term, self.totals)
         return self.totals.wall_ns, self.totals.time_ns - before_ns
 
 

@@ -119,7 +119,7 @@ WITHOUT_EVENTS = {
     "StartSession",
     "EndSession",
     "SetSessionLease",
-    "RaiseVersion",
+    "Upgrade",
     "Migrate",
     "PropagateSizes",
     "CorrectCounts",
@@ -498,12 +498,6 @@ def test_a_watch_can_begin_at_an_earlier_time(cluster):
     cluster.file(b"late")
     watch.cursor = pages.cursor_since(cluster.state, watch.feed, cluster.now)
     assert watch.lines() == ["create late"]
-
-
-def test_feeds_need_cluster_version_3(new_cluster):
-    cluster = new_cluster(2)
-    for request in (entries.KeepFeed(1, 9), entries.TrimFeed(1, 0), ReportCloses([])):
-        assert cluster.refused(request) is Code.NOT_SUPPORTED
 
 
 def test_the_check_finds_a_missing_event(new_cluster):

@@ -1,15 +1,15 @@
 """A new history reuses no number of the lost one, and leaves the files as they are."""
 
 import pytest
-from tidefs.fs.errors import Code, TideError
+from tidefs.fs.errors import TideError
 from tidefs.fs.ids import version_of
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.modlog import BeginLog
 from tidefs.fs.messages.snapshots import CreateSnapshot, SetTrash
 from tidefs.metaserver.state.check.invariants import check
-from tidefs.metaserver.state.entries import EndHold, NoteBackup, Reap
-from tidefs.metaserver.state.new_history import ORIGIN_S, _apply
-from tidefs.metaserver.state.versions import NEWEST
+from tidefs.metaserver.state.entries import Reap
+from tidefs.metaserver.state.new_history import ORIGIN_S, apply_unlogged
+from tidefs.metaserver.state.records import CLUSTER_VERSION
 
 from .new_history import NOW_S, founded
 
@@ -59,7 +59,7 @@ def test_a_snapshot_with_the_number_of_a_lost_one_has_other_versions(cluster):
 
     number = cluster.do(CreateSnapshot(1, b"lost")).number
     state.totals.snapshot = number - 1
-    _apply(state, CreateSnapshot(1, b"new"))
+    apply_unlogged(state, CreateSnapshot(1, b"new"))
     assert min(versions(state, number)) > max(versions(cluster.state, number))
 
 
@@ -86,8 +86,8 @@ def test_a_clock_that_is_behind_lowers_nothing(cluster):
         founded(first, now_s=ORIGIN_S + (1 << 31))
 
 
-def test_an_earlier_cluster_version_refuses_the_entries_and_is_raised(new_cluster):
+def test_a_state_of_an_earlier_cluster_version_is_upgraded_first(new_cluster):
     cluster = new_cluster(2)
-    assert cluster.refused(NoteBackup()) is cluster.refused(EndHold()) is Code.NOT_SUPPORTED
+    cluster.file(parent=cluster.directory())
     state = founded(cluster.state)
-    assert (state.totals.version, check(state)) == (NEWEST, [])
+    assert (state.totals.version, check(state)) == (CLUSTER_VERSION, [])

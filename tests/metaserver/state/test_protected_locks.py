@@ -15,7 +15,6 @@ from tidefs.metaserver.state.entries import (
 )
 from tidefs.metaserver.state.locks.queries import silent_holders
 from tidefs.metaserver.state.operations import lock
-from tidefs.metaserver.state.versions import first_version
 
 from ..lockers import EXCLUSIVE, SHARED, Process, QueryLock, granted
 
@@ -159,11 +158,6 @@ def test_a_session_whose_locks_no_reader_needs_is_not_protected(cluster):
     holder.lock(inode, EXCLUSIVE, kind=LockKind.APPEND)
     cluster.do(SilenceSession(holder.session, [inode], protects=True))
     assert cluster.state.tables.sessions.silent.protected() == []
-
-
-def test_an_earlier_version_protects_nothing(new_cluster):
-    inode, _, ann, _ = protected(new_cluster(first_version("lock_protection") - 1))
-    assert ann.lock(inode, SHARED) == "held"
 
 
 def test_the_check_finds_a_protection_without_a_silent_session(new_cluster):

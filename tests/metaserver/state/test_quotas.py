@@ -159,15 +159,6 @@ def test_bad_values_are_refused(monkeypatch, cluster):
     assert cluster.refused(SetQuota(*GROUP, 1, 1)) is Code.TOO_LARGE
 
 
-def test_quotas_and_budgets_need_version_3(new_cluster):
-    cluster = new_cluster(2)
-    assert cluster.refused(SetQuota(*USER, 1, 1)) is Code.NOT_SUPPORTED
-    reply = in_session(cluster, cluster.session(), ReserveBudgets([USER], False))
-    assert reply.code is Code.NOT_SUPPORTED
-    work = cluster.do(CreateVolume("work", ROOT, b"work", 0o755, 0, 0, Settings())).root
-    assert cluster.state.is_limited(work, scoped=True)
-
-
 def test_a_client_that_knows_no_scopes_is_limited_under_any_quota(cluster):
     work = cluster.do(CreateVolume("work", ROOT, b"work", 0o755, 0, 0, Settings())).root
     assert [cluster.state.is_limited(one) for one in (ROOT, work)] == [False, True]
@@ -190,7 +181,7 @@ def test_the_list_has_pages_and_the_status_names_full_owners(cluster, monkeypatc
     assert "user 1 in volume root is nearly used, 1 of 1 files" in note
 
 
-def test_inode_range_of_a_log_depends_on_the_usage_of_its_predecessor(cluster, new_cluster):
+def test_inode_range_of_a_log_depends_on_the_usage_of_its_predecessor(cluster):
     session, counts = cluster.session(), []
     begun = in_session(cluster, session, BeginLog(0))
     for number in range(6):
@@ -201,5 +192,3 @@ def test_inode_range_of_a_log_depends_on_the_usage_of_its_predecessor(cluster, n
     assert counts == [1_024, 8_192, 65_536, 524_288, LOG_INODES, LOG_INODES]
     assert in_session(cluster, session, BeginLog(begun.log)).count == 1_024
     assert in_session(cluster, session, BeginLog(begun.log)).count == LOG_INODES, "it is forgotten"
-    earlier = new_cluster(2)
-    assert in_session(earlier, earlier.session(), BeginLog(0)).count == LOG_INODES

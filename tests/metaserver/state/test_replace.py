@@ -51,12 +51,6 @@ def test_refusals(cluster):
         assert cluster.refused(request) is code
 
 
-def test_it_needs_cluster_version_3(new_cluster):
-    cluster = new_cluster(2)
-    cluster.file()
-    assert cluster.refused(Replace(unnamed(cluster), 1, b"file", 0, 0)) is Code.UNKNOWN_METHOD
-
-
 def test_a_limited_user_must_own_the_new_file_and_may_remove_the_old_one(cluster):
     def check_rights(inode):
         rights = Rights(cluster.state.tables, Access(7, "laptop", uid=1000, groups=[1000]))

@@ -97,10 +97,11 @@ def test_only_a_write_changes_the_contents(cluster, write):
     assert not was_only_invalidated(before, cluster.state.attributes(file))
 
 
-def test_version_3_stores_no_content_version():
+def test_a_file_from_version_3_has_no_content_version():
     old = Cluster(version=3)
     _, file = written(old)
+    old.upgrade()
+    assert len(unpack(old.state.tables.kv.get(keys.numbered(keys.INODE, file)))) == 20
     before = old.state.attributes(file)
     old.do(DoubtChunks([1]))
-    assert len(unpack(old.state.tables.kv.get(keys.numbered(keys.INODE, file)))) == 20
     assert was_only_invalidated(before, old.state.attributes(file))

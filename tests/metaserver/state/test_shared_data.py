@@ -37,7 +37,6 @@ from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.snapshot_reads import chunks_of
 from tidefs.metaserver.state.tables import chunks
 from tidefs.tests import tiers
-from tidefs.tests.metaserver.conftest import Cluster
 
 ALL = 1 << 27
 VERSION, FLOOR = 5, 9
@@ -220,14 +219,6 @@ def test_refusals_change_nothing(world):
         assert cluster.refused(ShareData(inode, number, 0, 0, ALL)) is code
     far = ShareData(target, inode_in(view, source), 0, ALL, 1)
     assert cluster.refused(far) is Code.FILE_TOO_LARGE
-
-
-def test_a_cluster_of_version_5_does_not_know_the_request():
-    cluster = Cluster(5)
-    request = ShareData(cluster.file(), inode_in(1, 2), 0, 0, 1)
-    assert cluster.refused(request) is Code.UNKNOWN_METHOD
-    batch = Reintegrate(cluster.do(BeginLog(0)).log, 1, [batched(request)])
-    assert cluster.refused(batch) is Code.MALFORMED
 
 
 def volume(world, name, **settings):

@@ -7,7 +7,6 @@ from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.effects import LocksRevoked
 from tidefs.metaserver.state.entries import InheritSession, RevokeLocks, SilenceSession
 from tidefs.metaserver.state.operations import lock
-from tidefs.metaserver.state.versions import first_version
 
 from ..lockers import EXCLUSIVE, Process
 from .new_history import founded
@@ -77,11 +76,6 @@ def test_late_and_invalid_entries_change_nothing(cluster):
         cluster.do(RevokeLocks(number, [silent.session]))
     assert silent.lock(inode, EXCLUSIVE, 8, 9) is Code.SESSION_EXPIRED
     assert cluster.everything() == before
-
-
-def test_an_earlier_version_has_no_silent_session(new_cluster):
-    scene(cluster := new_cluster(first_version("silent_sessions") - 1))
-    assert not cluster.state.tables.sessions.silent
 
 
 def test_a_recovery_ends_silent_sessions(cluster):

@@ -1,17 +1,12 @@
 """Each snapshot preserves its contents, and no more is held. SNAPSHOT_SEEDS=N runs more seeds."""
 
 import os
-import subprocess
-import sys
 
 import pytest
-from tidefs.fs.codec import pack
 from tidefs.metaserver.state import history
-from tidefs.metaserver.state.earlier import migration
-from tidefs.metaserver.state.entries import RaiseVersion
 from tidefs.metaserver.state.snapshots import preserved, reach
 from tidefs.metaserver.state.tables import chunks
-from tidefs.tests.released.source import unpack
+from tidefs.metaserver.upgrade import migration
 
 from .snapshot_model import Model
 
@@ -31,7 +26,7 @@ def small_steps(monkeypatch):
 @pytest.mark.full
 @pytest.mark.parametrize("seed", SEEDS)
 def test_snapshots_hold_exactly_what_they_contain(seed):
-    model = Model(seed, 3, is_exact=True)
+    model = Model(seed, is_exact=True)
     for _ in range(3):
         model.run(150)
         model.verify_space()
@@ -43,7 +38,7 @@ def test_snapshots_hold_exactly_what_they_contain(seed):
 @pytest.mark.parametrize("seed", SEEDS)
 def test_nothing_is_lost_when_the_search_gives_up(seed, monkeypatch):
     monkeypatch.setattr(reach, "REACH_STEPS_MAX", 2 + 2 * (seed % 4))
-    model = Model(seed, 3, is_exact=False)
+    model = Model(seed, is_exact=False)
     model.run(300)
     model.finish()
     model.verify_restarts()
@@ -51,46 +46,11 @@ def test_nothing_is_lost_when_the_search_gives_up(seed, monkeypatch):
 
 @pytest.mark.full
 @pytest.mark.parametrize("seed", SEEDS)
-def test_nothing_is_lost_in_the_migration(seed, monkeypatch):
+def test_nothing_is_lost_in_the_migration(seed):
     model = Model(seed, 2, is_exact=False)
-    with monkeypatch.context() as patch:
-        patch.setattr(chunks, "CHUNKS_DROPPED_MAX", 1_000)  # version 2 loses detached chunks
-        model.run(150)
-    model.do(RaiseVersion(3))
+    model.run(150)
+    model.upgrade()
     model.run(200)
-    while not model.state.totals.migrated_index:
-        model.background()
     model.verify_space()
     model.run(100)
     model.finish()
-
-
-REPLAY = """
-import sys
-from tidefs.fs.codec import unpack
-from tidefs.metaserver.state import entries
-from tidefs.metaserver.state.kv_memory import MemoryKeyValue
-from tidefs.metaserver.state.machine import State
-from tidefs.metaserver.state.tables import chunks
-chunks.CHUNKS_DROPPED_MAX = 3
-Entry = getattr(entries, "LogEntry", None) or entries.Entry  # its name in release 0.2
-state = State(MemoryKeyValue())
-for fields in unpack(sys.stdin.buffer.read()):
-    state.apply(Entry(*fields))
-    print(state.digest())
-"""
-
-
-def test_version_2_state_is_identical_to_that_of_release_0_2(tmp_path, monkeypatch):
-    model = Model(0, 2, is_exact=False)
-    monkeypatch.setattr(model, "verify", lambda number: None)
-    model.run(400)
-
-    def digests(**environment):
-        command = [sys.executable, "-c", REPLAY]
-        options = {"cwd": tmp_path, "env": os.environ | environment, "capture_output": True}
-        return subprocess.run(command, input=pack(model.log), check=True, **options).stdout
-
-    released = digests(PYTHONPATH=str(unpack("0.2")))
-    assert released == digests()
-    assert int(released.split()[-1]) == model.state.digest()

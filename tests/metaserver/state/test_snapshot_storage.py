@@ -17,12 +17,10 @@ from tidefs.metaserver.state.effects import ChunksDropped
 from tidefs.metaserver.state.entries import (
     CutTail,
     RaiseNumbers,
-    RaiseVersion,
     Reap,
     ReserveHandles,
 )
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
-from tidefs.metaserver.state.operations import snapshots
 from tidefs.metaserver.state.snapshots.charges import TOTAL
 from tidefs.metaserver.state.tables import chunks
 
@@ -125,7 +123,7 @@ def test_a_snapshot_from_before_the_migration_holds_its_own_volume(new_cluster):
     foreign, handles = chunked(cluster, volume)
     cluster.do(CreateSnapshot(inside, b"old"))
     cluster.do(meta.SetAttributes(early, size=0))
-    cluster.do(RaiseVersion(3))
+    cluster.upgrade()
     settle(cluster)
     assert held(cluster) == {b"old": 9}
     cluster.do(meta.SetAttributes(beside, size=0))
@@ -191,17 +189,6 @@ def test_extended_numbers_are_used_only_when_the_first_ones_are_taken(new_cluste
     assert "inode numbers" in cluster.apply(CreateSnapshot(1, b"more")).detail
     cluster.do(RemoveSnapshot(1, b"7"))
     assert cluster.do(CreateSnapshot(1, b"more")).number == 7
-
-
-def test_the_limit_rises_with_the_migration(new_cluster, monkeypatch):
-    monkeypatch.setattr(snapshots, "SNAPSHOTS_MAX", 1)
-    monkeypatch.setattr(snapshots, "INDEXED_SNAPSHOTS_MAX", 2)
-    cluster = new_cluster(version=2)
-    cluster.do(CreateSnapshot(1, b"one"))
-    assert cluster.refused(CreateSnapshot(1, b"two")) is Code.NO_SPACE
-    cluster.do(RaiseVersion(3))
-    cluster.do(CreateSnapshot(1, b"two"))
-    assert cluster.refused(CreateSnapshot(1, b"three")) is Code.NO_SPACE
 
 
 def test_many_snapshots_are_deleted_with_their_volume_in_steps(monkeypatch, cluster):
@@ -275,3 +262,11 @@ def test_the_hidden_directory_has_the_acl_of_its_parent_without_write_permission
     assert ask(cluster.state, meta.ListXattrs(hidden)).message.names == [acl.ACCESS]
     assert ask(cluster.state, meta.GetXattr(hidden, acl.ACCESS)).message.value == entries(0)
     assert refused(ask, cluster.state, meta.GetXattr(hidden, acl.DEFAULT)) is Code.NO_ATTRIBUTE
+
+
+def test_the_number_of_snapshots_is_limited(new_cluster, monkeypatch):
+    monkeypatch.setattr(history, "INDEXED_SNAPSHOTS_MAX", 2)
+    cluster = new_cluster()
+    cluster.do(CreateSnapshot(1, b"one"))
+    cluster.do(CreateSnapshot(1, b"two"))
+    assert cluster.refused(CreateSnapshot(1, b"three")) is Code.NO_SPACE

@@ -3,7 +3,6 @@
 from hypothesis import strategies as st
 from hypothesis.stateful import rule
 from tidefs.fs.attributes import Kind
-from tidefs.fs.codec import unpack
 from tidefs.fs.errors import Code
 from tidefs.fs.limits import CHUNK_BYTES
 from tidefs.fs.messages import meta
@@ -293,12 +292,6 @@ def test_removed_snapshot_is_deleted_incrementally(cluster, monkeypatch):
         assert look(cluster.state, in_snapshot(cluster.state, b"one")) == seen
         assert check(cluster.state) == []
     assert steps > 5
-
-
-def test_state_stays_readable_by_the_previous_release_until_the_upgrade(new_cluster):
-    cluster = new_cluster(version=1)
-    assert cluster.refused(CreateSnapshot(1, b"one")) is Code.NOT_SUPPORTED
-    assert len(unpack(cluster.state.tables.kv.get(keys.TOTALS))) == 17
 
 
 def test_a_directory_with_snapshots_is_not_removed(cluster):

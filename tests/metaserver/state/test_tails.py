@@ -26,8 +26,6 @@ from tidefs.metaserver.state.operations import tails as operations
 from tidefs.metaserver.state.read_requests import READS
 from tidefs.metaserver.state.tables import tails as table
 from tidefs.metaserver.state.tables.chunks import NO_CUT
-from tidefs.metaserver.state.versions import first_version
-from tidefs.tests.metaserver.conftest import Cluster
 from tidefs.tests.metaserver.state.commits import chunks, truncate, version_of
 from tidefs.tests.metaserver.state.new_history import founded
 from tidefs.tests.metaserver.state.quota_steps import GROUP, USER, in_session
@@ -181,13 +179,6 @@ def test_the_cluster_has_a_limit(monkeypatch, cluster):
     assert "too many" in logs[2].refusal()
 
 
-def test_an_older_cluster_has_no_tails():
-    log = Log(Cluster(version=first_version("open_tails") - 1))
-    assert log.open().code is Code.NOT_SUPPORTED
-    assert log.send(CloseTail(log.inode, 1, SIZE + 1, 0)).code is Code.NOT_SUPPORTED
-    assert (log.tail, log.attributes.size) == (None, SIZE)
-
-
 # --- while it is open
 
 
@@ -227,7 +218,7 @@ def test_a_new_history_retains_the_tail_for_its_recovery(cluster, opened):
     tail, state = opened.tail, founded(cluster.state)
     assert (state.tables.tails.open, list(state.sessions())) == ({opened.inode: tail}, [])
     assert state.totals.applied_index > tail.token, "a later tail has a greater token"
-    new_history._apply(state, KeepTail(opened.inode, tail.token, SIZE + 1))
+    new_history.apply_unlogged(state, KeepTail(opened.inode, tail.token, SIZE + 1))
     assert (state.attributes(opened.inode).size, check(state)) == (SIZE + 1, [])
 
 

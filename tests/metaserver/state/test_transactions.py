@@ -13,7 +13,6 @@ from tidefs.metaserver.state import keys
 from tidefs.metaserver.state.entries import EndSession, KeepFeed, ReserveHandles
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.tables.quotas import ReservedError
-from tidefs.metaserver.state.versions import first_version
 
 from .logged_changes import create, made
 from .quota_steps import USER, chunked, in_session, reserve
@@ -178,13 +177,3 @@ def test_a_durable_log_is_replaced_by_its_successor_in_a_later_session(cluster):
     cluster.do(EndSession(session, expired=False))
     in_session(cluster, cluster.session(), BeginLog(log, is_durable=True))
     assert cluster.refused(Reintegrate(log, 1, [])) is Code.INVALID
-
-
-def test_only_a_transaction_sets_extended_attributes_below_version_6(new_cluster):
-    """Releases up to 0.5 refuse such an entry, and their logs replay identically."""
-    cluster = new_cluster(first_version("buffered_xattrs") - 1)
-    label = made(meta.SetXattr(ROOT, b"user.a", b"1", 0))
-    batch = Reintegrate(cluster.do(BeginLog(0)).log, 1, [label])
-    assert cluster.refused(batch) is Code.MALFORMED
-    cluster.do(replace(batch, guards=[]))
-    assert cluster.state.xattr(ROOT, b"user.a") == b"1"

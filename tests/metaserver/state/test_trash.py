@@ -19,7 +19,7 @@ from tidefs.fs.permissions import READ, SEARCH, User, permits
 from tidefs.fs.snapshot_inodes import split
 from tidefs.metaserver.state import keys
 from tidefs.metaserver.state.check.invariants import check
-from tidefs.metaserver.state.entries import PurgeHour, RaiseVersion, Reap, ReserveHandles
+from tidefs.metaserver.state.entries import PurgeHour, Reap, ReserveHandles
 from tidefs.metaserver.state.tables.trash_records import hour_name
 from tidefs.tests.depth import deep
 from tidefs.tests.metaserver.state.trash_bins import ask, grow, look, remove_all
@@ -249,7 +249,7 @@ def test_version_2_trash_stays_readable_for_the_volume_owner(new_cluster):
     write(cluster, b"new", b"from the tree", home)
     cluster.do(meta.Unlink(home, b"old"))
     settle(cluster)
-    cluster.do(RaiseVersion(3))
+    cluster.upgrade()
     cluster.do(meta.Unlink(home, b"new"))
     cluster.do(meta.RemoveDirectory(1, b"home"))
     settle(cluster)

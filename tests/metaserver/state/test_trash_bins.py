@@ -1,4 +1,4 @@
-"""The trash at cluster version 2, whose rules are in force until an upgrade is complete."""
+"""The trash that cluster version 2 has written is read and purged after the upgrade."""
 
 import random
 
@@ -60,6 +60,7 @@ def test_removed_tree_appears_unchanged_in_the_trash(trash, seed):
     del seen[b"other"]
     remove_all(trash, project)
     trash.do(meta.RemoveDirectory(1, b"project"))
+    trash.upgrade()
     assert check(trash.state) == []
     (found,) = bins(trash).values()
     assert is_in_trash(found)
@@ -73,6 +74,7 @@ def test_trash_contains_only_removed_files_and_their_ancestors(trash):
     trash.file(b"other", other)
     lost, _ = trash.file(b"lost", work), trash.file(b"kept", work)
     trash.do(meta.Unlink(work, b"lost"))
+    trash.upgrade()
     (found,) = bins(trash).values()
     assert [*look(trash.state, found)[b"home"][-1][b"work"][-1]] == [], "it may be open"
     trash.do(Reap([lost]))
@@ -91,6 +93,7 @@ def test_hard_linked_file_appears_when_its_last_name_is_removed(trash):
     assert look(trash.state, found) == {}
     trash.do(meta.Unlink(1, b"two"))
     trash.do(Reap([file]))
+    trash.upgrade()
     assert {name: facts[6] for name, facts in look(trash.state, found).items()} == {
         b"one": 2,
         b"two": 2,
@@ -104,6 +107,7 @@ def test_first_versions_and_last_version_of_a_replaced_file_are_retained(trash):
         old = trash.state.resolve(1, b"file")
         trash.do(meta.Rename(1, b"new", 1, b"file", 0))
         trash.do(Reap([old] if old else []))
+    trash.upgrade()
     (found,) = bins(trash).values()
     kept = {name: facts[-1] for name, facts in look(trash.state, found).items()}
     assert kept == {b"file": b"d"} | {b"file.~%d~" % (one + 1): b"%x" % one for one in range(9)}
@@ -115,6 +119,7 @@ def test_mv_copies_out_of_the_trash_and_removes_the_source(trash):
     inode = trash.file(b"file", project)
     remove_all(trash, project)
     trash.do(meta.RemoveDirectory(1, b"project"))
+    trash.upgrade()
     (found,) = bins(trash).values()
     assert trash.refused(meta.Rename(found, b"project", 1, b"back", 0)) is Code.CROSS_DEVICE
     below = ask(trash.state, meta.Lookup(found, b"project")).message.attributes.inode
@@ -147,6 +152,7 @@ def test_each_hour_has_a_directory_that_is_purged_incrementally(trash, monkeypat
             assert trash.effects == []
         assert len(bins(trash)) == day + 1
         trash.pass_days(1)
+    trash.upgrade()
     assert trash.state.totals.stored_bytes == 10 * CHUNK_BYTES
     assert trash.state.volumes()[0].stored_bytes == 0
     trash.do(EmptyBin(trash.state.tables.trash.bins.live[0].epoch))
@@ -168,6 +174,7 @@ def test_volume_can_disable_its_trash_and_trash_is_deleted_with_it(trash):
     trash.do(Reap([file]))
     assert len(bins(trash, volume)) == 1
     assert bins(trash) == {}
+    trash.upgrade()
     trash.do(SetTrash(volume, 0))
     file = trash.file(parent=volume)
     trash.do(meta.Unlink(volume, b"file"))
@@ -186,21 +193,13 @@ def test_a_wrong_count_is_found_and_corrected(trash):
     file = trash.file(b"lost")
     trash.do(meta.Unlink(1, b"lost"))
     trash.do(Reap([file]))
+    trash.upgrade()
     trash.do(CorrectCounts(0, 0, 0, 0, 0, [], in_trash=[UsageChange(1, 3, 70)]))
     (wrong,) = findings(trash.state.tables)
     assert "there are 4 inodes and 70 bytes in it instead of 1 and 0" in str(wrong)
     for repair in wrong.repair:
         trash.do(repair)
     assert check(trash.state) == []
-
-
-def test_nothing_is_retained_without_a_setting(cluster):
-    file = cluster.file()
-    cluster.do(meta.Unlink(1, b"file"))
-    cluster.do(Reap([file]))
-    with pytest.raises(TideError):
-        cluster.state.attributes(file)
-    assert cluster.refused(SetTrash(0, 10**9)) is Code.INVALID
 
 
 def reachable(state, directory):
@@ -239,6 +238,7 @@ def test_each_deleted_file_can_be_found_whatever_becomes_of_its_directories(tras
         inodes = trash.state.tables.inodes.all()
         directories = [one.number for one in inodes if one.kind is Kind.DIRECTORY]
         trash.pass_days(step % 60 == 0)
+    trash.upgrade()
     found = [file for hour in bins(trash).values() for file in reachable(trash.state, hour)]
     assert sorted(found) == sorted(deleted)
     for one in trash.state.tables.trash.bins.live:

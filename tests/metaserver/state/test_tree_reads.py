@@ -1,6 +1,5 @@
-"""Reads of back references and recursive sizes are exact, bounded, and need the migration."""
+"""Reads of back references and recursive sizes are exact and bounded."""
 
-import pytest
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.access import Access, AddAccess
@@ -11,11 +10,10 @@ from tidefs.fs.replicated_limits import MIGRATED_AT_ONCE
 from tidefs.fs.snapshot_inodes import inode_in
 from tidefs.metaserver.state import ancestry, read_requests
 from tidefs.metaserver.state.ancestry import Ancestry, Reach
-from tidefs.metaserver.state.entries import Migrate, PropagateSizes, RaiseVersion, SecureCluster
+from tidefs.metaserver.state.entries import PropagateSizes, SecureCluster
 from tidefs.metaserver.state.path_rights import PathRights
 from tidefs.metaserver.state.read_requests import READS
 from tidefs.metaserver.state.rights import Rights
-from tidefs.metaserver.state.versions import MIGRATION_VERSION
 
 
 def ask(cluster, request):
@@ -65,20 +63,15 @@ def test_bad_numbers_are_refused(cluster):
     assert cluster.refused(AddAccess(Access(7, "one", volume=-(1 << 63)))) is Code.STALE_HANDLE
 
 
-def test_before_the_migration_a_directory_limit_hides_everything(new_cluster):
-    cluster = new_cluster(MIGRATION_VERSION - 1)
+def test_a_directory_limit_covers_upgraded_files_but_hides_earlier_snapshots(new_cluster):
+    cluster = new_cluster(version=2)
     top = cluster.directory()
     file = cluster.file(parent=top)
     for number in range(MIGRATED_AT_ONCE // 2):
         cluster.file(b"%d" % number)
     view = cluster.do(CreateSnapshot(top, b"old")).number
     access = Access(7, "one", volume=-top)
-    cluster.do(RaiseVersion(MIGRATION_VERSION))
-    assert ask(cluster, GetTreeSize(1)) is ask(cluster, GetNames([])) is Code.NOT_SUPPORTED
-    with pytest.raises(TideError):
-        Rights(cluster.state.tables, access).check(meta.GetAttributes(file))
-    while not cluster.state.totals.migrated_index:
-        cluster.do(Migrate())
+    cluster.upgrade()
     Rights(cluster.state.tables, access).check(meta.GetAttributes(file))
     paths = PathRights(cluster.state, access)
     assert paths.refusal(file) is None

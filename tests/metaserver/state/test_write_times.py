@@ -2,7 +2,6 @@
 
 import pytest
 from tidefs.fs.messages.meta import Commit, Patch, Publish, SetAttributes
-from tidefs.metaserver.state.versions import first_version
 
 SECOND = 10**9
 
@@ -38,9 +37,3 @@ def test_the_ctime_advances_with_each_commit_of_an_earlier_write(cluster, write)
 def test_a_wrong_clock_does_not_reach_the_ctime(cluster, write, skew_s):
     inode = cluster.file()
     assert write(cluster, inode, cluster.now + skew_s * SECOND) == cluster.now
-
-
-def test_an_earlier_cluster_version_uses_the_time_of_the_entry(new_cluster, write):
-    cluster = new_cluster(first_version("write_times") - 1)
-    inode = cluster.file()
-    assert write(cluster, inode, cluster.now + 5) == cluster.now

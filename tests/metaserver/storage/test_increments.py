@@ -139,6 +139,7 @@ async def test_a_crash_during_an_increment_loses_nothing(nursery):
 
 
 async def test_an_increment_is_not_written_without_space(nursery, monkeypatch):
+    monkeypatch.setattr(checkpointer, "COPY_BYTES_FOR_LOG", 0)  # a long log makes no full copy due
     server = await in_memory(GatedDisk()).start(nursery)
     await server.fill("a", 30)
     await advanced(server)

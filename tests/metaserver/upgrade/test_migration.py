@@ -1,4 +1,4 @@
-"""The migration to cluster version 3 gives the records that a new cluster would have."""
+"""The migration of a state of cluster version 2 gives the records that a new cluster would have."""
 
 import random
 
@@ -11,9 +11,10 @@ from tidefs.fs.messages.trash import Restore
 from tidefs.metaserver.state import keys
 from tidefs.metaserver.state.check.finding import next_repairs
 from tidefs.metaserver.state.check.invariants import check, findings
-from tidefs.metaserver.state.entries import Migrate, PropagateSizes, RaiseVersion, Reap
-from tidefs.metaserver.state.machine import State
+from tidefs.metaserver.state.entries import Migrate, PropagateSizes, Reap, Upgrade
+from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.tables.usage_counting import TreeSize, size_of
+from tidefs.metaserver.upgrade.opening import open_state, upgrade_unlogged
 from tidefs.tests.depth import deep
 
 
@@ -46,24 +47,27 @@ def settle_sizes(cluster):
 @pytest.mark.full
 @pytest.mark.parametrize("seed", range(deep(8)))
 def test_files_change_and_the_server_restarts_between_any_two_steps(new_cluster, seed, monkeypatch):
-    monkeypatch.setattr("tidefs.metaserver.state.earlier.migration.MIGRATED_AT_ONCE", 3)
+    """Releases 0.3 to 0.7 served clients during the migration, and their logs are replayed."""
+    monkeypatch.setattr("tidefs.metaserver.upgrade.migration.MIGRATED_AT_ONCE", 3)
     monkeypatch.setattr("tidefs.metaserver.state.operations.directory_sizes.PROPAGATED_AT_ONCE", 2)
     cluster, chance = new_cluster(version=2), random.Random(seed)
     cluster.do(SetTrash(0, 3_600))
     for _ in range(150):
         change_something(cluster, chance)
     assert not [key for key, _ in cluster.state.tables.kv.scan(b"") if key >= b"\x80"]
-    cluster.do(RaiseVersion(3))
+    cluster.do(Upgrade(3))
     steps = 0
     while not cluster.state.totals.migrated_index:
         assert cluster.refused(Restore(1, b"a", 1, b"b", 0)) is Code.NOT_SUPPORTED
         for _ in range(chance.randrange(8)):
             change_something(cluster, chance)
-        cluster.state = State(cluster.state.tables.kv)
-        assert check(cluster.state) == []
+        cluster.state = open_state(cluster.state.tables.kv)
+        copy = open_state(MemoryKeyValue(dict(cluster.state.tables.kv.scan(b""))))
+        assert check(upgrade_unlogged(copy, lambda: None)) == []
         cluster.do(chance.choice((Migrate(), Migrate(), PropagateSizes())))
         steps += 1
     assert steps > 10
+    cluster.upgrade()
     assert check(cluster.state) == []
     for _ in range(100):
         change_something(cluster, chance)
@@ -81,20 +85,9 @@ def test_a_snapshot_does_not_grow_by_the_migration(new_cluster):
         cluster.file(b"%d" % number)
     cluster.do(CreateSnapshot(1, b"before"))
     preserved = [*cluster.state.tables.kv.scan(keys.PRESERVED)]
-    cluster.do(RaiseVersion(3))
+    cluster.upgrade()
     assert cluster.state.totals.migrated_index
     assert [*cluster.state.tables.kv.scan(keys.PRESERVED)] == preserved
-
-
-def test_sizes_beyond_64_bits_are_counted(cluster):
-    for number in range(3):
-        cluster.do(meta.SetAttributes(cluster.file(b"%d" % number), size=1 << 53))
-    sizes = cluster.state.tables.sizes
-    sizes.add(1, (0, 1 << 64, 0, 0))
-    sizes.counters.flush()
-    assert sizes.of(1).apparent_bytes == (1 << 64) + (3 << 53)
-    sizes.add(1, (0, 1 << 64, 0, 0), -1)
-    sizes.counters.flush()
 
 
 @pytest.mark.parametrize("table", [keys.BACK_REFERENCE, keys.TREE_SIZE, keys.OWNER_USAGE])
@@ -113,3 +106,14 @@ def test_fsck_finds_and_repairs_a_lost_record(new_cluster, table):
     settle_sizes(cluster)
     assert check(cluster.state) == []
     assert dict(tables.kv.scan(table)) == before
+
+
+def test_sizes_beyond_64_bits_are_counted(cluster):
+    for number in range(3):
+        cluster.do(meta.SetAttributes(cluster.file(b"%d" % number), size=1 << 53))
+    sizes = cluster.state.tables.sizes
+    sizes.add(1, (0, 1 << 64, 0, 0))
+    sizes.counters.flush()
+    assert sizes.of(1).apparent_bytes == (1 << 64) + (3 << 53)
+    sizes.add(1, (0, 1 << 64, 0, 0), -1)
+    sizes.counters.flush()
