@@ -31,10 +31,8 @@ from tidefs.fs.rpc.peer import Mutation, connect
 from tidefs.fs.tls.certificates import new_authority
 from tidefs.metaserver.config import MetaserverConfig
 from tidefs.metaserver.node import run_node as run_metaserver
-from tidefs.metaserver.replication import upgrade
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
-from tidefs.metaserver.state.versions import NEWEST
 from tidefs.metaserver.storage.data_directory import format_directory
 from tidefs.metaserver.storage.store_memory import MemoryStore, MemoryStores
 from tidefs.tests.sim.harness.crash_disk import CrashDisk
@@ -107,7 +105,7 @@ class Cluster:
         randomness = SimulatedRandomness(f"{self._seed} {host}")
         return Ports(SimulatedClock(), randomness, CrashDisk(randomness), network)
 
-    async def start(self, version):
+    async def start(self):
         ports = self.ports("leader", Principal(CLUSTER, METASERVER, 1))
         config = MetaserverConfig(
             cluster=CLUSTER,
@@ -140,7 +138,6 @@ class Cluster:
             its = self.ports(host, Principal(CLUSTER, CHUNKSERVER, number))
             await self.nursery.start(partial(run_chunkserver, settings, its))
         await trio.sleep(2)
-        assert self.state.totals.version == version
         assert self.state.authority() is not None
 
     async def client(self, access=None):
@@ -155,24 +152,20 @@ class Cluster:
 
 
 @asynccontextmanager
-async def running(seed=0, version=NEWEST):
-    """A cluster that stays at a cluster version. No handler of a request may raise an exception."""
+async def running(seed=0):
+    """A started cluster. No handler of a request may raise an exception."""
     apply = State.apply
 
     def recording(state, entry):
-        if cluster.state in (None, state):
+        if cluster.state is None or cluster.state.tables.kv is state.tables.kv:
             cluster.state = state
             cluster.log.append(entry)
         return apply(state, entry)
 
-    with (
-        closing(_Errors()) as errors,
-        patch.object(State, "apply", recording),
-        patch.object(upgrade, "NEWEST", version),
-    ):
+    with closing(_Errors()) as errors, patch.object(State, "apply", recording):
         async with trio.open_nursery() as nursery:
             cluster = Cluster(nursery, seed, errors.found)
-            await cluster.start(version)
+            await cluster.start()
             yield cluster
             nursery.cancel_scope.cancel()
     assert not errors.found, "\n".join(errors.found)

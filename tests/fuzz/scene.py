@@ -12,8 +12,8 @@ from tidefs.fs.messages import meta, modlog, snapshots, volumes
 from tidefs.fs.messages.access import Access
 from tidefs.fs.snapshot_inodes import NAME, TRASH_NAME, inode_in
 from tidefs.metaserver.state.check.invariants import check
-from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.storage.kv_lmdb import LmdbKeyValue
+from tidefs.metaserver.upgrade.opening import after_entry, open_state
 from tidefs.tests.fuzz.hostile import Hostile
 
 USER = 1000
@@ -117,11 +117,17 @@ def check_state(state):
     assert not findings, findings
 
 
+def replayed(log, kv):
+    """The state after a log of any cluster version, in the empty store ``kv``."""
+    state = open_state(kv)
+    for entry in log:
+        state.apply(entry)
+        state = after_entry(state)
+    return state
+
+
 def check_twin(state, log, directory):
     """Check that a member that replays the log on LMDB reaches an identical state."""
     directory.mkdir()
     with closing(LmdbKeyValue(str(directory))) as kv:
-        twin = State(kv)
-        for entry in log:
-            twin.apply(entry)
-        assert twin.digest() == state.digest()
+        assert replayed(log, kv).digest() == state.digest()

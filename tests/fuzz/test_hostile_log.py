@@ -4,18 +4,20 @@ import subprocess
 import sys
 
 import pytest
+from msgspec.structs import replace
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages import meta, modlog, snapshots
-from tidefs.fs.messages.base import to_version_1, to_wire
-from tidefs.metaserver.state.entries import LogEntry, Noop
-from tidefs.metaserver.state.machine import State
-from tidefs.metaserver.state.operations.registry import OPERATIONS
-from tidefs.metaserver.state.versions import NEWEST
+from tidefs.fs.messages.base import Done, to_version_1, to_wire
+from tidefs.metaserver.state.entries import LogEntry, Noop, StartSession, Upgrade
+from tidefs.metaserver.state.operations.registry import logged_request
+from tidefs.metaserver.state.records import CLUSTER_VERSION
+from tidefs.metaserver.state.tables.catalog import OPERATIONS
+from tidefs.metaserver.upgrade.opening import after_entry, is_upgrading, next_step
 from tidefs.tests.depth import deep
 from tidefs.tests.fuzz.cluster import LimitedKeys, running
 from tidefs.tests.fuzz.hostile import EXTREMES, kinds
-from tidefs.tests.fuzz.scene import Scene, check_state, check_twin
+from tidefs.tests.fuzz.scene import Scene, check_state, check_twin, replayed
 from tidefs.tests.released import source
 from tidefs.tests.sim.harness import determinism
 
@@ -48,22 +50,22 @@ sys.stdout.buffer.write(pack((skipped, state.digest())))
 
 
 class Log:
-    """The log of a prepared cluster, continued without a leader."""
+    """The log of a prepared cluster, set to a cluster version, and continued without a leader."""
 
     def __init__(self, access, version, seed):
         async def prepare():
-            async with running(seed, version) as cluster:
+            async with running(seed) as cluster:
                 return await Scene(cluster, access, f"log {version} {seed}").build()
 
         self.scene = determinism.run(prepare, seed)
-        self.entries = self.scene.cluster.log
-        self.state = replayed(self.entries)
+        self.entries = [at_version(entry, version) for entry in self.scene.cluster.log]
+        self.state = replayed(self.entries, LimitedKeys())
 
-    def append(self, request, payload=b""):
-        last, session = self.entries[-1], self.scene.client.session
-        as_logged = to_wire if self.state.totals.rules.protocol_2_fields else to_version_1
-        index, fields = last.index + 1, unpack(pack(as_logged(request)))
+    def append(self, request, payload=b"", *, by_leader=False):
+        last = self.entries[-1]
+        index, fields = last.index + 1, logged_fields(request, self.state.totals.version)
         times = {"time_ns": last.time_ns + 10**6, "wall_ns": self.state.totals.wall_ns + 10**6}
+        session = 0 if by_leader else self.scene.client.session
         origin = {"session": session, "slot": 9, "sequence": index}
         entry = LogEntry(
             index=index,
@@ -76,9 +78,14 @@ class Log:
         )
         self.entries.append(entry)
         reply = self.state.apply(entry).reply
+        self.state = after_entry(self.state)
         if not isinstance(reply, TideError):
             self.scene.hostile.learn(request, reply)
         return reply
+
+    def upgrade(self):
+        while is_upgrading(self.state):
+            assert self.append(next_step(self.state), by_leader=True) == Done()
 
     def append_hostile(self):
         changes = [kind for kind in kinds() if kind.METHOD in OPERATIONS]
@@ -87,18 +94,26 @@ class Log:
             self.append(*self.scene.hostile.request(kind))
 
 
-def replayed(entries):
-    state = State(LimitedKeys())
-    for entry in entries:
-        state.apply(entry)
-    return state
+def logged_fields(request, version):
+    """Below version 4, a log has only the fields of protocol 1."""
+    return unpack(pack(to_wire(request) if version >= 4 else to_version_1(request)))
+
+
+def at_version(entry, version):
+    """An entry as the leader of a cluster version would have logged it."""
+    request = logged_request(entry.method, entry.fields)
+    if isinstance(request, Upgrade):
+        request = replace(request, version=version)
+    elif isinstance(request, StartSession) and version < 5:
+        request = replace(request, ends_with_lease=False)
+    return replace(entry, fields=logged_fields(request, version))
 
 
 def noop(entry):
     return LogEntry(entry.index, entry.term, entry.time_ns, 0, 0, 0, Noop.METHOD, [], b"")
 
 
-@pytest.mark.parametrize("version", [2, NEWEST])
+@pytest.mark.parametrize("version", [2, CLUSTER_VERSION])
 def test_an_unlink_at_any_time_is_replayed(version, tmp_path):
     log = Log("volume", version, 0)
     begun, home = log.append(modlog.BeginLog(0)), log.scene.home
@@ -106,11 +121,12 @@ def test_an_unlink_at_any_time_is_replayed(version, tmp_path):
         log.append(meta.MakeSymlink(home, b"name", b"target", 0, 0))
         unlink = modlog.BatchedChange(meta.Unlink.METHOD, [home, b"name"], time_ns)
         assert log.append(modlog.Reintegrate(begun.log, batch, [unlink])).refused == []
+    log.upgrade()
     check_state(log.state)
     check_twin(log.state, log.entries, tmp_path / "twin")
 
 
-@pytest.mark.parametrize("version", [2, NEWEST])
+@pytest.mark.parametrize("version", [2, CLUSTER_VERSION])
 def test_negative_numbers_are_replayed(version):
     log = Log("unlimited", version, 0)
     begun = log.append(modlog.BeginLog(-1))
@@ -118,6 +134,7 @@ def test_negative_numbers_are_replayed(version):
     log.append(snapshots.SetTrash(-1, 0))
     unlink = modlog.BatchedChange(meta.Unlink.METHOD, [-1, b"name"], 1, inode=1)
     assert log.append(modlog.Reintegrate(begun.log, 1, [unlink], overwritten=[-1])).refused
+    log.upgrade()
     overwritten = log.state.overwritten_in(log.scene.client.session)
     assert [log.state.handles_of(inode) for inode in overwritten] == [[]]
     check_state(log.state)
@@ -127,7 +144,7 @@ def test_negative_numbers_are_replayed(version):
 @pytest.mark.parametrize("seed", range(deep(1)))
 @pytest.mark.parametrize("access", ["unlimited", "user"])
 def test_the_newest_version_stays_consistent(access, seed, tmp_path):
-    log = Log(access, NEWEST, seed)
+    log = Log(access, CLUSTER_VERSION, seed)
     log.append_hostile()
     check_state(log.state)
     check_twin(log.state, log.entries, tmp_path / "twin")
@@ -154,4 +171,4 @@ def test_an_earlier_version_is_applied_as_by_its_release(version, number, access
     skipped, digest = unpack(done.stdout)
     assert len(skipped) < ENTRIES // 3
     same = [noop(entry) if entry.index in skipped else entry for entry in log.entries]
-    assert replayed(same).digest() == digest
+    assert replayed(same, LimitedKeys()).digest() == digest

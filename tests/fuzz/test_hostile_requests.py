@@ -7,7 +7,6 @@ import trio
 from tidefs.fs.access.rights import CLIENT_REQUESTS
 from tidefs.fs.errors import Code
 from tidefs.fs.messages import chunk, meta, modlog
-from tidefs.metaserver.state.versions import NEWEST
 from tidefs.tests.depth import deep
 from tidefs.tests.fuzz.cluster import CHUNKSERVERS, LEADER, running
 from tidefs.tests.fuzz.hostile import kinds
@@ -47,12 +46,12 @@ async def attack(scene):
     return done
 
 
-def run_attack(access, version, seed, directory):
+def run_attack(access, seed, directory):
     """Perform one run with all its checks, and return the log."""
 
     async def run():
-        async with running(seed, version) as cluster:
-            scene = await Scene(cluster, access, f"{version} {seed}").build()
+        async with running(seed) as cluster:
+            scene = await Scene(cluster, access, seed).build()
             done = await attack(scene)
             assert done.total() > REQUESTS // 25, "too few requests get past the first checks"
             await scene.client.outcome(meta.CloseSession(scene.client.session))
@@ -71,7 +70,6 @@ def run_attack(access, version, seed, directory):
 
 @pytest.mark.full
 @pytest.mark.parametrize("seed", range(deep(1)))
-@pytest.mark.parametrize("version", [2, NEWEST])
 @pytest.mark.parametrize("access", ACCESSES)
-def test_no_request_harms_the_cluster(access, version, seed, tmp_path):
-    run_attack(access, version, seed, tmp_path)
+def test_no_request_harms_the_cluster(access, seed, tmp_path):
+    run_attack(access, seed, tmp_path)

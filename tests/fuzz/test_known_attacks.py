@@ -2,7 +2,6 @@
 
 from functools import wraps
 
-import pytest
 import trio
 from msgspec.structs import replace
 from tidefs.fs.errors import Code
@@ -12,7 +11,6 @@ from tidefs.fs.messages.base import to_wire
 from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.replicated_limits import GUARDS_MAX
 from tidefs.fs.snapshot_inodes import inode_in
-from tidefs.metaserver.state.versions import NEWEST, first_version
 from tidefs.tests.fuzz.cluster import running
 from tidefs.tests.fuzz.scene import DATA, USER, Scene, check_state
 from tidefs.tests.sim.harness import determinism
@@ -21,9 +19,9 @@ from tidefs.tests.sim.harness import determinism
 def in_scene(test):
     """Run ``test(scene)`` with a client that is limited to one user."""
 
-    def run(version):
+    def run():
         async def main():
-            async with running(version=version) as cluster:
+            async with running() as cluster:
                 scene = await Scene(cluster, "user", 0).build()
                 await test(scene)
                 await scene.check_data(scene.owner)
@@ -34,9 +32,6 @@ def in_scene(test):
     run = wraps(test)(run)
     del run.__wrapped__  # pytest would take its parameters
     return run
-
-
-BOTH = pytest.mark.parametrize("version", [2, NEWEST])
 
 
 async def written(scene):
@@ -57,7 +52,6 @@ def clone_of_nothing(place, version, capability, source):
     )
 
 
-@BOTH
 @in_scene
 async def test_a_capability_from_before_a_snapshot_is_refused_at_every_version(scene):
     client = scene.client
@@ -78,7 +72,6 @@ async def test_a_capability_from_before_a_snapshot_is_refused_at_every_version(s
     assert await client.read(inode) == {b"newer" + DATA[5:]}
 
 
-@BOTH
 @in_scene
 async def test_a_clone_that_is_delayed_past_a_snapshot_is_refused(scene):
     client, outcomes = scene.client, []
@@ -101,7 +94,6 @@ async def test_a_clone_that_is_delayed_past_a_snapshot_is_refused(scene):
     assert await client.read(past) == {DATA}
 
 
-@BOTH
 @in_scene
 async def test_the_chunks_of_a_snapshot_cannot_be_published(scene):
     client = scene.client
@@ -117,7 +109,6 @@ async def test_the_chunks_of_a_snapshot_cannot_be_published(scene):
     assert await client.outcome(publish) is Code.INVALID
 
 
-@BOTH
 @in_scene
 async def test_an_unnamed_file_is_published_across_a_snapshot(scene):
     client, target = scene.client, scene.files[0]
@@ -132,7 +123,6 @@ def made(request, time_ns=1):
     return modlog.BatchedChange(request.METHOD, list(to_wire(request)), time_ns)
 
 
-@BOTH
 @in_scene
 async def test_hostile_values_are_not_logged(scene):
     client, log = scene.client, (await scene.client.call(modlog.BeginLog(0))).log
@@ -150,7 +140,6 @@ async def test_hostile_values_are_not_logged(scene):
     assert not [entry for entry in scene.cluster.log[before:] if entry.session]
 
 
-@BOTH
 @in_scene
 async def test_a_file_in_the_trash_is_not_written(scene):
     client, deleted = scene.client, scene.files[2]
@@ -162,7 +151,6 @@ async def test_a_file_in_the_trash_is_not_written(scene):
     assert (refused.at, refused.code) == (0, Code.STALE_HANDLE)
 
 
-@pytest.mark.parametrize("version", [NEWEST])
 @in_scene
 async def test_a_write_only_file_is_appended_to_and_not_read(scene):
     client, inode = scene.client, scene.drop_box
@@ -181,14 +169,11 @@ async def test_a_write_only_file_is_appended_to_and_not_read(scene):
     assert await client.outcome(meta.GetLayout(inode, 0, 1, False)) is Code.ACCESS_DENIED
     read_lock = replace(turn, kind=locks.LockKind.RANGE, exclusive=False)
     assert await client.outcome(read_lock) is Code.ACCESS_DENIED
-    # Version 3 checks paths, and an inode without one is stale.
-    has_paths = scene.cluster.state.totals.migrated_index
-    refusal = Code.STALE_HANDLE if has_paths else Code.ACCESS_DENIED
+    refusal = Code.STALE_HANDLE  # the client has no path to the file
     assert await client.outcome(replace(turn, inode=scene.private)) is refusal
     assert await client.outcome(meta.Open(scene.private, 0)) is refusal
 
 
-@pytest.mark.parametrize("version", [NEWEST])
 @in_scene
 async def test_invalid_transactions_are_not_logged(scene):
     client, log = scene.client, (await scene.client.call(modlog.BeginLog(0))).log
@@ -207,16 +192,6 @@ async def test_invalid_transactions_are_not_logged(scene):
     assert not [entry for entry in scene.cluster.log[before:] if entry.session]
 
 
-@pytest.mark.parametrize("version", [first_version("buffered_xattrs") - 1])
-@in_scene
-async def test_an_xattr_outside_a_transaction_is_not_logged_for_earlier_members(scene):
-    client, log = scene.client, (await scene.client.call(modlog.BeginLog(0))).log
-    label, before = made(meta.SetXattr(scene.home, b"user.a", b"1", 0)), len(scene.cluster.log)
-    assert await client.outcome(modlog.Reintegrate(log, 1, [label])) is Code.MALFORMED
-    assert not [entry for entry in scene.cluster.log[before:] if entry.session]
-
-
-@pytest.mark.parametrize("version", [NEWEST])
 @in_scene
 async def test_a_guard_on_an_impossible_inode_fails(scene):
     unlink, in_snapshot = (
@@ -229,14 +204,4 @@ async def test_a_guard_on_an_impossible_inode_fails(scene):
             guards = [modlog.Guard(inode, 0, 0, [(b"", 0), (b"..", 0)])]
             outcome = await client.outcome(modlog.Reintegrate(log, 1, [unlink], guards=guards))
             assert isinstance(outcome, Code) or outcome.refused
-    await scene.owner.call(meta.Lookup(scene.home, b"small"))
-
-
-@pytest.mark.parametrize("version", [2, 3])
-@in_scene
-async def test_older_members_get_no_transaction_and_no_durable_log(scene):
-    log = (await scene.client.call(modlog.BeginLog(0, is_durable=True))).log
-    assert not scene.cluster.state.tables.write_back_logs.require(log).is_durable
-    batch = modlog.Reintegrate(log, 1, [made(meta.Unlink(scene.home, b"small"))], guards=[])
-    assert await scene.client.outcome(batch) is Code.NOT_SUPPORTED
     await scene.owner.call(meta.Lookup(scene.home, b"small"))
