@@ -42,9 +42,12 @@ def next_step(state: State, lease_ms: int = 0) -> Upgrade | Migrate:
 
 
 def records_left(state: State) -> int:
-    """An estimate of the records that the upgrade has yet to convert: one name for each inode."""
+    """An estimate of the records that the upgrade has yet to convert: one name for each inode.
+    It is 0 only if there are none, however many hard links there are."""
     totals = state.totals
-    return 0 if totals.migrated_index else max(0, 2 * totals.inodes - totals.migrated)
+    if totals.migrated_index or not totals.inodes:
+        return 0
+    return max(1, 2 * totals.inodes - totals.migrated)
 
 
 def upgrade_unlogged(state: State, progress: Callable[[], None]) -> State:
