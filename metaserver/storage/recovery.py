@@ -86,13 +86,19 @@ async def recover(
 
 
 async def _open_working_copy(stores: Stores) -> tuple[Store | None, int]:
-    """The trusted working copy and its applied index, unless that copy is unreadable."""
+    """The trusted working copy and its applied index, unless that copy is unreadable.
+    WRONG_PROTOCOL: a later release has upgraded it."""
     store = await stores.open_trusted()
     if store is None:
         return None, 0
     try:
         return store, open_state(store.kv).totals.applied_index
     except Exception as error:  # damaged pages can cause any error, in LMDB or in a decoder
+        if isinstance(error, TideError) and error.code is Code.WRONG_PROTOCOL:
+            with suppress(TideError):
+                store.commit()  # it stays trusted, for the later release
+            store.close()
+            raise
         log.warning("the working copy is rebuilt, because it cannot be read: %s", error)
         store.close()
         return None, 0
