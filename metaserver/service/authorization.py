@@ -168,7 +168,7 @@ class Authorization:
 
     def visible(self, peer: Peer, found: volumes.Volumes) -> volumes.Volumes:
         """The volumes that the machine may see. The directory to which a machine is limited appears
-        as the root of its volume, so that mounts of any release show that directory."""
+        as the root of its volume, so that mounts show that directory."""
         access = self.limits(peer)
         if access is None or not access.volume:
             return found

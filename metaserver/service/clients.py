@@ -2,9 +2,8 @@
 
 An evicted client may use its cached data and its locks until it learns of the eviction or its
 session lease expires. So the session is only refused at first, and ends at the earlier of these
-moments. A client of any release shows that it has learned of the eviction: when its
-``ResumeSession`` is refused, it drops its cached state and sends ``OpenSession`` on the same
-connection.
+moments. A client shows that it has learned of the eviction: when its ``ResumeSession`` is refused,
+it drops its cached state and sends ``OpenSession`` on the same connection.
 """
 
 import heapq

@@ -1,7 +1,7 @@
 """Validates a client's request before it is logged or enters the leader's tables.
 
 ``apply`` answers any entry without raising. The leader validates nevertheless: what an
-operation accepts is fixed for a cluster version, and a refused request should not reach the log.
+operation accepts is fixed by the logs that exist, and a refused request should not reach the log.
 
 This module rejects values that no correct client sends, so one such value fails a whole batch. Each
 operation checks the limits that an application can exceed, such as the size of a file.

@@ -78,7 +78,8 @@ class FailedWriters:
             await self._doubt(session, free, recalls=False)
 
     async def _doubt_unrecorded(self, session: int) -> None:
-        """Doubt the files that the session may have written under grants of cluster version 3."""
+        """Doubt the files that the session has overwritten, if their chunks record no writer. The
+        grants from before an upgrade may have recorded none."""
         writers = self._state.writers
         handles = []
         inodes = set(self._state.overwritten_in(session))

@@ -165,7 +165,7 @@ class GrantChunk(Request[Done]):
     version: int
     cut: int
     writer: Since2[int] = 0
-    """The session that gets the grant, as for AddWriter. 0: none, or cluster version 3."""
+    """The session that gets the grant, as for AddWriter. 0: none, or not recorded in an old log."""
 
 
 @method(0x0307)

@@ -34,7 +34,7 @@
 | ``p`` chunk handle         | the number of versions that pin the chunk  |
 | ``h w u k q j a``          | locks: see ``table.py``                    |
 
-From cluster version 3 on:
+The keys that begin with a byte outside ASCII:
 
 | key                             | value (codec.pack)                                  |
 |---------------------------------|-----------------------------------------------------|
@@ -46,7 +46,7 @@ From cluster version 3 on:
 | 0x89 session                    | its budgets: see ``quotas.py``                      |
 | 0x90 to 0x94                    | the trash: see ``trash_records.py``                 |
 | 0x98 key, 0, epoch              | 1, or empty: see ``snapshots/preserved.py``         |
-| 0x99 handle or 0, inode, epoch  | a length: see ``snapshots/charges.py``           |
+| 0x99 handle or 0, inode, epoch  | a length: see ``snapshots/charges.py``              |
 | 0x9a epoch or 0                 | (bytes,) that this snapshot holds, or all of them   |
 | 0x9b                            | the last ``O`` key that was indexed afterwards, raw |
 | 0x9c volume                     | nothing: all its snapshots are to be removed        |
@@ -57,11 +57,6 @@ From cluster version 3 on:
 | 0xae                            | Rotation: see ``accesses.py``                       |
 | 0xaf role, number               | KeyRecord                                           |
 | 0xb2 to 0xb5                    | change feeds: see ``tables/feeds.py``               |
-
-From cluster version 4 on:
-
-| key                             | value (codec.pack)                                  |
-|---------------------------------|-----------------------------------------------------|
 | 0xbc handle, session            | the inode: see ``tables/chunk_writers.py``          |
 | 0xbd session, inode, handle     | nothing: the same record, by session                |
 | 0xc8 session                    | (machine, index of its end): ``tables/sessions.py`` |
@@ -69,22 +64,12 @@ From cluster version 4 on:
 | 0xca handle                     | nothing: rewritten in a lost history                |
 | 0xd0                            | the pins of backups: see ``tables/recovery.py``     |
 | 0xd1 index of a pin, handle     | the length of a chunk that only this pin holds      |
-
-From cluster version 5 on:
-
-| key                             | value (codec.pack)                                  |
-|---------------------------------|-----------------------------------------------------|
 | 0xd4 session                    | SilentSession: see ``tables/silent_sessions.py``    |
 | 0xd5 session                    | the inodes that this silent session may have open   |
 | 0xd6 session                    | nothing: this live session ends with its lease      |
 | 0xd7 server                     | GenerationRecord: see ``tables/servers.py``         |
 | 0xd8 volume                     | StateRecord: see ``tables/referrals.py``            |
 | 0xd9 id of a move               | Move                                                |
-
-From cluster version 6 on:
-
-| key                             | value (codec.pack)                                  |
-|---------------------------------|-----------------------------------------------------|
 | 0xda session                    | nothing: this silent session's locks are protected  |
 | 0xdb volume                     | RoleRecord: see ``tables/roles.py``                 |
 | 0xcb                            | (next alias, write floor): ``tables/aliases.py``    |

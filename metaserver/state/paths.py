@@ -12,7 +12,7 @@ DEPTH_MAX = 100
 
 def shown_path(tables: Tables, inode: int) -> str | None:
     """The path of an inode's primary link, safe for a terminal. None if the inode is deleted or
-    too deep, or before the migration, which adds the back references."""
+    too deep."""
     names: list[bytes] = []
     while inode != ROOT:
         link = next(tables.back_references.of(inode), None)

@@ -24,7 +24,7 @@ from .log_values import LogValues, Reference
 
 FORMAT = 2
 _UNCOMPRESSED_FORMAT = 1
-"""This format has no references either. Release 0.6 reads no other, and replays the log instead."""
+"""The format that release 0.6 wrote. It has no references either."""
 _FRAME = struct.Struct("<IQ")  # length of the body, checksum of the body
 _BLOCK_PAIRS = 256
 _BLOCK_BYTES = 256 * KIB

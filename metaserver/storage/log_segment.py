@@ -28,8 +28,7 @@ class Segment:
         self.first_index = header.first_index
         self.next_index = header.first_index
         self.may_grow = header.format == SEGMENT_FORMAT
-        """Whether records may be appended: an older release would misread new records after an old
-        header."""
+        """Whether records may be appended: all records of a file have the format of its header."""
         self.end = SEGMENT_HEADER_BYTES
         self.zeros = ZerosAhead(file)
         self._starts: array[int] | None = array("Q")

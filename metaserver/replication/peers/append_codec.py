@@ -29,10 +29,7 @@ def append_from_wire(message: Append, payload: Buffer) -> tuple[Append, list[Rec
         raise _malformed(f"announces {message.count} records and describes {len(outlines)}")
     for _, kind, length in outlines:
         if kind not in _KINDS:
-            raise _malformed(
-                f"has a record of the unknown kind {kind}: this member runs an older version of"
-                " TideFS; upgrade it"
-            )
+            raise _malformed(f"has a record of the unknown kind {kind}")
         if length < 0:
             raise _malformed(f"has a record of {length} bytes")
     length = sum(length for _, _, length in outlines)

@@ -43,7 +43,7 @@ def _replacement(leader: Leader) -> Iterator[Alert]:
             "AUTHORITY_REPLACEMENT_INCOMPLETE",
             WARNING,
             f"the replacement of the certificate authority waits for {behind or 'the metaservers'}",
-            f"start or upgrade what it waits for, or add `--force` to {COMMAND}",
+            f"start what it waits for, or add `--force` to {COMMAND}",
         )
     elif behind:
         yield Alert(

@@ -1,7 +1,7 @@
 """Back references: the names of each inode, so that its paths are found without a search.
 
-Each name has one, from cluster version 3 on. The first one of an inode in key order is its *primary
-link*. Snapshots preserve back references like names.
+Each name has one. The first one of an inode in key order is its *primary link*. Snapshots
+preserve back references like names.
 """
 
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""The records of the trash from cluster version 3 on, and their keys.
+"""The records of the trash, and their keys.
 
 | key                                   | value                                              |
 |---------------------------------------|----------------------------------------------------|
