@@ -347,3 +347,12 @@ def test_permission_change_within_a_batch_applies_to_later_deletions(trash):
     trash.apply(Reintegrate(log, 1, made), session=session, sequence=2)
     readers = {name: rights[2] for (_, name), rights in rights_below(trash, *hours(trash))}
     assert readers == {b"public": (1, 2, 3), b"private": (1,)}
+
+
+def test_nothing_is_retained_without_a_setting(new_cluster):
+    cluster = new_cluster()
+    file = cluster.file()
+    cluster.do(meta.Unlink(1, b"file"))
+    cluster.do(Reap([file]))
+    assert cluster.state.tables.inodes.get(file) is None
+    assert cluster.refused(SetTrash(0, 10**9)) is Code.INVALID

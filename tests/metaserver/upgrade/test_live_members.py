@@ -12,7 +12,7 @@ from tidefs.metaserver.state.records import CLUSTER_VERSION
 from tidefs.metaserver.upgrade import migration
 
 from ..conftest import Cluster
-from ..live import CLUSTER, until
+from ..live import CLUSTER, Metaserver, until
 from .old_group import OldGroup, refusal
 
 FILES = 19
@@ -197,3 +197,8 @@ async def test_a_member_with_an_old_state_catches_up(group_of, by_checkpoint):
     await group.hand_over(to=late)
     assert len(await client.names()) == FILES
     assert check(driver.state) == []
+
+
+async def test_a_new_cluster_serves_its_first_client_at_the_current_version(tmp_path, nursery):
+    client = await (await Metaserver(tmp_path, nursery).start()).client()
+    assert dict((await client.call(GetMetrics())).values)["cluster_version"] == CLUSTER_VERSION
