@@ -6,7 +6,7 @@ Each name is imported at its first use, because every command and server imports
 
 import importlib
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"
 
 TYPE_CHECKING = False  # type checkers take this name for true; importing `typing` takes time
 if TYPE_CHECKING:

@@ -59,8 +59,8 @@ class ChunkserverConfig(Config, frozen=True, kw_only=True):
     """The directory that holds ``authority.pem``, the certificate of the cluster's authority. The
     default is the ``identity`` directory. Requires ``identity``."""
     ready_file: str = ""
-    """A file to which the chunkserver writes its process id and addresses, as JSON, once it accepts
-    connections. Empty: no file is written."""
+    """A file to which the chunkserver writes its process id, addresses, release and protocol
+    version, as JSON, once it accepts connections. Empty: no file is written."""
     journal_segment: Size = Size(SEGMENT_BYTES)
     """The size of one file of the chunkserver's write-ahead journal. It must exceed the largest
     journal record, which is about 4,105 KiB."""

@@ -5,9 +5,8 @@ Each stateful part of the client has a method ``export`` that returns its part o
 method ``inherit`` that restores it in the successor. ``inherit`` changes only memory, because the
 predecessor may still resume. `docs/design/takeover.md` describes the procedure.
 
-Later releases must be able to read the record. A new field needs a default. Structures with
-``array_like`` are encoded without field names, and gain fields only at the end. Any other change
-needs a new ``FORMAT``.
+Both processes have the same protocol version (`fs/rpc/handshake.py`), so a release that changes the
+record raises that version.
 """
 
 from msgspec import Struct
@@ -17,10 +16,6 @@ from ..fs.messages.feed import Event
 from ..fs.messages.locations import ChunkLocation
 from ..fs.messages.locks import SetLock
 from ..fs.messages.referrals import Contact, Location
-
-FORMAT = 2
-"""A process refuses every other format. Release 0.5 sends 1, except for a mount that has followed a
-referral, whose record is as usable as one of release 0.6."""
 
 Ranges = list[tuple[int, int]]
 """Byte ranges, each with its start and its end."""
@@ -146,7 +141,7 @@ class ErrorRecord(Struct):
     files: list[int]
     directories: list[int]
     changed: list[int] = []
-    """All inodes of the lost change, also those that have a later error. Release 0.5 omits it."""
+    """All inodes of the lost change, also those that have a later error."""
 
 
 class VfsRecord(Struct):

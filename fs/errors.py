@@ -131,7 +131,7 @@ TABLE: dict[Code, Row] = {
         errno.EIO, False, "a repetition of a request that was already answered"
     ),
     Code.WRONG_CLUSTER: Row(errno.EIO, False, "that server belongs to another cluster"),
-    Code.WRONG_PROTOCOL: Row(errno.EPROTO, False, "no common protocol version"),
+    Code.WRONG_PROTOCOL: Row(errno.EPROTO, False, "the processes run different releases"),
     Code.MALFORMED: Row(errno.EBADMSG, False, "malformed data"),
     Code.UNKNOWN_METHOD: Row(errno.ENOSYS, False, "the server does not know this request"),
     Code.WRONG_ROLE: Row(errno.EIO, False, "that server has another role"),

@@ -508,13 +508,6 @@ GROUPS = (
                 "Continue the process, for example with `kill -CONT`",
             ),
             Check(
-                "UPGRADE_UNFINISHED",
-                NOTICE,
-                "Servers run different releases, or a metaserver that is down holds back the"
-                " cluster version",
-                "Upgrade or start the servers that the finding names",
-            ),
-            Check(
                 "ADDRESS_MISSING",
                 WARNING,
                 "The servers of DIR are configured to listen on an IP address that this machine"

@@ -41,10 +41,6 @@ TIB = 1024 * GIB
 
 # --- Network protocol ---
 
-PROTOCOL_VERSION_MIN = 3
-"""The oldest version of the RPC protocol that this release supports."""
-PROTOCOL_VERSION_MAX = 4
-"""The newest version of the RPC protocol that this release supports."""
 FRAME_HEADER_MAX_BYTES = 1 * MIB
 """The maximum size of the header of an RPC frame, which holds the fields of one message."""
 FRAME_PAYLOAD_MAX_BYTES = 4 * MIB

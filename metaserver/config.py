@@ -92,8 +92,8 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
     ``authority.pem`` and ``authority.key``. Requires the key ``identity``. Empty: the files are in
     the ``identity`` directory."""
     ready_file: str = ""
-    """A file to which the metaserver writes its process id and addresses, as JSON, once it listens.
-    Empty: no file."""
+    """A file to which the metaserver writes its process id, addresses, release and protocol
+    version, as JSON, once it listens. Empty: no file."""
     root_mode: int = 0o755
     """The permission bits of the root directory of a new cluster. It has no effect on an existing
     cluster."""

@@ -105,7 +105,8 @@ class MemberCluster:
         while True:
             await trio.sleep(REFERRAL_RESOLVE_MS / 1000)
             unlinked = [client for client in self.clients if not client.meta.is_linked]
-            self._refusal = next(filter(None, (client.meta.refusal for client in unlinked)), None)
+            refusals = (client.meta.refusal or client.meta.other_release for client in unlinked)
+            self._refusal = next(filter(None, refusals), None)
             if unlinked:
                 try:
                     await self.resolve()

@@ -130,6 +130,7 @@ class WriteBackProgress:
         self.is_ending = False
         self._logged = ""
         self._sending = ""
+        self._refusal = ""
 
     def set_ending(self) -> None:
         """Record that the mount point is unmounted, so that a user may be waiting for the
@@ -156,6 +157,7 @@ class WriteBackProgress:
             if self._sending and not write_back_state.unwritten_bytes:
                 write_back_state = write_back_state._replace(waits_for=self._sending)
             is_stalled = self._clients.is_stalled
+            self._report_refusal()
             if self.status_file is not None:
                 self.status_file.update(*write_back_state, is_stalled=is_stalled)
                 stores = self._clients.salvage.values()
@@ -178,6 +180,15 @@ class WriteBackProgress:
                 polls += 1
                 if polls % LOG_EACH == 0:
                     self._log(f"waiting for {waiting_for(*write_back_state)}")
+
+    def _report_refusal(self) -> None:
+        errors = filter(None, (client.meta.other_release for client in self._clients.home))
+        refusal = next((error.detail for error in errors), "")
+        if refusal and not self._refusal:
+            log.warning("paused: %s", refusal)
+        self._refusal = refusal
+        if self.status_file is not None:
+            self.status_file.set_refusal(refusal)
 
     def _record_unsent(self) -> None:
         self.losses.write(describe(self._clients.unsent(), self._clock.wall_ns()))

@@ -4,6 +4,8 @@ The files are in /run/tidefs for root, else in $XDG_RUNTIME_DIR/tidefs or in a p
 under the temporary directory. ``tidefs umount`` opens the file first and reads it until the process
 has exited. The process only unlinks the file on exit, so the open file still has the outcome.
 
+Other releases read the file too, to stop or to describe a mount: a field never changes its meaning.
+
 Files are named after the mount's device number. The kernel reuses that number immediately, while
 the previous process is still shutting down, so two mounts may briefly use the same names.
 """
@@ -101,6 +103,8 @@ class Status(msgspec.Struct, frozen=True):
     is_unmounted: bool = False
     """Whether the process has stopped serving the kernel."""
     release: str = ""
+    refusal: str = ""
+    """Why servers of another release refuse the mount, with the remedy."""
 
 
 class StatusFile:
@@ -154,6 +158,10 @@ class StatusFile:
     def set_disk_cache_trouble(self, trouble: str) -> None:
         """Record why the disk cache is bypassed."""
         self._change(disk_cache_trouble=_shortened(trouble))
+
+    def set_refusal(self, refusal: str) -> None:
+        """Record why servers of another release refuse the mount; empty if they do not."""
+        self._change(refusal=_shortened(refusal))
 
     def set_member_troubles(self, troubles: Sequence[str]) -> None:
         """Record the trouble of each member cluster, which may be empty."""

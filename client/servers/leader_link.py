@@ -623,6 +623,15 @@ class LinkKeeper:
 
     # --- errors -------------------------------------------------------------------------
 
+    @property
+    def other_release(self) -> TideError | None:
+        """The refusal by servers of another protocol version, unless a server accepts this client.
+        A client that has had a link keeps searching."""
+        if self._search is None or self.now is not None:
+            return None
+        errors = {error.code: error for error in self._search.errors.values()}
+        return None if Code.NOT_LEADER in errors else errors.get(Code.WRONG_PROTOCOL)
+
     def _fail_if_final(self) -> None:
         assert self._search is not None
         trouble = self._search.errors
@@ -630,8 +639,9 @@ class LinkKeeper:
         if self._ever_linked:
             is_final = self._is_revoked(trouble)
         else:
+            is_other_release = self.other_release is not None  # even if some members are down
             is_final = all(
-                address in trouble and trouble[address].code in FINAL_ERRORS
+                address in trouble and (is_other_release or trouble[address].code in FINAL_ERRORS)
                 for address in addresses
             ) and all(  # the configured addresses may belong to another cluster by now
                 address in trouble and trouble[address].code is not Code.NOT_LEADER

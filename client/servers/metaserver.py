@@ -148,6 +148,11 @@ class MetaClient:
         return self._links.final_error
 
     @property
+    def other_release(self) -> TideError | None:
+        """The refusal by servers of another protocol version, while it lasts."""
+        return self._links.other_release
+
+    @property
     def trouble(self) -> str:
         """A description of why requests are not being answered; empty if they are."""
         link = self._links.current

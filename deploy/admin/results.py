@@ -38,7 +38,7 @@ class Scrub:
 class Server:
     """One server. ``pid`` is 0 if it is not running. ``state``: the role of a metaserver in the
     group (leader, follower, learner, ...), or up, down, unreachable. ``release``: such as
-    "0.7.0" or "0.6 or older"; empty if it is not known."""
+    "0.8.0"; empty if it is not known."""
 
     role: str
     id: str

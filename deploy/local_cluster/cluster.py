@@ -17,7 +17,7 @@ from ...client.mount.status_file import runtime_directory
 from ...fs import local_paths
 from ...fs.access.keyring import IDENTITY
 from ...fs.discovery.members_file import read_known_members
-from ...fs.errors import Code
+from ...fs.errors import Code, TideError
 from ...fs.imports import on_demand
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.messages.known_members import KnownMembers
@@ -25,6 +25,7 @@ from ...fs.messages.locations import ServerAddress
 from ...fs.ports import ballast
 from ...fs.ports.network_real import UNIX_PATH_MAX_BYTES
 from ...fs.ports.randomness import RealRandomness
+from ...fs.rpc.handshake import COMMAND, Side, check_versions
 from ..terminal.console import shell_word
 from ..terminal.exits import Exit, Failure
 from . import access, data_directories
@@ -74,6 +75,13 @@ class Started(NamedTuple):
 
     names: list[str]
     failures: dict[str, Failure]
+
+
+class _Ready(msgspec.Struct):
+    """Part of a ready file. Releases up to 0.7 write neither field."""
+
+    release: str = ""
+    protocol_version: int = 0
 
 
 class Cluster:
@@ -186,6 +194,22 @@ class Cluster:
         }
         return {name: pid for name, pid in pids.items() if pid is not None}
 
+    def check_release(self) -> None:
+        """Raise Failure if a member runs a release with which this one cannot work."""
+        running = self.running()
+        for member in (member for member in self.file.members if member.name in running):
+            try:
+                text = (self.member_directory(member) / "ready").read_bytes()
+                ready = msgspec.json.decode(text, type=_Ready)
+            except (OSError, msgspec.DecodeError):
+                continue  # it is starting, or belongs to another user: the handshake decides
+            try:
+                server = Side(member.role, ready.protocol_version, ready.release)
+                check_versions(server, Side(COMMAND))
+            except TideError as error:
+                message = f"{self.member_directory(member)}: {error.detail}"
+                raise Failure(Exit.FAILURE, message, code=error.code) from None
+
     def running_with_old_access(self) -> list[str]:
         """The running members of a secured cluster that were started without TLS, or on other
         addresses."""
@@ -247,6 +271,7 @@ class Cluster:
         the result, as is that of a chunkserver without its disk. Any other failure is raised.
         A user other than the owner starts nothing, and can only use the servers that run.
         """
+        self.check_release()
         if other_owner(self.directory) is not None and self.running():
             return Started([], {})
         check_owner(self.directory)

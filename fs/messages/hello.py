@@ -1,4 +1,8 @@
-"""The handshake: the role, cluster and protocol versions of both sides."""
+"""The handshake: the role, cluster and protocol version of both sides.
+
+``Hello`` and ``Refusal`` are frozen: all releases read them, to tell each other why they cannot
+work together. Their fields, and the frames that carry them, never change.
+"""
 
 from .base import Message
 
@@ -12,17 +16,19 @@ ANY_CLUSTER = ""
 
 
 class Hello(Message):
-    """The first message of the side that connected."""
+    """The first message of the side that connected. Both versions are its protocol version, except
+    in releases up to 0.7, which state a range and no ``release``."""
 
     version_min: int
     version_max: int
     cluster: str
     role: str
     server: int  # the id of the sender, 0 for a client
+    release: str = ""
 
 
 class Welcome(Message):
-    """The answer of the side that accepted the connection, with the protocol version to use."""
+    """The answer of the side that accepted the connection."""
 
     version: int
     cluster: str

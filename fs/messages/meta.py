@@ -224,11 +224,6 @@ class Status(Message):
     has_referrals: Since2[bool] = False
     repair: Since2[RepairProgress | None] = None
     """None unless chunks are being re-replicated."""
-    cluster_version: Since2[int] = 0
-    cluster_version_max: Since2[int] = 0
-    """The newest cluster version that the leader supports; 0: it states neither."""
-    older_sessions: Since2[int] = 0
-    """The number of sessions whose clients run an older release than the leader."""
 
 
 # --- reads -----------------------------------------------------------------------------------

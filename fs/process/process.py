@@ -26,6 +26,8 @@ from ..log import set_up
 from ..ports import ballast
 from ..ports.clock import Clock
 from ..ports.replace_file import replace_file_blocking
+from ..releases import THIS_RELEASE
+from ..rpc.handshake import PROTOCOL_VERSION
 from .identity import LOCK
 from .local_mounts import sync_mounts
 
@@ -156,7 +158,13 @@ async def stop_at_signal(
 def write_ready_file(path: str, addresses: list[str]) -> None:
     """Signal readiness to the parent process by writing the configured ``ready_file``."""
     if path:
-        line = json.dumps({"pid": os.getpid(), "addresses": addresses}) + "\n"
+        facts = {
+            "pid": os.getpid(),
+            "addresses": addresses,
+            "release": THIS_RELEASE,
+            "protocol_version": PROTOCOL_VERSION,
+        }
+        line = json.dumps(facts) + "\n"
         replace_file_blocking(Path(path), line.encode(), mode=0o666, durable=False)
 
 

@@ -56,7 +56,7 @@ from ..messages.base import (
 )
 from ..messages.hello import CLIENT, Hello, Welcome
 from .frames import EMPTY, Frame, encode
-from .handshake import Identity, check_welcome, describe, shown, welcome
+from .handshake import Identity, check_welcome, describe, explained, shown, welcome
 
 MS = 1_000_000
 SEEN_WINDOW = (1 << 4 * CREDITS_PER_CONNECTION) - 1
@@ -391,7 +391,7 @@ class Connection:
                 self.transferred = convert(int, header[1])
             elif what == REFUSAL:
                 _, code, detail = header
-                raise RefusedError(_code(code), _detail_text(detail))
+                raise self._refusal(TideError(_code(code), _detail_text(detail)))
             else:
                 self._greeted(what, header[1])
         except (TypeError, ValueError, LookupError):
@@ -399,6 +399,11 @@ class Connection:
                 Code.MALFORMED, f"the header of a frame is invalid: {shown(header)}"
             ) from None
         return None
+
+    def _refusal(self, error: TideError) -> RefusedError:
+        if self._hello is not None and self.state is State.GREETING:
+            error = explained(error, self._hello, self._expected_role)
+        return RefusedError(error.code, error.detail)
 
     def _greeted(self, what: object, fields: object) -> None:
         if self.state is _OPEN and what in (HELLO, WELCOME):

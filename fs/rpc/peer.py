@@ -46,7 +46,7 @@ from .connection import (
     State,
 )
 from .frames import EMPTY, FrameReader
-from .handshake import TOO_OLD, Identity
+from .handshake import Identity
 from .wakeups import Waiter, WakeupEvent
 
 __all__ = ["Handler", "Identity", "Incoming", "Mutation", "Peer", "connect", "no_requests", "serve"]
@@ -632,10 +632,7 @@ async def _opened_or_closed(peer: Peer) -> None:
         both.start_soon(until, peer._closed)
         both.start_soon(until, peer._opened)
     if peer.closed and peer._refused is not None:
-        detail = f"{peer.name}: {peer._refused.detail}"
-        if peer._refused.code is Code.WRONG_PROTOCOL:  # an old server cannot name the releases
-            detail += f". {TOO_OLD}"
-        raise peer._refused.copy(detail)
+        raise peer._refused.copy(f"{peer.name}: {peer._refused.detail}")
     if peer.closed:
         raise TideError(Code.DISCONNECTED, f"{peer.name}: {peer._reason}")
 

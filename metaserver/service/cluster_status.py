@@ -10,7 +10,6 @@ from ...fs.messages.meta import GetSpace, Space, Status
 from ...fs.messages.quotas import Owner, OwnerKind
 from ...fs.messages.volumes import Volume, VolumeState
 from ...fs.process.quantities import format_size
-from ...fs.releases import THIS_RELEASE, release_order
 from ..sessions.coherence import Answered
 from ..state.quota_reads import free_bytes_of_owners, owner_notes
 from ..state.read_requests import Answer
@@ -125,17 +124,6 @@ def status(leader: Leader, *, limited: bool) -> Status:
         in_maintenance=sorted(leader.windows.remaining_ms()),
         has_referrals=any(record.location for record in leader.state.tables.volume_states.all()),
         repair=leader.maintenance.repair_progress(),
-        cluster_version=totals.version,
-        cluster_version_max=totals.version,
-        older_sessions=_older_sessions(leader),
-    )
-
-
-def _older_sessions(leader: Leader) -> int:
-    return sum(
-        sessions
-        for release, sessions in leader.sessions.sessions_by_release().items()
-        if release and release_order(release) < release_order(THIS_RELEASE)
     )
 
 

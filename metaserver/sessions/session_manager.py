@@ -6,7 +6,6 @@ hold. Until all have done so, nothing is deleted that one of them may have open.
 
 import logging
 import math
-from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 
 import trio
@@ -195,10 +194,6 @@ class SessionManager:
     def client_release(self, session: int) -> str:
         """The release of the session's client; empty if unknown."""
         return self._releases.get(session, "")
-
-    def sessions_by_release(self) -> Counter[str]:
-        """The number of sessions of each release."""
-        return Counter(self._releases.values())
 
     def internal_errors_of(self, session: int) -> InternalErrors | None:
         """The internal errors in the session's last KeepAlive."""

@@ -1,8 +1,8 @@
 """The messages between a predecessor and a successor, on a Unix stream socket.
 
 A frame is its length in four bytes, followed by an ``_Envelope`` in MessagePack. Descriptors travel
-with the length (SCM_RIGHTS in unix(7)). The rules of `client/takeover_record.py` apply to the
-messages too.
+with the length (SCM_RIGHTS in unix(7)). The envelope is frozen, so that processes of different
+protocol versions can refuse each other.
 """
 
 import os
@@ -18,8 +18,9 @@ from msgspec import Struct
 
 from ....fs.attributes import Attributes
 from ....fs.errors import Code, TideError
-from ....fs.messages.base import for_version_1
-from ...takeover_record import FORMAT, MemberRecord, MountRecord
+from ....fs.releases import THIS_RELEASE
+from ....fs.rpc.handshake import COMMAND, MOUNT, PROTOCOL_VERSION, Side, check_versions
+from ...takeover_record import MemberRecord, MountRecord
 
 _LENGTH = struct.Struct(">I")
 _CREDENTIALS = struct.Struct("iII")
@@ -86,9 +87,12 @@ M = TypeVar("M", bound=Message)
 
 
 class _Envelope(Struct):
+    """``format`` is the protocol version. Releases up to 0.7 send 1 or 2, and no ``release``."""
+
     format: int
     descriptors: list[str]
     message: msgspec.Raw
+    release: str = ""
 
 
 class Peer(NamedTuple):
@@ -126,8 +130,10 @@ class TakeoverChannel:
 
     def send(self, message: Message, descriptors: Mapping[str, int], deadline_s: float) -> None:
         """Send a message by the deadline, on trio's clock. Raises ClosedError."""
-        raw = msgspec.Raw(msgspec.msgpack.encode(for_version_1(message)))
-        body = msgspec.msgpack.encode(_Envelope(FORMAT, list(descriptors), raw))
+        raw = msgspec.Raw(msgspec.msgpack.encode(message))
+        body = msgspec.msgpack.encode(
+            _Envelope(PROTOCOL_VERSION, list(descriptors), raw, THIS_RELEASE)
+        )
         try:
             self._socket.settimeout(max(deadline_s - trio.current_time(), 0))
             socket.send_fds(self._socket, [_LENGTH.pack(len(body))], list(descriptors.values()))
@@ -187,18 +193,9 @@ class TakeoverChannel:
 def _decode(body: bytearray) -> tuple[_Envelope, Message]:
     try:
         envelope = msgspec.msgpack.decode(body, type=_Envelope)
-        if envelope.format > FORMAT:
-            raise TideError(
-                Code.NOT_SUPPORTED,
-                f"the other client is of a later release, with takeover format {envelope.format}:"
-                " use that release, or unmount and mount again",
-            )
-        if envelope.format < FORMAT:
-            raise TideError(
-                Code.NOT_SUPPORTED,
-                "a takeover between release 0.7 and release 0.5 or earlier is not possible: take"
-                " the mount over with each release in between first, or unmount and mount again",
-            )
+        # The predecessor speaks first, so only a successor meets another version.
+        version = envelope.format if envelope.release else 0
+        check_versions(Side(MOUNT, version, envelope.release), Side(COMMAND))
         return envelope, msgspec.msgpack.decode(envelope.message, type=Message)
     except msgspec.DecodeError as error:
         raise TideError(

@@ -105,7 +105,9 @@ class GroupView(NamedTuple):
         return now is not None and 2 * len(self.up() & {*now.voters}) > len(now.voters)
 
     def refuses(self) -> bool:
-        """Whether all members fail with permanent errors, so that waiting is pointless."""
+        """Whether the members fail with permanent errors, so that waiting is pointless."""
+        if self.other_release() is not None:
+            return True
         errors = [member.error for member in self.members]
         return all(error is not None and error.code not in RETRYABLE for error in errors)
 
@@ -131,12 +133,15 @@ class GroupView(NamedTuple):
 
     def denial(self) -> TideError | None:
         """The error of a member that denies this machine access, if no member accepts it."""
-        errors = (
-            []
-            if self.up()
-            else [member.error for member in self.members if member.error is not None]
-        )
-        return next((error for error in errors if error.code is Code.ACCESS_DENIED), None)
+        return self._refusal(Code.ACCESS_DENIED)
+
+    def other_release(self) -> TideError | None:
+        """The error of a member of another protocol version, if no member accepts this process."""
+        return self._refusal(Code.WRONG_PROTOCOL)
+
+    def _refusal(self, code: Code) -> TideError | None:
+        errors = [] if self.up() else [member.error for member in self.members]
+        return next((error for error in errors if error is not None and error.code is code), None)
 
     def find(self, server: int) -> MemberView | None:
         """The member with this id."""
@@ -294,8 +299,8 @@ async def leader_status(observer: GroupObserver) -> tuple[Status | TideError, Gr
 
 def no_leader_error(view: GroupView) -> TideError:
     """Return an error that explains why the group has no leader."""
-    if (denial := view.denial()) is not None:
-        return denial
+    if (refusal := view.denial() or view.other_release()) is not None:
+        return refusal
     up = view.up()
     configuration = view.configuration
     if configuration is None:

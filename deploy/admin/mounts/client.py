@@ -144,9 +144,11 @@ async def _connected(
         except TideError as error:
             if (stopped := _stopped_status(mount)) is not None:
                 raise Failure(Exit.FAILURE, status_file.describe_stopped(stopped)) from None
+            if error.code is Code.WRONG_PROTOCOL:
+                raise Failure(Exit.FAILURE, f"{point}: {error.detail}") from None
             raise Failure(
                 Exit.FAILURE,
-                f"the process of {point} does not answer ({error.detail}): it has ended, hangs,"
-                " or is of an older release; unmount it and mount it again",
+                f"the process of {point} does not answer ({error.detail}): it has ended or hangs;"
+                " unmount it and mount it again",
             ) from None
         return await work(MountClient(point, peer, reconnect))

@@ -43,7 +43,6 @@ from ..leader.target import Target
 from ..mounts.call import SilentProcessError, call_mount
 from ..mounts.client import connection_of
 from ..results import Mount, MountConnection, Server
-from .upgrade_progress import upgrade_alerts, upgrade_notes
 
 if TYPE_CHECKING:
     from . import member_health
@@ -138,8 +137,8 @@ def _no_status_alert(error: TideError, view: GroupView) -> Alert:
             return from_sentence("NO_ACCESS", ERROR, why, separator=". " if ". " in why else ": ")
         return Alert("NO_ACCESS", ERROR, why, "enrol this machine with `tidefs access add`")
     if error.code is Code.WRONG_PROTOCOL:
-        remedy = "check the address, and upgrade the side that runs the older release"
-    elif error.code in (Code.WRONG_CLUSTER, Code.WRONG_ROLE):
+        return from_sentence("NO_LEADER", ERROR, why, separator="; ")
+    if error.code in (Code.WRONG_CLUSTER, Code.WRONG_ROLE):
         remedy = "name a metaserver of this cluster"
     elif not view.up():
         why = f"no metaserver answers: {why}"
@@ -336,6 +335,8 @@ def add_mount_findings(report: StatusDraft) -> None:
     for point in (mount.mount_point for mount in report.mounts):
         mount = mountinfo.mount_at(point)
         status = None if mount is None else status_file.status_of(mount)
+        if status is not None and status.refusal:
+            report.notes.append(f"{point} is paused: {status.refusal}")
         if status is not None and status.has_missed_events:
             report.notes.append(
                 f"inotify on {point} has missed changes from other machines: `tidefs stats"
@@ -449,17 +450,13 @@ def name_servers(report: StatusDraft, target: Target) -> None:
     report.rename(target.with_names)
 
 
-def _add_releases(report: StatusDraft, answer: Status | TideError, view: GroupView) -> None:
-    """Fill in the releases that the metaservers have stated, and add what remains of an upgrade."""
+def _add_releases(report: StatusDraft, view: GroupView) -> None:
+    """Fill in the releases that the metaservers have stated."""
     stated = {member.id: member.release for member in view.members}
     report.servers = [
         replace(server, release=stated.get(server.id, "")) if server.role == METASERVER else server
         for server in report.servers
     ]
-    if not isinstance(answer, TideError):
-        for alert in upgrade_alerts(report.servers, answer):
-            report.add(alert)
-        report.notes += upgrade_notes(answer)
 
 
 async def observe_status(
@@ -491,7 +488,7 @@ def _report(target: Target, answer: Status | TideError, view: GroupView) -> Stat
     else:
         add_mounts(report, target)
     name_servers(report, target)
-    _add_releases(report, answer, view)
+    _add_releases(report, view)
     for member in view.members:
         for alert in member_alerts(target, member):
             report.add(alert)

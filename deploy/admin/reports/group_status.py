@@ -190,7 +190,7 @@ def _problems(target: Target, view: GroupView, planned: Collection[int]) -> list
     if view.leader is None:
         error = no_leader_error(view)
         found.append(target.with_names(error.detail or str(error)))
-    if view.denial() is not None:
+    if view.denial() or view.other_release():
         return found  # the state of the members is unknown to this machine
     for member in _in_order(target, view):
         if member.status is not None or member.server not in planned:

@@ -31,11 +31,11 @@ class MemberMetrics(NamedTuple):
 
 
 async def collect(target: Target, observer: GroupObserver) -> list[MemberMetrics]:
-    """Query all known members in parallel. Raises the refusal if the access of this machine does
-    not allow the query: a member that refuses is not down."""
+    """Query all known members in parallel. Raises the refusal if the access or the release of
+    this machine does not allow the query: a member that refuses is not down."""
     view = await observer.observe()
-    if (denial := view.denial()) is not None:
-        raise denial
+    if (refusal := view.denial() or view.other_release()) is not None:
+        raise refusal
     members = [member for member in view.members if member.server]
     found: dict[int, MemberMetrics] = {}
     refusals: list[TideError] = []

@@ -124,6 +124,7 @@ def up(
                 f"the cluster in {path} was created without this address: `tidefs access enable"
                 f" {path} --address {address}` changes that",
             )
+        cluster.check_release()
         lock = context.with_resource(sole_supervisor(path)) if foreground else None
         former = cluster.format_replaced(replaced, echo)
         if not keeps_running(path):  # a full disk must not prevent a restart
