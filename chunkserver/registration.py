@@ -231,7 +231,6 @@ class Reporter:
                 total_bytes,
                 free_bytes,
                 self._labels,
-                stores_ends=True,
                 release=THIS_RELEASE,
             )
             while (answer := await peer.call(request(self._generation.number))).later_generation:

@@ -167,7 +167,7 @@ class _Paths:
                 found = (await self._leader.call(GetNames([directory], 0, 0, 0))).found
                 return (found[0].directory, found[0].name) if found else (0, b"")
             except TideError as error:
-                if error.code not in (Code.WRONG_ROLE, Code.NOT_SUPPORTED):  # as for limited access
+                if error.code is not Code.WRONG_ROLE:  # as for limited access
                     raise
                 self._has_names = False
         return await parent_of(self._leader, directory), HIDDEN_NAME

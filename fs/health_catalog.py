@@ -171,7 +171,7 @@ GROUPS = (
                 WARNING,
                 "The cluster's replica count is below 3, and also below the number of machines"
                 " with chunkservers. The severity is notice if an administrator has set that"
-                " count, if every volume has its own count, or if the cluster version is below 3",
+                " count, or if every volume has its own count",
                 "Raise or confirm the count with `tidefs cluster set SOURCE --replicas N`",
             ),
             Check(
@@ -451,7 +451,7 @@ GROUPS = (
                 "AUTHORITY_REPLACEMENT_INCOMPLETE",
                 WARNING,
                 "A replacement of the authority waits for the machines that the finding names",
-                "Start or upgrade these machines, or continue without them: `tidefs access"
+                "Start these machines, or continue without them: `tidefs access"
                 " replace-authority --force`",
             ),
             Check(

@@ -151,8 +151,6 @@ class DiskAdministration:
         old = await read_label(disk, own, path, any_server=True)
         if old.owner == own.server:
             return await self._add(path)
-        if not in_service:  # it would list this server
-            raise TideError(Code.NOT_SUPPORTED, "the leader cannot check adoptions: upgrade it")
         if (old.owner, old.id) in in_service or (old.owner, ONLY_DISK) in in_service:
             raise TideError(
                 Code.IN_USE,

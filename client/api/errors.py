@@ -16,7 +16,6 @@ ATTEMPTS_MAX = 32
 _PLAIN = frozenset({Code.NO_ENTRY, Code.EXISTS, Code.NOT_A_DIRECTORY, Code.IS_A_DIRECTORY})
 """The details of these errors name only inodes, which say less than the path."""
 _UNREACHABLE = frozenset({Code.DISCONNECTED, Code.NOT_LEADER, Code.UNAVAILABLE})
-_UPGRADE = "the metaservers run an earlier release, which cannot do this: upgrade them first"
 
 
 class ConflictError(OSError):
@@ -60,8 +59,6 @@ def os_error(error: TideError, filename: Any = None, filename2: Any = None) -> O
     elif code is Code.CURSOR_EXPIRED:
         kind = CursorExpiredError
         text = str(error)
-    elif code is Code.UNKNOWN_METHOD:
-        text = _UPGRADE
     elif error.data.is_moved:
         kind = MovedError
         text = f"{os.strerror(number)} ({detail})"

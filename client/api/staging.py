@@ -224,30 +224,11 @@ class AsyncStagedFile(AsyncFile):
         await self._inherit(old)
         expected = (0, 0) if self._goal.if_version is None else (old.inode, old.data_version)
         core = self._vfs.core
-        try:
-            request = Replace(self._inode, place.directory.inode, place.name, *expected)
-            reply = await core.meta.call(request)
-        except TideError as error:
-            if error.code is not Code.UNKNOWN_METHOD or self._goal.if_version is not None:
-                raise
-            return await self._replace_by_rename(place)
+        request = Replace(self._inode, place.directory.inode, place.name, *expected)
+        reply = await core.meta.call(request)
         core.metadata.absorb(reply.attributes, own=True)
         core.metadata.lost_name(reply.displaced)
         return reply.attributes
-
-    async def _replace_by_rename(self, place: ResolvedPath) -> Attributes:
-        """Replace a file before cluster version 3. A crash can leave the temporary name behind."""
-        vfs = self._vfs
-        directory = place.directory.inode
-        temporary = b".tidefs-put-%x" % self._inode
-        await settled(vfs.link(self._inode, directory, temporary))
-        try:
-            await settled(vfs.rename(directory, temporary, directory, place.name, 0))
-        except TideError:
-            with suppress(TideError):
-                await settled(vfs.unlink(directory, temporary))
-            raise
-        return (await settled(vfs.getattr(self._inode, None))).attributes
 
     async def _inherit(self, old: Attributes) -> None:
         """Take over the owner, group, mode and ACL of the replaced file, where the user may."""

@@ -33,7 +33,7 @@ async def open_feed(
     includes earlier changes, if the volume had a feed then.
 
     Raises CURSOR_EXPIRED, INVALID for any other unusable cursor, ACCESS_DENIED, NOT_A_DIRECTORY,
-    STALE_HANDLE, or NOT_SUPPORTED if the servers must be upgraded.
+    or STALE_HANDLE.
     """
     check_cursor(since)
     request = OpenFeed(directory, since or "", user.uid, list(user.groups), ago_ms)

@@ -24,7 +24,7 @@ from ...fs.limits import (
     SHARED_CHUNKS_MAX,
 )
 from ...fs.messages.locations import ChunkLocation
-from ...fs.messages.meta import SHARING_VERSION, Commit, Extents, NewChunk, ShareData
+from ...fs.messages.meta import Commit, Extents, NewChunk, ShareData
 from ...fs.snapshot_inodes import is_in_snapshot, is_in_trash
 from ..cache.intervals import IntervalSet
 from .backend import Backend, extents, fetch_layout, under_locks
@@ -57,8 +57,7 @@ class Cloner:
 
     def can_share(self, source: File) -> bool:
         """Whether other files can share the chunks of a file."""
-        is_frozen = is_in_snapshot(source.inode) and not is_in_trash(source.inode)
-        return is_frozen and self._backend.meta.cluster_version >= SHARING_VERSION
+        return is_in_snapshot(source.inode) and not is_in_trash(source.inode)
 
     def smallest_range(self, source: File) -> int:
         """A shorter range is copied faster by the kernel. Sharing needs no space, so it is used for

@@ -23,7 +23,6 @@ from ...fs.errors import Code, TideError
 from ...fs.flight_recorder import recorder
 from ...fs.limits import CALL_TIMEOUT_MS, CHUNK_BYTES, INLINE_MAX_BYTES, SYNCS_IN_FLIGHT_MAX
 from ...fs.messages.meta import (
-    RETURN_GRANTS_VERSION,
     Commit,
     GetContent,
     GetSpace,
@@ -176,11 +175,8 @@ class Committer:
 
     async def _report_resent(self, file: File) -> None:
         """Invalidate the data that other clients may have read while resent data was missing."""
-        if self._backend.meta.cluster_version >= RETURN_GRANTS_VERSION:
-            self._pusher.grants.abandoned(file)
-            await self._pusher.grants.reported(file)
-        elif not file.is_cached_whole:  # a new content version would outdate open containers
-            await self.report_overwrite(file, file.server_mtime_ns)
+        self._pusher.grants.abandoned(file)
+        await self._pusher.grants.reported(file)
         file.writes.unsynced.was_resent = False
 
     def stage(self, file: File, inline_base: int, retry: Retry | None) -> Awaitable[Staged | None]:
@@ -335,9 +331,9 @@ class Committer:
         with trio.move_on_after(CALL_TIMEOUT_MS / 1000, shield=True), suppress(TideError):
             self._backend.absorb((await self._send(request, session=None)).attributes)
 
-    async def report_overwrite(self, file: File, mtime_ns: int | None = None) -> None:
+    async def report_overwrite(self, file: File) -> None:
         """Like ``invalidate_others``, for a write that succeeds only if this does."""
-        request = Commit(file.inode, 0, mtime_ns, [], [], 0, data_changed=True)
+        request = Commit(file.inode, 0, None, [], [], 0, data_changed=True)
         try:
             reply = await under_locks(file, partial(self._send, request))
         except TideError as error:

@@ -34,7 +34,6 @@ from ...fs.messages.chunk import SyncedEnd
 from ...fs.messages.locations import ChunkLocation
 from ...fs.messages.locks import GetSessionLocks
 from ...fs.messages.meta import (
-    RETURN_GRANTS_VERSION,
     GetContent,
     GetSpace,
     Layout,
@@ -116,8 +115,7 @@ class HeldGrants:
         done = trio.Event()
         self._sending.update(dict.fromkeys(inodes, done))
         try:
-            if self._backend.meta.cluster_version >= RETURN_GRANTS_VERSION:
-                await self._backend.meta.call(ReturnGrants(inodes, failed))
+            await self._backend.meta.call(ReturnGrants(inodes, failed))
             self._failed.difference_update(inodes)
         finally:
             for inode in inodes:

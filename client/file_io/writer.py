@@ -35,7 +35,7 @@ from ...fs.limits import (
     WRITE_BEHIND_BYTES,
     WRITE_BEHIND_MAX_BYTES,
 )
-from ...fs.messages.meta import RETURN_GRANTS_VERSION, Node, SetAttributes
+from ...fs.messages.meta import Node, SetAttributes
 from ..cache.intervals import Range
 from ..modlog.log import Staged
 from ..salvage.changes import LostChange
@@ -287,9 +287,6 @@ class Writer:
 
     async def flush_write(self, file: File) -> None:
         """Commit the write(2) that was just made without a write lease: see `write_once.py`."""
-        if self._backend.meta.cluster_version < RETURN_GRANTS_VERSION:
-            await self.flush(file)
-            return
         once = write_once.WriteOnce(self._backend.chunks, file.writes.unsynced)
         # A cached layout would not have the current size, which decides what may be sent twice.
         file.forget_layout()

@@ -33,7 +33,7 @@ from ...fs.messages.meta import (
     GetXattr,
     ReadDirectory,
 )
-from ...fs.messages.modlog import TRANSACTIONS_VERSION, Guard
+from ...fs.messages.modlog import Guard
 from ...fs.messages.names import GetNames
 from ...fs.messages.tails import GetKeptTail, KeptTail
 from ...fs.replicated_limits import GUARDS_MAX
@@ -130,8 +130,6 @@ class Replay:
         return list(takewhile(fits, records))
 
     def _is_alone(self, record: Record) -> bool:
-        if self._meta.cluster_version < TRANSACTIONS_VERSION:
-            return True
         return self._needs_lease(record) or record.after[0].inode in self.set_aside
 
     def _needs_lease(self, record: Record) -> bool:
@@ -144,10 +142,8 @@ class Replay:
             return False
         return not (self._log.is_new(record.file.inode) or record.file.inode in self._log.parked)
 
-    def guards(self, batch: Iterable[Record]) -> list[Guard] | None:
+    def guards(self, batch: Iterable[Record]) -> list[Guard]:
         """``Reintegrate.guards`` for a batch."""
-        if self._meta.cluster_version < TRANSACTIONS_VERSION:
-            return None
         inodes = (inode for record in batch for inode in self._rule.inodes_of(record))
         return self._versions.guards(inodes)
 
@@ -159,8 +155,6 @@ class Replay:
 
     async def _observe(self, batch: Sequence[Record], session: int) -> None:
         versions = self._versions
-        if self._meta.cluster_version < TRANSACTIONS_VERSION:
-            versions.outdate()
         if self._tails.of_expired_sessions:
             await self._learn_tails(batch, session)
         if self._needs_lease(batch[0]):

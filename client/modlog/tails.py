@@ -19,7 +19,7 @@ from ...fs.imports import on_demand
 from ...fs.messages.base import Request
 from ...fs.messages.locations import ChunkLocation
 from ...fs.messages.meta import NewChunk
-from ...fs.messages.tails import OPEN_TAILS_VERSION, CloseTail, OpenTail
+from ...fs.messages.tails import CloseTail, OpenTail
 from ...fs.replicated_limits import OPEN_TAILS_PER_SESSION_MAX
 from ..servers.inflight import UnansweredError
 from ..servers.interface import MetaServers
@@ -73,8 +73,7 @@ class Tails:
         self._count(inode, max(left, 1))
         earlier = self.open.get(inode)
         has_room = len(self.open) < OPEN_TAILS_PER_SESSION_MAX if earlier is None else True
-        is_available = self._is_enabled and self._meta.cluster_version >= OPEN_TAILS_VERSION
-        if left or inode in self._opening or not (has_room and is_available):
+        if left or inode in self._opening or not (has_room and self._is_enabled):
             return
         if earlier is not None:
             # The request replaces that tail, which must neither have an unlogged size nor get one.

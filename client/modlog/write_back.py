@@ -572,7 +572,7 @@ def _record_of(
     if type(request) is Create:  # the open is reported when the lease ends
         may_open = not request.exclusive
         request = replace(request, open=False, exclusive=True)
-    elif isinstance(request, Commit | Publish):  # gives this ctime at every cluster version
+    elif isinstance(request, Commit | Publish):  # gives this ctime
         now_ns = predicted.after[0].ctime_ns
     data = b"".join(payload)
     return Record(request, data, now_ns, predicted.before, predicted.after, may_open=may_open)

@@ -11,7 +11,6 @@ from contextlib import suppress
 import trio
 
 from ...fs.errors import TideError
-from ...fs.messages.locks import RECLAIM_VERSION
 from ...fs.messages.meta import CheckHistory, CloseSession, GetReply, Position
 from ..client import Client
 from ..servers.metaserver import MetaClient
@@ -37,7 +36,7 @@ async def keep_listed(clients: Sequence[Client], status_file: StatusFile) -> Non
 
 async def sessions_of(metas: Sequence[MetaClient]) -> Sessions | None:
     """The sessions of these clients; None if no history is known to contain them."""
-    if not metas or not all(m.is_linked and m.cluster_version >= RECLAIM_VERSION for m in metas):
+    if not metas or not all(meta.is_linked for meta in metas):
         return None
     ids = [meta.session for meta in metas]
     meta = metas[0]
@@ -61,8 +60,7 @@ async def end_sessions(meta: MetaClient, dead: Sessions) -> None:
 
 
 async def _end(meta: MetaClient, dead: Sessions, session: int) -> None:
-    is_same = (meta.cluster, meta.history) == (dead.cluster, dead.history)
-    if not is_same or meta.cluster_version < RECLAIM_VERSION:
+    if (meta.cluster, meta.history) != (dead.cluster, dead.history):
         return
     if not (await meta.relay(CheckHistory(dead.position))).continues:
         return  # session ids repeat in a restored copy

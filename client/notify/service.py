@@ -272,10 +272,7 @@ class _Service:
                 self._covered.set()
                 if not self._is_offline():
                     self._report.trouble("the change feed cannot be read", str(error))
-                is_permanent = error.code is Code.NOT_SUPPORTED
-                await trio.sleep(
-                    (INOTIFY_WATCH_LINGER_MS if is_permanent else INOTIFY_RETRY_MS) / 1000
-                )
+                await trio.sleep(INOTIFY_RETRY_MS / 1000)
 
     async def _cover(self, nursery: trio.Nursery) -> None:
         """Read exactly the feeds that the watches need."""

@@ -111,9 +111,6 @@ class SessionCalls(Protocol):
     @property
     def session(self) -> int: ...
 
-    @property
-    def cluster_version(self) -> int: ...
-
     async def settled(self) -> None: ...
 
     async def call(self, request: Request[R], *, session: int | None = None) -> R: ...
@@ -136,12 +133,6 @@ class MetaServers(Protocol):
     def session(self) -> int:
         """The session id. It changes when a session expires; that session's reservations are then
         void, and files that it had open may be deleted."""
-        ...
-
-    @property
-    def cluster_version(self) -> int:
-        """The cluster version when the session was last opened, resumed or renewed. 0: not known,
-        because no leader has answered yet."""
         ...
 
     @property

@@ -24,7 +24,6 @@ from ...fs.limits import CALL_TIMEOUT_MS, RECALL_TIMEOUT_MS, SESSION_KEEPALIVE_M
 from ...fs.messages.base import Done, Request
 from ...fs.messages.hello import ANY_CLUSTER, CLIENT
 from ...fs.messages.leases import Downgrade, Downgraded, Recall, Returned
-from ...fs.messages.locks import RECLAIM_VERSION
 from ...fs.messages.meta import Alive, CloseSession, KeepAlive, OpenSession, StoredReply
 from ...fs.messages.monitoring import GetTransfers, Transfers
 from ...fs.messages.referrals import ListWriters
@@ -242,7 +241,6 @@ class LinkKeeper:
         self._slot_freed = trio.Event()
         self.history: int | None = None
         """``SessionOpened.history`` of the latest session; None before the first session."""
-        self.cluster_version = 0
         self.lease_end_ns = 0
         """The end of the session lease, on a clock that includes suspensions of this machine."""
         self._ports = ports
@@ -473,11 +471,10 @@ class LinkKeeper:
         )
         sent_ns = self._now_ns()
         opened = await peer.call(request)
-        if opened.history != self.history or opened.cluster_version < RECLAIM_VERSION:
+        if opened.history != self.history:
             self._give_up_silent()  # session ids repeat in another history
         self._nonce = b""
         self.history = opened.history
-        self.cluster_version = opened.cluster_version
         if not self.silent:  # otherwise no lock may be used yet
             self.lease_end_ns = sent_ns + opened.lease_ms * NS_PER_MS
         # A third of the lease, so that one failed renewal does not end it.
@@ -538,7 +535,6 @@ class LinkKeeper:
         sent_ns = self._now_ns()
         alive = await answer
         lease_ms = alive.lease_ms
-        self.cluster_version = alive.cluster_version
         # A delayed reply must neither extend the lease of another session nor shorten this one.
         if self.session is session:
             self.lease_end_ns = max(self.lease_end_ns, sent_ns + lease_ms * NS_PER_MS)

@@ -133,11 +133,6 @@ class MetaClient:
         return self._links.cluster
 
     @property
-    def cluster_version(self) -> int:
-        """See ``MetaServers``."""
-        return self._links.cluster_version
-
-    @property
     def history(self) -> int | None:
         """The term of the cluster's last recovery; 0: there was none; None: not known yet."""
         return self._links.history

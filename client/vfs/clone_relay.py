@@ -91,7 +91,7 @@ class _Clone:
             reply = await meta.call(steps, session=request.session)
         else:
             await meta.wait_linked(TIMEOUT_MS)
-        return RelayedSteps(meta.session, meta.cluster_version, reply)
+        return RelayedSteps(meta.session, reply)
 
 
 class CloneRelay:

@@ -12,7 +12,6 @@ from typing import NamedTuple
 import trio
 
 from ...fs.limits import CACHE_BYTES
-from ...fs.messages.modlog import XATTRS_VERSION
 from ...fs.ports.clock import Clock
 from ..cache.atimes import AtimeUpdates
 from ..feed.closes import CloseReports, FeedLink
@@ -175,7 +174,7 @@ class Core:
             self.metadata.attributes,
             self.metadata.names,
             self.files.is_inline,
-            lambda inode: changes.is_new(inode) and self.meta.cluster_version >= XATTRS_VERSION,
+            changes.is_new,
             shows_xattrs=not mode.disconnects,
         )
         self.write_back = new_write_back(

@@ -33,7 +33,7 @@ from ...fs.attributes import MODE_XATTR, QUOTA_XATTR, SHARING_XATTR
 from ...fs.errors import Code, TideError
 from ...fs.imports import on_demand
 from ...fs.messages.locks import LockKind
-from ...fs.messages.meta import SHARING_VERSION, GetSpace
+from ...fs.messages.meta import GetSpace
 from ...fs.ports.clock import Clock
 from ...fs.snapshot_inodes import is_in_snapshot, is_in_trash
 from ..cache.attributes import NS_PER_MS, Cached
@@ -195,13 +195,11 @@ class MountXattrs:
         return b"%d" % token
 
     async def _quota(self, inode: int) -> bytes:
-        if self._meta.cluster_version < SHARING_VERSION:
-            raise TideError(Code.NO_ATTRIBUTE, "the leader may not state the free quota")
         space = await self._meta.call(GetSpace(inode))
         return b"%d %d" % (space.quota_free_bytes, space.free_inodes)
 
     def _sharing(self, inode: int) -> bytes:
-        if self._mode.session_semantics or self._meta.cluster_version < SHARING_VERSION:
+        if self._mode.session_semantics:
             raise TideError(Code.NO_ATTRIBUTE, f"no copy of inode {inode} shares its data")
         return self._mode.name.encode()
 

@@ -17,11 +17,11 @@ from ...fs import acl
 from ...fs.attributes import MODE_XATTR, OWN_MODE_XATTR, UNLISTED_XATTRS
 from ...fs.errors import Code, TideError
 from ...fs.imports import on_demand
-from ...fs.limits import NAMES_SCANNED_MAX, XATTR_NAME_MAX_BYTES, XATTR_VALUE_MAX_BYTES
+from ...fs.limits import XATTR_NAME_MAX_BYTES, XATTR_VALUE_MAX_BYTES
 from ...fs.messages.clones import RELAY_XATTR
 from ...fs.messages.feed import FEED_XATTR
-from ...fs.messages.meta import ListXattrs, Lookup, Node, RemoveXattr, SetXattr
-from ...fs.messages.names import FindNames, FoundName, GetNames
+from ...fs.messages.meta import ListXattrs, Node, RemoveXattr, SetXattr
+from ...fs.messages.names import FoundName, GetNames
 from ...fs.messages.own_snapshots import REQUEST_XATTR
 from ...fs.permissions import User
 from ..cache.attributes import Cached
@@ -102,22 +102,9 @@ class ModeAttributes:
 
     async def _name_of(self, directory: int) -> FoundName:
         """The name of a directory in its parent; raises NO_ENTRY if it has none."""
-        try:
-            for found in (await self._meta.call(GetNames([directory]))).found:
-                return found
-        except TideError as error:
-            if error.code is not Code.NOT_SUPPORTED:  # the cluster has no back references yet
-                raise
-        parent = (await self._meta.call(Lookup(directory, b".."))).attributes.inode
-        behind = b""
-        while True:
-            names = await self._meta.call(FindNames([directory], parent, behind, NAMES_SCANNED_MAX))
-            for found in names.found:
-                if found.directory == parent:
-                    return found
-            if names.end or names.directory != parent:
-                raise TideError(Code.NO_ENTRY, f"directory {directory} has no name")
-            behind = names.name
+        for found in (await self._meta.call(GetNames([directory]))).found:
+            return found
+        raise TideError(Code.NO_ENTRY, f"directory {directory} has no name")
 
 
 class ExtendedAttributes:

@@ -23,7 +23,6 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import CHUNK_BYTES, CONTAINER_PIECES_IN_FLIGHT, INLINE_MAX_BYTES, SPARSE_MIN_BYTES
 from ...fs.messages.base import from_wire
 from ...fs.messages.meta import (
-    GET_REPLY_VERSION,
     CreateUnnamed,
     GetReply,
     Node,
@@ -164,9 +163,8 @@ class Transfers:
             if error.code is not Code.SESSION_EXPIRED:
                 raise
             stored = StoredReply(is_known=False)
-            if meta.cluster_version >= GET_REPLY_VERSION:
-                with suppress(TideError):
-                    stored = await meta.call(GetReply(*error.mutation))
+            with suppress(TideError):
+                stored = await meta.call(GetReply(*error.mutation))
             if not stored.is_known:
                 raise InDoubtError(error.code, error.detail, data=error.data) from error
             if stored.fields is None:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ...fs.messages.referrals import GetReferral, ReopenVolume
-from ...fs.messages.roles import ROLES_VERSION, SetRole
+from ...fs.messages.roles import SetRole
 from ...fs.messages.snapshots import SetTrash
 from ...fs.messages.volumes import (
     CreateVolume,
@@ -147,9 +147,6 @@ async def reopen(
     ``force`` also a moving volume. ``source``: the cluster, as a word of suggested commands."""
     volume = await named(session, name)
     writable = writable or force
-    has_roles = session.meta.cluster_version >= ROLES_VERSION
-    if volume.state is VolumeState.MOVED and not (writable or has_roles):
-        raise Failure(Exit.FAILURE, _why_retained(shlex.quote(source), name))
     if volume.state is VolumeState.ACTIVE and volume.role is Role.STANDBY:
         raise Failure(
             Exit.FAILURE,
@@ -158,7 +155,7 @@ async def reopen(
         )
     if volume.role is not Role.RETIRED:
         await _end_move(session, volume, force=force)
-    is_retired = volume.role is Role.RETIRED or (has_roles and volume.state is VolumeState.MOVED)
+    is_retired = volume.role is Role.RETIRED or volume.state is VolumeState.MOVED
     if writable and is_retired:
         await session.call(SetRole(volume.root, Role.ACTIVE))
     # An arriving volume has got its final name.
@@ -181,17 +178,6 @@ async def _end_move(leader: RequestSender, volume: Volume, *, force: bool) -> No
             f"{error.detail}: start all its clusters, and wait. Add --force only if one is lost for"
             " good, because two clusters may then accept writes",
         ) from None
-
-
-def _why_retained(source: str, name: str) -> str:
-    return (
-        f"volume {name} stays closed: below cluster version {ROLES_VERSION} it cannot be read-only,"
-        " so old working directories, bind mounts and offline changes would write to it without an"
-        " error, and not to the moved volume.\n"
-        f"To read a snapshot, take its PATH and NAME from `tidefs snapshot list {source}`, and run"
-        f" `tidefs mount {source} MOUNTPOINT --volume {name} --snapshot 'PATH@NAME'`.\n"
-        "If this copy must replace the moved volume, add --writable"
-    )
 
 
 async def named(leader: RequestSender, name: str) -> Volume:

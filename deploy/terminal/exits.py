@@ -96,9 +96,6 @@ def failure_of(error: TideError | Failure) -> Failure:
     """The Failure for an expected error."""
     if isinstance(error, Failure):
         return error
-    if error.code is Code.UNKNOWN_METHOD:
-        message = "the servers run an earlier release, which cannot do this: upgrade them first"
-        return Failure(Exit.FAILURE, message)
     if error.code is Code.SESSION_EXPIRED:
         message = f"{error}. Check the link to the cluster, and repeat the command"
         return Failure(Exit.FAILURE, message)

@@ -470,8 +470,6 @@ class Register(Request[Registered]):
     labels: tuple[str, ...] = ()
     generation: Since2[int | None] = None
     """See `chunkserver/generation.py`. None: the release has no generations."""
-    stores_ends: Since2[bool] = False
-    """Always true. Without it, a leader of release 0.6 opens no tails."""
     release: Since2[str] = ""
     """That of the sender (`fs/releases.py`)."""
 

@@ -33,8 +33,7 @@ class Place(Message):
 
 
 class RelayedSteps(Message):
-    """The reply to relayed steps, with the facts of the relay's session at that moment."""
+    """The reply to relayed steps, with the relay's session at that moment."""
 
     session: int
-    cluster_version: int
     reply: CompoundReply

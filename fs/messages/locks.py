@@ -162,10 +162,6 @@ class ListLocks(Request[LockList]):
     count_max: int
 
 
-RECLAIM_VERSION = 5
-"""The cluster version from which sessions become silent."""
-
-
 @method(0x0128)
 class ReclaimSession(Request[SessionLocks]):
     """Give a new ``session`` the remaining locks and open files of a ``silent`` session of the same

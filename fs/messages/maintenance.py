@@ -36,7 +36,7 @@ class StartMaintenance(Request[Windows]):
     """Put servers in maintenance for ``duration_ms`` from now.
 
     IN_USE, unless ``force``: data or the majority would be unavailable without these servers.
-    NO_ENTRY: a server is unknown. NOT_SUPPORTED: the cluster version is below 3.
+    NO_ENTRY: a server is unknown.
     """
 
     servers: list[int]

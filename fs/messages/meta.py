@@ -145,14 +145,12 @@ class SessionOpened(Message):
     lease_ms: int
     slots: int
     history: int = 0
-    cluster_version: Since2[int] = 0
 
 
 class Alive(Message):
     """The session is valid for ``lease_ms`` from the moment when this request was sent."""
 
     lease_ms: int
-    cluster_version: Since2[int] = 0
 
 
 class RenameDone(Message):
@@ -393,10 +391,6 @@ class ReportFailure(Request[Done]):
     capability: bytes = b""
 
 
-RETURN_GRANTS_VERSION = 4
-"""The cluster version from which the leader records writers, and settles their chunks."""
-
-
 @method(0x0118)
 class ReturnGrants(Request[Done]):
     """Report that the session has committed all its writes to these files, and will not use its
@@ -529,10 +523,6 @@ class StoredReply(Message):
     is_known: bool
     fields: list[object] | None = None
     code: Since2[int] = 0
-
-
-GET_REPLY_VERSION = 4
-"""The cluster version from which sessions retain their replies."""
 
 
 @method(0x0124)
@@ -803,10 +793,6 @@ class Punch(Change[Node]):
     size: int
 
 
-SHARING_VERSION = 6
-"""The cluster version that has ``ShareData``."""
-
-
 @method(0x014F)
 class ShareData(Change[Node]):
     """Fill a hole of a file with the data of ``source``, a file in a snapshot.
@@ -818,8 +804,7 @@ class ShareData(Change[Node]):
 
     LAYOUT_CHANGED: the range is no hole, the file has inline data, or it continues past a partial
     last chunk. STALE_HANDLE: the snapshot was removed. TOO_LARGE: the request, or its batch,
-    exceeds SHARED_CHUNKS_MAX stored chunks or SHARED_INLINE_MAX_BYTES. UNKNOWN_METHOD before
-    SHARING_VERSION.
+    exceeds SHARED_CHUNKS_MAX stored chunks or SHARED_INLINE_MAX_BYTES.
     """
 
     inode: int

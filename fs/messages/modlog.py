@@ -54,13 +54,8 @@ LOGGABLE_CHANGES = (
 
 CREATING_CHANGES = (Create, MakeDirectory, MakeSymlink)
 XATTR_CHANGES = (SetXattr, RemoveXattr)
-"""The further changes that a transaction may have, and any batch from XATTRS_VERSION on."""
-XATTRS_VERSION = 6
+"""The further changes that a batch may have."""
 _BATCHED = (*LOGGABLE_CHANGES, *XATTR_CHANGES, ShareData)
-TRANSACTIONS_VERSION = 4
-"""The cluster version that has transactions and durable logs."""
-WATCHES_VERSION = 6
-"""From this cluster version on, every leader honours ``Reintegrate.needs_leases``."""
 
 
 class Ancestor(Message):
@@ -173,7 +168,7 @@ class Reintegrated(Message):
 class BeginLog(Change[LogBegun]):
     """Begin a write-back log. ``ended``: an earlier log that is no longer needed, or 0.
 
-    From cluster version 3 on, the count of inode numbers depends on how many ``ended`` has used.
+    The count of inode numbers depends on how many ``ended`` has used.
     ``is_durable``: the client stores the log's number on its disk, so the log also outlives a
     session that is closed cleanly, for DURABLE_LOG_RETENTION_MS.
     """

@@ -60,12 +60,11 @@ class ActivityRow(Message):
 
 class Activity(Message):
     """The load since a measurement began, ``elapsed_us`` ago. Two replies can be subtracted if they
-    have the same ``measurement``. ``unreported`` is empty; release 0.6 requires the field."""
+    have the same ``measurement``."""
 
     measurement: bytes
     elapsed_us: int
     rows: list[ActivityRow]
-    unreported: list[int]
 
 
 @method(0x0C31)

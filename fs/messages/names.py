@@ -61,7 +61,7 @@ class GetNames(Request[NamesOfInodes]):
     """A bounded number of the names of these inodes. Those of the first inode begin after the link
     with this ``directory`` and ``cookie``. ``snapshot``: as in FindNames.
 
-    NOT_SUPPORTED until the migration to cluster version 3 is complete, and for earlier snapshots.
+    NOT_SUPPORTED for a snapshot from before the migration to cluster version 3.
     """
 
     inodes: list[int]

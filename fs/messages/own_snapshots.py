@@ -26,7 +26,7 @@ VOLUMES_XATTR = b"user.tidefs.volumes"
 class CreateOwnSnapshot(Request[Snapshot]):
     """``CreateSnapshot`` for an owner. ``nonce``: NONCE_BYTES random bytes. NOT_PERMITTED for
     another user; OVER_QUOTA at a limit. ``is_temporary``: the leader removes the snapshot when the
-    sender's session ends; release 0.6 ignores this."""
+    sender's session ends."""
 
     inode: int
     uid: int

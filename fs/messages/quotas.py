@@ -4,8 +4,6 @@ A *budget* is a part of a quota that is reserved for one session. A client buffe
 (`modlog.py`) only if its budgets cover the change, so the metaservers never refuse the change for a
 quota. Budgets are in the replicated state, and end with their session. The leader recalls them
 when another change needs the space (``BUDGETS``).
-
-All of this needs cluster version 3: NOT_SUPPORTED before the migration is complete.
 """
 
 from enum import IntEnum

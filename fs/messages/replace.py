@@ -19,7 +19,7 @@ class Replace(Change[Replaced]):
 
     This has the effect of a Link and a Rename, without a temporary name. LAYOUT_CHANGED: the name
     does not exist, or it is not the inode ``old_inode`` at the data version ``old_version``.
-    ``old_inode`` 0: any inode but a directory. UNKNOWN_METHOD before cluster version 3.
+    ``old_inode`` 0: any inode but a directory.
     """
 
     inode: int

@@ -17,7 +17,7 @@ class SetReplicaCount(Request[ReplicaCountSet]):
     """Set the replica count of all volumes that have no count of their own.
 
     ``check_only``: change nothing. INVALID: the count is out of range. IN_USE: there are too few
-    chunkservers. NOT_SUPPORTED: the cluster version is below 3.
+    chunkservers.
     """
 
     replicas: int

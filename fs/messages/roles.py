@@ -6,9 +6,6 @@ from .meta import Change
 from .referrals import Blockers
 from .volumes import OtherCluster, Role
 
-ROLES_VERSION = 6
-"""The cluster version that has these requests."""
-
 
 @method(0x0188)
 class SetRole(Change[Done]):

@@ -9,9 +9,6 @@ the replicas. `docs/design/synced-appends.md` has the design.
 from .base import Message, Request, Since2, method
 from .meta import Change, NewChunk
 
-OPEN_TAILS_VERSION = 6
-"""The cluster version that has these requests."""
-
 
 class TailOpened(Message):
     """``token`` names the tail in ``SyncedEnd``. No size above ``size_max`` is recovered.
@@ -36,7 +33,7 @@ class OpenTail(Change[TailOpened]):
     and these ``servers``. It replaces a tail of the same session, whose size must be logged.
 
     WOULD_BLOCK: the writer must go on logging each size. The grant has ended, the chunk has another
-    writer, or a quota or a limit is near. Only a leader of release 0.6 uses ``servers``.
+    writer, or a quota or a limit is near. ``servers`` is unused, but stored logs have it.
     """
 
     inode: int

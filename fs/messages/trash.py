@@ -15,8 +15,7 @@ _PROCESS_BYTES = 4
 
 
 def process_payload(process: int) -> tuple[bytes, ...]:
-    """The payload of an Unlink or a RemoveDirectory: the process id of its caller, if it is known.
-    Earlier releases ignore a payload, but refuse a further field in a batch."""
+    """The payload of an Unlink or a RemoveDirectory: the process id of its caller, if known."""
     return (process.to_bytes(_PROCESS_BYTES, "big"),) if process else ()
 
 

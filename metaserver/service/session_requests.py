@@ -67,8 +67,7 @@ class SessionRequests:
         lease_ms = self._sessions.lease_ms
         recovery = self._state.tables.recoveries.last
         history = 0 if recovery is None else recovery.term
-        version = self._state.totals.version
-        return Answer(meta.SessionOpened(opened.session, lease_ms, SESSION_SLOTS, history, version))
+        return Answer(meta.SessionOpened(opened.session, lease_ms, SESSION_SLOTS, history))
 
     def resume(self, request: meta.ResumeSession, caller: Caller) -> Answer:
         """Answer a ``ResumeSession``."""
@@ -145,7 +144,7 @@ class SessionRequests:
             self._coherence.session_reclaimed()
 
     def _alive(self) -> Answer:
-        return Answer(meta.Alive(self._sessions.lease_ms, self._state.totals.version))
+        return Answer(meta.Alive(self._sessions.lease_ms))
 
 
 class WriteLeaseRequests:

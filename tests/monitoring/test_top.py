@@ -29,7 +29,7 @@ class SteadyLeader:
         is_new = now_s >= self._failover_s
         led_s = now_s - self._failover_s * is_new
         rows = [row(1, "v", round(10 * led_s)), row(2, "v", 5, "idle")]
-        return Activity(bytes([is_new]), round(led_s * 1e6), rows, [])
+        return Activity(bytes([is_new]), round(led_s * 1e6), rows)
 
 
 @pytest.mark.parametrize(("seconds", "failover_s"), [(2, 3), (60, 82)])

@@ -318,10 +318,6 @@ class DisconnectableServers:
         return self._remote.session
 
     @property
-    def cluster_version(self) -> int:
-        return self._remote.cluster_version
-
-    @property
     def lease_until_ns(self) -> int:
         if self.emulates:
             return self.clock.monotonic_ns() + FAR_NS

@@ -37,8 +37,6 @@ class Setting:
     refusals: dict[int, TideError] = field(default_factory=dict)
     owners: dict[int, tuple[int, int]] = field(default_factory=dict)
     contended: set[int] = field(default_factory=set)
-    has_watches: bool = False
-    """Whether the servers can enforce ``Plan.watched``."""
     exclusive: Container[int] = ()
     """The changes that fail instead of becoming conflicts (`disconnected/exclusive.py`)."""
     rewritten_caches: dict[int, dict[EntryKey, RewrittenCache]] = field(default_factory=dict)
@@ -133,9 +131,7 @@ class _Planner:
             if item.number in draft.progress.done:
                 continue
             draft.change, draft.time_ns = item.number, item.change.time_ns
-            draft.may_watch = (
-                self._setting.has_watches and item.number not in self._setting.contended
-            )
+            draft.may_watch = item.number not in self._setting.contended
             if item.number in self._setting.exclusive and (error := self._error_of(item, refused)):
                 self._failed = self._failed or (item.number, error)
             if is_in_moved_volume(draft, item):

@@ -17,7 +17,6 @@ from ....fs.attributes import Attributes
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import METHODS, from_wire, reply_type
 from ....fs.messages.meta import (
-    GET_REPLY_VERSION,
     Create,
     GetAttributes,
     GetReply,
@@ -96,7 +95,7 @@ async def _with_replies(meta: MetaServers, local: Local, number: int) -> Doubt:
     """The requests of a change, with the replies that the mount or the servers have."""
     packed = local.journal.get(keys.numbered(DOUBT, number))
     doubt: Doubt = Doubt() if packed is None else decoded(Doubt, packed)
-    for attempt in doubt.attempts if meta.cluster_version >= GET_REPLY_VERSION else ():
+    for attempt in doubt.attempts:
         attempt.reply = attempt.reply or await meta.call(GetReply(*attempt.mutation))
     return doubt
 

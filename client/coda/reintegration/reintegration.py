@@ -25,7 +25,6 @@ from ....fs.messages.meta import (
     CloseSession,
     Create,
 )
-from ....fs.messages.modlog import TRANSACTIONS_VERSION, WATCHES_VERSION
 from ....fs.round_trip import LINK_ROUND_TRIPS
 from ...vfs.core import Core
 from ...wholefile.store import Containers
@@ -57,11 +56,6 @@ OpenReintegrationSession = Callable[[], AbstractAsyncContextManager[Core]]
 """Opens a client that talks directly to the servers."""
 
 PLAN_TIMEOUT_MS = 10_000
-NO_TRANSACTIONS = (
-    f"offline changes need cluster version {TRANSACTIONS_VERSION}, which the leader sets once all"
-    " metaservers run release 0.4 or later: start, upgrade or remove the others (see `tidefs"
-    " cluster status`)"
-)
 
 
 class Reintegration:
@@ -122,7 +116,7 @@ class Reintegration:
                 numbers = self._servers.numbers
                 prediction = self._prediction
                 if prediction is None or not after:
-                    prediction = ConflictForecast(self._local, self._setting(core))
+                    prediction = ConflictForecast(self._local, self._setting())
                 self._prediction = prediction if after + count < len(self._log) else None
                 survey = Survey(
                     Queries(core.meta), Uploads(core, self._uploader), self._local, numbers
@@ -130,12 +124,11 @@ class Reintegration:
                 return await prediction.describe(survey, after, count)
         raise TideError(Code.DISCONNECTED, "a plan needs the servers, to check for conflicts")
 
-    def _setting(self, core: Core) -> Setting:
+    def _setting(self) -> Setting:
         return Setting(
             self._host,
             self._servers.numbers,
             self._containers.newest,
-            has_watches=core.meta.cluster_version >= WATCHES_VERSION,
             exclusive=self._exclusive.awaited,
         )
 
@@ -174,7 +167,7 @@ class Reintegration:
         queries = Queries(core.meta)
         ledger = Ledger(queries, local, self._servers, self._containers, self._metadata.forget)
         channel = Channel(queries, local, ledger, self._revalidation.listing)
-        setting = self._setting(core)
+        setting = self._setting()
         withdraw = self._exclusive.withdraw
         repositories = Repositories(
             queries, local, self._servers, self._containers, ledger, setting
@@ -202,14 +195,9 @@ class Reintegration:
                 await self._locks.update(self._connectivity)
                 await self._causes.retry_due(queries)
                 await self._causes.follow_moves(self._servers.gate)
-                is_busy = False
-                if core.meta.cluster_version >= TRANSACTIONS_VERSION or not self._log:
-                    is_busy = await sender.send(self._is_due)
-                    self._sent = ledger.done
-                    self.failure = self._causes.moving if self.pauses.blocked else ""
-                elif self.failure != NO_TRANSACTIONS:
-                    self.failure = NO_TRANSACTIONS
-                    log.warning("%s", NO_TRANSACTIONS)
+                is_busy = await sender.send(self._is_due)
+                self._sent = ledger.done
+                self.failure = self._causes.moving if self.pauses.blocked else ""
                 await self._uploader.partial.discard_obsolete(core.meta)
                 if not self._log:
                     # Open files can have unlogged writes, whose conflicts must be known before the

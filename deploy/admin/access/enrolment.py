@@ -17,7 +17,6 @@ import trio
 from msgspec.structs import replace
 
 from ....fs.access.tokens import SECRET_BYTES, new_token
-from ....fs.errors import Code, TideError
 from ....fs.escapes import on_one_line
 from ....fs.messages.access import ANY_USER, Access, AddAccess, ListAccess
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
@@ -81,10 +80,6 @@ def _shown(words: list[str]) -> str:
 T = TypeVar("T")
 
 _TCP = "tcp:"
-UPGRADE_FIRST = (
-    "not all metaservers run release 0.4 or later: upgrade them first, or use `tidefs cluster"
-    " replace --address` with a metaserver that joined under another machine name"
-)
 LOST_AFTER_MS = 2_000
 """A member counts as running if the leader has received a message from it within this time."""
 POLL_S = 0.1
@@ -251,11 +246,6 @@ def allow(target: Target, new: Sequence[Member]) -> None:
             if server in present or (role == METASERVER and not has_new_metaserver)
         ]
         servers = [*kept, *((member.role, member.server) for member in new)]
-        try:
-            await session.call(AddAccess(replace(own, servers=servers)))
-        except TideError as error:
-            if error.code is not Code.EXISTS:
-                raise
-            raise Failure(Exit.FAILURE, UPGRADE_FIRST) from None
+        await session.call(AddAccess(replace(own, servers=servers)))
 
     in_session(target, work)

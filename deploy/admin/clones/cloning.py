@@ -18,7 +18,7 @@ from ....fs.attributes import Attributes, referral_epoch
 from ....fs.coverage import parent_of
 from ....fs.errors import Code, TideError
 from ....fs.messages.access import ANY_USER
-from ....fs.messages.meta import SHARING_VERSION, GetXattr, ListXattrs, Lookup, RemoveXattr
+from ....fs.messages.meta import GetXattr, ListXattrs, Lookup, RemoveXattr
 from ....fs.messages.volumes import ListVolumes, Volume
 from ....fs.permissions import SEARCH, SUPERUSER, WRITE, User
 from ....fs.snapshot_inodes import DIRECTORY, inode_in, split
@@ -92,13 +92,6 @@ class Cloning:
 
     async def _check(self) -> None:
         order = self._order
-        if self._meta.cluster_version < SHARING_VERSION:
-            raise Failure(
-                Exit.MISSING_PREREQUISITE,
-                f"a clone needs cluster version {SHARING_VERSION}: upgrade all metaservers to"
-                " release 0.6 or later, or copy the files with `cp -a`",
-                code=Code.NOT_SUPPORTED,
-            )
         source = await attributes_of(self._meta, self._source)
         parent = await attributes_of(self._meta, self._parent)
         for path, found in ((order.source, source), (os.path.dirname(order.target), parent)):

@@ -3,7 +3,6 @@
 `client/vfs/clone_relay.py` describes the attributes.
 """
 
-import errno
 import os
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
@@ -19,6 +18,7 @@ from ....fs.messages.base import Message, Request, from_wire, reply_type, to_wir
 from ....fs.messages.clones import PLACE_XATTR, RELAY_XATTR, Place, RelayedSteps
 from ....fs.messages.meta import Compound, CompoundReply, Step
 from ....fs.ports.randomness import RealRandomness
+from ....fs.releases import THIS_RELEASE
 from ...terminal.exits import Exit, Failure
 from ..snapshots.mounted import SnapshotDirectory
 from ..snapshots.relay import reply_in
@@ -29,11 +29,18 @@ _OTHERWISE = "ask root to clone it, or copy the files with `cp -a`"
 
 
 def place_of(directory: SnapshotDirectory) -> Place:
-    """Where the servers have a directory. A mount of release 0.6 states no cluster."""
-    try:
+    """Where the servers have a directory."""
+    with _explained(directory.path):
         return decode(Place, os.getxattr(directory.path, PLACE_XATTR))
-    except OSError:
-        return Place("", directory.inode)
+
+
+@contextmanager
+def _explained(path: Path) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        message = f"{path} cannot relay your clone: {error.strerror}; {_OTHERWISE}"
+        raise Failure(Exit.MISSING_PREREQUISITE, message) from None
 
 
 class RelayedSession:
@@ -41,7 +48,6 @@ class RelayedSession:
 
     def __init__(self, top: Path) -> None:
         self.session = 0
-        self.cluster_version = 0
         self._top = top
         self._name = RELAY_XATTR + RealRandomness().bytes(16).hex().encode()
         self._number = 0
@@ -53,7 +59,7 @@ class RelayedSession:
         is_compound = isinstance(request, Compound)
         own = [Step(request.METHOD, list(to_wire(request)))]
         packed = pack((session, request.steps if isinstance(request, Compound) else own))
-        with self._explained():
+        with _explained(self._top):
             for at in range(0, len(packed), XATTR_VALUE_MAX_BYTES):
                 os.setxattr(self._top, self._name, packed[at : at + XATTR_VALUE_MAX_BYTES])
         self._number = self._number + 1
@@ -77,7 +83,7 @@ class RelayedSession:
         has_more = True
         while has_more:
             await trio.lowlevel.checkpoint()  # each getxattr(2) blocks only briefly
-            with self._explained():
+            with _explained(self._top):
                 part = os.getxattr(self._top, b"%s.%d.%d" % (self._name, self._number, len(value)))
             value = value + part[1:]
             has_more = not part or bool(part[0])
@@ -85,28 +91,20 @@ class RelayedSession:
         try:
             relayed = reply_in(value, RelayedSteps)
         except TideError as error:
-            if error.code is not Code.UNKNOWN_METHOD:
+            if error.code is not Code.MALFORMED:  # an attribute has no handshake
                 raise
-            message = f"your clone needs release 0.7 on the metaservers: {_OTHERWISE}"
+            message = (
+                f"the mount on {self._top} runs another release than this command, {THIS_RELEASE}:"
+                f" have it mounted again, {_OTHERWISE}"
+            )
             raise Failure(Exit.MISSING_PREREQUISITE, message, code=Code.NOT_SUPPORTED) from None
         self.session = relayed.session
-        self.cluster_version = relayed.cluster_version
         return relayed.reply
 
     def close(self) -> None:
         """End the session, which otherwise ends after a session lease."""
         with suppress(OSError):
             os.getxattr(self._top, self._name)
-
-    @contextmanager
-    def _explained(self) -> Iterator[None]:
-        try:
-            yield
-        except OSError as error:
-            cause = f"{self._top} cannot relay your clone: {error.strerror};"
-            if error.errno == errno.ENODATA:
-                cause = f"your clone needs release 0.7 on the mount {self._top}: have it upgraded,"
-            raise Failure(Exit.MISSING_PREREQUISITE, f"{cause} {_OTHERWISE}") from None
 
 
 @asynccontextmanager

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 
-from ....fs.errors import Code, TideError
 from ....fs.messages.check import CompareCopies, Divergence
 from ...terminal.console import count
 from ..leader.leader_client import LeaderClient
@@ -21,13 +20,7 @@ async def find_divergences(
     found: list[Divergence] = []
     after = done = busy = unanswered = 0
     while len(found) <= REMEMBERED_MAX:
-        try:
-            part = await leader.call(CompareCopies(after))
-        except TideError as error:
-            if error.code is not Code.NOT_SUPPORTED:
-                raise
-            echo("replicas are not compared with each other until the metaservers are upgraded")
-            break
+        part = await leader.call(CompareCopies(after))
         found += part.found
         done = done + part.chunks
         busy = busy + part.busy

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 import trio
 
-from ....fs.errors import Code, TideError
+from ....fs.errors import TideError
 from ....fs.messages.check import CheckCopies, ChunkReplicas, Divergence
 from ....fs.messages.hello import CHUNKSERVER
 from ....fs.messages.meta import GetStatus, ServerStatus
@@ -100,13 +100,7 @@ class FsckRun:
     async def _check_state(self) -> None:
         """Check the metadata. The leader is checked first, because its repairs are replicated to
         all members."""
-        try:
-            first, last = await self._state.check_leader(repair=self._options.repair)
-        except TideError as error:
-            if error.code is not Code.NOT_SUPPORTED:
-                raise
-            self._skip("the repair of the metadata", error.detail)
-            first, last = await self._state.check_leader(repair=False)
+        first, last = await self._state.check_leader(repair=self._options.repair)
         self._report.records = last.rows
         left = {finding.thing for finding in last.findings}
         for finding in first.findings:

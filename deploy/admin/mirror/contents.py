@@ -162,7 +162,7 @@ class ContentCopier:
         version of it, or be empty."""
         if not (then.size or now.size):
             return
-        if self._source is self._target and can_share(self._target.meta, then.inode):
+        if self._source is self._target and can_share(then.inode):
             await self._return_to(then, now)
             return
         wanted = await _file(self._source, then)
@@ -190,7 +190,7 @@ class ContentCopier:
             await share(self._target, then, now.inode)
 
     async def _publish(self, then: Attributes, now: Attributes, equal: Basis | None) -> None:
-        if equal and not now.size and can_share(self._target.meta, equal.in_target.inode):
+        if equal and not now.size and can_share(equal.in_target.inode):
             await share(self._target, equal.in_target, now.inode)
             return
         if equal is None:
@@ -203,7 +203,7 @@ class ContentCopier:
         await self._target.call(request, [data])
 
     async def _copy_within_target(self, basis: Attributes, now: Attributes) -> None:
-        if can_share(self._target.meta, basis.inode):
+        if can_share(basis.inode):
             await share(self._target, basis, now.inode)
             return
         async with (

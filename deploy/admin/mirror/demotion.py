@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from ....fs.escapes import on_one_line
-from ....fs.messages.roles import ROLES_VERSION, FindWriters, SetRole
+from ....fs.messages.roles import FindWriters, SetRole
 from ....fs.messages.volumes import OtherCluster, Role, Volume
 from ...terminal.console import echo, shell_word
 from ...terminal.exits import Exit, Failure
@@ -25,9 +25,6 @@ _IN_USE = (Standing.ACTIVE, Standing.RETIRED)
 async def demote(source: str, target: str | None, names: Sequence[str], *, force: bool) -> None:
     """Without ``target``, retire the volumes that have a copy anywhere. ``names``: only these."""
     async with open_site(source) as ours:
-        if not ours.has_roles:
-            message = f"{ours.name} lacks cluster version {ROLES_VERSION}"
-            raise Failure(Exit.FAILURE, f"{message}: upgrade all its metaservers")
         if target is None:
             await _alone(await States(ours).refresh(), names, force=force)
         else:

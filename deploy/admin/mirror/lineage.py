@@ -36,10 +36,9 @@ async def lineage_of(site: MirrorSite, root: int) -> Lineage:
 
 
 async def record_lineage(source: VolumeView, original: Copy, successor: VolumeView) -> None:
-    """Record the ancestors of a volume in its successor, if that cluster has roles."""
-    if successor.site.has_roles:
-        earlier = (await lineage_of(source.site, source.root)).ancestors
-        later = sorted(original.lineage - {original.identity, *earlier})
-        ancestors = [original.identity, *later, *filter(original.lineage.__contains__, earlier)]
-        value = msgspec.json.encode(Lineage(ancestors[:ANCESTORS_MAX], original.promotions))
-        await successor.site.call(SetXattr(successor.root, LINEAGE_XATTR, value, 0))
+    """Record the ancestors of a volume in its successor."""
+    earlier = (await lineage_of(source.site, source.root)).ancestors
+    later = sorted(original.lineage - {original.identity, *earlier})
+    ancestors = [original.identity, *later, *filter(original.lineage.__contains__, earlier)]
+    value = msgspec.json.encode(Lineage(ancestors[:ANCESTORS_MAX], original.promotions))
+    await successor.site.call(SetXattr(successor.root, LINEAGE_XATTR, value, 0))

@@ -112,7 +112,7 @@ class _Promotion:
         self._intents = intents
         self._failed: dict[str, str] = {}
         self._standbys: set[int] = set()
-        """Below cluster version 6, no role tells them from the active volumes."""
+        """Those that release 0.5 has copied have no role that tells them from active volumes."""
 
     async def _choose(self) -> tuple[list[Prospect], list[Prospect]]:
         """The volumes that this command promotes, and the others that it concerns."""
@@ -216,8 +216,7 @@ class _Promotion:
             await self._attach(prospect, mirror)
             mirror.state.phase = Phase.CONFIGURING
             await mirror.save()
-        if self._site.has_roles:
-            await self._site.call(SetRole(mirror.volume.root, Role.ACTIVE))
+        await self._site.call(SetRole(mirror.volume.root, Role.ACTIVE))
         self._standbys.discard(mirror.volume.root)
 
     async def _attach(self, prospect: Prospect, mirror: VolumeMirror) -> None:

@@ -7,7 +7,7 @@ import trio
 
 from ....fs.coverage import omissions
 from ....fs.errors import TideError
-from ....fs.messages.roles import ROLES_VERSION, SetRole
+from ....fs.messages.roles import SetRole
 from ....fs.messages.volumes import MountVolume, Role, Volume, VolumeState
 from ...terminal.console import echo, shell_word
 from ...terminal.exits import Exit, Failure, failure_of
@@ -56,12 +56,6 @@ async def run(source: str, target: str, options: RunOptions) -> None:
 
 async def run_round(source: States, target: States, options: RunOptions) -> None:
     """Mirror the named volumes, or all. The failure of one does not stop the others."""
-    if not target.site.has_roles:
-        raise Failure(
-            Exit.FAILURE,
-            f"{target.site.name} lacks cluster version {ROLES_VERSION}, so it cannot make a standby"
-            " read-only: upgrade all its metaservers. `tidefs mirror promote` works meanwhile",
-        )
     if not target.root:  # wrong arguments must not leave a state volume
         trial = _Round(source, target, options, await intent_for(source, target))
         await trial.admit()

@@ -14,7 +14,6 @@ from ....fs.messages.base import Message, Request
 from ....fs.messages.locks import ListLocks
 from ....fs.messages.meta import GetStatus
 from ....fs.messages.referrals import Contact
-from ....fs.messages.roles import ROLES_VERSION
 from ....fs.messages.snapshots import Snapshot
 from ....fs.messages.volumes import ListVolumes, OtherCluster
 from ....fs.snapshot_inodes import inode_in
@@ -29,8 +28,6 @@ R = TypeVar("R", bound=Message)
 
 TIMEOUT_S = 60
 """A request, or a read of unavailable data, fails after this time."""
-CLUSTER_VERSION = 5
-"""From this version on, every metaserver lists exact changes and reports the lag."""
 
 
 class MirrorSite:
@@ -46,10 +43,6 @@ class MirrorSite:
         self.session: int | None = None
 
     @property
-    def has_roles(self) -> bool:
-        return self.meta.cluster_version >= ROLES_VERSION
-
-    @property
     def as_other(self) -> OtherCluster:
         """How another cluster names this one."""
         return OtherCluster(self.cluster, self.name)
@@ -59,9 +52,6 @@ class MirrorSite:
 
     async def check_usable(self) -> None:
         """Raise Failure if the cluster cannot be a source or a target now."""
-        if self.meta.cluster_version < CLUSTER_VERSION:
-            message = f"{self.name} lacks cluster version {CLUSTER_VERSION}"
-            raise Failure(Exit.FAILURE, f"{message}: upgrade all its metaservers")
         if await xattr_of(self, ROOT, RESTORE_XATTR):
             raise Failure(
                 Exit.BUSY,

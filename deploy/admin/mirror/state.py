@@ -229,16 +229,15 @@ class States:
         return found
 
     async def keep(self, volume: Volume) -> None:
-        """Become the keeper of a standby, if the cluster has roles."""
-        if self.site.has_roles:
-            await self.site.call(SetRole(volume.root, Role.STANDBY))
+        """Become the keeper of a standby."""
+        await self.site.call(SetRole(volume.root, Role.STANDBY))
         self.kept.add(volume.root)
 
     async def note_copies(
         self, volume: Volume, partner: OtherCluster | None, rival: OtherCluster | None
     ) -> None:
-        """Record the other clusters of a volume, if the cluster has roles."""
-        if self.site.has_roles and (volume.partner, volume.rival) != (partner, rival):
+        """Record the other clusters of a volume."""
+        if (volume.partner, volume.rival) != (partner, rival):
             await self.site.call(NoteCopies(volume.root, partner, rival))
             self.volumes[volume.name] = replace(volume, partner=partner, rival=rival)
 

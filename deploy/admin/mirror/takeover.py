@@ -137,7 +137,7 @@ async def end_redirected_accesses(
     the same directory at its path. Returns these paths."""
     site = live.site
     ended = list[bytes]()
-    roots = (await site.call(ListAccessRoots(live.root))).directories if site.has_roles else []
+    roots = (await site.call(ListAccessRoots(live.root))).directories
     paths = await Directories(site, live.root).paths(roots)
     for directory, path in sorted(paths.items(), key=lambda found: -len(found[1])):
         if common is not None and await _inode_at(common.target, path) == directory:

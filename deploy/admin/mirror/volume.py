@@ -194,7 +194,7 @@ class VolumeMirror:
         except TideError as error:
             # A snapshot first applies the pending truncations, which needs space. Without one, each
             # file gets the chunks of ``last``, which no earlier grant can write.
-            is_shared = can_share(last.site.meta, last.inode(last.root))
+            is_shared = can_share(last.inode(last.root))
             if error.code is not Code.NO_SPACE or not is_shared:
                 raise
             self._say("the target is too full for a snapshot: returning all files to the round")
@@ -266,7 +266,7 @@ class VolumeMirror:
             self._retain(taken, "the target may have data that the source lacks")
             state.copying = state.copying or taken  # the volume differs from its last round
         state.examined = taken
-        state.is_exclusive = self.live.site.has_roles
+        state.is_exclusive = True
         await self.save()
 
     def _retain(self, snapshot: MirrorSnapshotId, reason: str) -> None:

@@ -148,11 +148,7 @@ def release(target: Target) -> str:
     async def work(client: RpcClient) -> str:
         leader = LeaderClient(target.observer(client))
         pinned_bytes = (await leader.call(GetStatus())).backup_bytes
-        try:
-            await leader.call(ReleaseBackup())
-        except TideError as error:
-            if error.code is not Code.NOT_SUPPORTED:  # the cluster version has no pins
-                raise
+        await leader.call(ReleaseBackup())
         return format_size(pinned_bytes)
 
     return run_with_client(target.connection_settings, work)

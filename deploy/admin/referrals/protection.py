@@ -53,8 +53,8 @@ async def marks_of(site: MirrorSite, volume: Volume) -> list[bytes]:
 
 
 async def mark(copy: VolumeView, marks: list[bytes]) -> None:
-    """Give a copy exactly these marks. A cluster without roles has no check for them."""
-    for name in _COMMANDS if copy.site.has_roles else ():
+    """Give a copy exactly these marks."""
+    for name in _COMMANDS:
         if name in marks:
             await copy.site.call(SetXattr(copy.root, name, b"1", 0))
         else:
@@ -67,8 +67,6 @@ def remedy(target: MirrorSite, name: str, marks: list[bytes]) -> list[str]:
         return []
     cluster = shell_word(target.name)
     commands = " and ".join(_COMMANDS[xattr].format(cluster=cluster) for xattr in marks)
-    if not target.has_roles:
-        return [f"Run {commands}. {target.name} lacks cluster version 6, so it gives no warning"]
     return [
         f"{target.name} reports a warning until you run {commands}, or accept the lack with"
         f" `tidefs volume set {cluster} {name} --accept-unprotected`"

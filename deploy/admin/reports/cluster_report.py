@@ -329,48 +329,51 @@ def _is_silent(mount: mountinfo.Mount) -> bool:
     return False
 
 
+def _statuses(report: StatusDraft) -> Iterator[tuple[str, status_file.Status]]:
+    for point in (mount.mount_point for mount in report.mounts):
+        mount = mountinfo.mount_at(point)
+        if mount is not None and (status := status_file.status_of(mount)) is not None:
+            yield point, status
+
+
 def add_mount_findings(report: StatusDraft) -> None:
     """Add what the status files of the report's mounts say: changes that inotify has missed, data
     that waits for space or servers, and internal errors of which the leader does not know."""
-    for point in (mount.mount_point for mount in report.mounts):
-        mount = mountinfo.mount_at(point)
-        status = None if mount is None else status_file.status_of(mount)
-        if status is not None and status.refusal:
+    for point, status in _statuses(report):
+        if status.refusal:
             report.notes.append(f"{point} is paused: {status.refusal}")
-        if status is not None and status.has_missed_events:
+        if status.has_missed_events:
             report.notes.append(
                 f"inotify on {point} has missed changes from other machines: `tidefs stats"
                 f" {shell_word(point)}`"
                 " says why"
             )
-        if status is not None and status.kernel_limits:
+        if status.kernel_limits:
             report.notes.append(f"{point}: {status.kernel_limits}")
-        if status is not None and status.earlier_loss:
+        if status.earlier_loss:
             report.notes.append(status.earlier_loss)
-        if status is not None and status.member_trouble:
+        if status.member_trouble:
             report.notes.append(f"{point}: {status.member_trouble}")
-        if status is not None and status.unsaved:
+        if status.unsaved:
             report.notes.append(
                 f"{point}: {status.unsaved}. The log of the mount names the files. Free space on"
                 " that disk, or mount with another -o cache_dir="
             )
-        if status is not None and status.disk_cache_trouble:
+        if status.disk_cache_trouble:
             report.notes.append(
                 f"{point} bypasses its disk cache, and reads from the servers:"
                 f" {status.disk_cache_trouble}. Check that disk and its free space, or mount with"
                 " another -o disk_cache="
             )
-        if status is not None and status.lacks_space:
+        if status.lacks_space:
             report.notes.append(
                 f"{point} holds written data in memory because the chunkservers are full: delete"
                 " files or add a disk, and do not kill the mount"
             )
-        elif status is not None and (
-            status.is_stalled or (status.unwritten_bytes and not report.totals.reachable)
-        ):
+        elif status.is_stalled or (status.unwritten_bytes and not report.totals.reachable):
             waiting = status_file.waiting_for(status.unwritten_bytes, status.waits_for)
             report.notes.append(f"{point} is waiting for {waiting}: do not kill the mount")
-        if status is not None and status.internal_errors:
+        if status.internal_errors:
             alert = status.internal_errors.alert_of_client(socket.gethostname(), status.pid)
             if all(alert.remedy != known.remedy for known in report.alerts):
                 report.add(alert)

@@ -301,7 +301,7 @@ class ServerFiles:
         return await self._paths.known(path)
 
     def _can_share(self, source: Attributes) -> bool:
-        return self._tree is not None and sharing.can_share(self._tree.vfs.core.meta, source.inode)
+        return self._tree is not None and sharing.can_share(source.inode)
 
     @_blocking
     async def free_space(self, directory: Path) -> FreeSpace:

@@ -1,19 +1,17 @@
 """Gives a new file the data of a file in a snapshot, and finds the data that two files share."""
 
 from ....client.file_io.backend import Backend
-from ....client.servers.interface import MetaServers
 from ....client.wholefile.delta.matching import find_remote
 from ....fs.attributes import Attributes
 from ....fs.limits import CHUNK_BYTES, INLINE_MAX_BYTES, SHARED_CHUNKS_MAX
-from ....fs.messages.meta import SHARING_VERSION, GetExtents, ShareData
+from ....fs.messages.meta import GetExtents, ShareData
 from ....fs.snapshot_inodes import is_in_snapshot, is_in_trash
 from ..leader.batching import RequestSender
 
 
-def can_share(meta: MetaServers, inode: int) -> bool:
+def can_share(inode: int) -> bool:
     """Whether the files of a cluster can share the data of one of its inodes."""
-    is_frozen = is_in_snapshot(inode) and not is_in_trash(inode)
-    return is_frozen and meta.cluster_version >= SHARING_VERSION
+    return is_in_snapshot(inode) and not is_in_trash(inode)
 
 
 async def share(leader: RequestSender, source: Attributes, inode: int) -> Attributes:

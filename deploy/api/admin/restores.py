@@ -16,7 +16,7 @@ from ....client.api.errors import os_errors
 from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
 from ....fs.imports import on_demand
-from ....fs.messages.meta import SHARING_VERSION, Lookup
+from ....fs.messages.meta import Lookup
 from ....fs.messages.volumes import ListVolumes
 from ....fs.permissions import SEARCH
 from ....fs.snapshot_inodes import DIRECTORY, NAME, inode_in, is_in_snapshot
@@ -95,7 +95,7 @@ class SnapshotRestores:
                 f"the target {to} is not empty: pass replace=True to make it equal to the snapshot",
                 code=Code.NOT_EMPTY,
             )
-        if not top.size and self._leader.cluster_version >= SHARING_VERSION:
+        if not top.size:
             snapshot = await self._paths.known(root)
             return await cloning.fill_directory(self._leader, snapshot, top, to, self._on_progress)
         work = await self._work(root, to, top.caching.encode())

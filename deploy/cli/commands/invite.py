@@ -4,11 +4,9 @@ from pathlib import Path
 
 import click
 
-from ....fs.errors import Code, TideError
 from ....fs.messages.access import Access
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
 from ...admin.access.enrolment import (
-    UPGRADE_FIRST,
     authorise,
     check_has_ports,
     lost_members,
@@ -69,14 +67,7 @@ def invite(source: str, name: str, has_metaserver: bool, has_chunkserver: bool) 
     async def work(session: Session) -> str:
         lost = await lost_members(session, name) if has_metaserver else []
         replaced = [(METASERVER, server) for server in lost]
-        try:
-            return await authorise(
-                session, target, Access(number, name, servers=replaced + servers)
-            )
-        except TideError as error:
-            if lost and error.code is Code.IN_USE:
-                raise Failure(Exit.FAILURE, UPGRADE_FIRST) from None
-            raise
+        return await authorise(session, target, Access(number, name, servers=replaced + servers))
 
     click.echo(f"on {name}, once:  tidefs join {with_leader(target, work)} DIR")
 

@@ -114,7 +114,7 @@ class Measurement:
             for (session, root), row in self._rows.items()
         ]
         elapsed_us = (self._now_ns() - self._began_ns) // 1000
-        return Activity(self._id, elapsed_us, rows, [])
+        return Activity(self._id, elapsed_us, rows)
 
     def _forget_ended(self, live: set[int]) -> None:
         """Drop the rows of ended sessions, once every watcher has had time to see them."""
