@@ -15,8 +15,7 @@ class Access(StrictMessage):
     """The access record of an enrolled machine. ``number`` is also in the machine's certificate.
 
     ``volume``: the inode of the only volume that the machine may use; 0: the whole tree. A negative
-    number is the negated inode of the only directory that it may use. Releases before 0.3 treat
-    that as a volume without inodes, whereas they could not decode an additional field.
+    number is the negated inode of the only directory that it may use.
 
     ``uid`` and ``groups``: the user that the machine acts as; ANY_USER: any user, including root.
 

@@ -469,7 +469,7 @@ class Register(Request[Registered]):
     free_bytes: int
     labels: tuple[str, ...] = ()
     generation: Since2[int | None] = None
-    """See `chunkserver/generation.py`. None: the release has no generations."""
+    """See `chunkserver/generation.py`. None: the leader checks none."""
     release: Since2[str] = ""
     """That of the sender (`fs/releases.py`)."""
 

@@ -17,8 +17,7 @@ PLACE_XATTR = RELAY_XATTR + b"place"
 class CloneAsUser(Compound):
     """Steps of a clone that a mount sends for one of its users, who has reached the directory
     ``top``. The leader checks that user's rights, besides those of the machine
-    (`metaserver/service/clone_rights.py`). It is a method of its own, because a release that
-    ignored these fields would check nothing."""
+    (`metaserver/service/clone_rights.py`)."""
 
     top: int
     uid: int

@@ -250,9 +250,9 @@ class PrepareVolume(Request[Done]):
 
 @method(0x0D0A)
 class ReopenVolume(Change[Done]):
-    """Make the retained copy of a moved volume readable again: retired, or before cluster version
-    6 active. A volume whose move is unfinished needs ``force``, and becomes active: two clusters
-    may then accept writes."""
+    """Make the retained copy of a moved volume readable again, as a retired volume. A volume
+    whose move is unfinished needs ``force``, and becomes active: two clusters may then accept
+    writes."""
 
     root: int
     force: bool

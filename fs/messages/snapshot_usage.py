@@ -28,10 +28,7 @@ class SnapshotUsages(Message):
 
 @method(0x0710)
 class ListSnapshotUsage(Request[SnapshotUsages]):
-    """The snapshots of one directory, or of all (0), after the cursor ``after``.
-
-    ``held_bytes`` is 0 until the migration to cluster version 3 is complete.
-    """
+    """The snapshots of one directory, or of all (0), after the cursor ``after``."""
 
     after: int = 0
     directory: int = 0

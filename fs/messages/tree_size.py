@@ -21,7 +21,6 @@ class TreeTotals(Message):
 
 @method(0x0905)
 class GetTreeSize(Request[TreeTotals]):
-    """The size of a directory. NOT_SUPPORTED in snapshots, in the trash, and until the migration to
-    cluster version 3 is complete."""
+    """The size of a directory. NOT_SUPPORTED in snapshots and in the trash."""
 
     inode: int

@@ -266,7 +266,7 @@ HELP = {name: metric.help for group in GROUPS for name, metric in group.metrics.
 
 
 def help_of(name: str) -> str:
-    """The meaning of a metric, which may come from a server of another release."""
+    """The meaning of a metric. A release can add metrics without a new protocol version."""
     return HELP.get(name, "A metric of another release of TideFS.")
 
 

@@ -51,7 +51,6 @@ from tidefs.metaserver.state.entries import (
     FormatCluster,
     GrantChunk,
     LogEntry,
-    RaiseVersion,
     Reap,
     ReserveHandles,
     StartSession,
@@ -60,7 +59,6 @@ from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.locks.queries import blocking_lock, session_locks
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.read_requests import get_names
-from tidefs.metaserver.state.versions import NEWEST
 from tidefs.tests.client.fake_chunks import FakeChunks, Weather
 from tidefs.tests.sim.harness.crash_disk import CrashDisk
 from tidefs.tests.sim.harness.ports import SimulatedRandomness
@@ -105,7 +103,6 @@ class FakeCluster:
         self.contested = Counter()  # inodes whose leases are being recalled
         self.leases = {}  # inode -> {FakeMeta: whether it holds a write lease}
         self.clock_ns = START_NS
-        self.apply(RaiseVersion(NEWEST))
         self.apply(FormatCluster("test", 1, 0o755, 0, 0))
 
     def apply(self, request, payload=b"", session=0):
@@ -222,8 +219,6 @@ def needs_session(request):
 
 class FakeMeta:
     """The ``MetaServers`` of one mount. With ``leased``, replies grant leases."""
-
-    cluster_version = NEWEST
 
     def __init__(self, cluster, *, leased=False):
         self.leased = leased

@@ -181,7 +181,7 @@ class FakeChunks:
         cluster.syncs.append(place.handle)
 
     async def fingerprints(self, place, offset, length, seed):
-        raise TideError(Code.UNKNOWN_METHOD, "GetFingerprints")  # as in release 0.2
+        raise TideError(Code.UNKNOWN_METHOD, "GetFingerprints")
 
     async def assemble(self, place, sources, parts, seed, digest):
         raise TideError(Code.UNKNOWN_METHOD, "AssembleChunk")

@@ -37,14 +37,6 @@ def test_a_dead_session_expires_and_ends_only_in_its_own_history(is_silent, capl
     determinism.run(main, 0)
 
 
-def test_no_sessions_are_listed_before_cluster_version_5():
-    async def main():
-        async with running(version=4) as cluster:
-            assert await sessions_of([(await mount(cluster, "old", "mode=strict")).meta]) is None
-
-    determinism.run(main, 0)
-
-
 def test_only_an_unlocked_status_file_proves_a_death(tmp_path, monkeypatch):
     monkeypatch.setattr(status_file, "_runtime_path", lambda: tmp_path)
     file = status_file.StatusFile(SimpleNamespace(point="/point", device="0:99"), "kernel")

@@ -17,7 +17,7 @@ from tidefs.deploy.terminal.exits import Exit, Failure
 from tidefs.tests.deploy.file_backups import back_up, follow, has_failed, leftovers, of_manual
 from tidefs.tests.deploy.recovery_steps import kill
 from tidefs.tests.docs.shell import run_in_shell
-from tidefs.tests.live_cluster import LiveCluster, call
+from tidefs.tests.live_cluster import LiveCluster
 from tidefs.tests.released.source import LAST_RELEASE, unpack
 from tidefs.tests.waiting import wait_until
 
@@ -143,8 +143,12 @@ def test_a_cluster_is_not_mistaken_for_its_backup(cluster, make_cluster, stage, 
     expect(0, "is complete", *saving(new, empty))
 
 
-def test_a_backup_of_release_0_4_is_restored(make_cluster, stage):
-    old = LiveCluster(stage / "old", unpack("0.4"))
+@pytest.mark.parametrize(
+    ("release", "said"),
+    [("0.4", "sizes and mtimes were not compared"), (LAST_RELEASE, "is restored")],
+)
+def test_a_backup_of_an_earlier_release_is_restored(make_cluster, stage, release, said):
+    old = LiveCluster(stage / "old", unpack(release))
     old.up("--chunkservers", 1)
     point = old.mount("old-mount")
     (point / "file").write_text("precious")
@@ -152,19 +156,8 @@ def test_a_backup_of_release_0_4_is_restored(make_cluster, stage):
     old.call("backup", *saving(old, stage))
     new = make_cluster("new")
     expect(1, "root has 1 entr", *restoring(new, stage, "rm -f link"))
-    expect(0, "sizes and mtimes were not compared", *restoring(new, stage))
+    expect(0, said, *restoring(new, stage))
     assert (new.mount() / "link").read_text() == "precious"
-
-
-def test_the_last_release_and_this_one_read_each_others_manifests(cluster, make_cluster, stage):
-    release, store = unpack(LAST_RELEASE), stage / "store"
-    store.mkdir()
-    call("backup", *saving(cluster, store), release=release)
-    new, newer = make_cluster("new"), make_cluster("newer")
-    expect(0, "is restored", *restoring(new, store))
-    expect(0, "is complete", *saving(new, stage))
-    call("backup", *restoring(newer, stage), release=release)
-    assert_restored(newer)
 
 
 def test_unavailable_data_fails_only_its_volume(cluster, make_cluster, stage, monkeypatch):

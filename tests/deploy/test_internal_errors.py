@@ -9,7 +9,6 @@ import pytest
 from tidefs.fs.messages.health import InternalErrors
 from tidefs.tests.deploy.builds import changed_build
 from tidefs.tests.live_cluster import LiveCluster, call
-from tidefs.tests.released.source import LAST_RELEASE, unpack
 from tidefs.tests.waiting import wait_until
 
 START = "    count_internal_errors()\n"
@@ -92,17 +91,3 @@ def test_status_names_the_log_of_each_process_until_it_ends(buggy):
     assert done.returncode == 1
     buggy.call("mount", buggy.directory, point, "--takeover")
     wait_until(lambda: len(findings(buggy)) == 4)
-
-
-@pytest.mark.mount
-@pytest.mark.internal_error("ZeroDivisionError")
-def test_a_mount_reports_its_error_beside_servers_of_the_last_release(buggy, stage):
-    old = LiveCluster(buggy.directory, unpack(LAST_RELEASE))
-    old.up()
-    point = buggy.mount()
-    pid = old.healthy()["mounts"][0]["pid"]
-    os.kill(pid, signal.SIGUSR1)
-    [finding] = wait_until(lambda: findings(buggy))
-    assert f"replace process {pid} " in finding
-    (point / "file").write_text("still works")
-    old.umount(point)

@@ -26,7 +26,6 @@ from tidefs.tests.deploy.recovery_steps import (
     write,
 )
 from tidefs.tests.live_cluster import LiveCluster, call
-from tidefs.tests.released.source import LAST_RELEASE, unpack
 from tidefs.tests.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
@@ -304,22 +303,6 @@ def test_a_joined_machine_recovers_and_the_group_grows_again(stage):
     call("backup", "accept", beta, "--yes")
     call("fsck", beta, "--read")
     wait_until(lambda: says(": healthy", "status", beta))
-
-
-@pytest.mark.mount
-def test_a_survivor_of_the_last_release_is_recovered(stage):
-    cluster, data = LiveCluster(stage / "cluster", unpack(LAST_RELEASE)), os.urandom(CHUNKED)
-    cluster.up("--metaservers", 3, "--chunkservers", 1)
-    write((point := cluster.mount()) / "file", data)
-    wait_until(
-        lambda: says("are the same after", "cluster", "status", cluster.directory, "--verify")
-    )
-    lose(cluster, "meta-2", "meta-3")
-    wait_until(lambda: says("--yes", "cluster", "recover", cluster.directory))
-    call("cluster", "recover", cluster.directory, "--yes")
-    wait_until(lambda: not fails(lambda: write(point / "later", data)))
-    assert has(point / "file", data)
-    call("fsck", cluster.directory, "--read")
 
 
 def test_bad_input_changes_nothing(make_cluster, stage):

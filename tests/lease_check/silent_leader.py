@@ -15,7 +15,6 @@ from tidefs.metaserver.state.locks.queries import blocking_lock, session_locks, 
 from tidefs.metaserver.state.machine import decide
 from tidefs.metaserver.state.tables.catalog import Tables
 from tidefs.metaserver.state.tables.sessions import NONCE_BYTES
-from tidefs.metaserver.state.versions import first_version
 
 from .client import holder
 from .leader import Leader, Request
@@ -50,9 +49,7 @@ class SilentLeader(Leader):
     # --- the replicated state
 
     def _tables(self):
-        tables = Tables(MemoryKeyValue(dict(unpack(self.stored))))
-        tables.totals.version = first_version("silent_sessions")
-        return tables
+        return Tables(MemoryKeyValue(dict(unpack(self.stored))))
 
     def _perform(self, entry, session):
         """The session also serves as the log index, so that the order of unrelated entries does not

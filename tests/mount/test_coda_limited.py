@@ -6,7 +6,6 @@ import pytest
 from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.live_cluster import LiveCluster
 from tidefs.tests.mount.limited_laptop import LARGE, USER, WORK, as_user, offline_laptop
-from tidefs.tests.released.source import LAST_RELEASE, unpack
 
 pytestmark = [pytest.mark.mount, pytest.mark.requires("root")]
 
@@ -22,17 +21,12 @@ mv saved.new saved
 
 
 @pytest.mark.parametrize(
-    ("limits", "release"),
-    [
-        (VOLUME, None),
-        (("--path", "/projects/part"), None),
-        ((*VOLUME, "--user", USER.pw_name), None),
-        ((*VOLUME, "--user", USER.pw_name), LAST_RELEASE),
-    ],
-    ids=["volume", "path", "user", "released servers"],
+    "limits",
+    [VOLUME, ("--path", "/projects/part"), (*VOLUME, "--user", USER.pw_name)],
+    ids=["volume", "path", "user"],
 )
-def test_all_work_arrives_after_the_session_has_ended(stage, tidefs_command, limits, release):
-    cluster = LiveCluster(stage / "cluster", release and unpack(release))
+def test_all_work_arrives_after_the_session_has_ended(stage, tidefs_command, limits):
+    cluster = LiveCluster(stage / "cluster")
     office, laptop, address = offline_laptop(cluster, *limits)
     as_user(WORK + BOTH_SIDES, laptop.point)
     tidefs_command("umount", laptop.point)

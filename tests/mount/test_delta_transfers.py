@@ -8,19 +8,16 @@ import pytest
 from tidefs.fs.limits import MIB
 from tidefs.tests.live_cluster import LiveCluster
 from tidefs.tests.mount.laptop import Laptop
-from tidefs.tests.released.source import LAST_RELEASE, unpack
 
 pytestmark = pytest.mark.mount
 
 
-@pytest.mark.parametrize("servers", [None, LAST_RELEASE])
-def test_a_save_by_rename(servers, stage):
-    release = servers and unpack(servers)
-    starter, cluster = LiveCluster(stage / "cluster", release), LiveCluster(stage / "cluster")
-    starter.up("--chunkservers", 2, "--replicas", 2, "--address", "127.0.0.1")
+def test_a_save_by_rename(stage):
+    cluster = LiveCluster(stage / "cluster")
+    cluster.up("--chunkservers", 2, "--replicas", 2, "--address", "127.0.0.1")
     writer, reader = Laptop(stage, "writer"), Laptop(stage, "reader")
     for laptop in (writer, reader):
-        said = starter.call("access", "add", cluster.directory, laptop.name).stdout
+        said = cluster.call("access", "add", cluster.directory, laptop.name).stdout
         laptop.mount(None, re.search(r"tidefs mount (\S+)", said)[1], "--mode", "coda")
     content = random.Random(1).randbytes(12 * MIB)
     for version in (content, content[:MIB] + b"inserted" + content[MIB:]):

@@ -14,11 +14,9 @@ from tidefs.deploy.cli.main import tidefs
 from tidefs.fs.codec import pack
 from tidefs.fs.messages.own_snapshots import REQUEST_XATTR, CreateOwnSnapshot
 from tidefs.fs.messages.snapshots import CreateSnapshot
-from tidefs.tests.live_cluster import LiveCluster
 from tidefs.tests.mount.laptop import Laptop
 from tidefs.tests.mount.posix import as_user
 from tidefs.tests.mount.sample_trees import look
-from tidefs.tests.released.source import LAST_RELEASE, unpack
 
 pytestmark = [
     pytest.mark.mount,
@@ -244,24 +242,3 @@ def test_the_list_of_a_cluster_has_paths_space_and_schedules(make_cluster):
     assert re.search(
         r"/home +first .* MiB", cluster.call("snapshot", "list", cluster.directory).stdout
     )
-
-
-def test_with_servers_and_mounts_of_the_last_release(stage, tidefs_command):
-    cluster = LiveCluster(stage / "cluster", unpack(LAST_RELEASE))
-    cluster.up("--chunkservers", 1)
-    earlier = cluster.mount("earlier")
-    home = stage / "mnt" / "home"
-    home.parent.mkdir()
-    tidefs_command("mount", cluster.directory, home.parent)
-    home_in(home.parent)
-    succeeds(USER, "create", home, "own")
-    succeeds(USER, "remove", earlier / "home", "own")
-    assert os.listxattr(home) == []
-    tidefs_command("snapshot", "create", home, "first")
-    tidefs_command("snapshot", "keep", home, "--hourly", 2)
-    assert "2 hourly and 3 daily" in tidefs_command("snapshot", "keep", home, "--daily", 3).stdout
-    assert re.search(
-        r"/home +first .* 0 B\n", tidefs_command("snapshot", "list", cluster.directory).stdout
-    )
-    tidefs_command("snapshot", "remove", home, "first")
-    assert "first" not in tidefs_command("snapshot", "list", home).stdout

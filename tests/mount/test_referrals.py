@@ -22,7 +22,6 @@ from tidefs.tests.capabilities import require
 from tidefs.tests.live_cluster import TIDEFS, LiveCluster, Stage
 from tidefs.tests.mount.standing import link
 from tidefs.tests.mount.watching import Watcher, stats, until_reported
-from tidefs.tests.released.source import LAST_RELEASE, unpack
 from tidefs.tests.tiers import full
 from tidefs.tests.waiting import wait_until
 
@@ -306,12 +305,11 @@ def test_locks_watches_and_open_files_outlast_a_takeover(home, member, name, mou
     assert (there / "file").read_text() == "before and after"
 
 
-def test_the_last_release_takes_over_a_mount_that_has_followed_a_referral(home, name, mount):
-    last = LiveCluster(home.directory, unpack(LAST_RELEASE))
-    point = mount(of=last)
+def test_a_mount_that_has_followed_a_referral_is_taken_over(home, name, mount):
+    point = mount()
     with (point / name / "file").open("w") as file:
-        for one in (home, last):
-            one.call("mount", home.directory, point, "--takeover")
+        for _ in range(2):
+            home.call("mount", home.directory, point, "--takeover")
             file.write("open ")
             file.flush()
     assert (mount() / name / "file").read_text() == "open open "

@@ -1,68 +1,92 @@
-"""Processes of releases before the last one are refused, with the cause and a remedy."""
+"""Real processes of different protocol versions refuse each other, with a remedy."""
 
+import json
 import os
+import re
 import signal
+import subprocess
 
 import pytest
+from tidefs import __version__
 from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.deploy.local_cluster.processes import STOP_TIMEOUT_MS, wait_for_end
 from tidefs.deploy.terminal.exits import Exit
-from tidefs.fs.rpc.handshake import TOO_OLD
+from tidefs.fs.rpc.handshake import PROTOCOL_VERSION
 from tidefs.tests.live_cluster import LiveCluster
-from tidefs.tests.released.source import LAST_RELEASE, REFUSED_RELEASE, unpack
+from tidefs.tests.released.source import PRODUCT, REPOSITORY, unpack
 
 pytestmark = pytest.mark.mount
+
+RELEASES = ["0.3", "0.7"]
+"""Those whose refusals have different forms."""
+NEXT = "99.0.0"
+RESTART = "unmount, stop all servers (`tidefs down`), and start them again"
+REMOUNT = "unmount, and mount again"
 
 
 def of(release, stage):
     return LiveCluster(stage / "cluster", release and unpack(release))
 
 
+def next_release(stage):
+    """This tree as a release with the next protocol version."""
+    top = stage / "next" / "tidefs"
+    top.mkdir(parents=True)
+    subprocess.run(["cp", "-a", *PRODUCT, top], cwd=REPOSITORY, check=True)
+    for path, name, value in (
+        (top / "__init__.py", "__version__", NEXT),
+        (top / "fs/rpc/handshake.py", "PROTOCOL_VERSION", PROTOCOL_VERSION + 1),
+    ):
+        path.write_text(re.sub(f"(?m)^{name} = .*", f"{name} = {value!r}", path.read_text()))
+    return LiveCluster(stage / "cluster", top.parent)
+
+
 def addresses(cluster):
     return ",".join(open_cluster(cluster.directory).metaserver_addresses())
 
 
-def check_refused(cluster, *words):
+def check_refused(cluster, *words, release, remedy):
+    """Returns the exit code."""
     done = cluster.call(*words, check=False)
     said = " ".join((done.stdout + done.stderr).split())
-    assert (bool(done.returncode), TOO_OLD in said, "Traceback" in said) == (True, True, False), (
-        said
-    )
+    for part in (f"runs release {__version__}", f"release {release}", remedy):
+        assert part in said
+    assert done.returncode
+    assert "Traceback" not in said
+    return done.returncode
 
 
-@pytest.mark.parametrize("release", ["0.3", REFUSED_RELEASE])
+@pytest.mark.parametrize("release", RELEASES)
 def test_old_clients_are_refused(release, stage):
     old, new = of(release, stage), of(None, stage)
     new.up("--chunkservers", 1)
     point = new.mount()
     (stage / "other").mkdir()
-    check_refused(old, "mount", addresses(new), stage / "other")
-    check_refused(old, "status", addresses(new))
+    for words in ("mount", addresses(new), stage / "other"), ("status", addresses(new)):
+        check_refused(old, *words, release=release, remedy=REMOUNT)
     takeover = old.call("mount", "--takeover", addresses(new), point, check=False)
     assert takeover.returncode
-    assert ("later release" if release == "0.3" else TOO_OLD) in " ".join(takeover.stderr.split())
+    assert "later release" in " ".join(takeover.stderr.split())
     (point / "file").write_text("still mounted")
     assert point.is_mount()
 
 
-def test_an_old_chunkserver_is_refused(stage, wait_until):
-    old, new = of(REFUSED_RELEASE, stage), of(None, stage)
-    old.up("--chunkservers", 1)
-    pid = old.pids()["meta-1"]
-    os.kill(pid, signal.SIGTERM)
-    wait_for_end([pid], STOP_TIMEOUT_MS)
-    new.call("up", new.directory, check=False)
-    wait_until(lambda: TOO_OLD in (new.directory / "chunk-1/log").read_text())
-    new.down()
-    new.up()
-    new.healthy()
-
-
-@pytest.mark.parametrize("release", ["0.3", REFUSED_RELEASE])
-def test_old_processes_can_be_stopped_for_the_upgrade(release, stage):
+@pytest.mark.parametrize("release", RELEASES)
+def test_old_servers_and_mounts_are_refused_and_can_be_stopped(release, stage):
     old, new = of(release, stage), of(None, stage)
     old.up("--chunkservers", 1)
     point = old.mount("mnt", "--mode", "coda")
+    (stage / "other").mkdir()
+    for words in (
+        ("mount", addresses(new), stage / "other"),
+        ("status", new.directory),
+        ("cluster", "status", new.directory),
+        ("cluster", "recover", new.directory, "--yes"),  # servers that refuse are not lost
+    ):
+        check_refused(new, *words, release=release, remedy=RESTART)
+    check_refused(new, "up", new.directory, release="0.7 or older", remedy=RESTART)
+    check_refused(new, "disconnect", point, release=release, remedy=REMOUNT)
+
     (point / "file").write_text("kept")
     new.umount(point)
     new.down()
@@ -70,40 +94,67 @@ def test_old_processes_can_be_stopped_for_the_upgrade(release, stage):
     assert (new.mount() / "file").read_text() == "kept"
 
 
-@pytest.mark.parametrize("release", ["0.3", REFUSED_RELEASE])
-def test_old_servers_are_refused(release, stage):
+def test_an_old_chunkserver_is_refused(stage, wait_until):
+    old, new = of("0.7", stage), of(None, stage)
+    old.up("--chunkservers", 1)
+    pid = old.pids()["meta-1"]
+    os.kill(pid, signal.SIGTERM)
+    wait_for_end([pid], STOP_TIMEOUT_MS)
+    check_refused(new, "up", new.directory, release="0.7", remedy=RESTART)
+    new.down()
+    new.up()
+    new.healthy()
+
+
+@pytest.mark.parametrize("release", ["0.2", "0.7"])
+def test_an_old_mount_is_not_taken_over(release, stage):
     old, new = of(release, stage), of(None, stage)
     old.up("--chunkservers", 1)
-    point = old.mount("mnt", "--mode", "coda")
-    (stage / "other").mkdir()
-    check_refused(new, "mount", addresses(new), stage / "other")
-    check_refused(new, "status", new.directory)
-    check_refused(new, "up", new.directory)
-    check_refused(new, "disconnect", point)
-    # Servers that refuse are not lost.
-    check_refused(new, "cluster", "recover", new.directory, "--yes")
-
-
-def test_an_old_mount_is_taken_over_only_through_the_last_release(stage):
-    """Servers of the last release accept all these mounts."""
-    old, last, new = (of(one, stage) for one in (REFUSED_RELEASE, LAST_RELEASE, None))
-    last.up("--chunkservers", 1)
     point = old.mount()
-    takeover = "mount", "--takeover", last.directory, point
     with (point / "file").open("w") as file:
-        for successor in (new, old):
-            done = successor.call(*takeover, check=False)
-            assert done.returncode == Exit.MISSING_PREREQUISITE
-            assert "each release in between first" in done.stderr
-            last.call(*takeover)
-            successor.call(*takeover)
+        done = new.call("mount", "--takeover", addresses(new), point, check=False)
+        said = " ".join(done.stderr.split())
+        assert done.returncode == Exit.MISSING_PREREQUISITE, said
+        assert f"release {release}" in said
+        assert re.search("unmount.* mount.* again", said)
         file.write("still open")
     assert (point / "file").read_text() == "still open"
 
 
-def test_a_mount_without_a_takeover_must_be_remounted(stage):
-    of("0.2", stage).up("--chunkservers", 1)
-    point, new = of("0.2", stage).mount(), of(None, stage)
-    done = new.call("mount", "--takeover", new.directory, point, check=False)
-    assert (done.returncode, "0.2" in done.stderr) == (Exit.MISSING_PREREQUISITE, True)
-    (point / "file").write_text("still mounted")
+def test_a_refused_mount_is_paused_until_servers_accept_it(stage, wait_until):
+    this, later = of(None, stage), next_release(stage)
+    this.up("--chunkservers", 1)
+    point = this.mount()
+    (point / "file").write_text("kept")
+    this.down("--force")
+    later.up()
+
+    cause = f"the metaserver runs release {NEXT}, the client release {__version__}"
+    for cluster in this, later:
+        [note] = wait_until(lambda one=cluster: [n for n in one.status()["notes"] if "paused" in n])
+        assert re.match(f"{point} is paused: .*{cause}.*`tidefs mount --takeover`", note)
+    logs = "".join(path.read_text() for path in this.directory.glob("*/*log"))
+    assert len(re.findall(f"paused: .*{cause}", logs)) == 1
+
+    later.down("--force")
+    this.up()
+    assert (point / "file").read_text() == "kept"
+    wait_until(lambda: not any("paused" in note for note in this.status()["notes"]))
+
+
+def test_listings_show_the_release_of_each_process(stage):
+    cluster = of(None, stage)
+    cluster.up("--chunkservers", 1)
+    cluster.mount()
+    for command, key in {
+        "status": "servers",
+        "cluster status": "members",
+        "chunkserver list": "chunkservers",
+        "clients list": "clients",
+    }.items():
+        words = *command.split(), cluster.directory
+        rows = json.loads(cluster.call(*words, "--json").stdout)[key]
+        heading, *shown = cluster.call(*words).stdout.splitlines()[-len(rows) - 1 :]
+        assert {row["release"] for row in rows} == {__version__}
+        assert {line[heading.index("RELEASE") :] for line in shown} == {__version__}
+    assert f", release {__version__}, " in cluster.call("status", cluster.directory).stdout

@@ -19,8 +19,6 @@ from tidefs.fs.limits import CHUNK_BYTES, MIB
 from tidefs.tests.capabilities import require
 from tidefs.tests.deploy.full_disks import chunk_files, fill_chunkservers
 from tidefs.tests.live_cluster import LiveCluster
-from tidefs.tests.released.held_back import held_back
-from tidefs.tests.released.source import LAST_RELEASE, unpack
 
 pytestmark = [pytest.mark.mount, pytest.mark.timeout(400)]
 
@@ -192,21 +190,3 @@ def test_a_mount_states_where_copies_share(make_cluster, driver):
         MOUNT.create_copy(copy, source, source.stat(), durable=True)
         assert stated[-1] == (chunk_files(cluster) == before)
     assert stated == [driver == "kernel", False]
-
-
-@pytest.mark.parametrize("old", ["mount", "servers", "cluster version"])
-def test_a_restore_works_with_earlier_releases(stage, old):
-    current, last = (LiveCluster(stage / "cluster", one) for one in (None, unpack(LAST_RELEASE)))
-    if old == "cluster version":
-        held_back("0.5", current.directory)
-    else:
-        (last if old == "servers" else current).up("--chunkservers", 1)
-    point = (last if old == "mount" else current).mount()
-    write(point / "file", 0, DATA)
-    current.call("snapshot", "create", point, "s")
-    (point / "file").unlink()
-    assert MOUNT.can_share(point / ".snapshots/s/file", point) == (old != "cluster version")
-    current.call("snapshot", "restore", point, "s")
-    with admin.connect(current.directory) as library:
-        library.restore_snapshot("/", "s", entry="file", to="/copy")
-    assert (point / "file").read_bytes() == (point / "copy").read_bytes() == DATA

@@ -27,7 +27,6 @@ from tidefs.tests.live_cluster import TIDEFS, LiveCluster
 from tidefs.tests.mount import watching
 from tidefs.tests.mount.lock_processes import new_locker  # noqa: F401 - a fixture
 from tidefs.tests.mount.watching import Watcher, replayers, until_reported
-from tidefs.tests.released.source import LAST_RELEASE, unpack
 from tidefs.tests.waiting import wait_until
 
 pytestmark = pytest.mark.mount
@@ -167,25 +166,18 @@ def test_a_verifying_workload_notices_nothing(mounted, both, mode):
             advance()
 
 
-@pytest.fixture(scope="module")
-def last_release():
-    """The arguments with which a client of the last release starts."""
-    path = unpack(LAST_RELEASE)
-    return {"runner": ["env", f"PYTHONPATH={path}", *TIDEFS], "cwd": "/"}
-
-
 @pytest.mark.parametrize(("mode", "is_offline"), [*((one, False) for one in MODES), ("coda", True)])
-def test_a_mount_is_upgraded_and_rolled_back(mounted, both, last_release, mode, is_offline):
+def test_a_mount_is_taken_over_twice_under_load(mounted, both, mode, is_offline):
     here, there = both
-    mounted.mount("--mode", mode, **last_release)
+    mounted.mount("--mode", mode)
     assert os.listdir(here) == []
     if is_offline:
         mounted.cluster.call("disconnect", mounted.point)
     (here / "work").mkdir()
     with open(here / "open", "wb", buffering=0) as file, workload(here / "work") as advance:
-        for release in ({}, last_release):
+        for _ in range(2):
             file.write(b"more")
-            mounted.take_over(**release)
+            mounted.take_over()
             advance()
     if mode == "coda":
         mounted.cluster.call("reconnect", mounted.point)
@@ -571,22 +563,21 @@ def test_the_pyfuse3_driver_is_refused(mounted):
     assert (code, "unmount and mount again" in text) == (Exit.MISSING_PREREQUISITE, True)
 
 
-@pytest.mark.parametrize("case", ["current", "offline", "upgrade", "rollback"])
-def test_a_takeover_retains_the_access_of_the_mount(embedded, last_release, case):
+@pytest.mark.parametrize("case", ["current", "offline"])
+def test_a_takeover_retains_the_access_of_the_mount(embedded, case):
     def invitation(name, *limits):
         said = embedded.call("access", "add", embedded.directory, name, *limits).stdout
         return re.search(r"tidefs mount (\S+)", said)[1]
 
     embedded.up("--chunkservers", 1, "--address", "127.0.0.1")
     source = invitation("ann", "--user", "5001:5001")
-    first, second = (last_release if case == one else {} for one in ("upgrade", "rollback"))
     with contextlib.closing(Mounted(embedded)) as mounted:
-        mounted.mount("--mode=coda", source=source, **first)
-        if case in ("offline", "upgrade"):
+        mounted.mount("--mode=coda", source=source)
+        if case == "offline":
             embedded.call("disconnect", mounted.point)
-        code, text = mounted.refusal(**second)
+        code, text = mounted.refusal()
         assert (code, "credentials" in text) == (Exit.MISSING_PREREQUISITE, True)
         if case == "current":
             process, _ = mounted.start("--takeover", source=invitation("bob"))
             assert process.wait() == Exit.USAGE
-        mounted.take_over(source=source.partition("@")[2], **second)
+        mounted.take_over(source=source.partition("@")[2])

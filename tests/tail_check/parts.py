@@ -16,14 +16,12 @@ from tidefs.metaserver.state import keys
 from tidefs.metaserver.state.entries import (
     FormatCluster,
     LogEntry,
-    RaiseVersion,
     ReserveHandles,
     StartSession,
 )
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.operations.tails import growing_file
-from tidefs.metaserver.state.versions import NEWEST
 
 FIRST, SECOND, OTHER = SESSIONS = 3, 4, 5
 """The two sessions of the writer, and that of the other client."""
@@ -43,7 +41,6 @@ def _apply(state, request, session=NO_SESSION):
 def first_metadata():
     """A file of one byte, which the session FIRST has written at version 1 of its chunk."""
     state = State(MemoryKeyValue())
-    _apply(state, RaiseVersion(NEWEST))
     _apply(state, FormatCluster("test", 3, 0o755, 0, 0))
     for session in SESSIONS:
         assert _apply(state, StartSession(bytes([session]) * 16, "host", 1)).session == session

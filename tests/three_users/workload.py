@@ -98,8 +98,7 @@ class Workload:
             await self._root.chmod(volume, self.model.at(volume).permissions.mode)
 
     async def begin_trash(self) -> None:
-        """Purge the trash, and model it from now on. Hourly directories from cluster version 2
-        remain: they have no index, so the comparison does not visit them."""
+        """Purge the trash, and model it from now on."""
         await self._sync()
         for item in reversed(await comparison.survey(self._root)):
             await (self._root.rmdir if item.entry.is_directory else self._root.unlink)(item.place)

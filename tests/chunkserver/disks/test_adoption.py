@@ -78,7 +78,6 @@ def test_the_higher_version_term_and_floor_prevail(version, data):
         ({"cluster": "other"}, adopt, "belongs to cluster other"),
         ({"term": 9}, adopt, "leader of term 9"),
         ({}, lambda new: new.apply(DiskAction.ADD, SECOND), "`tidefs disk adopt`"),
-        ({}, lambda new: new.apply(DiskAction.ADOPT, SECOND), "upgrade"),
         ({}, lambda new: adopt(new, (7, ONLY_DISK)), "still uses"),
         ({}, lambda new: adopt(new, (7, "0" * 16)), "still uses"),
         ({}, lambda new: new.claim(SECOND) and adopt(new), "is in use"),

@@ -55,7 +55,6 @@ async def test_the_primary_passes_the_end_to_all_replicas(open_house, length):
         end = SyncedEnd(2**64 - 1, length, -(2**63))
         await write(house, primary, end, b"a" * length, chain=others)
         for server in house.servers:
-            assert house.metaserver.registrations[server.server].stores_ends
             assert await end_after_kill(house, server) == end
 
 

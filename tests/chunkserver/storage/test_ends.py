@@ -1,8 +1,5 @@
 """Synced ends in one store: their lifetime, their slot in the chunk file, and a rollback."""
 
-import ast
-import os
-import sys
 from array import array
 
 import pytest
@@ -18,19 +15,16 @@ from tidefs.chunkserver.storage.chunk_format import (
 )
 from tidefs.chunkserver.storage.origins import read_origin, write_origin
 from tidefs.fs.errors import Code
-from tidefs.fs.limits import BLOCKS_PER_CHUNK, CHUNK_BYTES, JOURNAL_SYNC_MAX_BYTES
+from tidefs.fs.limits import BLOCKS_PER_CHUNK, JOURNAL_SYNC_MAX_BYTES
 from tidefs.fs.messages.chunk import Origin, SyncedEnd
-from tidefs.fs.ports.disk_real import RealDisk
 from tidefs.tests.chunkserver.store_bench import (
     BLOCK,
     Bench,
-    content,
     refused,
     refused_later,
     sync_with_end,
     write,
 )
-from tidefs.tests.released.source import LAST_RELEASE, unpack
 from tidefs.tests.sim.harness import determinism
 
 DATA = b"a" * 1000
@@ -163,51 +157,3 @@ async def test_a_damaged_end_is_reported(offset):
         bench.disk.flip_bit(chunk_path(5), offset)
         with pytest.raises(DamagedError):
             await store.check_header(5)
-
-
-TRUNCATE_IN_RELEASE = """
-import os, sys, trio
-from tidefs.chunkserver.storage.store import Settings, Store
-from tidefs.fs.ports.disk_real import RealDisk
-
-class Clock:
-    monotonic_ns = int
-
-async def main():
-    store = Store(RealDisk(sys.argv[1]), Clock(), Settings(77, None, 5 << 20), sys.exit, sys.exit)
-    assert os.environ["PYTHONPATH"] in sys.modules["tidefs"].__file__
-    async with trio.open_nursery() as nursery:
-        await nursery.start(store.run)
-        print([bytes(await store.read(handle, 0, 2000)) for handle in (5, 6, 7)])
-        await store.set_version(5, 1, 2, 10)
-        store.stop()
-
-trio.run(main)
-"""
-
-
-@pytest.mark.parametrize("how", ["stop", "kill"])
-async def test_the_last_release_recovers_all_data_and_leaves_no_wrong_end(tmp_path, how):
-    bench = Bench()
-    bench.disk = RealDisk(str(tmp_path))
-    bench.disk.kill = lambda: None
-    await bench.format()
-    async with bench.store(how) as store:
-        await put(store)
-        await store.checkpointer.checkpoint_all()
-        # These records share one sync, so none proves that the END record between them is durable.
-        for handle in 6, 7:
-            store.create(handle, 1)
-            write(store, handle, 0, DATA, journal_first=True)
-            needed = store.sync_nowait(handle, 1, END)
-        await store.journal.wait_synced(needed)
-    done = await trio.run_process(
-        [sys.executable, "-c", TRUNCATE_IN_RELEASE, tmp_path],
-        env={**os.environ, "PYTHONPATH": str(unpack(LAST_RELEASE))},
-        cwd=tmp_path,
-        capture_stdout=True,
-    )
-    assert ast.literal_eval(done.stdout.decode()) == [DATA] * 3
-    async with bench.store() as store:
-        assert await content(store, 5, 0, CHUNK_BYTES) == DATA[:10]
-        assert await store.synced_end(5) is None

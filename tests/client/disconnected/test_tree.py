@@ -12,12 +12,11 @@ from tidefs.fs.errors import TideError
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.leases import Confirm, Nodes
 from tidefs.metaserver.state import keys
-from tidefs.metaserver.state.entries import FormatCluster, LogEntry, RaiseVersion, Reap
+from tidefs.metaserver.state.entries import FormatCluster, LogEntry, Reap
 from tidefs.metaserver.state.keys import LISTING
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.read_requests import READS
-from tidefs.metaserver.state.versions import NEWEST
 from tidefs.tests.depth import deep
 
 ROOT = 1
@@ -30,7 +29,6 @@ class Servers:
 
     def __init__(self):
         self.state = State(MemoryKeyValue())
-        self.change(RaiseVersion(NEWEST))
         self.change(FormatCluster("test", 1, 0o755, 0, 0))
 
     def change(self, request):

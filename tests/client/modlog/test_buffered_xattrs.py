@@ -10,7 +10,7 @@ from tidefs.fs.codec import pack
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import FRAME_HEADER_MAX_BYTES, INLINE_MAX_BYTES, SYMLINK_MAX_BYTES
 from tidefs.fs.messages.meta import XattrFlags
-from tidefs.fs.messages.modlog import XATTRS_VERSION, Reintegrate
+from tidefs.fs.messages.modlog import Reintegrate
 from tidefs.tests.client.file_io.write_back_scenes import ME, ROOT, calls, compare, make, on_alone
 
 __all__ = ["on_alone"]
@@ -88,16 +88,10 @@ async def test_a_new_file_needs_no_request(autojump_clock, cluster, on_alone):
         assert calls(cluster) == []
 
 
-@pytest.mark.parametrize("is_old_cluster", [False, True])
-async def test_only_a_chmod_is_buffered_for_a_stored_file_or_an_old_cluster(
-    autojump_clock, cluster, on_alone, is_old_cluster
-):
+async def test_only_a_chmod_is_buffered_for_a_stored_file(autojump_clock, cluster, on_alone):
     async with on_alone() as mount:
         inode, _ = await make(mount)
-        if is_old_cluster:
-            mount.vfs.core.meta.cluster_version = XATTRS_VERSION - 1
-        else:
-            await mount.vfs.core.write_back.flush()
+        await mount.vfs.core.write_back.flush()
         calls(cluster)
         await mount.setxattr(inode, acl.ACCESS, acl.encode(MINIMAL), 0)
         await mount.removexattr(inode, acl.ACCESS)

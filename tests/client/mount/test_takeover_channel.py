@@ -3,7 +3,6 @@
 import os
 import socket
 import struct
-from pathlib import Path
 from types import SimpleNamespace
 
 import msgspec
@@ -12,7 +11,6 @@ import trio
 from tidefs.client.mount.takeover.channel import (
     ClosedError,
     Offer,
-    Paused,
     Proceed,
     Refusal,
     TakeoverChannel,
@@ -26,9 +24,10 @@ from tidefs.client.mount.takeover.options import (
 )
 from tidefs.client.mount.takeover.predecessor import Predecessor
 from tidefs.client.options import given_fields, parse_options
-from tidefs.client.takeover_record import FORMAT
 from tidefs.client.wholefile.cache_dir import parent_directory
 from tidefs.fs.errors import Code, TideError
+from tidefs.fs.releases import THIS_RELEASE
+from tidefs.fs.rpc.handshake import PROTOCOL_VERSION
 
 
 @pytest.fixture
@@ -39,21 +38,11 @@ def ends():
         yield raw, channel
 
 
-def frame(message, number=FORMAT, descriptors=()):
+def frame(message, number=PROTOCOL_VERSION, release=THIS_RELEASE, descriptors=()):
     body = msgspec.msgpack.encode(
-        {"format": number, "descriptors": descriptors, "message": message}
+        {"format": number, "descriptors": descriptors, "message": message, "release": release}
     )
     return struct.pack(">I", len(body)) + body
-
-
-async def test_the_frames_of_format_2_stay_readable(ends):
-    raw, channel = ends
-    raw.sendall(bytes.fromhex(Path(__file__).with_name("takeover_format_2.hex").read_text()))
-    assert (await channel.receive(Offer))[0].cache_locks == {"a": (7, 7)}
-    record = (await channel.receive(Paused))[0].record
-    assert record.clients[0].vfs.locks.waits[0].ticket == 7
-    assert record.clients[0].store.containers[0].data == [(7, 7)]
-    assert record.driver.modes[0].coherence.nodes[0].names == [b"b"]
 
 
 async def test_an_unknown_field_is_ignored(ends):
@@ -64,8 +53,8 @@ async def test_an_unknown_field_is_ignored(ends):
 @pytest.mark.parametrize(
     ("sent", "said"),
     [
-        (frame({"type": "other"}, FORMAT + 1), "later release"),
-        (frame(Proceed(True), FORMAT - 1), "0.5 or earlier"),
+        (frame({"type": "other"}, PROTOCOL_VERSION + 1, "9.1"), "use the command of release 9.1"),
+        (frame(Proceed(True), 2, ""), "mount release 0.7 or older; .* unmount, and mount again"),
         (frame({"type": "proceed"}), "cannot be read"),
         (b"\0\0\0\2\xc1\xc1", "cannot be read"),
         (frame(Proceed(True), descriptors=["device"]), "did not arrive"),

@@ -17,9 +17,8 @@ from tidefs.deploy.admin.offline.reintegration import send_all, send_for_snapsho
 from tidefs.deploy.terminal.exits import Exit, Failure
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
-from tidefs.fs.messages.modlog import TRANSACTIONS_VERSION
 from tidefs.fs.messages.volumes import CreateVolume, Settings
-from tidefs.tests.client.conftest import FakeMeta, TrioClock
+from tidefs.tests.client.conftest import TrioClock
 from tidefs.tests.client.reintegration.conftest import laptops, set_quota
 
 
@@ -224,18 +223,3 @@ async def test_a_pause_prevents_only_snapshots_that_would_lack_changes(autojump_
         set_quota(anna)
         await send_for_snapshot(mount, a)
         assert not anna.local.log
-
-
-async def test_changes_wait_visibly_for_the_cluster_version(autojump_clock, monkeypatch):
-    async with laptops("anna", "bert") as (anna, bert):
-        mount = Mount(anna)
-        await anna.leave()
-        await anna.put("/file", b"12345")
-        with monkeypatch.context() as patch:
-            patch.setattr(FakeMeta, "cluster_version", TRANSACTIONS_VERSION - 1)
-            mount.parts.order(Order.NONE)
-            with pytest.raises(Failure, match=r"cluster version 4.* start, upgrade or remove"):
-                await send_all(mount)
-            assert (await anna.tree(), await bert.tree()) == ({"/file": b"12345"}, {})
-        await anna.come_back()
-        assert await bert.tree() == {"/file": b"12345"}

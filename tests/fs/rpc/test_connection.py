@@ -41,11 +41,13 @@ def test_a_client_that_does_not_know_the_cluster_yet():
 @pytest.mark.parametrize(
     ("hello", "code", "words"),
     [
-        (Hello(3, 4, "lake", "client", 0), Code.WRONG_CLUSTER, "'lake', this chunkserver to 'sea'"),
-        (Hello(5, 9, "sea", "client", 0), Code.WRONG_PROTOCOL, "speaks protocol versions 5 to 9"),
-        (Hello(1, 2, "sea", "client", 0), Code.WRONG_PROTOCOL, "upgrade through release 0.6"),
-        (Hello(2, 2, "sea", "client", 0), Code.WRONG_PROTOCOL, "upgrade through release 0.6"),
-        (Hello(3, 4, "sea", "pirate", 0), Code.WRONG_ROLE, "'pirate' is not a role"),
+        (
+            CLIENT._replace(cluster="lake").hello(),
+            Code.WRONG_CLUSTER,
+            "'lake', this chunkserver to 'sea'",
+        ),
+        (Hello(3, 4, "sea", "client", 0), Code.WRONG_PROTOCOL, "the client release 0.7; install"),
+        (CLIENT._replace(role="pirate").hello(), Code.WRONG_ROLE, "'pirate' is not a role"),
     ],
 )
 def test_mismatches_are_refused_with_a_reason(hello, code, words):

@@ -19,7 +19,6 @@ from tidefs.fs.messages.base import (
     to_version_1,
     to_wire,
 )
-from tidefs.fs.messages.hello import Hello
 from tidefs.fs.messages.meta import Commit
 from tidefs.fs.messages.modlog import BatchedChange, Reintegrate
 from tidefs.fs.messages.refusals import NEEDS_OWNER
@@ -76,11 +75,6 @@ def kinds():
         for one in vars(importlib.import_module(name)).values()
         if isinstance(one, type) and issubclass(one, Message) and one.__module__ == name
     ]
-
-
-@pytest.mark.parametrize(("offered", "chosen"), [((2, 3), 3), ((3, 4), 4), ((4, 9), 4)])
-def test_the_newest_common_version_is_chosen(offered, chosen):
-    assert Ends(Hello(*offered, "sea", "client", 0)).flow().client.remote.version == chosen
 
 
 def grown(value):

@@ -3,7 +3,6 @@
 from functools import partial
 from typing import Any
 
-import trio
 from tidefs.client.file_io.file import File
 from tidefs.client.modlog import flusher
 from tidefs.client.modlog.decisions import DecisionFacts, Drop, Send, Write
@@ -20,25 +19,28 @@ from tidefs.client.vfs.files import FileOperations
 from tidefs.client.vfs.open_files import OpenFiles
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages.meta import Open, SetAttributes
-from tidefs.metaserver.replication.upgrade import Upgrade
+from tidefs.fs.replicated_limits import WRITE_BACK_LOG_RETENTION_MS
 from tidefs.metaserver.sessions.coherence import AppendHolders
+from tidefs.metaserver.state.tables.write_back_logs import WriteBackLogs
 
 from ..harness import client_host, nemesis_outages
 from ..workloads import mail, movers
-from ..workloads.admin import Admin
 from .fault_scripts import expiring_before_the_sync
 from .locks import APPENDING, TWO
-from .mutation import Mutation, Patched, all_of, constants, nothing, nothing_soon, patching
+from .mutation import Mutation, Patched, all_of, constants, nothing, patching
 
 
-def _never_raises(_run: Any) -> Any:
-    """Keep the cluster at its first version, in which a log that was unused for a day is discarded
-    when any session ends."""
+def _discards_idle_logs(end: Any) -> Any:
+    """Discard a log that was unused for a day when any session ends, even if its own session lives.
+    A mount then meets a forgotten log without an outage."""
 
-    async def run(_self: Upgrade) -> None:
-        await trio.sleep_forever()
+    def discarding(self: WriteBackLogs, session: int, time_ns: int, *, expired: bool) -> None:
+        end(self, session, time_ns, expired=expired)
+        for summary in list(self._summaries):
+            if time_ns - summary.used_ns > WRITE_BACK_LOG_RETENTION_MS * 10**6:
+                self.drop(summary.number)
 
-    return run
+    return discarding
 
 
 def _gives_up(_tell_anew: Any) -> Any:
@@ -180,8 +182,7 @@ BROKEN_SILENCE: dict[str, Mutation] = {
     "forgets-who-was-idle": Mutation(
         patched=patching(Flusher, "_move_to_new_log", _gives_up),
         set_up=all_of(
-            patching(Upgrade, "run", _never_raises),
-            patching(Admin, "_empty_chunkservers", nothing_soon),  # needs a later cluster version
+            patching(WriteBackLogs, "end", _discards_idle_logs),
             patching(flusher, "RENEWED_MS", lambda _: 1 << 50),
         ),
         options={**IDLE, "faults": ("pass_days",), "pause_max_s": 5.0},

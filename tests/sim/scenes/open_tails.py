@@ -7,10 +7,9 @@ import pytest
 import trio
 from tidefs.fs.limits import KIB
 from tidefs.metaserver.state.check.invariants import findings
-from tidefs.metaserver.state.versions import NEWEST
 
 from .outage_scenes import APPEND
-from .scene_steps import tables, until
+from .scene_steps import tables
 
 LOG, OTHER = (b"log",), (b"other",)
 HEAD = b"h" * 20 * KIB
@@ -50,7 +49,6 @@ class Logger:
 
 async def mounted(stage):
     user = await stage.mount("c0")
-    await until(lambda: tables(stage).totals.version == NEWEST)
     await trio.sleep(5)  # all chunkservers register
     for name in (b"1", b"2", b"3"):  # the mount begins a write-back log
         await user.mkdir((name,), 0o755)

@@ -10,7 +10,6 @@ from tidefs.fs.messages.clients import EvictClient
 from tidefs.fs.messages.recovery import AcceptRecovery
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.new_history import Founding
-from tidefs.metaserver.state.versions import NEWEST
 from tidefs.metaserver.storage import founding
 from tidefs.metaserver.storage.recovery import recover
 from tidefs.metaserver.storage.store_memory import MemoryStores
@@ -67,7 +66,6 @@ class Loggers:
 
     async def start(self):
         cluster, self.office = self.cluster, await self.stage.mount("office", "uncached")
-        await until(lambda: tables(self.stage).totals.version == NEWEST)
         await trio.sleep(5)  # all chunkservers register
         self.moving = Moving(self.stage, self.office)
         self.moving.root = await self.moving.volume("v")

@@ -13,10 +13,7 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.snapshots import CreateSnapshot, RemoveSnapshot, SetTrash
 from tidefs.fs.messages.volumes import CreateVolume, ListVolumes, Settings
-from tidefs.metaserver.replication.peers import transport
 from tidefs.metaserver.state.check.invariants import check
-from tidefs.metaserver.state.earlier import migration
-from tidefs.metaserver.state.versions import MIGRATION_VERSION, NEWEST
 from tidefs.tests import tiers
 from tidefs.tests.three_users.comparison import MismatchError
 from tidefs.tests.three_users.model import TEAM, Permissions
@@ -27,7 +24,6 @@ from tidefs.tests.three_users.workload import Workload
 from ..harness.checkers.final_checks import check_servers
 from ..harness.stage import Stage, play
 from ..harness.user import User, settled
-from .polling import POLL_S, until
 
 ROUNDS, STEPS = 3, 40
 SEARCHED_SEEDS = 12
@@ -247,13 +243,8 @@ class Faults:
             server.clock.wall_offset_s += HOUR_S
 
 
-def run(seed, monkeypatch, *, migrates=False):
-    """``migrates``: the members report version 2 at first. The migration then visits one record in
-    each entry, so that operations and faults come in between."""
+def run(seed, monkeypatch):
     monkeypatch.setattr(write_back, "WRITE_BACK_FREE_MIN_BYTES", 0)  # these disks are small
-    if migrates:
-        monkeypatch.setattr(transport, "NEWEST", MIGRATION_VERSION - 1)
-        monkeypatch.setattr(migration, "MIGRATED_AT_ONCE", 1)
 
     async def scene(stage: Stage) -> None:
         system = SimulatedSystem([await stage.mount(host) for host in HOSTS])
@@ -267,25 +258,13 @@ def run(seed, monkeypatch, *, migrates=False):
                 faults.perhaps()
                 await workload.step()
 
-        async def migrate():
-            await work(STEPS)
-            assert state().totals.version == MIGRATION_VERSION - 1
-            monkeypatch.setattr(transport, "NEWEST", NEWEST)
-            await until(lambda: state().totals.migrated > 1)
-            assert not state().totals.migrated_index
-            while not state().totals.migrated_index:
-                await work(1)
-                await trio.sleep(POLL_S)  # a step that is written back takes no time
-
-        await until(lambda: state().totals.version >= MIGRATION_VERSION - 1)
         quota = Settings(bytes_max=QUOTA_BYTES)
         await system.call(0, CreateVolume(TEAM[0], ROOT, TEAM[0].encode(), 0o755, 0, 0, quota))
         for volume in (await system.call(0, ListVolumes())).volumes:
             await system.call(0, SetTrash(volume.root, 1_000 * HOUR_S))
         await workload.prepare()
-        await (migrate() if migrates else until(lambda: state().totals.migrated_index))
         await workload.begin_trash()
-        for _ in range(ROUNDS - migrates):
+        for _ in range(ROUNDS):
             await work(STEPS)
             faults.perhaps()
             await workload.check()
@@ -301,12 +280,6 @@ def run(seed, monkeypatch, *, migrates=False):
 @pytest.mark.parametrize("seed", tiers.seeds(12, quick=1))
 def test_each_user_sees_what_the_model_has(seed, monkeypatch):
     run(seed, monkeypatch)
-
-
-@pytest.mark.full
-@pytest.mark.parametrize("seed", tiers.seeds(6, quick=1))
-def test_each_user_sees_what_the_model_has_after_a_migration_under_load(seed, monkeypatch):
-    run(1_000 + seed, monkeypatch, migrates=True)
 
 
 @pytest.mark.parametrize(

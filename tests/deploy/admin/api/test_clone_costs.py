@@ -1,6 +1,5 @@
-"""What clones cost and free, and how they survive faults and old releases, with real processes."""
+"""What clones cost and free, and how they survive faults, with real processes."""
 
-import errno
 import itertools
 import os
 import random
@@ -24,11 +23,8 @@ from tidefs.fs.messages.clones import UNFINISHED
 from tidefs.fs.messages.meta import GetStatus
 from tidefs.fs.messages.modlog import Reintegrate
 from tidefs.fs.rpc.peer import Peer
-from tidefs.tests.api.urls import address_of
 from tidefs.tests.deploy.recovery_steps import chunk_files
-from tidefs.tests.live_cluster import LiveCluster, call
-from tidefs.tests.released.held_back import held_back
-from tidefs.tests.released.source import LAST_RELEASE, unpack
+from tidefs.tests.live_cluster import call
 from tidefs.tests.waiting import wait_until
 
 pytestmark = pytest.mark.full
@@ -158,51 +154,6 @@ def test_source_snapshot_and_clone_are_deleted_in_any_order(make_cluster):
             fs.rmdir("/source")
             fs.rmdir("/copy")
     call("fsck", servers.directory)
-
-
-@pytest.mark.mount
-def test_a_mount_of_the_last_release_reads_and_writes_a_clone(make_cluster, stage):
-    servers, files = make_cluster(), {name: FILES[name] for name in "0123"}
-    put_files(servers, files)
-    (point := stage / "mnt").mkdir()
-    call("mount", address_of(servers), point, release=unpack(LAST_RELEASE))
-    call("clone", point / "source", point / "copy")
-    assert {one.name: one.read_bytes() for one in (point / "copy").iterdir()} == files
-    with (point / "copy/0").open("r+b") as file:
-        file.write(b"new")
-        os.fsync(file.fileno())
-    with tidefs.connect(servers.directory) as fs:
-        assert contents(fs, "/source") == files
-        assert contents(fs, "/copy") == {**files, "0": b"new" + files["0"][3:]}
-
-
-def test_cluster_version_5_refuses_a_clone_and_copies_a_snapshot(stage):
-    servers = held_back("0.5", stage / "cluster")
-    put_files(servers, {"0": FILES["0"]})
-    with admin.connect(servers.directory) as cluster:
-        with pytest.raises(OSError, match="needs cluster version 6") as caught:
-            cluster.clone("/source", "/copy")
-        assert caught.value.errno == errno.ENOTSUP
-        cluster.create_volume("empty")
-        cluster.create_snapshot("/source", "one")
-        cluster.copy_snapshot("/source", "one", to_volume="empty")
-    with tidefs.connect(servers.directory) as fs:
-        assert sorted(fs.listdir("/")) == ["empty", "source"]
-        assert contents(fs, "/empty") == {"0": FILES["0"]}
-
-
-def test_servers_of_the_last_release_clone_and_copy_a_snapshot(stage):
-    servers = LiveCluster(stage / "cluster", unpack(LAST_RELEASE))
-    servers.up("--metaservers", 1, "--chunkservers", 1, "--replicas", 1)
-    put_files(servers, {"0": FILES["0"]})
-    with admin.connect(servers.directory) as cluster:
-        cluster.clone("/source", "/copy")
-        cluster.create_volume("empty")
-        cluster.create_snapshot("/source", "one")
-        cluster.copy_snapshot("/source", "one", to_volume="empty")
-    with tidefs.connect(servers.directory) as fs:
-        assert sorted(fs.listdir("/")) == ["copy", "empty", "source"]
-        assert contents(fs, "/copy") == contents(fs, "/empty") == {"0": FILES["0"]}
 
 
 @pytest.mark.slow

@@ -19,7 +19,6 @@ from click.testing import CliRunner
 from tidefs import admin
 from tidefs.deploy.cli.main import tidefs
 from tidefs.tests.live_cluster import LiveCluster
-from tidefs.tests.released.source import LAST_RELEASE, unpack
 from tidefs.tests.waiting import wait_until
 
 
@@ -228,18 +227,6 @@ def test_a_program_that_does_not_close_ends_and_prints_no_warning(make_cluster):
     command = [sys.executable, "-c", program, make_cluster().directory]
     done = subprocess.run(command, capture_output=True, text=True, check=True)
     assert done.stdout + done.stderr == ""
-
-
-def test_servers_of_the_last_release(stage):
-    servers = LiveCluster(stage / "cluster", unpack(LAST_RELEASE))
-    servers.up("--metaservers", 1, "--chunkservers", 1, "--replicas", 1)
-    with admin.connect(servers.directory) as cluster:
-        assert cluster.status().reachable
-        cluster.create_volume("home")
-        cluster.create_snapshot("/home", "first")
-        assert [(one.path, one.held_bytes) for one in cluster.list_snapshots()] == [("/home", 0)]
-        cluster.remove_snapshot("/home", "first")
-        assert cluster.set_schedule("/home", daily=1).schedule == cluster.list_schedules()[0]
 
 
 @pytest.mark.mount
