@@ -197,6 +197,8 @@ def _decode(body: bytearray) -> tuple[_Envelope, Message]:
         version = envelope.format if envelope.release else 0
         check_versions(Side(MOUNT, version, envelope.release), Side(COMMAND))
         return envelope, msgspec.msgpack.decode(envelope.message, type=Message)
+    except TideError as error:
+        raise TideError(Code.NOT_SUPPORTED, error.detail) from None
     except msgspec.DecodeError as error:
         raise TideError(
             Code.NOT_SUPPORTED,

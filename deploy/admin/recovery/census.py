@@ -36,7 +36,7 @@ STEP_DOWN_TIMEOUT_S = 30
 
 
 class Survivor(NamedTuple):
-    """A metaserver that still has its data. ``log_end`` has term 0 if its release does not report
+    """A metaserver that still has its data. ``log_end`` has term 0 if it stopped before it reported
     the term."""
 
     server: int

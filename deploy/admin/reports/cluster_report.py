@@ -336,35 +336,39 @@ def _statuses(report: StatusDraft) -> Iterator[tuple[str, status_file.Status]]:
             yield point, status
 
 
+def _troubles(point: str, status: status_file.Status) -> Iterator[str]:
+    if status.refusal:
+        yield f"{point} is paused: {status.refusal}"
+    if status.has_missed_events:
+        yield (
+            f"inotify on {point} has missed changes from other machines: `tidefs stats"
+            f" {shell_word(point)}`"
+            " says why"
+        )
+    if status.kernel_limits:
+        yield f"{point}: {status.kernel_limits}"
+    if status.earlier_loss:
+        yield status.earlier_loss
+    if status.member_trouble:
+        yield f"{point}: {status.member_trouble}"
+    if status.unsaved:
+        yield (
+            f"{point}: {status.unsaved}. The log of the mount names the files. Free space on"
+            " that disk, or mount with another -o cache_dir="
+        )
+    if status.disk_cache_trouble:
+        yield (
+            f"{point} bypasses its disk cache, and reads from the servers:"
+            f" {status.disk_cache_trouble}. Check that disk and its free space, or mount with"
+            " another -o disk_cache="
+        )
+
+
 def add_mount_findings(report: StatusDraft) -> None:
     """Add what the status files of the report's mounts say: changes that inotify has missed, data
     that waits for space or servers, and internal errors of which the leader does not know."""
     for point, status in _statuses(report):
-        if status.refusal:
-            report.notes.append(f"{point} is paused: {status.refusal}")
-        if status.has_missed_events:
-            report.notes.append(
-                f"inotify on {point} has missed changes from other machines: `tidefs stats"
-                f" {shell_word(point)}`"
-                " says why"
-            )
-        if status.kernel_limits:
-            report.notes.append(f"{point}: {status.kernel_limits}")
-        if status.earlier_loss:
-            report.notes.append(status.earlier_loss)
-        if status.member_trouble:
-            report.notes.append(f"{point}: {status.member_trouble}")
-        if status.unsaved:
-            report.notes.append(
-                f"{point}: {status.unsaved}. The log of the mount names the files. Free space on"
-                " that disk, or mount with another -o cache_dir="
-            )
-        if status.disk_cache_trouble:
-            report.notes.append(
-                f"{point} bypasses its disk cache, and reads from the servers:"
-                f" {status.disk_cache_trouble}. Check that disk and its free space, or mount with"
-                " another -o disk_cache="
-            )
+        report.notes += _troubles(point, status)
         if status.lacks_space:
             report.notes.append(
                 f"{point} holds written data in memory because the chunkservers are full: delete"

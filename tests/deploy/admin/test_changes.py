@@ -11,12 +11,13 @@ from tidefs.fs.messages.meta import Compound, Link, Rename, SetAttributes
 from tidefs.fs.messages.names import FindNames, GetNames
 from tidefs.fs.messages.snapshots import CreateSnapshot, ListChanges, RemoveSnapshot
 from tidefs.fs.messages.volumes import CreateVolume, Settings
-from tidefs.fs.replicated_limits import MIGRATED_AT_ONCE
 from tidefs.metaserver.service.compound import Execution, parse
-from tidefs.metaserver.state.entries import Migrate, RaiseVersion
 from tidefs.metaserver.state.read_requests import READS
-from tidefs.metaserver.state.versions import MIGRATION_VERSION
+from tidefs.metaserver.upgrade.opening import upgrade_unlogged
 from tidefs.tests.metaserver.conftest import Cluster
+
+WITHOUT_BACK_REFERENCES = 2
+"""A cluster version whose snapshots must be searched for names, also after the upgrade."""
 
 
 class Leader:
@@ -55,6 +56,11 @@ def grow(cluster, widths):
     return level
 
 
+def upgraded(cluster):
+    cluster.state = upgrade_unlogged(cluster.state, lambda: None)
+    return cluster
+
+
 def snapshot(cluster, name):
     return cluster.do(CreateSnapshot(1, name)).number
 
@@ -63,14 +69,15 @@ def snapshot(cluster, name):
 @pytest.mark.parametrize("widths", [[150], [2] * 7, [15, 10]])
 def test_directory_paths_are_resolved_in_batches(widths, monkeypatch):
     monkeypatch.setattr(paths, "NAMES_SCANNED_MAX", 50)
-    cluster = Cluster(MIGRATION_VERSION - 1)
+    cluster = Cluster(WITHOUT_BACK_REFERENCES)
     leaves = grow(cluster, widths)
     directories = cluster.state.totals.inodes
     since = snapshot(cluster, b"since")
     for leaf in leaves.values():
         cluster.file(b"new", leaf)
-    leader = Leader(cluster)
-    found = trio.run(find_changes, leader, 1, since, snapshot(cluster, b"until"))
+    until = snapshot(cluster, b"until")
+    leader = Leader(upgraded(cluster))
+    found = trio.run(find_changes, leader, 1, since, until)
     assert [(one.path, one.what) for one in found] == sorted(
         (path + b"/new", ChangeKind.MADE) for path in leaves
     )
@@ -102,14 +109,13 @@ def test_missing_and_outside_directories_have_no_path():
     assert found == {top: b"", one: b"/one", two: b"/two"}
 
 
-@pytest.mark.parametrize(("version", "asked"), [(2, FindNames), (MIGRATION_VERSION, GetNames)])
-def test_concurrent_directory_renames_cause_no_path_cycle(version, asked):
-    cluster = Cluster(version)
+def test_concurrent_directory_renames_cause_no_path_cycle():
+    cluster = Cluster()
     outer = cluster.directory(b"outer")
     inner = cluster.directory(b"inner", outer)
 
     def swap(request):
-        if isinstance(request, asked) and request.inodes == [inner]:
+        if isinstance(request, GetNames) and request.inodes == [inner]:
             cluster.do(Rename(outer, b"inner", 1, b"inner", 0))
             cluster.do(Rename(1, b"outer", inner, b"outer", 0))
 
@@ -204,19 +210,13 @@ def test_all_names_are_found_in_pages(monkeypatch):
     assert not any(leader.names), "nothing is searched for"
 
 
-@pytest.mark.parametrize("stage", ["migrating", "migrated"])
-def test_names_are_searched_for_where_there_are_no_back_references(stage):
-    cluster = Cluster(2)
+def test_names_are_searched_for_where_there_are_no_back_references():
+    cluster = Cluster(WITHOUT_BACK_REFERENCES)
     file = cluster.file(parent=cluster.directory())
-    for number in range(MIGRATED_AT_ONCE // 2):  # too many for one step of the migration
-        cluster.file(b"%d" % number)
     since = snapshot(cluster, b"since")
     cluster.do(SetAttributes(file, mode=0o600))
     until = snapshot(cluster, b"until")
-    cluster.do(RaiseVersion(MIGRATION_VERSION))
-    while stage == "migrated" and not cluster.state.totals.migrated_index:
-        cluster.do(Migrate())
-    leader = Leader(cluster)
+    leader = Leader(upgraded(cluster))
     found = trio.run(find_changes, leader, 1, since, until)
     assert [(one.path, one.what) for one in found] == [(b"/dir/file", ChangeKind.CHANGED)]
     assert trio.run(paths.paths_of, leader, [file]) == {file: ["/dir/file"]}
