@@ -68,7 +68,6 @@ BETWEEN_SERVERS = {
     raft.AskReadIndex,
     raft.ReadIndex,
     raft.Greet,
-    raft.GetClusterVersion,
     raft.OfferSnapshot,
     raft.SnapshotPiece,
     recovery.FenceMember,

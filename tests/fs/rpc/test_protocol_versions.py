@@ -19,8 +19,10 @@ from tidefs.fs.messages.base import (
     to_version_1,
     to_wire,
 )
+from tidefs.fs.messages.hello import Hello
 from tidefs.fs.messages.meta import Commit
 from tidefs.fs.messages.modlog import BatchedChange, Reintegrate
+from tidefs.fs.messages.monitoring import Activity
 from tidefs.fs.messages.refusals import NEEDS_OWNER
 from tidefs.fs.rpc.connection import DETAIL_MAX, ERROR
 from tidefs.tests.fs.rpc.ends import Ends, frame_of
@@ -28,6 +30,8 @@ from tidefs.tests.fuzz.samples import sample
 from tidefs.tests.released import source
 
 SERVERS = (0xABC, 0xFFFF_0000_0000_0001)
+NEVER_STORED = (Hello, Activity)
+"""Messages that have changed with protocol version 5."""
 ERRORS = [
     TideError(Code.FENCED, "chunk: 7", data=ErrorData(token=41)),
     TideError(Code.REPLICA_FAILED, "tcp:a:77", data=ErrorData(failed_servers=SERVERS)),
@@ -127,7 +131,8 @@ for module, name, fields in given:
         if kind := getattr(importlib.import_module(module), name, None):
             convert(kind, fields)  # fails if a new field is not marked Since2
             result.append(name)"""
-    sent = [(kind.__module__, kind.__name__, to_version_1(sample(kind))) for kind in kinds]
+    stored = [kind for kind in kinds if kind not in NEVER_STORED]
+    sent = [(kind.__module__, kind.__name__, to_version_1(sample(kind))) for kind in stored]
     assert {"Attributes", "Commit", "Layout", "StartSession"} <= set(in_0_3(program, sent))
 
 
