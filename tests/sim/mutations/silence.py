@@ -4,7 +4,6 @@ from functools import partial
 from typing import Any
 
 from tidefs.client.file_io.file import File
-from tidefs.client.modlog import flusher
 from tidefs.client.modlog.decisions import DecisionFacts, Drop, Send, Write
 from tidefs.client.modlog.flusher import Flusher
 from tidefs.client.modlog.log import Record
@@ -19,7 +18,6 @@ from tidefs.client.vfs.files import FileOperations
 from tidefs.client.vfs.open_files import OpenFiles
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages.meta import Open, SetAttributes
-from tidefs.fs.replicated_limits import WRITE_BACK_LOG_RETENTION_MS
 from tidefs.metaserver.sessions.coherence import AppendHolders
 from tidefs.metaserver.state.tables.write_back_logs import WriteBackLogs
 
@@ -31,13 +29,13 @@ from .mutation import Mutation, Patched, all_of, constants, nothing, patching
 
 
 def _discards_idle_logs(end: Any) -> Any:
-    """Discard a log that was unused for a day when any session ends, even if its own session lives.
-    A mount then meets a forgotten log without an outage."""
+    """Discard each log that was unused for a second when any session ends, even if its own session
+    lives. A mount then meets a forgotten log without an outage of a day."""
 
     def discarding(self: WriteBackLogs, session: int, time_ns: int, *, expired: bool) -> None:
         end(self, session, time_ns, expired=expired)
         for summary in list(self._summaries):
-            if time_ns - summary.used_ns > WRITE_BACK_LOG_RETENTION_MS * 10**6:
+            if time_ns - summary.used_ns > 10**9:
                 self.drop(summary.number)
 
     return discarding
@@ -181,11 +179,8 @@ BROKEN_SILENCE: dict[str, Mutation] = {
     ),
     "forgets-who-was-idle": Mutation(
         patched=patching(Flusher, "_move_to_new_log", _gives_up),
-        set_up=all_of(
-            patching(WriteBackLogs, "end", _discards_idle_logs),
-            patching(flusher, "RENEWED_MS", lambda _: 1 << 50),
-        ),
-        options={**IDLE, "faults": ("pass_days",), "pause_max_s": 5.0},
+        set_up=patching(WriteBackLogs, "end", _discards_idle_logs),
+        options={**IDLE, "faults": ()},
     ),
     "closes-under-locks-without-a-word": Mutation(
         patched=patching(FileOperations, "flush", _closes_under_locks),
