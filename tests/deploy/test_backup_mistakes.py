@@ -144,10 +144,15 @@ def test_a_cluster_is_not_mistaken_for_its_backup(cluster, make_cluster, stage, 
 
 
 @pytest.mark.parametrize(
-    ("release", "said"),
-    [("0.4", "sizes and mtimes were not compared"), (LAST_RELEASE, "is restored")],
+    ("release", "incomplete", "complete"),
+    [
+        ("0.4", "root has 1 entr", "sizes and mtimes were not compared"),
+        (LAST_RELEASE, "root has failed: it has 1 entry", "is restored"),
+    ],
 )
-def test_a_backup_of_an_earlier_release_is_restored(make_cluster, stage, release, said):
+def test_a_backup_of_an_earlier_release_is_restored(
+    make_cluster, stage, release, incomplete, complete
+):
     old = LiveCluster(stage / "old", unpack(release))
     old.up("--chunkservers", 1)
     point = old.mount("old-mount")
@@ -155,8 +160,8 @@ def test_a_backup_of_an_earlier_release_is_restored(make_cluster, stage, release
     (point / "link").symlink_to("file")
     old.call("backup", *saving(old, stage))
     new = make_cluster("new")
-    expect(1, "root has 1 entr", *restoring(new, stage, "rm -f link"))
-    expect(0, said, *restoring(new, stage))
+    expect(1, incomplete, *restoring(new, stage, "rm -f link"))
+    expect(0, complete, *restoring(new, stage))
     assert (new.mount() / "link").read_text() == "precious"
 
 
