@@ -23,7 +23,7 @@ from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.operations.tails import growing_file
 
-FIRST, SECOND, OTHER = SESSIONS = 3, 4, 5
+FIRST, SECOND, OTHER = SESSIONS = 2, 3, 4
 """The two sessions of the writer, and that of the other client."""
 FILE, HANDLE = ROOT + 1, 1
 
