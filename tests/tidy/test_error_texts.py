@@ -12,6 +12,7 @@ READERS = re.compile(
     r"|(full)?match|search|findall|finditer"
 )
 ALLOWED = {
+    "fs/rpc/handshake.py": "releases up to 0.7 state their version only in the text of a refusal",
     "metaserver/storage/kv_lmdb.py": "the errors of the LMDB binding have no errno",
     "client/servers/leader_link.py": "layout of a message: an address is not printed twice",
     "deploy/admin/reports/cluster_report.py": "layout of a message: a remedy is not printed twice",
