@@ -91,7 +91,7 @@ def _log_batch(batch: LeftBatch, local: Local, emulator: Emulator, containers: C
         containers.prefer(container)
         containers.leave(container)
         for later in containers.index.left:  # a program has written to the file again
-            if (later.inode, later.version) == (inode, record.after[0].data_version):
+            if (later.inode, later.version) == (inode, record.result.data_version):
                 containers.rebase(later, known.data_version, known.size)
 
 

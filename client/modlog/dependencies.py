@@ -47,7 +47,7 @@ class Dependencies:
 
     def _lacks(self, record: Record) -> TideError | None:
         """The error of an earlier change of the same inode, or of the creation of a directory."""
-        inode = record.after[0].inode
+        inode = record.result.inode
         for needed in (inode, *(directory.inode for directory in record.directories)):
             if needed in self._uncreated:
                 return self.damaged[needed]
@@ -67,7 +67,7 @@ class Dependencies:
         following = self._outlook.next_use(record, record.source)
         if following is None or not isinstance(following.request, Rename | Link):
             return None
-        inode = following.after[0].inode
+        inode = following.result.inode
         return self.damaged.get(inode) or self._log.parked.get(inode)
 
     def copied(self, file: Attributes) -> None:
@@ -77,7 +77,7 @@ class Dependencies:
 
     def lost(self, record: Record, error: TideError) -> None:
         """Record that a change has left the log without being applied."""
-        inode = record.after[0].inode
+        inode = record.result.inode
         if record.before is None:
             self._uncreated.add(inode)
         if isinstance(record.request, Link):
@@ -96,6 +96,6 @@ class Dependencies:
             )
         if is_damaged:
             self.damaged.setdefault(inode, error)
-        for after in (record.after[0], *record.after[3:]):
-            if not after.links:  # later data was meant for a file without a name
+        for after in (record.result, record.displaced):
+            if after and not after.links:  # later data was meant for a file without a name
                 self.damaged.setdefault(after.inode, error)

@@ -35,7 +35,7 @@ class Enclosures:
         self._parents: dict[int, int] = {}
         records = list(records)
         for record in reversed(records):  # each change is undone in turn
-            inode = record.after[0].inode
+            inode = record.result.inode
             self._attributes.update(
                 (directory.inode, directory) for directory in record.directories
             )
@@ -43,8 +43,8 @@ class Enclosures:
                 self._parents[inode] = record.source[0]
             elif record.linked_from:
                 self._parents[inode] = record.linked_from
-            if record.target is not None:
-                self._parents.update((moved.inode, record.target[0]) for moved in record.after[3:])
+            if record.target is not None and record.displaced is not None:
+                self._parents[record.displaced.inode] = record.target[0]
             own = self.before[record] = self._enclosure(self._parent_of(inode))
             self.after[record] = own if record.target is None else self._enclosure(record.target[0])
             self._attributes.update((subject.inode, subject) for subject in record.subjects)
@@ -56,9 +56,9 @@ class Enclosures:
         links: dict[EntryKey | None, Record] = {}
         remaining: dict[int, Enclosure] = {}
         for record in records:
-            inode = record.after[0].inode
+            inode = record.result.inode
             if record.deletes_in and (link := links.pop(record.target or record.source, None)):
-                remaining.setdefault(link.after[0].inode, self.before[link])
+                remaining.setdefault(link.result.inode, self.before[link])
             if record.linked_from:
                 links[record.target] = record
                 both = *self.before[record], *self.after[record]

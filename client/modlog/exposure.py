@@ -54,9 +54,9 @@ class Exposure:
     def may_inherit(self, record: Record) -> Attributes | None:
         """The directory of a new inode whose author has stated its ACLs, if another client may have
         changed what the inode inherits."""
-        if not record.has_own_acl or record.after[1].inode not in self._versions.revised:
+        if not record.has_own_acl or record.parent.inode not in self._versions.revised:
             return None
-        now = self._versions.now(record.after[1])
+        now = self._versions.now(record.parent)
         return now if now is not None and now.has_xattrs else None
 
     def opens_their_work(self, record: Record) -> bool:
@@ -95,7 +95,7 @@ class Exposure:
         if not self.may_have_escaped(record):
             return False
         enclosure = self._enclosures.after[record]
-        inode = self._versions.number(record.after[0])
+        inode = self._versions.number(record.result)
         home = self._entries.directory(enclosure[0].inode)
         directories: list[int] | None = [home]
         if self._has_revised_link(record):
@@ -120,7 +120,7 @@ class Exposure:
 
     def exposes(self, record: Record, facts: DecisionFacts) -> bool:
         """Whether a move takes the data of another client to where more users can read it."""
-        now = self._versions.now(record.after[0])
+        now = self._versions.now(record.result)
         if now is None or not self.moves_their_data(record):
             return False
         if not record.old_directory:  # it is unknown
@@ -141,14 +141,14 @@ class Exposure:
     def protected(self, record: Record, send: Send, facts: DecisionFacts) -> Send:
         """Restrict a creation, a link or a rename whose new name has unforeseen readers."""
         is_opened = self._versions.has_gained_readers(record.directories[-1])
-        is_opened = is_opened or self.has_escaped(record, record.after[0], facts)
+        is_opened = is_opened or self.has_escaped(record, record.result, facts)
         if not is_opened and (revised := self.may_inherit(record)):
             is_opened = facts.xattr(revised, acl.DEFAULT) is not None
         return self._concealed(record, send) if is_opened else send
 
     def _concealed(self, record: Record, send: Send) -> Send:
         """Make an inode private that enters a directory with more readers than its author saw."""
-        now = self._versions.now(record.after[0])
+        now = self._versions.now(record.result)
         (request,) = send.requests
         enters = record.before is None or record.crosses_directories
         if now is None or now.kind is Kind.SYMLINK or not enters:
@@ -185,7 +185,7 @@ class Exposure:
         if is_revised and (now.has_xattrs or permissions_of(now) != permissions_of(before)):
             self._limited.add(inode)
         is_limited = is_rewritten or inode in self._limited or self.opens_their_work(record)
-        is_limited = is_limited or self.has_escaped(record, record.after[0], facts)
+        is_limited = is_limited or self.has_escaped(record, record.result, facts)
         merged = merged_permissions(request, before, now, is_limited=is_limited)
         if merged == request:
             return Send((request,))
@@ -216,4 +216,4 @@ class Exposure:
         if record.deletes_in:
             self._limited.update(directory.inode for directory in self._enclosures.after[record])
         if record.changes_acl:  # a later chmod would enable the entries that it was to remove
-            self._limited.add(self._versions.number(record.after[0]))
+            self._limited.add(self._versions.number(record.result))

@@ -77,7 +77,7 @@ class Claims:
         self._directories: dict[int, _Directory] = {}
         claimed = {record.directories[-1].inode for record in log if record.excludes}
         for record in log:
-            for after in record.after[1:3]:
+            for after in record.parents:
                 if after.inode not in claimed or log.is_new(after.inode):
                     continue
                 claimed.remove(after.inode)
@@ -95,12 +95,12 @@ class Claims:
         """Record a batch."""
         send = decision if isinstance(decision, Send) else None
         for record in records:
-            for inode in self._directories.keys() & {parent.inode for parent in record.after[1:3]}:
+            for inode in self._directories.keys() & {parent.inode for parent in record.parents}:
                 self._applied_in(inode, record, send)
 
     def _applied_in(self, inode: int, record: Record, send: Send | None) -> None:
         directory = self._directories[inode]
-        subject = record.after[0].inode
+        subject = record.result.inode
         directory.removals += _removals_by(record, send, inode)
         for parent, name in filter(None, (record.source, record.target)):
             if parent == inode:

@@ -160,8 +160,9 @@ class Record(msgspec.Struct, eq=False):
     """One change. The emulator takes over the same records when the connection is lost.
 
     ``before``: the previous attributes of its inode, or None if it creates the inode; for a
-    removal, those of the unlinked inode. ``after``: the resulting attributes of all inodes that it
-    changes.
+    removal, those of the unlinked inode. ``result``: the attributes of that inode after the
+    change. ``others``: those of the other inodes that it changes, which are ``parents`` and then
+    ``displaced``.
 
     If ``request`` is None, the change is a write to ``file`` (a ``BufferedFile``), which is too
     large to be stored inline. Its Commit is built when the chunkservers have the data.
@@ -171,7 +172,8 @@ class Record(msgspec.Struct, eq=False):
     payload: bytes
     time_ns: int
     before: Attributes | None
-    after: tuple[Attributes, ...]
+    result: Attributes
+    others: tuple[Attributes, ...]
     file: Any = None
     buffered_bytes: int = 0
     owners: frozenset[LockOwner] = frozenset()
@@ -197,6 +199,27 @@ class Record(msgspec.Struct, eq=False):
     """For a Create: the call had no O_EXCL. The request is exclusive in any case."""
 
     @property
+    def after(self) -> tuple[Attributes, ...]:
+        """The resulting attributes of all inodes that the change affects."""
+        return self.result, *self.others
+
+    @property
+    def parents(self) -> tuple[Attributes, ...]:
+        """The directories whose entries change, after the change. A rename has two, which may be
+        the same: the receiving one is last."""
+        return self.others[:2]
+
+    @property
+    def parent(self) -> Attributes:
+        """The first of ``parents``."""
+        return self.others[0]
+
+    @property
+    def displaced(self) -> Attributes | None:
+        """The inode whose entry a rename replaces, after the change."""
+        return self.others[2] if len(self.others) > 2 else None
+
+    @property
     def pieces(self) -> Pieces:
         """The data that the record itself has. Of an append, only the appended part."""
         request = self.request
@@ -213,64 +236,62 @@ class Record(msgspec.Struct, eq=False):
         """The directory in which the change removes or replaces a name; 0: none."""
         if isinstance(self.request, Unlink | RemoveDirectory):
             return self.request.parent
-        # The fourth inode of a rename is the one that loses its name.
-        return self.after[2].inode if len(self.after) > 3 else 0
+        return self.others[1].inode if len(self.others) > 2 else 0  # see ``displaced``
 
     @property
     def deleted(self) -> Ancestor:
         """The permissions of the inode that a deletion unlinks."""
-        gone = self.after[3 if isinstance(self.request, Rename) else 0]
+        gone = self.displaced or self.result
         parent = self.deletes_in if isinstance(self.request, RemoveDirectory) else 0
         return Ancestor.of(replace(gone, change=gone.change - 1), parent)
 
     @property
     def created_inode(self) -> int:
         """The inode that the change creates; 0: none."""
-        return self.after[0].inode if isinstance(self.request, CREATING_CHANGES) else 0
+        return self.result.inode if isinstance(self.request, CREATING_CHANGES) else 0
 
     @property
     def whole_file_request(self) -> Change[Any]:
         """The request in a mode that sends whole files: buffered data counts as a Publish."""
         if self.request is not None:
             return self.request
-        after = self.after[0]
+        after = self.result
         return Publish(after.inode, 0, after.size, after.mtime_ns, 0)
 
     @property
     def changes_owner(self) -> bool:
         """Whether the change gives its inode another user or group."""
         before = self.before
-        after = self.after[0]
+        after = self.result
         return before is not None and (before.uid, before.gid) != (after.uid, after.gid)
 
     @property
     def reply(self) -> Message:
         """The predicted reply."""
-        first, *others = self.after
         if isinstance(self.request, Rename):
-            return RenameDone(first, others[0], others[1], others[2] if others[2:] else None)
+            old_parent, new_parent = self.parents
+            return RenameDone(self.result, old_parent, new_parent, self.displaced)
         if isinstance(self.request, Unlink | RemoveDirectory):
-            return Removed(first, others[0])
+            return Removed(self.result, self.parent)
         if isinstance(self.request, (*CREATING_CHANGES, Link)):
-            return EntryReply(first, others[0])
-        return Node(first)
+            return EntryReply(self.result, self.parent)
+        return Node(self.result)
 
     @property
     def subjects(self) -> list[Attributes]:
         """The previous versions of the inode that is changed, and of one that a rename replaces."""
         if self.before is None:
             return []
-        gone = (
-            replace(removed, change=removed.change - 1, links=removed.links + 1)
-            for removed in self.after[3:]
-        )
-        return [self.before, *gone]
+        gone = self.displaced
+        if gone is None:
+            return [self.before]
+        return [self.before, replace(gone, change=gone.change - 1, links=gone.links + 1)]
 
     @property
     def directories(self) -> list[Attributes]:
         """The previous versions of the directories whose entries change, the receiving one last.
         Only their versions and permissions are exact."""
-        changed = self.after[1:3]
+        changed = self.parents
         changes = 2 if len(changed) == 2 and changed[0].inode == changed[1].inode else 1
         return [
             replace(after, change=after.change - changes, data_version=after.data_version - changes)
@@ -315,7 +336,7 @@ class Record(msgspec.Struct, eq=False):
     def crosses_directories(self) -> bool:
         """Whether an existing inode may get a name in another directory."""
         is_named = isinstance(self.request, Rename | Link)
-        return is_named and self.old_directory != self.after[1:3][-1].inode
+        return is_named and self.old_directory != self.parents[-1].inode
 
     @property
     def changes_contents(self) -> bool:
@@ -327,7 +348,7 @@ class Record(msgspec.Struct, eq=False):
     @property
     def replaces_contents(self) -> bool:
         """Whether the record has all that its file contains afterwards."""
-        if isinstance(self.request, Publish) or not self.after[0].size:
+        if isinstance(self.request, Publish) or not self.result.size:
             return True
         written = IntervalSet((offset, offset + len(data)) for offset, data in self.pieces)
         return self.before is not None and not written.gaps(0, self.before.size)
@@ -345,7 +366,7 @@ class Record(msgspec.Struct, eq=False):
         if self.changes_acl:
             return True
         before = Permissions.of(self.before, {})
-        after = Permissions.of(self.after[0], {})
+        after = Permissions.of(self.result, {})
         return before.exceeds(after)
 
     @property
@@ -355,7 +376,7 @@ class Record(msgspec.Struct, eq=False):
 
     def made(self, request: Change[Any], *, is_exclusive: bool) -> BatchedChange:
         """The change in wire form. ``is_exclusive``: its names are certainly as predicted."""
-        inode = self.after[0].inode if self.before is None or not is_exclusive else 0
+        inode = self.result.inode if self.before is None or not is_exclusive else 0
         if not is_exclusive and isinstance(request, Rename) and not self.deletes_in:
             request = replace(request, flags=RenameFlags.NOREPLACE)
         fields = list(to_wire(request))
@@ -364,7 +385,7 @@ class Record(msgspec.Struct, eq=False):
     def for_salvage(self, cause: TideError) -> LostChange:
         """The lost change, whose data must not be in the cache of its file."""
         request = self.request
-        after = self.after[0]
+        after = self.result
         if request is None:
             return LostChange(after.inode, "write", cause, self.pieces, after.size)
         change = LostChange(after.inode, _CALLS[type(request)], cause, arguments=self.arguments)
@@ -382,7 +403,8 @@ class Record(msgspec.Struct, eq=False):
             self.request = renumbered(self.request, lambda inode: numbers.get(inode, inode))
         if self.before is not None:
             self.before = _renumbered(self.before, numbers)
-        self.after = tuple(_renumbered(attributes, numbers) for attributes in self.after)
+        self.result = _renumbered(self.result, numbers)
+        self.others = tuple(_renumbered(attributes, numbers) for attributes in self.others)
         self.opened = tuple(_renumbered(attributes, numbers) for attributes in self.opened)
         new = numbers.get
         self.linked_from = new(self.linked_from, self.linked_from)
@@ -396,11 +418,11 @@ class Record(msgspec.Struct, eq=False):
     def __str__(self) -> str:
         """The kind of change and its name or inode, for messages."""
         if self.request is None:
-            return f"a write to inode {self.after[0].inode}"
+            return f"a write to inode {self.result.inode}"
         what = type(self.request).__name__
         name = getattr(self.request, "name", None)
         if name is None or isinstance(self.request, SetXattr | RemoveXattr):
-            return f"{what} of inode {self.after[0].inode}"
+            return f"{what} of inode {self.result.inode}"
         shown = name.decode(errors="backslashreplace")
         return f"{what} of {shown!r} in directory {getattr(self.request, 'parent', 0)}"
 
@@ -526,10 +548,10 @@ class WriteBackLog:
         self.bytes += len(record.payload)
         for ancestor in record.ancestors:
             self._ancestors[ancestor.inode] = self._ancestors.get(ancestor.inode, 0) + 1
-        for attributes in record.after:
+        for attributes in (record.result, *record.others):
             self._touched[attributes.inode] = self._touched.get(attributes.inode, 0) + 1
             self._written.pop(attributes.inode, None)
-        inode = record.after[0].inode
+        inode = record.result.inode
         if self._bound:
             self._bind(record, getattr(record.request, "parent", inode))
         if record.request is None:
@@ -558,8 +580,8 @@ class WriteBackLog:
         No change lies between the two, so the servers still receive a prefix of all changes.
         """
         last = self._mergeable
-        after = record.after[0]
-        if last is None or last.after[0].inode != request.inode:
+        after = record.result
+        if last is None or last.result.inode != request.inode:
             return None
         earlier = last.request
         if type(earlier) is not SetAttributes:
@@ -579,13 +601,13 @@ class WriteBackLog:
             mtime_ns=after.mtime_ns if sets_mtime else earlier.mtime_ns,
             kill_privileges=earlier.kill_privileges or request.kill_privileges,
         )
-        last.after = (replace(after, change=last.after[0].change),)
+        last.result = replace(after, change=last.result.change)
         last.time_ns = after.ctime_ns
         last.opened = last.opened or record.opened
         self._bind(last, request.inode)
         if request.inode in self.kept and last.changes_owner:
             self._transferred.add(request.inode)
-        return last.after[0]
+        return last.result
 
     def merge_write(self, record: Record) -> Attributes | None:
         """Like ``merge``, for one write(2) without O_APPEND to an inline file. It must continue the
@@ -594,7 +616,7 @@ class WriteBackLog:
         last = self._mergeable
         request = record.request
         assert isinstance(request, Commit)
-        if last is None or last.after[0].inode != request.inode:
+        if last is None or last.result.inode != request.inode:
             return None
         earlier = last.request
         (patch,) = request.patches
@@ -608,14 +630,14 @@ class WriteBackLog:
         last.request = replace(request, size=size, patches=[Patch(first.offset, both)])
         last.payload += record.payload
         self.bytes += patch.length
-        old = last.after[0]
+        old = last.result
         after = replace(
-            record.after[0],
+            record.result,
             change=old.change,
             data_version=old.data_version,
             content_version=old.content_version,
         )
-        last.after = (after,)
+        last.result = after
         last.time_ns = record.time_ns
         return after
 
@@ -626,7 +648,7 @@ class WriteBackLog:
 
     def rewrite(self, record: Record, after: Attributes, time_ns: int) -> None:
         """Add a further write to the record of a file's buffered data."""
-        record.after = (after,)
+        record.result = after
         record.time_ns = time_ns
         if self._bound:
             self._bind(record, after.inode)
@@ -635,8 +657,8 @@ class WriteBackLog:
         """Give the buffered data of a file to its records. An append gets its own range, if only
         appends precede it. The first other record gets the rest."""
         for record in self._records:
-            if record.request is None and record.after[0].inode == inode:
-                end = record.after[0].size if record.is_append else FILE_MAX_BYTES
+            if record.request is None and record.result.inode == inode:
+                end = record.result.size if record.is_append else FILE_MAX_BYTES
                 record.detached = [(at, data[: end - at]) for at, data in pieces if at < end]
                 pieces = [
                     (max(at, end), data[max(0, end - at) :])
@@ -655,7 +677,7 @@ class WriteBackLog:
         written = {record.file.inode for record in bound if record.request is None}
 
         def is_void(candidate: Record) -> bool:  # all records of a file share its data
-            inode = candidate.after[0].inode
+            inode = candidate.result.inode
             return candidate in bound or (
                 candidate.request is None and (inode in written or inode in files)
             )
@@ -666,7 +688,7 @@ class WriteBackLog:
         """Mark all changes as lost, as in a crash. The parked data of existing files stays."""
 
         def is_given_up(record: Record) -> bool:
-            inode = record.after[0].inode
+            inode = record.result.inode
             return record.request is not None or inode not in self.parked or self.is_new(inode)
 
         self._lose(is_given_up, error)
@@ -683,7 +705,7 @@ class WriteBackLog:
                 record.loss = error
                 found.append(record)
             else:
-                used.update(directory.inode for directory in record.after[1:3])
+                used.update(directory.inode for directory in record.parents)
         return found[::-1]
 
     def requests_for(self, inode: int) -> list[Change[Any]]:
@@ -713,7 +735,7 @@ class WriteBackLog:
         record = self._written.get(inode)
         if record is None or record.before is None or self._touched[inode] > 1:
             return False
-        return record.before.size == record.after[0].size
+        return record.before.size == record.result.size
 
     def extension(self, inode: int) -> tuple[int, Attributes] | None:
         """The data version before the logged writes of a file, and its attributes after them, if
@@ -722,7 +744,7 @@ class WriteBackLog:
         if record is None or record.before is None or self._requests:
             return None
         before = record.before
-        after = record.after[0]
+        after = record.result
         earlier_writes = self.kept[inode] - 1
         return (before.data_version - earlier_writes, after) if after.size > before.size else None
 
@@ -775,8 +797,8 @@ class WriteBackLog:
             if batch and size_bytes > REINTEGRATED_BYTES_MAX:
                 break
             batch.append(record)
-            if record.request is None and self._written.get(record.after[0].inode) is record:
-                del self._written[record.after[0].inode]
+            if record.request is None and self._written.get(record.result.inode) is record:
+                del self._written[record.result.inode]
         return batch
 
     def done(self, batch: Iterable[Record]) -> None:
@@ -789,10 +811,10 @@ class WriteBackLog:
             self._requests -= record.request is not None
             self.bytes -= len(record.payload) + record.buffered_bytes
             if record.request is None:
-                _count_down(self.kept, record.after)
+                _count_down(self.kept, [record.result])
             elif record.before is None:
-                self._made.pop(record.after[0].inode, None)
-            _count_down(self._touched, record.after)
+                self._made.pop(record.result.inode, None)
+            _count_down(self._touched, (record.result, *record.others))
             if record.ancestors:
                 _count_down(self._ancestors, record.ancestors)
         self._transferred.intersection_update(self._touched)

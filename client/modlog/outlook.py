@@ -44,13 +44,13 @@ class Outlook:
 
     def next_write(self, record: Record) -> Record | None:
         """The next change of the contents of the same file."""
-        later = self.after(record, record.after[0].inode)
+        later = self.after(record, record.result.inode)
         return next((change for change in later if change.changes_contents), None)
 
     def only_empties(self, record: Record) -> bool:
         """Whether a change empties a file that is at most appended to afterwards, as logrotate(8)
         does with ``copytruncate``. The appends belong in the shared file, not in a copy."""
-        if record.after[0].size:
+        if record.result.size:
             return False
         following = self.next_write(record)
         return following is None or following.is_append
@@ -64,10 +64,10 @@ class Outlook:
         """An entry that the file of a change had at its time, and that is not in ``without``.
         ``places``: see ``DecisionFacts``. It shows the effects of the later changes, also of those
         that are lost."""
-        inode = record.after[0].inode
+        inode = record.result.inode
         given = set(without)
         for later in self._all_after(record, inode):
-            is_replaced = later.after[0].inode != inode
+            is_replaced = later.result.inode != inode
             taken = later.target if is_replaced else later.source
             if taken is not None and taken not in given:
                 return taken

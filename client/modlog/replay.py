@@ -130,7 +130,7 @@ class Replay:
         return list(takewhile(fits, records))
 
     def _is_alone(self, record: Record) -> bool:
-        return self._needs_lease(record) or record.after[0].inode in self.set_aside
+        return self._needs_lease(record) or record.result.inode in self.set_aside
 
     def _needs_lease(self, record: Record) -> bool:
         """Whether a change writes to the existing chunks of a file."""
@@ -278,7 +278,7 @@ class Replay:
         pieces = record.pieces
         try:
             target, content = await self._content(decision.inode, session)
-            mtime_ns = record.after[0].mtime_ns
+            mtime_ns = record.result.mtime_ns
             if decision.appends:
                 shift = target.attributes.size - pieces[0][0]
                 pieces = [(offset + shift, data) for offset, data in pieces]

@@ -33,7 +33,7 @@ class ReplayedAppends:
         writes = (change for change in later if change.changes_contents)
         addition = [record, *takewhile(_has_appended_data, writes)]
         ours = Shape.of(b"".join(data for change in addition for _, data in change.pieces))
-        start = self._common_sizes.get(record.after[0].inode, record.subjects[0].size)
+        start = self._common_sizes.get(record.result.inode, record.subjects[0].size)
         if start >= now.size:  # the other client has replaced the common version
             start = 0
         self._examined[record] = addition, start
@@ -43,7 +43,7 @@ class ReplayedAppends:
     def merged(self, record: Record) -> None:
         """Record that an append has arrived at the new end."""
         if record not in self._begun:
-            addition, self._common_sizes[record.after[0].inode] = self._examined.pop(record)
+            addition, self._common_sizes[record.result.inode] = self._examined.pop(record)
             self._begun.update(addition)
 
 

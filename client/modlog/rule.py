@@ -237,20 +237,20 @@ class Rule:
             request = replace(request, new_name=name, flags=flags)
         else:
             request = replace(request, name=name)
-        inode = self._versions.number(record.after[0])
+        inode = self._versions.number(record.result)
         notices = self._entries.copy_notices(record, inode, target, name, facts)
         return self._exposure.protected(record, Send((request,), inode, name, notices), facts)
 
     def _may_merge(self, record: Record, theirs: Attributes, facts: DecisionFacts) -> bool:
         """A directory that the log later removes or renames is never merged, because it may be a
         lock or a temporary directory of both machines."""
-        made = record.after[0]
+        made = record.result
         target = record.target
         assert target is not None
         if self._outlook.next_use(record, target) or self._log.relies_on(theirs.inode):
             return False
-        ours = [made, *(later.after[0] for later in self._outlook.after(record, made.inode))]
-        parent = self._versions.now(record.after[1]) or record.after[1]
+        ours = [made, *(later.result for later in self._outlook.after(record, made.inode))]
+        parent = self._versions.now(record.parent) or record.parent
         return may_merge(ours, theirs, parent, facts)
 
     def _change_xattr(
@@ -262,7 +262,7 @@ class Rule:
         now = self._versions.now(before)
         if now is None:
             return Drop()
-        is_escaped = self._exposure.has_escaped(record, record.after[0], facts)
+        is_escaped = self._exposure.has_escaped(record, record.result, facts)
         if not (is_escaped or self._conflicts(record, before)):
             return Send((replace(request, inode=inode),))
         if not record.changes_acl:
@@ -313,7 +313,7 @@ class Rule:
 
     def _keep_both(self, record: Record, facts: DecisionFacts) -> MakeCopy | None:
         """A conflict copy, if the log has the whole local version and the file's name is known."""
-        ours = record.after[0]
+        ours = record.result
         if not (record.replaces_contents and ours.links) or self._outlook.only_empties(record):
             return None
         entry = self._entries.entry_of(record, facts)
@@ -356,7 +356,7 @@ class Rule:
         return self._entries.applied(records[0], decision) if isinstance(decision, Send) else []
 
     def copied(self, record: Record, decision: MakeCopy, copy: Attributes) -> None:
-        ours = record.after[0]
+        ours = record.result
         self._versions.copied(ours.inode, copy)
         self._entries.named(record, decision.entry, decision.request.name, copy.inode, ours.inode)
         self._dependencies.copied(ours)

@@ -92,7 +92,7 @@ class Staging:
                 return
             for at in positions:
                 commit = staged if at == positions[0] else staged.repeated()
-                request = replace(commit.request, mtime_ns=batch[at].after[0].mtime_ns)
+                request = replace(commit.request, mtime_ns=batch[at].result.mtime_ns)
                 found[at] = replace(commit, request=request)
 
         of_each = _bytes_of_files(batch)
@@ -120,5 +120,5 @@ def _bytes_of_files(batch: Sequence[Record]) -> dict[int, list[int]]:
     found: dict[int, list[int]] = {}
     for at, record in enumerate(batch):
         if record.request is None:
-            found.setdefault(record.after[0].inode, []).append(at)
+            found.setdefault(record.result.inode, []).append(at)
     return found

@@ -129,7 +129,7 @@ class Tails:
 
     def committed(self, record: Record) -> None:
         """Record that the Commit of buffered writes was applied."""
-        after = record.after[0]
+        after = record.result
         if (commits := self._opening.get(after.inode)) is not None:
             commits.append(record)
         tail = self.open.get(after.inode) or self.of_expired_sessions.get(after.inode)

@@ -114,7 +114,7 @@ class _Batch(NamedTuple):
         for at, record in enumerate(self.records):
             request = self.staged[at].request if at in self.staged else record.request
             if request is None:
-                request = SetAttributes(record.file.inode, mtime_ns=record.after[0].mtime_ns)
+                request = SetAttributes(record.file.inode, mtime_ns=record.result.mtime_ns)
             changes.append(record.made(request, is_exclusive=is_exclusive))
         return changes
 
@@ -288,7 +288,7 @@ class Transmission:
             case MakeCopy():
                 if await replay.make_copy(record, decision, session):
                     self._notify(decision.notices)
-                    self._users.diverted(record.after[0].inode)
+                    self._users.diverted(record.result.inode)
                     self._after_batch({decision.request.parent}, set())
             case Send() | Write():
                 batch = _Batch([record], {}, replay.guards([record]), decision=decision)
@@ -468,12 +468,14 @@ class Transmission:
         if batch.staged or self._tails.open or self._tails.of_expired_sessions:
             self._update_tails(batch, refused)
         for at, commit in batch.staged.items():
-            commit.done(None if at in refused else records[at].after[0])
+            commit.done(None if at in refused else records[at].result)
         batch.staged.clear()
         for at, error in refused.items():
             if records[at].request is not None or not was_exact:  # else a flush writes it again
                 self._lose(self.begin_replay(), records[at], error)
-        predicted = {seen.inode: seen for record in records for seen in record.after}
+        predicted = {
+            seen.inode: seen for record in records for seen in (record.result, *record.others)
+        }
         differ = {
             inode
             for inode, version in versions.items()
@@ -486,7 +488,7 @@ class Transmission:
         if differ and was_exact and not refused and not differ <= self._tails.retired.keys():
             log_bug(log, f"inodes {sorted(differ)} are not as predicted")
         differ.update(after.inode for at in refused for after in records[at].after)
-        self._after_batch(differ, {records[at].after[0].inode for at in refused})
+        self._after_batch(differ, {records[at].result.inode for at in refused})
         self._users.accepted(
             record for record in records if differ.isdisjoint(seen.inode for seen in record.after)
         )
@@ -499,7 +501,7 @@ class Transmission:
             if at in batch.staged and at not in refused and batch.decision is None:
                 self._tails.committed(record)
             else:
-                self._tails.retire(record.after[0].inode)
+                self._tails.retire(record.result.inode)
 
     def _drop_lost(self, replay: Replay, records: Sequence[Record]) -> None:
         """Remove the lost changes at the front of the log."""
@@ -520,7 +522,7 @@ class Transmission:
     def _lose(self, replay: Replay, record: Record, cause: TideError | None) -> None:
         """Report a change that has left the log without being applied."""
         if record.request is None:
-            self._tails.retire(record.after[0].inode)
+            self._tails.retire(record.result.inode)
         self._notify(replay.dropped(record, cause))
         if cause is not None:
             self._users.lost(record, cause)

@@ -157,7 +157,7 @@ class WriteBack:
         if not (predicted.before is None or self._add_surroundings(record, predicted.before)):
             return None
         creates = record.before is None
-        scope = self._view.scope(record.after[1 if creates else 0].inode)
+        scope = self._view.scope(record.parent.inode if creates else record.result.inode)
         if scope.quotas:
             charges = self._charges(scope, record)
             if not self._is_covered(charges):
@@ -185,7 +185,7 @@ class WriteBack:
         if type(request) is SetAttributes:
             if before.kind is not Kind.DIRECTORY:
                 return True
-            if not openings.opens_directory(before, record.after[0]):
+            if not openings.opens_directory(before, record.result):
                 return True
             below = self._view.below(before)
             record.opened = below or ()
@@ -246,7 +246,7 @@ class WriteBack:
 
     def _charges(self, scope: Scope, record: Record) -> Charges:
         """The quota charges of a change."""
-        first = record.after[0]
+        first = record.result
         is_removal = isinstance(record.request, Unlink | RemoveDirectory | Rename)
         if not is_removal:
             return charges_of(scope, record.before, first)
@@ -329,7 +329,7 @@ class WriteBack:
         if scope.quotas:
             self._spend(charges_of(scope, known, after))
         if record is None:
-            record = Record(None, b"", now_ns, known, (after,), file, is_append=appends)
+            record = Record(None, b"", now_ns, known, after, (), file, is_append=appends)
             self._log.add(record)
             self._schedule.wake_if_due()
         else:
@@ -568,14 +568,15 @@ def new_write_back(
 def _record_of(
     request: Change[Any], payload: Sequence[Buffer], now_ns: int, predicted: Prediction
 ) -> Record:
+    result, *others = predicted.after
     may_open = False
     if type(request) is Create:  # the open is reported when the lease ends
         may_open = not request.exclusive
         request = replace(request, open=False, exclusive=True)
     elif isinstance(request, Commit | Publish):  # gives this ctime
-        now_ns = predicted.after[0].ctime_ns
+        now_ns = result.ctime_ns
     data = b"".join(payload)
-    return Record(request, data, now_ns, predicted.before, predicted.after, may_open=may_open)
+    return Record(request, data, now_ns, predicted.before, result, tuple(others), may_open=may_open)
 
 
 def _is_partial(request: Change[Any]) -> bool:

@@ -39,7 +39,7 @@ class LostChanges:
     def report(self, record: Record, cause: TideError) -> None:
         """Nobody misses a change if this mount has deleted and closed its file, or if the
         leader recovers all of its data."""
-        after = record.after[0]
+        after = record.result
         file = self._files.peek(after.inode)
         is_open = file is not None and file.openings > 0
         is_missed = bool(is_open or after.links or record.deletes_in)
@@ -61,7 +61,7 @@ class LostChanges:
                 self._locks.forfeit(record.owners)
 
     def _is_synced(self, record: Record) -> bool:
-        inode = record.after[0].inode
+        inode = record.result.inode
         tail = self._tails.of_expired_sessions.get(inode) or self._tails.open.get(inode)
         return record.request is None and tail is not None and tail.is_complete
 
@@ -79,12 +79,12 @@ class LostChanges:
         """Fail the next fsync(2) of the directory. Its success would tell a program that has used
         O_EXCL or link(2) that the name is its own."""
         error = TideError(Code.DEVICE_ERROR, f"{record}: another client has taken the name")
-        self._metadata.report_loss([record.directories[-1].inode], error, record.after[0].inode)
+        self._metadata.report_loss([record.directories[-1].inode], error, record.result.inode)
 
     def save_unsent(self, cause: TideError) -> list[int]:
         """Save what the mount still buffers when it ends, and return the inodes. The servers may
         have a part of it."""
-        inodes = [record.after[0].inode for record in self._changes]
+        inodes = [record.result.inode for record in self._changes]
         inodes += (file.inode for file in self._files.modified())
         self._salvage.forget_discarded(inodes)
         for record in self._changes:

@@ -65,13 +65,13 @@ class ParkedData:
         self._file = file
         records = backend.write_back.park(file.inode, error)
         assert records[0].before is not None, "only existing files have such records"
-        self.error, self.size = error, records[-1].after[0].size
+        self.error, self.size = error, records[-1].result.size
         self.over = trio.Event()
         self.is_reported = False
         self._base = records[0].before
         """The last attributes under the write lease."""
         is_set_aside = backend.write_back.is_set_aside(file.inode)
-        self._mtime_ns = records[-1].after[0].mtime_ns if is_set_aside else None
+        self._mtime_ns = records[-1].result.mtime_ns if is_set_aside else None
         """None: the log carries the mtime."""
         self.owners = frozenset(owner for record in records for owner in record.owners)
         self._return_at = trio.current_time() + PARKED_LEASE_MS / 1000

@@ -131,10 +131,10 @@ class SessionLocks:
         """Drop the buffered changes under the locks of these owners, and the buffered data of the
         ``locked`` files."""
         for record in self._write_back.void(owners, locked):
-            file = self._files.peek(record.after[0].inode)
+            file = self._files.peek(record.result.inode)
             if file is not None and record.request is None:
                 self._writer.lose(file, fenced(record), reported=True)
-            if file is not None and file.openings and len(record.after) == 1:
+            if file is not None and file.openings and not record.parents:
                 # Later, the error would fail the process that opens the file for its recovery.
                 if not record.owners.isdisjoint(owners) or file.inode not in locked:
                     file.report_loss(fenced(record))

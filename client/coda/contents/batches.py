@@ -37,7 +37,7 @@ class SentBatches:
 
     def _content_of(self, record: Record) -> bytes | None:
         """None: the data of a replayed change has left the memory, and its container is gone."""
-        after = record.after[0]
+        after = record.result
         if record.file is None:
             return record.payload
         if record.detached is None and record.file.data.valid.covers(0, after.size):
@@ -60,7 +60,7 @@ class SentBatches:
         for inode, record in last_writes(records).items():
             try:
                 if inode in contents:
-                    version = record.after[0].data_version
+                    version = record.result.data_version
                     named_copies.name_sent(self._containers, inode, version, contents[inode])
             except TideError as error:
                 log.warning("the cached copy of inode %d is not stored: %s", inode, error)

@@ -81,7 +81,7 @@ class HandOver:
     def _newest(self, record: Record, *, is_wanted: bool) -> Container | None:
         """The container with the data of a change, or newer data. An evicted container is rebuilt
         from the write-back log."""
-        after = record.after[0]
+        after = record.result
         container = self._containers.newest(after.inode)
         if container is not None and (container.changed or container.version == after.data_version):
             self._containers.enter(container)

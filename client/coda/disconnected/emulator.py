@@ -568,7 +568,7 @@ class Emulator:
 
     def _replay(self, change: Record, *, is_sent: bool) -> None:
         request = change.whole_file_request
-        after = change.after[0]
+        after = change.result
         if isinstance(request, Publish):
             self._store(
                 after.inode,
@@ -648,7 +648,7 @@ def _names_before(change: Record) -> list[tuple[tuple[int, bytes], Named | None]
         case Unlink() | RemoveDirectory():
             return [((request.parent, request.name), own)]
         case Rename():
-            gone = change.after[3] if change.after[3:] else None
+            gone = change.displaced
             displaced = None if gone is None else Named(gone.inode, gone.kind)
             return [
                 ((request.parent, request.name), own),

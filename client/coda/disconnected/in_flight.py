@@ -71,6 +71,13 @@ class _BatchedChange(msgspec.Struct, array_like=True, frozen=True):
     after: tuple[Attributes, ...]
     is_append: bool
 
+    def record(self) -> Record:
+        request = _request(self.method, self.fields)
+        result, *others = self.after
+        return Record(
+            request, b"", self.time_ns, self.before, result, tuple(others), is_append=self.is_append
+        )
+
 
 class LeftBatch(NamedTuple):
     """The batch of a killed mount. ``contents``: see ``InFlight.begin_batch``."""
@@ -163,17 +170,7 @@ class InFlight:
         for inode, size in header.sizes:
             contents[inode] = bytes(data[offset : offset + size])
             offset = offset + size
-        records = [
-            Record(
-                _request(change.method, change.fields),
-                b"",
-                change.time_ns,
-                change.before,
-                change.after,
-                is_append=change.is_append,
-            )
-            for change in changes
-        ]
+        records = [change.record() for change in changes]
         sent = SentBatch(header.log, header.batch, len(records))
         return LeftBatch(header.session, records, sent, contents)
 
@@ -187,7 +184,7 @@ class InFlight:
 def last_writes(records: Sequence[Record]) -> dict[int, Record]:
     """The last change of the contents of each file."""
     return {
-        record.after[0].inode: record
+        record.result.inode: record
         for record in records
         if record.request is None or isinstance(record.request, Publish)
     }

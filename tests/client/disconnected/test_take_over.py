@@ -19,8 +19,8 @@ def create(name, parent=ROOT):
 def made(cluster, request, before=None):
     """Apply the request and return a record with the servers' result."""
     reply = cluster.apply(request)
-    after = tuple(field for field in astuple(reply) if isinstance(field, Attributes))
-    return Record(request, b"", START_NS, before, after)
+    result, *others = (field for field in astuple(reply) if isinstance(field, Attributes))
+    return Record(request, b"", START_NS, before, result, tuple(others))
 
 
 def test_the_cached_names_follow_the_changes_taken_over(cluster):
@@ -61,9 +61,9 @@ def test_a_batch_that_was_sent_is_not_modified(cluster):
     inode = first.created_inode
     changes = [
         first,
-        made(cluster, meta.SetAttributes(inode, mode=0o600), first.after[0]),
-        made(cluster, meta.SetAttributes(inode, mode=0o400), first.after[0]),
-        made(cluster, meta.Unlink(ROOT, b"first"), first.after[0]),
+        made(cluster, meta.SetAttributes(inode, mode=0o600), first.result),
+        made(cluster, meta.SetAttributes(inode, mode=0o400), first.result),
+        made(cluster, meta.Unlink(ROOT, b"first"), first.result),
     ]
     assert offline.emulator.take_over(changes, SentBatch(7, 3, 2)) == []
     assert offline.changes()[:2] == ["Create", "SetAttributes"]

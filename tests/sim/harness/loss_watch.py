@@ -38,7 +38,7 @@ class _Watch:
         directories: set[int] = set()
         locks = set(self._expiries.locks_over[host, change.inode])
         if record is not None:
-            subjects.update(one.inode for one in (record.after[0], *record.subjects))
+            subjects.update(one.inode for one in (record.result, *record.subjects))
             subjects.update(filter(None, (record.source, record.target)))
             if change.outcome is Outcome.COPIED and record.target is not None:
                 # After several saves, the changed file is not the one that the last replaces.
@@ -97,7 +97,7 @@ def losses_noted(expiries: Expiries) -> Iterator[None]:
 
     def seen_log(self: WriteBackLog, record: Record) -> None:
         if record.target is not None:
-            expiries.named(record.after[0].inode, record.target)
+            expiries.named(record.result.inode, record.target)
         log(self, record)
 
     def seen_acquired(self: LockingProcesses, lock: Acquired) -> None:
