@@ -2,6 +2,10 @@
 
 from typing import NamedTuple
 
+FORMAT = 2
+"""The format of a ``coda`` cache, which the first line of its journal states. A new format needs a
+migration (`coda/disconnected/migration.py`), and a sample in `tests/released/`."""
+
 LOCAL_VERSIONS = 1 << 48
 """Data versions above this value denote local-only data."""
 

@@ -18,6 +18,7 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.process.process import tune_memory
 from tidefs.metaserver.state.operations import reintegrate
 from tidefs.tests.client.conftest import FakeCluster
+from tidefs.tests.client.disconnected.offline import check_derived_records
 from tidefs.tests.planner_check.histories import PATHS, TREE, play, random_history, short_histories
 from tidefs.tests.planner_check.world import Cache, Servers, hoarded, walk
 
@@ -255,6 +256,7 @@ def _check_merges(tree):
 def _check_cache(laptop, servers):
     """Both sides end equal: whatever the cache would not fetch again is as on the servers."""
     tree, numbers = laptop.local.tree, laptop.numbers
+    check_derived_records(tree)
     for path, (*_, now) in walk(servers.tables):
         inode = numbers.to_local(now.number)
         known, copy = tree.inode(inode), laptop.newest(inode)

@@ -78,6 +78,8 @@ from .volumes import VolumeBoundaries
 
 READ = (Lookup, GetAttributes, ReadLink, ReadDirectory, ListXattrs, GetXattr, Open, GetContent)
 CREATING = (Create, CreateUnnamed, MakeDirectory, MakeSymlink)
+EMULATED = (*records.METADATA_CHANGES, SetAttributes, CreateUnnamed)
+"""The changes that reintegration can send. The state machine would execute others too."""
 
 
 class Storage(KeyValue, Protocol):
@@ -275,9 +277,7 @@ class Emulator:
         inode."""
         target, displaced = self._names_of(request)
         touched = [getattr(request, field, 0) for field in ("inode", "parent", "new_parent")]
-        for inode in touched:
-            if inode and referral_epoch(self._require(inode)):
-                self._refuse_referral(inode)
+        self._check_emulated(request, touched)
         now_ns = time_ns or self._clock.wall_ns()
         if isinstance(request, SetXattr | RemoveXattr):
             self._require_xattrs(request.inode)
@@ -320,6 +320,14 @@ class Emulator:
         )
         self._record_entries(request, made or target)
         return reply
+
+    def _check_emulated(self, request: Change[Any], touched: Iterable[int]) -> None:
+        for inode in touched:
+            if inode and referral_epoch(self._require(inode)):
+                self._refuse_referral(inode)
+        if not isinstance(request, EMULATED):  # NOT_CACHED would send it ahead of the log
+            what = type(request).__name__
+            raise TideError(Code.NOT_SUPPORTED, f"{what} is not supported offline")
 
     def _is_nameless(self, request: Change[Any]) -> bool:
         """Whether a change affects an unlinked inode, and so need not be sent to the servers."""

@@ -1,6 +1,6 @@
 """The file format of a journal: a chain of checksummed frames.
 
-    first line   TideFS journal 1
+    first line   TideFS journal 2
     frames       consecutive, followed by zeros
 
 | field    | type         | meaning                                                               |
@@ -23,8 +23,9 @@ from ....fs.codec import Buffer, checksum, pack, unpack
 from ....fs.errors import Code, TideError
 from ....fs.limits import MIB
 from ....fs.ports.disk import File
+from ...cache_format import FORMAT
 
-FIRST_LINE = b"TideFS journal 1\n"
+FIRST_LINE = b"TideFS journal %d\n" % FORMAT
 START = len(FIRST_LINE)
 MAGIC = b"\xb6JFr"
 HEAD = Struct("<4sIQQ")
@@ -107,8 +108,12 @@ class FrameFile:
         self._allocated = file.size()
         self.end = end
         if not end:
-            file.write(0, [FIRST_LINE])
+            self.write_first_line()
             self.end = self._allocated = START
+
+    def write_first_line(self) -> None:
+        """State the format of this release."""
+        self._file.write(0, [FIRST_LINE])
 
     def reserve(self, count: int) -> None:
         """Preallocate ``count`` bytes, or raise NO_SPACE."""

@@ -25,22 +25,21 @@ from typing import NamedTuple, Protocol, cast
 
 import trio
 
-from ....fs.codec import checksum, decode, pack
+from ....fs.codec import checksum
 from ....fs.errors import Code, TideError
 from ....fs.limits import KIB, MIB
-from ....fs.messages.base import for_version_1
 from ....fs.ports.disk import Disk
 from ....fs.ports.replace_file import replace_file, temporary_path
 from ....metaserver.state.kv_memory import MemoryKeyValue
 from ...cache_format import QUARANTINE
 from ..tree import records
-from .conflicts import Conflict
-from .frames import FIRST_LINE, START, FrameFile, Mark, Writes, chain
-from .salvage import quarantine_path, written_from
+from . import migration
+from .frames import START, FrameFile, Mark, Writes, chain
+from .salvage import KNOWN_LINES, quarantine_path, written_from
 
 log = logging.getLogger(__name__)
 
-FORMAT = re.compile(rb"TideFS journal (\d+)\n")
+ANY_FIRST_LINE = re.compile(rb"TideFS journal (\d+)\n")
 SPACE_BYTES = 512 * KIB
 """More than any single change needs."""
 SPARE_BYTES = 2 * MIB
@@ -52,11 +51,6 @@ PAIRS_AT_ONCE = 1_000
 SYNC_MS = 5_000
 """A machine crash loses the unsynced changes of at most this interval. ext4 has the same commit
 interval (Documentation/admin-guide/ext4.rst)."""
-_WITH_ATTRIBUTES: dict[bytes, type[object]] = {
-    records.BASE: records.Base,
-    records.CONFLICT: Conflict,
-}
-"""The records that contain messages. The format of the journal has no ``Since2`` fields."""
 
 
 class Damage(NamedTuple):
@@ -106,6 +100,8 @@ class Journal:
     ) -> None:
         """``contents`` returns None until the data is opened, which needs the journal."""
         self.damage: Damage | None = None
+        self.has_format_1 = False
+        """Whether the file had that format when it was loaded: see `migration.py`."""
         self.recent: dict[bytes, bytes | None] = {}
         """The loaded writes that may not be on stable storage."""
         self._contents = contents
@@ -145,8 +141,6 @@ class Journal:
         return self._pairs.get(key)
 
     def put(self, key: bytes, value: bytes) -> None:
-        if kind := _WITH_ATTRIBUTES.get(key[:1]):
-            value = pack(for_version_1(decode(kind, value)))
         before = self._pairs.get(key)
         if before != value:
             self._live_bytes += len(value) - (-len(key) if before is None else len(before))
@@ -329,6 +323,7 @@ class Journal:
         with closing(self._disk.open(self._path)) as file:
             content = await file.read(0, file.size())
         self._check_format(content)
+        self.has_format_1 = content.startswith(migration.FORMAT_1_LINE)
         frames = list(chain(content))
         mark = next((frame.mark() for frame in reversed(frames) if frame.is_mark), Mark("", START))
         self.is_same_boot = bool(self._boot) and mark.boot == self._boot
@@ -352,12 +347,12 @@ class Journal:
         self._pairs = MemoryKeyValue(pairs)
         self._live_bytes = sum(map(len, pairs)) + sum(map(len, pairs.values()))
         await self._inspect_rest(content, end)
-        if content.startswith(FIRST_LINE) and not (self.damage and self.damage.kept):
+        if content.startswith(KNOWN_LINES) and not (self.damage and self.damage.kept):
             self._found = end, last  # otherwise it is rewritten
 
     def _check_format(self, content: bytes) -> None:
-        found = FORMAT.match(content)
-        if found and found[0] != FIRST_LINE:
+        found = ANY_FIRST_LINE.match(content)
+        if found and found[0] not in KNOWN_LINES:
             raise TideError(
                 Code.NOT_SUPPORTED,
                 f"{self._path} in the cache directory was written by a later release of TideFS"
@@ -369,7 +364,7 @@ class Journal:
         """Examine the file after its valid ``end``. Quarantine it if changes or conflicts
         follow."""
         lost_bytes = len(content[end:].rstrip(b"\0"))
-        if not lost_bytes and content.startswith(FIRST_LINE):
+        if not lost_bytes and content.startswith(KNOWN_LINES):
             return
         kept = ""
         changes = len(written_from(content, end, records.LOGGED))
@@ -397,5 +392,7 @@ class Journal:
         if self.damage is not None:
             file.truncate(self._found[0])
         self._file = FrameFile(file, *self._found)
+        if self.has_format_1:
+            await migration.convert(self._file, self._changed, self.commit, SPACE_BYTES)
         if not self.is_same_boot:  # after a reboot, the loaded data came from stable storage
             await self.sync()

@@ -30,6 +30,7 @@ from .frames import Writes
 from .inode_numbers import InodeNumbers
 from .journal import ExternalContents, Journal, Verifier, always
 from .local_parts import LocalParts
+from .migration import add_back_references
 from .mount_parts import MountParts
 from .offline_log import OfflineLog
 from .phases import State
@@ -151,6 +152,7 @@ async def load_local(
     """Read the journal and its tables. Nothing is committed before ``Journal.begin``."""
     journal = Journal(disk, JOURNAL, contents)
     await journal.load(verifier)
+    add_back_references(journal, has_format_1=journal.has_format_1)
     return local_in(journal)
 
 

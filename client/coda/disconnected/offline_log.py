@@ -25,7 +25,7 @@ from ....fs.limits import (
     OFFLINE_REMOVALS_PARTS,
     OFFLINE_WARNING_PERCENT,
 )
-from ....fs.messages.base import to_version_1
+from ....fs.messages.base import to_wire
 from ....fs.messages.meta import Change, RemoveDirectory, Rename, RenameFlags, Unlink
 from ....fs.messages.modlog import Ancestor
 from ....metaserver.state import keys
@@ -294,12 +294,11 @@ class OfflineLog:
         """Add a change that was just applied locally. ``is_in_doubt``: see ``LoggedChange``.
         ``is_sent``: the change is in a batch that was sent. Neither kind is optimised, because a
         later change that undoes it must reach the servers too."""
-        fields = list(to_version_1(request))  # the format of the journal
         self._undo.made(request, made or target or getattr(request, "inode", 0), displaced)
         directory = deletes_in(request, displaced)
         change = LoggedChange(
             request.METHOD,
-            fields,
+            list(to_wire(request)),
             time_ns,
             made,
             target,

@@ -25,7 +25,10 @@ from ..tree.tree import Tree, decoded
 from .backlog import Backlog
 from .conflicts import Conflict, Kind
 from .frames import FIRST_LINE, START, chain, valid_frames_from
+from .migration import FORMAT_1_LINE
 
+KNOWN_LINES = (FIRST_LINE, FORMAT_1_LINE)
+"""The first lines of the formats that this release reads."""
 _NAME = re.compile(r"journal-damaged-at-(\d+)\.[0-9a-f]+")
 
 
@@ -45,7 +48,7 @@ class JournalImage:
 
     def __init__(self, content: bytes) -> None:
         end = max((frame.end for frame in chain(content)), default=START)
-        self.is_damaged = not content.startswith(FIRST_LINE) or bool(content[end:].strip(b"\0"))
+        self.is_damaged = not content.startswith(KNOWN_LINES) or bool(content[end:].strip(b"\0"))
         self._pairs = MemoryKeyValue(written_from(content, 0, b""))
         self.tree = Tree(self._pairs)  # no reply updates it
         self.changes: list[LoggedChange] = self._records(records.LOGGED, LoggedChange)

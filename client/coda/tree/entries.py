@@ -20,6 +20,7 @@ class EntryEditor:
         self._tree = tree
         self._kv = tree.kv
         self._names = tree.tables.names
+        self._back_references = tree.tables.back_references
         self._undo = tree.undo
         self._refreshes = refreshes
         self._entry_versions = versions
@@ -120,7 +121,13 @@ class EntryEditor:
         self._kv.put(
             keys.paired(keys.LISTING, directory, dentry.cookie), pack((dentry.inode, name))
         )
+        self._back_references.set(dentry.inode, directory, dentry.cookie, name)
         self.set_entry(dentry.inode, directory, name)
+
+    def free_position(self, directory: int, cookie: int, inode: int) -> None:
+        """Take an entry out of the listing, before it is removed or gets another position."""
+        self._kv.delete(keys.paired(keys.LISTING, directory, cookie))
+        self._back_references.set(inode, directory, cookie, None)
 
     def _leave(self, directory: int, name: bytes, inode: int) -> None:
         """Remove an entry if it refers to this inode."""
@@ -131,7 +138,7 @@ class EntryEditor:
         if dentry is not None and dentry.inode == inode:
             self._undo.entry_changes((directory, name), inode, 0)
             self._kv.delete(key)
-            self._kv.delete(keys.paired(keys.LISTING, directory, dentry.cookie))
+            self.free_position(directory, dentry.cookie, inode)
         self.check_name(inode)
 
     def removed_elsewhere(self, directory: int, name: bytes, inode: int) -> None:

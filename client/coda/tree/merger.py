@@ -297,7 +297,7 @@ class TreeMerger:
             if remote is None or remote.inode != listed.inode:
                 self._entries.removed_elsewhere(number, listed.name, listed.inode)
             elif remote.cookie != listed.cookie:
-                self._kv.delete(keys.paired(keys.LISTING, number, listed.cookie))
+                self._entries.free_position(number, listed.cookie, listed.inode)
                 reordered.append(listed.name)
         for name in reordered:
             self._entries.put_entry(number, name, names[name])
@@ -332,7 +332,10 @@ class TreeMerger:
 
 
 def _inode(attributes: Attributes, known: Inode | None) -> Inode:
-    """Build an inode record. ``known``: the previous record, for fields that replies lack."""
+    """Build an inode record. ``known``: the previous record, for fields that replies lack.
+
+    The record states no ``content_version``: local writes and rollbacks change the data version
+    without it."""
     inode = Inode(
         attributes.inode,
         attributes.kind,

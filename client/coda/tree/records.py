@@ -111,10 +111,6 @@ HOARDED_COPY = b"\xf6"
 REWRITE = b"\xf7"
 UNKNOWN_ENTRY = b"\xf8"
 
-STATE_VERSION = 2
-"""The cluster version whose rules apply to the local tree. A journal is not migrated, and the tree
-writes names without the back references of version 3."""
-
 FIRST_LOCAL_INODE = 1 << 55
 """The first number for inodes that are created offline. The servers count from 1, and a kernel node
 ID has 56 bits for the number (`client/fuse/nodeids.py`)."""

@@ -26,6 +26,7 @@ from ....metaserver.state.machine import State
 from ....metaserver.state.tables.inode import Inode
 from ...cache_format import LOCAL_VERSIONS
 from . import records
+from .tables import LocalTables
 from .undo import Undo
 
 INODES_END = 1 << 56
@@ -42,12 +43,12 @@ KnownInode = Inode
 class Tree:
     """The cached inodes and entries, and what is known about their completeness.
 
-    The state machine's tables have the inodes, entries, listings, extended attributes and link
-    targets. Further records (`records.py`) describe those tables:
+    The state machine's tables have the inodes, entries, listings, back references, extended
+    attributes and link targets. Further records (`records.py`) describe those tables:
 
-    - ``ENTRY`` leads from an inode to its entries, for which the tables have no back references. An
-      offline removal or move of a file leaves the record until the inode is adopted, so a record
-      is a present name only if the entry still refers to the inode (``names_of``).
+    - ``ENTRY`` leads from an inode to its entries. Unlike a back reference, it outlasts an offline
+      removal or move of a file until the inode is adopted, so a record is a present name only if
+      the entry still refers to the inode (``names_of``).
     - ``FORMER_ENTRY`` gives an inode a path if it has no ``ENTRY``.
     - ``COMPLETE``: with this record, a name that is not cached does not exist. The directory is
       also *listed* if the version in the record is that of its inode.
@@ -67,9 +68,8 @@ class Tree:
         self._changed = changed
         self.mounted: int = ROOT
         """The directory at the mount point. Like the root, it needs no name."""
-        self.state = State(kv)
+        self.state = State(kv, LocalTables)
         self.tables = self.state.tables
-        self.tables.totals.version = records.STATE_VERSION
         self.tables.totals.next_inode = INODES_END
         self.has_local_changes = changed.__contains__
         """Whether an inode has unsent changes, which make the servers' replies about it stale."""

@@ -9,7 +9,9 @@ from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import TideError
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages import meta
+from tidefs.metaserver.state import keys
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
+from tidefs.metaserver.state.tables.back_references import key_of
 
 START_NS = 1_700_000_000_000_000_000
 
@@ -81,6 +83,16 @@ class Offline:
     def changes(self):
         """Return the request names in the offline log."""
         return [type(request_of(change)).__name__ for _, change in self.log.all()]
+
+
+def check_derived_records(tree):
+    """Assert that exactly the entries have back references, and that no usage is counted."""
+    assert dict(tree.kv.scan(keys.BACK_REFERENCE)) == {
+        key_of(dentry.inode, directory, dentry.cookie): name
+        for directory, name, dentry in tree.tables.names.all()
+    }
+    for prefix in (keys.TREE_SIZE, keys.UNREPORTED, keys.OWNER_USAGE):
+        assert list(tree.kv.scan(prefix)) == []
 
 
 def tree_of(state, content=lambda inode: None):

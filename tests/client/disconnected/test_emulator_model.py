@@ -15,6 +15,7 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import INLINE_MAX_BYTES
 from tidefs.fs.messages.meta import RenameFlags
 from tidefs.tests.client.disconnected.cut_link import ME, ROOT, Order, State, on_a_link
+from tidefs.tests.client.disconnected.offline import check_derived_records
 from tidefs.tests.depth import deep
 
 NAMES = [b"a", b"b", b"c", b"d", b"e"]
@@ -271,6 +272,7 @@ async def test_the_mount_behaves_like_a_local_disk(autojump_clock, cluster, seed
             step = run.random.choice(STEPS)
             run.trace.append((step, mount.servers.state.value))
             await getattr(run, step)()
+            check_derived_records(mount.local.tree)
         while run.opened:
             await run.close()
         if mount.servers.state is not State.CONNECTED:

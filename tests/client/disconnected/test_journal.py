@@ -252,10 +252,10 @@ async def test_a_truncated_tail_never_reappears(disk):
 
 async def test_a_later_format_is_refused(disk):
     content, _ = await written(disk)
-    later = content.replace(b"journal 1", b"journal 2", 1)
+    later = content.replace(b"journal 2", b"journal 3", 1)
     put_back(disk, later)
     with pytest.raises(
-        TideError, match=r"later release of TideFS \(format 2.*use another"
+        TideError, match=r"later release of TideFS \(format 3.*use another"
     ) as found:
         await open_journal(disk, PATH)
     assert found.value.code is Code.NOT_SUPPORTED

@@ -7,6 +7,7 @@ file; existing files never change.
 from pathlib import Path
 from unittest.mock import Mock
 
+from tidefs.client.cache_format import FORMAT
 from tidefs.client.coda.disconnected.conflicts import Conflict, Kind
 from tidefs.client.coda.disconnected.emulator import Emulator
 from tidefs.client.coda.disconnected.local import JOURNAL, open_local
@@ -20,6 +21,7 @@ from tidefs.fs.ports import Ports
 from tidefs.fs.ports.disk_real import RealDisk
 from tidefs.metaserver.state.tables.dentries import Dentry
 from tidefs.tests.client.conftest import TrioClock
+from tidefs.tests.client.disconnected.offline import check_derived_records
 
 RELEASED = Path(__file__).parents[2] / "released"
 NEW = FIRST_LOCAL_INODE
@@ -70,6 +72,7 @@ async def check(directory):
     assert local.tree.find(ROOT, b"old") == 0
     assert local.tree.find(ROOT, b"none") == 0
     assert local.tree.inode(NEW).size == 5
+    check_derived_records(local.tree)
     assert [one for _, one in local.conflicts.all()] == [CONFLICT]
     hoard = Hoard(local, Mock(), Mock(inodes=list), Mock())
     assert hoard.all() == [HoardEntry("/project", 10, recursive=True)]
@@ -83,7 +86,7 @@ async def test_this_release_reads_what_it_writes(tmp_path):
 
 async def test_earlier_releases_can_be_read(tmp_path):
     found = sorted(RELEASED.glob("journal-*"))
-    assert found
+    assert [path.name for path in found] == [f"journal-{n}" for n in range(1, FORMAT + 1)]
     for path in found:
         (tmp_path / JOURNAL).write_bytes(path.read_bytes())
         await check(tmp_path)

@@ -17,6 +17,7 @@ from tidefs.metaserver.state.keys import LISTING
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.read_requests import READS
+from tidefs.tests.client.disconnected.offline import check_derived_records
 from tidefs.tests.depth import deep
 
 ROOT = 1
@@ -166,6 +167,7 @@ def check_index(tree):
         assert listed[name] == dentry.inode
         assert tree.kv.get(keys.paired(b"R", dentry.inode, directory) + name) is not None
     assert len([*tree.tables.kv.scan(LISTING)]) == len([*tree.tables.names.all()])
+    check_derived_records(tree)
 
 
 @pytest.mark.parametrize("late", [0, 3])

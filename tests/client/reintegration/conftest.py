@@ -32,6 +32,7 @@ from tidefs.tests.client.conftest import (
     plain_parts,
     vfs_on,
 )
+from tidefs.tests.client.disconnected.offline import check_derived_records
 from tidefs.tests.client.fake_chunks import FakeChunks
 from tidefs.tests.sim.harness.crash_disk import CrashDisk
 from tidefs.tests.sim.harness.ports import SimulatedRandomness
@@ -277,6 +278,7 @@ async def laptops(*names, cluster=None):
         yield found
         for laptop in found:
             await laptop.stop()
+            check_derived_records(laptop.local.tree)
         nursery.cancel_scope.cancel()
     assert check(cluster.state) == []
 
