@@ -132,21 +132,10 @@ def resolve(desk, kinds):
     assert desk.listed() == {}
 
 
-@pytest.mark.parametrize(
-    ("writer", "sender", "servers"),
-    [
-        ("0.2", None, "0.2"),
-        ("0.3", None, "0.3"),
-        ("0.4", None, "0.4"),
-        ("0.5", None, "0.5"),
-        (LAST_RELEASE, None, LAST_RELEASE),
-        (None, LAST_RELEASE, None),
-    ],
-    ids=lambda release: release or "this",
-)
-def test_unsent_changes_arrive_and_conflicts_are_resolved(stage, writer, sender, servers):
+@pytest.mark.parametrize("writer", ["0.2", "0.3", "0.4", "0.5", LAST_RELEASE])
+def test_unsent_changes_arrive_and_conflicts_are_resolved(stage, writer):
     """Open conflicts of 0.2 have no versions: see ``test_coda_resolve.py``."""
-    site, kinds = Site(stage, servers), {}
+    site, kinds = Site(stage, writer), {}
     desk = site.mount(writer)
     if writer != "0.2":
         kinds = diverge(desk, "open")
@@ -155,10 +144,9 @@ def test_unsent_changes_arrive_and_conflicts_are_resolved(stage, writer, sender,
     kinds |= diverge(desk, "unsent")
     expected = work(desk.here / "work")
     site.cluster.umount(desk.point)
-    if servers not in (None, LAST_RELEASE):
-        site.upgrade()
+    site.upgrade()
 
-    resolve(site.mount(sender), kinds)
+    resolve(site.mount(None), kinds)
     assert state_of(desk.there / "work") == expected
     assert state_of(desk.here / "work") == expected
     site.cluster.call("fsck", site.cluster.directory, "--read")

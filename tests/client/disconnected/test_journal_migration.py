@@ -9,7 +9,6 @@ import sys
 import tarfile
 from functools import cache
 from itertools import count
-from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
@@ -30,12 +29,12 @@ from tidefs.fs.ports.disk_real import RealDisk
 from tidefs.metaserver.state import keys
 from tidefs.tests.client.disconnected.offline import check_derived_records
 from tidefs.tests.depth import deep
-from tidefs.tests.released.source import RELEASES, unpack
+from tidefs.tests.released.source import SAMPLES, sample_of, unpack
 from tidefs.tests.sim.harness.crash_disk import PAGE_BYTES, CrashDisk, Died
 from tidefs.tests.sim.harness.ports import SimulatedClock, SimulatedRandomness
 
-RELEASED = Path(__file__).parents[2] / "released"
 OF_FORMAT_1 = ["0.2", "0.3", "0.4", "0.5", "0.6", "0.7"]
+CACHES = [(one, "") for one in OF_FORMAT_1] + [(one, "offline") for one in SAMPLES["offline"]]
 CACHE = "cache/MOUNTPOINT+alone/"
 
 OPEN_CACHE = """
@@ -57,9 +56,9 @@ except TideError as error:
 
 
 @cache
-def cache_of(release):
+def cache_of(release, kind=""):
     """The files in the stored cache directory of a release."""
-    with tarfile.open(RELEASED / f"{RELEASES[release]}.tar.xz") as packed:
+    with tarfile.open(sample_of(release, kind)) as packed:
         return {
             member.name.removeprefix(CACHE): packed.extractfile(member).read()
             for member in packed
@@ -67,9 +66,9 @@ def cache_of(release):
         }
 
 
-def journal_of(release):
+def journal_of(release, kind=""):
     """The journal of a release as an unmount leaves it: without preallocated space."""
-    content = cache_of(release)[JOURNAL]
+    content = cache_of(release, kind)[JOURNAL]
     return content[: max(frame.end for frame in frames.chain(content))]
 
 
@@ -119,9 +118,9 @@ def small(monkeypatch):
     monkeypatch.setattr(frames, "ALLOCATED_BYTES", 16 * KIB)
 
 
-@pytest.mark.parametrize("release", OF_FORMAT_1)
-async def test_the_journal_of_each_release_is_migrated_whole(release):
-    before = journal_of(release)
+@pytest.mark.parametrize(("release", "kind"), CACHES)
+async def test_the_journal_of_each_release_is_migrated_whole(release, kind):
+    before = journal_of(release, kind)
     assert before.startswith(FORMAT_1_LINE)
     image = JournalImage(before)
     assert image.changes
@@ -140,7 +139,7 @@ async def test_a_journal_that_is_only_read_is_not_migrated():
 
 @pytest.mark.parametrize("loses_power", [False, True])
 async def test_the_migration_continues_after_a_crash_at_each_write(small, loses_power):
-    before = journal_of("0.7")
+    before = journal_of("0.7", "offline")
     first_lines = set()
     for seed in range(deep(20)):
         for writes in count(1):
