@@ -1,4 +1,4 @@
-"""The cached bytes of one file, and the fetches and reads that are in progress on them."""
+"""The cached bytes of one file, the fetches and reads in progress on them, and their pins."""
 
 from collections.abc import Iterable
 from itertools import count
@@ -11,7 +11,7 @@ from ...fs.limits import CACHE_BLOCK_BYTES
 from ..cache.blocks import BlockCache, Loan
 from ..cache.intervals import END_OF_FILE_MAX, IntervalSet, Range
 from .read_pieces import Pieces
-from .write_state import Fetch
+from .write_state import Fetch, WriteState
 
 
 class CachedData:
@@ -224,3 +224,126 @@ class CachedData:
             if self._readers is None:
                 self._readers = trio.lowlevel.ParkingLot()
             await self._readers.park()
+
+
+class UnsavedData:
+    """The cached bytes that the servers have not committed or not synced. A block is pinned in the
+    cache for as long as it has a change."""
+
+    __slots__ = ("_changes", "_data", "_writes")
+
+    def __init__(self, data: CachedData, writes: WriteState) -> None:
+        self._data = data
+        self._writes = writes
+        self._changes = writes.changes
+
+    # --- changes
+
+    def pinned_ranges(self, start: int = 0, end: int = END_OF_FILE_MAX) -> IntervalSet:
+        """The changed bytes of a range."""
+        return self._changes.pinned_ranges(start, end) if self._changes else IntervalSet()
+
+    def changed_data(self, start: int = 0) -> list[tuple[int, bytes]]:
+        """A copy of the changed bytes from ``start`` on, each piece with its offset. It omits
+        what is synced under an open tail, because the file gets that in any case."""
+        ranges: Iterable[Range] = self.pinned_ranges(start)
+        if self._writes.tail is not None:
+            ranges = self._writes.tail.unsynced(ranges)
+        return [(at, bytes(self._data.get(at, end))) for at, end in ranges]
+
+    def overwrites(self, size: int) -> bool:
+        """Whether data below this size is changed."""
+        return self.pinned_ranges().intersects(0, size)
+
+    def change_again(self, start: int, end: int) -> list[Range]:
+        """Mark a valid range as changed. Returns the parts that were clean."""
+        ranges = self.pinned_ranges(start, end).gaps(start, end)
+        for begin, stop in ranges:
+            self._changes.write(begin, stop)
+            self._data.pin(begin, stop)
+        return ranges
+
+    def settle(self, start: int, end: int) -> None:
+        """Unpin the blocks of a range that have no changes left."""
+        start = start - start % CACHE_BLOCK_BYTES
+        end = end + -end % CACHE_BLOCK_BYTES
+        for begin, stop in self.pinned_ranges(start, end).gaps(start, end):
+            whole = begin + -begin % CACHE_BLOCK_BYTES, stop - stop % CACHE_BLOCK_BYTES
+            self._data.unpin([whole])
+
+    def settle_all(self, ranges: Iterable[Range]) -> None:
+        """``settle`` each range of a Commit. Usually no change is left to search for."""
+        if not self._changes:
+            self._data.unpin(ranges)
+            return
+        for start, end in ranges:
+            self.settle(start, end)
+
+    def punch(self, start: int, end: int) -> None:
+        """Record that the range is a hole on the servers from the next version on."""
+        self._writes.unsynced.drop(start, end)
+        self.forget_clean(start, end)
+
+    def forget_clean(self, start: int, end: int) -> None:
+        """Drop the clean cached data of a range."""
+        for begin, stop in self.pinned_ranges(start, end).gaps(start, end):
+            self._data.forget(begin, stop)
+
+    # --- inline data on its way to chunk 0
+
+    def promote_inline(self, size: int, version: int) -> None:
+        """Turn the inline data below ``size`` into changes for chunk 0, with zeros where uncached.
+
+        The zeros are needed because the chunk may contain other data from an earlier attempt.
+        """
+        for start, end in self._data.valid.gaps(0, size):
+            self._data.store_zeros(start, end)
+        self._writes.promote(self.change_again(0, size), version)
+
+    def drop_promoted(self) -> None:
+        """Discard the inline data that was moved to chunk 0, because it is outdated."""
+        for start, end in self._writes.promoted:
+            self._changes.drop(start, end)
+            self._data.forget(start, end)
+        self._writes.end_promotion()
+        self.settle(0, CACHE_BLOCK_BYTES)
+
+    def is_only_promoted(self, end: int) -> bool:
+        """Whether all changes before offset ``end`` are inline data on its way to chunk 0."""
+        promoted = self._writes.promoted
+        return not any(list(promoted.gaps(*changed)) for changed in self.pinned_ranges(0, end))
+
+    # --- committed data that is not synced
+
+    def committed_unsynced(self, index: int) -> list[Range]:
+        """The unsynced ranges of a chunk that no uncommitted change covers."""
+        ranges = self._writes.unsynced.ranges_of(index)
+        return [gap for span in ranges for gap in self.pinned_ranges(*span).gaps(*span)]
+
+    def retain_unsynced(self, *, is_valid: bool) -> None:
+        """A power loss invalidates the cache, but fsync(2) must still write the lost data again.
+        ``is_valid``: no other client has committed a change."""
+        unsynced = self._writes.unsynced
+        if not is_valid:
+            unsynced.retained = []
+            return
+        wanted = IntervalSet(unsynced.ranges)
+        for start, end in (
+            *((at, at + len(data)) for at, data in unsynced.retained),
+            *self.pinned_ranges(),
+        ):
+            wanted.remove(start, end)
+        for start, end in (piece for span in wanted for piece in self._data.valid.within(*span)):
+            unsynced.retained.append((start, memoryview(bytes(self._data.get(start, end)))))
+
+    def restore_unsynced(self, index: int) -> bool:
+        """Put the retained data of a chunk back in the cache, after all replicas have lost it.
+        Returns whether there was any. The caller must ``settle`` the chunk."""
+        unsynced = self._writes.unsynced
+        lost = IntervalSet(unsynced.ranges_of(index))
+        is_restored = False
+        for at, data in unsynced.retained:
+            for start, end in lost.within(at, at + len(data)):
+                self._data.write(start, data[start - at : end - at], pinned=True)
+                is_restored = True
+        return is_restored

@@ -118,7 +118,7 @@ class Cloner:
                 raise
             return 0
         target.forget_layout()
-        target.forget_clean(target_offset, target_offset + length)
+        target.unsaved.forget_clean(target_offset, target_offset + length)
         target.see_own(reply.attributes, base)
         target.inline = False if reply.attributes.stored_bytes > INLINE_MAX_BYTES else None
         self._backend.absorb(reply.attributes, own=True)
@@ -212,7 +212,7 @@ class Cloner:
             slot = target.layout.writable(index)
             if slot is not None:
                 slot.mark_created()
-        target.forget_clean(plan.offset, end)
+        target.unsaved.forget_clean(plan.offset, end)
         target.see_own(reply.attributes, base)
         if chunks and target.version == reply.attributes.data_version:
             target.inline = False

@@ -286,7 +286,7 @@ class Committer:
         No push of the file may be in flight.
         """
         reply, content = await self._backend.meta.exchange(GetContent(file.inode, 0))
-        file.drop_promoted()
+        file.unsaved.drop_promoted()
         self._pusher.redo_all(file)
         self._backend.absorb(reply.attributes)
         file.inline = reply.inline
@@ -318,7 +318,7 @@ class Committer:
             self._backend.meta.committed(file.inode, index, chunk.handle)
         if file.writes.changes.pinned(start, END_OF_FILE_MAX):
             self._pusher.grants.abandoned(file)
-        replaced = file.pinned_ranges().intersects(start, file.server_size)
+        replaced = file.unsaved.pinned_ranges().intersects(start, file.server_size)
         self._pusher.redo_all(file)
         file.drop_changes(start)
         for handle in handles:
@@ -346,7 +346,7 @@ class Committer:
         file.writes.committed(reply.attributes)
         file.see_own(reply.attributes, attempt.base)
         self._backend.absorb(reply.attributes, own=True)
-        file.settle_all(attempt.ranges)
+        file.unsaved.settle_all(attempt.ranges)
 
 
 def _unsynced_growth(file: File, attempt: _Attempt) -> list[UnsyncedChunk]:

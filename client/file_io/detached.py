@@ -39,7 +39,7 @@ class DetachedWrites:
     async def detach(self, file: File) -> Pieces:
         """Remove the deferred data from a file, and return it."""
         async with file.writes.lock, Quiesced(file.writes):
-            pieces = file.changed_data()
+            pieces = file.unsaved.changed_data()
             # The caller could not save the data if it were cancelled now. Each request of the
             # discard has a short timeout.
             with trio.CancelScope(shield=True):

@@ -4,6 +4,7 @@
 
     data     the cached bytes (`cached_data.py`)
     writes   the write-back state (`write_state.py`), created at its first use
+    unsaved  the cached bytes that are changed or unsynced (`cached_data.py`); needs ``writes``
     layout   the chunk locations (`layout.py`), created at its first use
     locks    the session and fencing token of its locks
 
@@ -12,7 +13,7 @@ properties of ``File`` do not create them. No method awaits, so each finds and l
 consistent.
 """
 
-from collections.abc import Container, Iterable
+from collections.abc import Container
 from functools import cached_property
 
 import msgspec
@@ -21,11 +22,11 @@ from ...fs.attributes import Attributes, was_only_invalidated
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.flight_recorder import recorder
-from ...fs.limits import CACHE_BLOCK_BYTES, CHUNK_BYTES, INLINE_MAX_BYTES
+from ...fs.limits import CHUNK_BYTES, INLINE_MAX_BYTES
 from ..cache.attributes import may_share_data
 from ..cache.blocks import BlockCache
-from ..cache.intervals import END_OF_FILE_MAX, IntervalSet, Range
-from .cached_data import CachedData
+from ..cache.intervals import END_OF_FILE_MAX, IntervalSet
+from .cached_data import CachedData, UnsavedData
 from .dirty_ranges import Account
 from .layout import FileLayout
 from .write_state import Loss, Parked, WriteState
@@ -130,6 +131,10 @@ class File:
     def writes(self) -> WriteState:
         self._writes = WriteState(self._account)
         return self._writes
+
+    @cached_property
+    def unsaved(self) -> UnsavedData:
+        return UnsavedData(self.data, self.writes)
 
     @cached_property
     def layout(self) -> FileLayout:
@@ -297,7 +302,7 @@ class File:
             self.inline = _is_inline(attributes) if attributes.size else None
             self.sync_all = True
             if self._writes is not None:
-                self._retain_unsynced(is_valid=was_only_invalidated(before, attributes))
+                self.unsaved.retain_unsynced(is_valid=was_only_invalidated(before, attributes))
             self.forget_layout()
             self.changes_in_parts = self._writes is None and may_share_data(
                 self.server_size, attributes.size
@@ -316,32 +321,6 @@ class File:
             self.data.forget(size)
             self.is_longer_in_kernel = True
         self.size = size
-
-    def _retain_unsynced(self, *, is_valid: bool) -> None:
-        """A power loss invalidates the cache, but fsync(2) must still write the lost data again.
-        ``is_valid``: no other client has committed a change."""
-        unsynced = self.writes.unsynced
-        if not is_valid:
-            unsynced.retained = []
-            return
-        wanted = IntervalSet(unsynced.ranges)
-        for start, end in (
-            *((at, at + len(data)) for at, data in unsynced.retained),
-            *self.pinned_ranges(),
-        ):
-            wanted.remove(start, end)
-        for start, end in (piece for span in wanted for piece in self.data.valid.within(*span)):
-            unsynced.retained.append((start, memoryview(bytes(self.data.get(start, end)))))
-
-    def restore_unsynced(self, index: int) -> None:
-        """Put the retained data of a chunk back in the cache, after all replicas have lost it.
-        The caller must ``settle`` the chunk."""
-        unsynced = self.writes.unsynced
-        lost = IntervalSet(unsynced.ranges_of(index))
-        for at, data in unsynced.retained:
-            for start, end in lost.within(at, at + len(data)):
-                self.data.write(start, data[start - at : end - at], pinned=True)
-                self.kernel_version = 0
 
     def see_own(self, attributes: Attributes, base: int) -> None:
         """Apply the attributes in the reply to this client's own change of data version ``base``.
@@ -412,100 +391,29 @@ class File:
         """Store the whole contents of a small file, which must be of the current version."""
         self.data.fill(0, memoryview(content)[: self.server_size])
 
-    def promote_inline(self, size: int) -> None:
-        """Turn the inline data below ``size`` into changes for chunk 0, with zeros where uncached.
-
-        The zeros are needed because the chunk may contain other data from an earlier attempt.
-        """
-        for start, end in self.data.valid.gaps(0, size):
-            self.data.store_zeros(start, end)
-        self.writes.promote(self._change_again(0, size), self.version)
-
     def move_to_chunks(self) -> None:
         """Switch a new file from inline data to chunks. No server knows the file yet, and all its
         data is cached."""
         if self.inline is not False:
             self.inline = False
-            self._change_again(0, min(self.size, INLINE_MAX_BYTES))
-
-    def committed_unsynced(self, index: int) -> list[Range]:
-        """The unsynced ranges of a chunk that no uncommitted change covers."""
-        ranges = self.writes.unsynced.ranges_of(index)
-        return [gap for span in ranges for gap in self.pinned_ranges(*span).gaps(*span)]
-
-    def _change_again(self, start: int, end: int) -> list[Range]:
-        """Mark a valid range as changed. Returns the parts that were clean."""
-        ranges = self.pinned_ranges(start, end).gaps(start, end)
-        for begin, stop in ranges:
-            self.writes.changes.write(begin, stop)
-            self.data.pin(begin, stop)
-        return ranges
-
-    def pinned_ranges(self, start: int = 0, end: int = END_OF_FILE_MAX) -> IntervalSet:
-        """The changed bytes of a range."""
-        return self.writes.changes.pinned_ranges(start, end) if self.has_changes else IntervalSet()
-
-    def changed_data(self, start: int = 0) -> list[tuple[int, bytes]]:
-        """A copy of the changed bytes from ``start`` on, each piece with its offset. It omits
-        what is synced under an open tail, because the file gets that in any case."""
-        ranges: Iterable[Range] = self.pinned_ranges(start)
-        if self._writes is not None and self._writes.tail is not None:
-            ranges = self._writes.tail.unsynced(ranges)
-        return [(at, bytes(self.data.get(at, end))) for at, end in ranges]
-
-    def overwrites(self, size: int) -> bool:
-        """Whether data below this size is changed."""
-        return self.pinned_ranges().intersects(0, size)
-
-    def drop_promoted(self) -> None:
-        """Discard the inline data that was moved to chunk 0, because it is outdated."""
-        writes = self.writes
-        for start, end in writes.promoted:
-            writes.changes.drop(start, end)
-            self.data.forget(start, end)
-        writes.end_promotion()
-        self.settle(0, CACHE_BLOCK_BYTES)
-
-    def settle(self, start: int, end: int) -> None:
-        """Unpin the blocks of a range that have no changes left."""
-        start = start - start % CACHE_BLOCK_BYTES
-        end = end + -end % CACHE_BLOCK_BYTES
-        for begin, stop in self.pinned_ranges(start, end).gaps(start, end):
-            whole = begin + -begin % CACHE_BLOCK_BYTES, stop - stop % CACHE_BLOCK_BYTES
-            self.data.unpin([whole])
-
-    def settle_all(self, ranges: Iterable[Range]) -> None:
-        """``settle`` each range of a Commit. Usually no change is left to search for."""
-        if not self.has_changes:
-            self.data.unpin(ranges)
-            return
-        for start, end in ranges:
-            self.settle(start, end)
+            self.unsaved.change_again(0, min(self.size, INLINE_MAX_BYTES))
 
     def truncate(self, size: int) -> None:
         """Truncate (or extend) the cached file to ``size``."""
-        pinned = self.pinned_ranges(size)
+        pinned = self.unsaved.pinned_ranges(size)
         self.writes.truncate(size)
         self.data.forget(size)
         for start, end in pinned:
-            self.settle(start, end)
+            self.unsaved.settle(start, end)
         self.size = size
-
-    def punch(self, start: int, end: int) -> None:
-        """Record that the range is a hole on the servers from the next version on."""
-        self.writes.unsynced.drop(start, end)
-        self.forget_clean(start, end)
-
-    def forget_clean(self, start: int, end: int) -> None:
-        """Drop the clean cached data of a range."""
-        for begin, stop in self.pinned_ranges(start, end).gaps(start, end):
-            self.data.forget(begin, stop)
 
     def drop_clean(
         self, start: int = 0, end: int = END_OF_FILE_MAX, *, keep_unsynced: bool = False
     ) -> None:
         """Drop the clean data of a range; with ``keep_unsynced``, only data that is synced."""
-        pinned = self.pinned_ranges(start, end)
+        pinned = (
+            self.writes.changes.pinned_ranges(start, end) if self.has_changes else IntervalSet()
+        )
         for begin, stop in self.writes.unsynced.ranges.within(start, end) if keep_unsynced else ():
             pinned.add(begin, stop)
         for first, last in self.data.valid.within(start, end):
@@ -516,28 +424,23 @@ class File:
 
     def drop_changes(self, begin: int = 0) -> None:
         """Drop unwritable changes from ``begin`` on. The error was or will be reported."""
-        if self._is_only_promoted(begin):
+        if self.unsaved.is_only_promoted(begin):
             begin = 0  # the servers have that data, so failing to move it must not count as a loss
         writes = self.writes
-        pinned = self.pinned_ranges(begin)
+        pinned = self.unsaved.pinned_ranges(begin)
         writes.drop(begin)
         for start, end in pinned:
             writes.unsynced.ranges.remove(start, end)
             self.data.forget(start, end)
-            self.settle(start, end)
+            self.unsaved.settle(start, end)
         self.size = max(self.server_size, writes.changes.end)
 
     def drop_applied(self, start: int, end: int) -> None:
         """Drop changes that have taken effect without a Commit."""
         self.writes.changes.drop(start, end)
         self.data.forget(start, end)
-        self.settle(start, end)
+        self.unsaved.settle(start, end)
         self.size = max(self.server_size, self.writes.changes.end)
-
-    def _is_only_promoted(self, end: int) -> bool:
-        """Whether all changes before offset ``end`` are inline data on its way to chunk 0."""
-        promoted = self.writes.promoted
-        return not any(list(promoted.gaps(*changed)) for changed in self.pinned_ranges(0, end))
 
 
 def _is_inline(attributes: Attributes) -> bool | None:

@@ -70,7 +70,7 @@ class Holes:
             reply = await under_locks(file, partial(self._backend.write_back.bypass, request))
             attributes = reply.attributes
             file.forget_layout()
-            file.punch(start, end)
+            file.unsaved.punch(start, end)
             file.see_own(attributes, base)
             # A file without chunks is inline again.
             file.inline = False if attributes.stored_bytes > INLINE_MAX_BYTES else None
@@ -110,7 +110,7 @@ class Holes:
                 break
             whole = reply.until >= reply.attributes.size
             until = file.size if whole else min(reply.until, file.size)
-            data = file.pinned_ranges()
+            data = file.unsaved.pinned_ranges() if file.has_changes else IntervalSet()
             for start, end in reply.ranges:
                 data.add(start, end)
             found = _first(data, at, until, whence)

@@ -291,7 +291,8 @@ class Pusher:
                 # The file may have grown meanwhile, but has no data past ``content``.
                 inline_size = min(file.server_size, len(content))
             used_before = 0 in file.writes.reserved
-            file.promote_inline(min(file.size, INLINE_MAX_BYTES) if used_before else inline_size)
+            size = min(file.size, INLINE_MAX_BYTES) if used_before else inline_size
+            file.unsaved.promote_inline(size, file.version)
 
     def redo_all(self, file: File) -> None:
         """Mark all uncommitted data for another push, as after the session has expired."""
@@ -496,20 +497,23 @@ def _has_unsynced_data(file: File, index: int) -> bool:
     retained = IntervalSet((at, at + len(data)) for at, data in file.writes.unsynced.retained)
     return any(
         file.data.valid.intersects(*unsynced) or retained.intersects(*unsynced)
-        for unsynced in file.committed_unsynced(index)
+        for unsynced in file.unsaved.committed_unsynced(index)
     )
 
 
 def _lend_unsynced(file: File, index: int) -> list[tuple[list[Range], Loan]]:
     """The requests for the committed, unsynced data of a chunk that is cached."""
-    file.restore_unsynced(index)
+    if file.unsaved.restore_unsynced(index):
+        file.kernel_version = 0
     valid = file.data.valid
     cached = [
-        piece for unsynced in file.committed_unsynced(index) for piece in valid.within(*unsynced)
+        piece
+        for unsynced in file.unsaved.committed_unsynced(index)
+        for piece in valid.within(*unsynced)
     ]
     # Lend all data first: blocks that are unpinned may be evicted.
     loans = [(ranges, file.data.lend(ranges)) for ranges in write_batches(cached)]
-    file.settle(index * CHUNK_BYTES, (index + 1) * CHUNK_BYTES)
+    file.unsaved.settle(index * CHUNK_BYTES, (index + 1) * CHUNK_BYTES)
     return loans
 
 
@@ -555,7 +559,7 @@ def _exposes_tail(file: File) -> bool:
     stop = min(writes.changes.end, first + CHUNK_BYTES)
     if not first < end < stop or writes.is_tail_cut or first // CHUNK_BYTES in writes.reserved:
         return False
-    changed = file.pinned_ranges(first, stop)
+    changed = file.unsaved.pinned_ranges(first, stop)
     return bool(changed) and (writes.once is not None or not changed.covers(end, stop))
 
 

@@ -49,7 +49,7 @@ class Resender:
         if writes.expiries != expiries:
             raise TideError(Code.SESSION_EXPIRED, f"session {session}")
         if writes.base is not None and was_rewritten(writes.base, file.seen):
-            file.drop_promoted()
+            file.unsaved.drop_promoted()
             if self._could_apply_twice(file, writes.base.size):
                 raise TideError(
                     Code.DEVICE_ERROR,
@@ -67,7 +67,7 @@ class Resender:
             return writes.is_commit_in_doubt
         if self._backend.buffers:
             return False
-        overwrites = writes.was_pushed and file.overwrites(size)
+        overwrites = writes.was_pushed and file.unsaved.overwrites(size)
         return writes.is_commit_in_doubt or (overwrites and writes.once is None)
 
 
@@ -79,10 +79,10 @@ def _move_appended(file: File) -> None:
     if appended is None or mtime_ns is None:
         return
     start, lock = appended
-    if start == max(file.server_size, file.pinned_ranges(0, start).end):
+    if start == max(file.server_size, file.unsaved.pinned_ranges(0, start).end):
         return
-    file.drop_promoted()
-    pieces = file.changed_data(start)
+    file.unsaved.drop_promoted()
+    pieces = file.unsaved.changed_data(start)
     file.drop_changes(start)
     end = file.size
     for offset, data in pieces:

@@ -115,7 +115,7 @@ class Syncer:
             return
         await self._acquire_write_lease(file)
         is_dirty = bool(unsynced.ranges_of(index)) and file.writes.once is None
-        if (is_dirty or index in unsynced.lost) and not file.committed_unsynced(index):
+        if (is_dirty or index in unsynced.lost) and not file.unsaved.committed_unsynced(index):
             _forget(file, index)
             return
         session = self._backend.meta.session
@@ -139,7 +139,7 @@ class Syncer:
         sent = await self._pusher.resend(file, slot, retry)
         if sent is None:
             return
-        missing = IntervalSet(file.committed_unsynced(index))
+        missing = IntervalSet(file.unsaved.committed_unsynced(index))
         _forget(file, index)
         for start, end in sent:
             missing.remove(start, end)
@@ -169,6 +169,6 @@ class Syncer:
 
 def _forget(file: File, index: int) -> None:
     """Stop tracking the writes to a chunk. The caller of ``sync`` repeats the uncommitted ones."""
-    if file.writes.unsynced.ranges_of(index) != file.committed_unsynced(index):
+    if file.writes.unsynced.ranges_of(index) != file.unsaved.committed_unsynced(index):
         file.writes.changes.redone += 1
     file.writes.unsynced.forget(index)

@@ -534,7 +534,7 @@ class Writer:
 
     def save(self, file: File, error: TideError, start: int = 0) -> None:
         """Save the changes from ``start`` on for `tidefs salvage`, before they are dropped."""
-        if pieces := file.changed_data(start):
+        if pieces := file.unsaved.changed_data(start):
             self._backend.salvage.add(LostChange(file.inode, "write", error, pieces, file.size))
 
     def lose(

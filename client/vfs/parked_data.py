@@ -76,7 +76,7 @@ class ParkedData:
         self.owners = frozenset(owner for record in records for owner in record.owners)
         self._return_at = trio.current_time() + PARKED_LEASE_MS / 1000
         file.parked = self
-        waiting = LostChange(file.inode, "write", error, file.changed_data(), file.size)
+        waiting = LostChange(file.inode, "write", error, file.unsaved.changed_data(), file.size)
         backend.salvage.add(waiting._replace(outcome=Outcome.WAITING))
         log.warning("the last writes to inode %d cannot be stored yet: %s", file.inode, error)
         backend.nursery.start_soon(self._store_eventually)
@@ -95,7 +95,7 @@ class ParkedData:
             if self.over.is_set():
                 return
             file.writes.set_lease_session(_RETURNED)
-            overwrites = not file.inline and file.overwrites(self._base.size)
+            overwrites = not file.inline and file.unsaved.overwrites(self._base.size)
         if self.is_reported:
             await self._drop(self.error)
         if overwrites:  # a failed attempt may have changed data that other clients have cached
@@ -105,7 +105,7 @@ class ParkedData:
         file = self._file
         retry = self._backend.retry()
         await self._backend.write_back.flush()
-        if not file.modified or (size is not None and not file.pinned_ranges(0, size)):
+        if not file.modified or (size is not None and not file.unsaved.pinned_ranges(0, size)):
             await self._drop(None)
         while not self.over.is_set():
             try:

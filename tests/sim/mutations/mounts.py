@@ -62,7 +62,7 @@ def _shows_its_own(read_through: Any) -> Any:
     async def read_own(self: Reader, file: File, offset: int, length: int) -> Buffer:
         found = bytearray(await read_through(self, file, offset, length))
         end = offset + len(found)
-        for start, stop in file.pinned_ranges().within(offset, end):
+        for start, stop in file.unsaved.pinned_ranges(offset, end) if file.has_changes else ():
             found[start - offset : stop - offset] = file.data.get(start, stop)
         return found
 
