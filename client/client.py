@@ -532,10 +532,10 @@ def new_vfs(
     copies = persistent.Copies(core, containers)
     publisher: persistent.Publisher
     if isinstance(core.meta, persistent.DisconnectableServers):
-        publisher = persistent.SwitchingPublisher(core, core.meta, pages, copies)
+        publisher = persistent.SwitchingPublisher(core, core.meta, pages.io, copies)
     else:
         uploader = persistent.Uploader(core, copies, persistent.UnrecordedAttempts(core))
-        publisher = persistent.ConnectedPublisher(core, pages, containers, uploader)
+        publisher = persistent.ConnectedPublisher(core, pages.io, containers, uploader)
     return Vfs(core, persistent.WholeFiles(core, pages, copies, publisher), gate)
 
 

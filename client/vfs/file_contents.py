@@ -23,6 +23,12 @@ from .open_files import OpenFile
 class FileContents(Protocol):
     """The mode-specific part of each file operation, called after the part common to all modes."""
 
+    @property
+    def io(self) -> FileIo: ...
+
+    @property
+    def ranges(self) -> FileRanges: ...
+
     # --- attributes
 
     def getattr(self, inode: int, handle: int | None) -> MaybeAwaitable[Known]:
@@ -33,60 +39,13 @@ class FileContents(Protocol):
         self, inode: int, new: NewAttributes, handle: int | None
     ) -> MaybeAwaitable[Known]: ...
 
-    # --- one open file
+    # --- open
 
     def open(
         self, file: File, flags: int, *, kill_privileges: bool = False
     ) -> MaybeAwaitable[OpenedFile]:
         """Create a handle for ``file``, which is already counted as open. On failure, the file is
         closed."""
-        ...
-
-    def begin_read(self, opened: OpenFile) -> MaybeAwaitable[PagedRead]: ...
-
-    def read(self, opened: OpenFile, offset: int, length: int) -> MaybeAwaitable[Buffer]: ...
-
-    def write(
-        self, opened: OpenFile, offset: int, data: Buffer, *, append: bool
-    ) -> MaybeAwaitable[int]: ...
-
-    def flush(
-        self, opened: OpenFile, owner: int | None, *, inherited: bool
-    ) -> MaybeAwaitable[None]:
-        """One close(2) that ends no lock: see ``FileSystem.flush``."""
-        ...
-
-    def sync(self, opened: OpenFile, *, data_only: bool) -> MaybeAwaitable[None]:
-        """fsync(2)."""
-        ...
-
-    def release(self, opened: OpenFile) -> Awaitable[None] | None:
-        """Called before the last close(2) of an open file; None: there is nothing to wait for."""
-        ...
-
-    # --- ranges
-
-    def allocate(self, opened: OpenFile, length: int, size: int) -> Awaitable[None]:
-        """Extend the file to at least ``size``. Fails if ``length`` bytes clearly do not fit."""
-        ...
-
-    def zero(self, opened: OpenFile, start: int, end: int, size: int) -> Awaitable[None]:
-        """Zero a range, up to the end of the file, and extend the file to at least ``size``."""
-        ...
-
-    def seek(self, opened: OpenFile, offset: int, whence: int) -> MaybeAwaitable[int]:
-        """The offset of the next data or hole, from ``offset`` on."""
-        ...
-
-    def copy(
-        self,
-        source: OpenFile,
-        target: OpenFile,
-        source_offset: int,
-        target_offset: int,
-        length: int,
-    ) -> MaybeAwaitable[int]:
-        """copy_file_range(2). May raise NOT_SUPPORTED."""
         ...
 
     # --- locks: each is a consistency point
@@ -118,4 +77,57 @@ class FileContents(Protocol):
 
     async def close(self) -> list[TideError]:
         """Write everything back. Returns the errors for data that could not be stored."""
+        ...
+
+
+class FileIo(Protocol):
+    """Reads, writes, syncs and closes of an open file."""
+
+    def begin_read(self, opened: OpenFile) -> MaybeAwaitable[PagedRead]: ...
+
+    def read(self, opened: OpenFile, offset: int, length: int) -> MaybeAwaitable[Buffer]: ...
+
+    def write(
+        self, opened: OpenFile, offset: int, data: Buffer, *, append: bool
+    ) -> MaybeAwaitable[int]: ...
+
+    def flush(
+        self, opened: OpenFile, owner: int | None, *, inherited: bool
+    ) -> MaybeAwaitable[None]:
+        """One close(2) that ends no lock: see ``FileSystem.flush``."""
+        ...
+
+    def sync(self, opened: OpenFile, *, data_only: bool) -> MaybeAwaitable[None]:
+        """fsync(2)."""
+        ...
+
+    def release(self, opened: OpenFile) -> Awaitable[None] | None:
+        """Called before the last close(2) of an open file; None: there is nothing to wait for."""
+        ...
+
+
+class FileRanges(Protocol):
+    """Space, holes and copies within open files."""
+
+    def allocate(self, opened: OpenFile, length: int, size: int) -> Awaitable[None]:
+        """Extend the file to at least ``size``. Fails if ``length`` bytes clearly do not fit."""
+        ...
+
+    def zero(self, opened: OpenFile, start: int, end: int, size: int) -> Awaitable[None]:
+        """Zero a range, up to the end of the file, and extend the file to at least ``size``."""
+        ...
+
+    def seek(self, opened: OpenFile, offset: int, whence: int) -> MaybeAwaitable[int]:
+        """The offset of the next data or hole, from ``offset`` on."""
+        ...
+
+    def copy(
+        self,
+        source: OpenFile,
+        target: OpenFile,
+        source_offset: int,
+        target_offset: int,
+        length: int,
+    ) -> MaybeAwaitable[int]:
+        """copy_file_range(2). May raise NOT_SUPPORTED."""
         ...

@@ -24,7 +24,7 @@ from ..salvage.changes import is_volume_closed
 from ..servers.future import settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
 from .core import Core
-from .file_contents import FileContents
+from .file_contents import FileContents, FileRanges
 from .file_locks import FileLocks
 from .interface import Caller, Known, OpenedFile, PagedRead
 from .open_files import OpenFiles
@@ -38,9 +38,9 @@ ZERO_RANGE = 0x10
 class Ranges:
     """Validates the arguments of range operations, and passes them to the mode's implementation."""
 
-    def __init__(self, open_files: OpenFiles, contents: FileContents) -> None:
+    def __init__(self, open_files: OpenFiles, ranges: FileRanges) -> None:
         self._open_files = open_files
-        self._contents = contents
+        self._ranges = ranges
 
     # --- fallocate
 
@@ -55,9 +55,9 @@ class Ranges:
         size = 0 if mode & KEEP_SIZE else end
         kind = mode & ~KEEP_SIZE
         if kind == 0:
-            return self._contents.allocate(opened, length, size)
+            return self._ranges.allocate(opened, length, size)
         if kind == ZERO_RANGE or (kind == PUNCH_HOLE and not size):
-            return self._contents.zero(opened, offset, end, size)
+            return self._ranges.zero(opened, offset, end, size)
         raise TideError(Code.NOT_SUPPORTED, f"fallocate with mode {mode:#x}")
 
     # --- lseek
@@ -69,7 +69,7 @@ class Ranges:
             raise TideError(Code.INVALID, f"lseek with whence {whence}")
         if offset < 0:
             raise TideError(Code.NO_SUCH_POSITION, f"inode {opened.file.inode}, at {offset}")
-        return self._contents.seek(opened, offset, whence)
+        return self._ranges.seek(opened, offset, whence)
 
     # --- copy_file_range
 
@@ -84,7 +84,7 @@ class Ranges:
             raise TideError(Code.FILE_TOO_LARGE, f"copying to {target_offset + length}")
         if opened[0].file is opened[1].file and abs(source_offset - target_offset) < length:
             raise TideError(Code.INVALID, "copying a range onto itself")
-        return self._contents.copy(*opened, source_offset, target_offset, length)
+        return self._ranges.copy(*opened, source_offset, target_offset, length)
 
 
 log = logging.getLogger(__name__)
@@ -97,6 +97,7 @@ class FileOperations:
 
     def __init__(self, core: Core, contents: FileContents, file_locks: FileLocks) -> None:
         self._contents = contents
+        self._io = contents.io
         self._file_locks = file_locks
         self._meta = core.meta
         self._kernel = core.kernel
@@ -220,7 +221,7 @@ class FileOperations:
         opened = self._open_files.usable(handle)
         if opened.file.locks.session is not None and self._session_locks.in_doubt():
             return self._when_session_confirmed(lambda: self.begin_read(handle))
-        return self._contents.begin_read(opened)
+        return self._io.begin_read(opened)
 
     def read(self, handle: int, offset: int, length: int) -> MaybeAwaitable[Buffer]:
         opened = self._open_files.usable(handle)
@@ -233,7 +234,7 @@ class FileOperations:
             opened.read_at_change = file.seen_change
             if not opened.no_atime:
                 self._metadata.was_read(file.inode, is_request=True)
-        return self._contents.read(opened, offset, length)
+        return self._io.read(opened, offset, length)
 
     def write(
         self,
@@ -265,7 +266,7 @@ class FileOperations:
             )
         if kill_privileges and self._privileges.may_exist(file.inode):
             return self._write_without_privileges(handle, offset, data, append)
-        written = self._contents.write(opened, offset, data, append=append)
+        written = self._io.write(opened, offset, data, append=append)
         if isinstance(written, int):
             return written
         return then(written, _same, lambda error: self._errors.reported(file.inode, opened, error))
@@ -304,7 +305,7 @@ class FileOperations:
         if holders:
             flushing: MaybeAwaitable[None] = self._file_locks.unlock_all(opened.file, holders)
         else:
-            flushing = self._contents.flush(opened, owner, inherited=inherited)
+            flushing = self._io.flush(opened, owner, inherited=inherited)
         return self._open_files.report_errors(opened.file, opened, flushing, closes=True)
 
     def flush_unreported(self, handle: int) -> None:
@@ -317,12 +318,12 @@ class FileOperations:
         """Put all written data on stable storage on every replica, and the size and mtime in the
         operation log. With ``data_only``, the mtime may follow shortly afterwards."""
         opened = self._open_files.usable(handle)
-        syncing = self._contents.sync(opened, data_only=data_only)
+        syncing = self._io.sync(opened, data_only=data_only)
         return self._open_files.report_errors(opened.file, opened, syncing)
 
     def release(self, handle: int, owner: int | None = None) -> MaybeAwaitable[None]:
         """Handle the last close(2) of an open file, which releases its locks."""
-        releasing = self._contents.release(self._open_files.handles.get(handle))
+        releasing = self._io.release(self._open_files.handles.get(handle))
         return (
             self._release(handle) if releasing is None else self._release_after(releasing, handle)
         )

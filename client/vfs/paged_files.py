@@ -41,6 +41,8 @@ class PagedFiles:
     """Implements ``FileContents``."""
 
     def __init__(self, core: Core) -> None:
+        self.io = PagedIo(core)
+        self.ranges = PagedRanges(core, self.io)
         self._mode = core.mode
         self._backend = core.backend
         self._meta = core.meta
@@ -56,22 +58,9 @@ class PagedFiles:
         self._appender = core.locks.appender
         self._write_back = core.write_back
         self._tails = core.tails
-        self._reader = core.reader
         self._writer = core.writer
-        self._deferred_writes = core.deferred_writes
-        self._coherent = CoherentReads(core, self._settle)
-        self._last_reads = InProgress()
-        """The reads that include the last byte of their file, and wait for data."""
         self._getattr = core.attributes.getattr
         self.setattr = core.attributes.setattr
-
-    @cached_property
-    def _holes(self) -> holes.Holes:
-        return holes.Holes(self._backend, self._writer, self._leases.acquire_write_lease)
-
-    @cached_property
-    def _cloner(self) -> clone.Cloner:
-        return clone.Cloner(self._backend, self._writer)
 
     def getattr(self, inode: int, handle: int | None) -> MaybeAwaitable[Known]:
         """A read(2) through the page cache waits here for its lease, before it has a size that a
@@ -154,6 +143,104 @@ class PagedFiles:
         )
         return OpenedFile(self._open_files.handles.add(opened, reserved), keep_cache, direct), paged
 
+    # --- locks
+
+    def before_lock(self, opened: OpenFile) -> Awaitable[None] | None:
+        return None
+
+    async def lock_granted(self, opened: OpenFile, answer: LockAnswer, *, is_first: bool) -> None:
+        file = opened.file
+        before = self._attributes.get(file.inode)
+        change = None if before is None else before.attributes.change
+        await self._locks.lock_granted(file, answer)
+        if self._kernel.caches is None:
+            return
+        # The new holder must not read pages from before the grant. A version that arrives during
+        # the waits is not covered by this invalidation, so the version is noted first.
+        version = file.version
+        if file.kernel_version != version:
+            await self._kernel.invalidate_inode(file.inode)
+            await self._kernel.extend(file)
+            file.kernel_version = version
+        elif answer.attributes.change != change:
+            self._kernel.invalidate_attributes(file.inode)
+
+    async def before_unlock(self, file: File) -> None:
+        # The next holder of the lock must see these writes, and must not be overwritten by them.
+        if file.needs_flush:
+            await self.io.settle(file)
+
+    # --- the mount
+
+    def start(self, nursery: trio.Nursery) -> None:
+        """Start the tasks that flush files that have been dirty for long, and expire pages."""
+        nursery.start_soon(self._writer.flush_forever)
+        nursery.start_soon(self._writer.pusher.grants.run)
+        if self._mode.leases and not self._mode.session_semantics:
+            nursery.start_soon(self._expire_pages_forever)
+
+    async def drop_pages(self) -> None:
+        """Drop the kernel's pages of all open files, whose leases have ended without a recall."""
+        await settled(self._kernel.invalidate(file.inode for file in self._files.all_open()))
+
+    async def _expire_pages_forever(self) -> None:
+        """Drop the kernel's pages when the session lease ends. Unlike attributes, pages have no
+        timeout, and no recall reaches a partitioned mount."""
+        expired_ns = None
+        while True:
+            until_ns = self._meta.lease_until_ns
+            left_s = (until_ns - self._clock.monotonic_ns()) / 1e9
+            if left_s <= 0 and until_ns != expired_ns:
+                expired_ns = until_ns
+                await self.drop_pages()
+            await trio.sleep(max(left_s, 0.001) if left_s > 0 else SESSION_KEEPALIVE_MS / 1000)
+
+    async def close(self) -> list[TideError]:
+        return await self.write_back()
+
+    async def write_back(self) -> list[TideError]:
+        failures: list[TideError] = []
+
+        async def attempt(flushing: Awaitable[None]) -> None:
+            try:
+                await flushing
+            except TideError as error:
+                failures.append(error)
+
+        await attempt(self._write_back.flush())
+        for file in self._files.modified():
+            if file.parked is not None and self._backend.timeout_ms is None:
+                await file.parked.over.wait()
+            await attempt(self._writer.flush(file))
+        await attempt(self._write_back.flush())
+        # Tails come last, because one with a change in the log cannot be closed. After an error,
+        # the leader recovers them.
+        with suppress(TideError):
+            await self._tails.close_all()
+        return failures
+
+
+class PagedIo:
+    """Implements ``FileIo``."""
+
+    def __init__(self, core: Core) -> None:
+        self._mode = core.mode
+        self._backend = core.backend
+        self._clock = core.clock
+        self._kernel = core.kernel
+        self._files = core.files
+        self._metadata = core.metadata
+        self._leases = core.leases
+        self._appender = core.locks.appender
+        self._write_back = core.write_back
+        self._reader = core.reader
+        self._writer = core.writer
+        self._deferred_writes = core.deferred_writes
+        self._getattr = core.attributes.getattr
+        self._coherent = CoherentReads(core, self.settle)
+        self._last_reads = InProgress()
+        """The reads that include the last byte of their file, and wait for data."""
+
     # --- read and write
 
     def begin_read(self, opened: OpenFile) -> MaybeAwaitable[PagedRead]:
@@ -167,7 +254,7 @@ class PagedFiles:
             file.kernel_version = file.version  # the driver has the older pages dropped
             return PagedRead(known, file.version)
 
-        return then(self.getattr(file.inode, None), begun)
+        return then(self._getattr(file.inode, None), begun)
 
     def read(self, opened: OpenFile, offset: int, length: int) -> MaybeAwaitable[Buffer]:
         file = opened.file
@@ -255,18 +342,18 @@ class PagedFiles:
         await self._writer.wait_to_buffer(file, len(data))
         async with file.writes.appending:  # one at a time: a failure drops all changes
             await self._leases.ready_to_write(file)
-            self._check_after_wait(opened)
+            self.check_after_wait(opened)
             if self._deferred_writes.write(file, offset, data, holds_append_lock=True):
                 if file.paged:
                     self._kernel.invalidate_pages(file)
                 return len(data)
             file.write(offset, data, self._clock.wall_ns())
-            await self._write_out(file, offset, offset + len(data))
+            await self.write_out(file, offset, offset + len(data))
         if file.paged:
             self._kernel.invalidate_old_pages(file)
         return len(data)
 
-    def _check_after_wait(self, opened: OpenFile) -> None:
+    def check_after_wait(self, opened: OpenFile) -> None:
         """Raise TideError if a lock or an earlier change of the file was lost during the wait for
         its write lease. The call would change a version that its caller has not seen."""
         opened.check_not_lost()
@@ -364,7 +451,7 @@ class PagedFiles:
             opened.file.page_drop = None
         return None
 
-    async def _write_out(self, file: File, start: int, end: int) -> None:
+    async def write_out(self, file: File, start: int, end: int) -> None:
         """Commit a write of this range. On failure, drop the data and raise the error."""
         try:
             await (self._writer.flush if self._mode.leases else self._writer.flush_write)(file)
@@ -376,7 +463,7 @@ class PagedFiles:
                 # Unsynced data stays, because fsync(2) sends it again if all replicas lose it.
                 file.drop_clean(start, end, keep_unsynced=True)
 
-    async def _settle(self, file: File) -> None:
+    async def settle(self, file: File) -> None:
         """Wait until all writes have reached the servers, or raise if they never will. If writes
         are dropped, every open file gets the error."""
         try:
@@ -392,7 +479,29 @@ class PagedFiles:
             self._writer.save(file, error)
         await self._writer.discard(file)
 
-    # --- ranges
+
+class PagedRanges:
+    """Implements ``FileRanges``."""
+
+    def __init__(self, core: Core, io: PagedIo) -> None:
+        self._io = io
+        self._mode = core.mode
+        self._backend = core.backend
+        self._meta = core.meta
+        self._kernel = core.kernel
+        self._metadata = core.metadata
+        self._attributes = core.metadata.attributes
+        self._leases = core.leases
+        self._writer = core.writer
+        self._setattr = core.attributes.setattr
+
+    @cached_property
+    def _holes(self) -> holes.Holes:
+        return holes.Holes(self._backend, self._writer, self._leases.acquire_write_lease)
+
+    @cached_property
+    def _cloner(self) -> clone.Cloner:
+        return clone.Cloner(self._backend, self._writer)
 
     async def allocate(self, opened: OpenFile, length: int, size: int) -> None:
         """Check that the space is free, without reserving it, and extend the file."""
@@ -403,7 +512,7 @@ class PagedFiles:
         if size > file.size or (size and not is_current):
             await self.zero(opened, size, size, size)
         else:  # as ``file_modified`` in ext4_fallocate (fs/ext4/extents.c)
-            await settled(self.setattr(opened.file.inode, NewAttributes(mtime_now=True), None))
+            await settled(self._setattr(opened.file.inode, NewAttributes(mtime_now=True), None))
 
     def check_space(self, file: File, length: int, space: Space) -> None:
         """Raise NO_SPACE or OVER_QUOTA if a file of ``length`` bytes clearly does not fit."""
@@ -418,14 +527,14 @@ class PagedFiles:
     async def zero(self, opened: OpenFile, start: int, end: int, size: int) -> None:
         file = opened.file
         await self._leases.acquire_write_lease(file)
-        self._check_after_wait(opened)
+        self._io.check_after_wait(opened)
         try:
             await self._holes.zero(file, start, end, size)
         except TideError as error:
             self._metadata.failed(file.inode, error)
             raise
         if self._mode.write_through:
-            await self._write_out(file, start, end)
+            await self._io.write_out(file, start, end)
 
     def seek(self, opened: OpenFile, offset: int, whence: int) -> MaybeAwaitable[int]:
         file = opened.file
@@ -474,92 +583,18 @@ class PagedFiles:
         target_offset: int,
         length: int,
     ) -> int:
-        data = bytes(await settled(self.read(source, source_offset, min(length, MIB))))
+        data = bytes(await settled(self._io.read(source, source_offset, min(length, MIB))))
         target.check_not_lost()
-        return await settled(self.write(target, target_offset, data, append=False)) if data else 0
+        if not data:
+            return 0
+        return await settled(self._io.write(target, target_offset, data, append=False))
 
     async def _clone(
         self, source: File, source_offset: int, target: OpenFile, target_offset: int, length: int
     ) -> int:
         await self._leases.acquire_write_lease(target.file)
-        self._check_after_wait(target)
+        self._io.check_after_wait(target)
         return await self._cloner.clone(source, source_offset, target.file, target_offset, length)
-
-    # --- locks
-
-    def before_lock(self, opened: OpenFile) -> Awaitable[None] | None:
-        return None
-
-    async def lock_granted(self, opened: OpenFile, answer: LockAnswer, *, is_first: bool) -> None:
-        file = opened.file
-        before = self._attributes.get(file.inode)
-        change = None if before is None else before.attributes.change
-        await self._locks.lock_granted(file, answer)
-        if self._kernel.caches is None:
-            return
-        # The new holder must not read pages from before the grant. A version that arrives during
-        # the waits is not covered by this invalidation, so the version is noted first.
-        version = file.version
-        if file.kernel_version != version:
-            await self._kernel.invalidate_inode(file.inode)
-            await self._kernel.extend(file)
-            file.kernel_version = version
-        elif answer.attributes.change != change:
-            self._kernel.invalidate_attributes(file.inode)
-
-    async def before_unlock(self, file: File) -> None:
-        # The next holder of the lock must see these writes, and must not be overwritten by them.
-        if file.needs_flush:
-            await self._settle(file)
-
-    # --- the mount
-
-    def start(self, nursery: trio.Nursery) -> None:
-        """Start the tasks that flush files that have been dirty for long, and expire pages."""
-        nursery.start_soon(self._writer.flush_forever)
-        nursery.start_soon(self._writer.pusher.grants.run)
-        if self._mode.leases and not self._mode.session_semantics:
-            nursery.start_soon(self._expire_pages_forever)
-
-    async def drop_pages(self) -> None:
-        """Drop the kernel's pages of all open files, whose leases have ended without a recall."""
-        await settled(self._kernel.invalidate(file.inode for file in self._files.all_open()))
-
-    async def _expire_pages_forever(self) -> None:
-        """Drop the kernel's pages when the session lease ends. Unlike attributes, pages have no
-        timeout, and no recall reaches a partitioned mount."""
-        expired_ns = None
-        while True:
-            until_ns = self._meta.lease_until_ns
-            left_s = (until_ns - self._clock.monotonic_ns()) / 1e9
-            if left_s <= 0 and until_ns != expired_ns:
-                expired_ns = until_ns
-                await self.drop_pages()
-            await trio.sleep(max(left_s, 0.001) if left_s > 0 else SESSION_KEEPALIVE_MS / 1000)
-
-    async def close(self) -> list[TideError]:
-        return await self.write_back()
-
-    async def write_back(self) -> list[TideError]:
-        failures: list[TideError] = []
-
-        async def attempt(flushing: Awaitable[None]) -> None:
-            try:
-                await flushing
-            except TideError as error:
-                failures.append(error)
-
-        await attempt(self._write_back.flush())
-        for file in self._files.modified():
-            if file.parked is not None and self._backend.timeout_ms is None:
-                await file.parked.over.wait()
-            await attempt(self._writer.flush(file))
-        await attempt(self._write_back.flush())
-        # Tails come last, because one with a change in the log cannot be closed. After an error,
-        # the leader recovers them.
-        with suppress(TideError):
-            await self._tails.close_all()
-        return failures
 
 
 def _pages_show_zeros(file: File) -> bool:

@@ -100,7 +100,7 @@ class Vfs:
         self.flush = files.flush
         self.flush_unreported = files.flush_unreported
         self.release = files.release
-        ranges = Ranges(core.open_files, contents)
+        ranges = Ranges(core.open_files, contents.ranges)
         self.fallocate = ranges.fallocate
         self.lseek = ranges.lseek
         self.copy_file_range = ranges.copy_file_range

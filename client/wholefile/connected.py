@@ -21,7 +21,7 @@ from ..servers.future import Future, settled
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..vfs.core import Core
 from ..vfs.open_files import OpenFile
-from ..vfs.paged_files import PagedFiles
+from ..vfs.paged_files import PagedIo
 from . import durability
 from .container import Container, checksum_of_all
 from .delta.bases import MountBases
@@ -69,7 +69,7 @@ class ConnectedPublisher:
     sends_appends = True
 
     def __init__(
-        self, core: Core, pages: PagedFiles, containers: Containers, uploader: Uploader
+        self, core: Core, pages: PagedIo, containers: Containers, uploader: Uploader
     ) -> None:
         self._pages = pages
         self._containers = containers

@@ -60,6 +60,7 @@ class WholeFiles:
     def __init__(self, core: Core, pages: PagedFiles, copies: Copies, publisher: Publisher) -> None:
         self.containers = self._containers = containers = copies.containers
         self.publisher = publisher
+        self.io = self.ranges = self
         self.appends = Appends(core, copies, publisher)
         self.recovery = self._recovery = Recovery(core, containers, copies.fetcher, publisher)
         self._closing = Closing(core, containers, publisher, self.recovery)
@@ -416,7 +417,7 @@ class WholeFiles:
 
     def begin_read(self, opened: OpenFile) -> MaybeAwaitable[PagedRead]:
         if not has_copy(opened):
-            return self._pages.begin_read(opened)
+            return self._pages.io.begin_read(opened)
 
         def begun(attributes: Attributes) -> PagedRead:
             container = opened.container
@@ -431,7 +432,7 @@ class WholeFiles:
     def read(self, opened: OpenFile, offset: int, length: int) -> MaybeAwaitable[Buffer]:
         if has_copy(opened):
             return opened.container.read(offset, length)
-        return self._pages.read(opened, offset, length)
+        return self._pages.io.read(opened, offset, length)
 
     def write(
         self, opened: OpenFile, offset: int, data: Buffer, *, append: bool
@@ -447,7 +448,7 @@ class WholeFiles:
         # An append needs no copy, but a container that is being opened would miss its data.
         if append and self._opening.is_none(file.inode):
             return self._copies.bypass(
-                file.inode, self._pages.write(opened, offset, data, append=True)
+                file.inode, self._pages.io.write(opened, offset, data, append=True)
             )
         ready = self._opening.wait_none(file.inode) if append else self._copies.fetch_for(opened)
         return then(ready, lambda _: self.write(opened, offset, data, append=append))
@@ -472,7 +473,7 @@ class WholeFiles:
     ) -> MaybeAwaitable[None]:
         if has_copy(opened):
             return self._closing.flush(opened, owner, inherited=inherited)
-        return self._pages.flush(opened, owner, inherited=inherited)
+        return self._pages.io.flush(opened, owner, inherited=inherited)
 
     def sync(self, opened: OpenFile, *, data_only: bool) -> MaybeAwaitable[None]:
         if not has_copy(opened):
@@ -488,7 +489,7 @@ class WholeFiles:
         self._copies.follow(opened)
         space = await self._space_for(opened.file)
         if space is not None:
-            self._pages.check_space(opened.file, length, space)
+            self._pages.ranges.check_space(opened.file, length, space)
         if size > (opened.container.size if has_copy(opened) else opened.file.size):
             await self.zero(opened, size, size, size)
         else:  # as ``file_modified`` in ext4_fallocate (fs/ext4/extents.c)
@@ -520,7 +521,7 @@ class WholeFiles:
         if not has_copy(opened):
             self._copies.follow(opened)
         if not has_copy(opened):
-            return self._pages.seek(opened, offset, whence)
+            return self._pages.ranges.seek(opened, offset, whence)
         if not opened.container.is_whole and self._kernel.caches is not None:
             return self._seek_written(opened.container, offset, whence)
         return opened.container.seek(offset, whence == os.SEEK_DATA)

@@ -24,7 +24,7 @@ from ...servers.maybe_awaitable import MaybeAwaitable
 from ...servers.retry import Retry
 from ...vfs.core import Core
 from ...vfs.open_files import OpenFile
-from ...vfs.paged_files import PagedFiles
+from ...vfs.paged_files import PagedIo
 from ...wholefile.connected import ConnectedPublisher, run_locked
 from ...wholefile.container import Container, checksum_read, copy_into
 from ...wholefile.copies import Copies
@@ -48,7 +48,7 @@ class SwitchingPublisher:
     needs_copies = True
 
     def __init__(
-        self, core: Core, servers: DisconnectableServers, pages: PagedFiles, copies: Copies
+        self, core: Core, servers: DisconnectableServers, pages: PagedIo, copies: Copies
     ) -> None:
         self._core = core
         self._servers = servers

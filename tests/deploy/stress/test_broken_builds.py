@@ -36,7 +36,7 @@ BUGS = {
     ),
     "a client acknowledges before its sync": Bug(
         "client/vfs/files.py",
-        "syncing = self._contents.sync(opened, data_only=data_only)",
+        "syncing = self._io.sync(opened, data_only=data_only)",
         "syncing = None",
         "durability",
         "kill-client",

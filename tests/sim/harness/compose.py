@@ -20,7 +20,7 @@ from tidefs.client.servers.leader_link import SessionOwner
 from tidefs.client.servers.metaserver import MetaClient
 from tidefs.client.vfs.interface import FileSystem
 from tidefs.client.vfs.open_files import OpenFile
-from tidefs.client.vfs.paged_files import PagedFiles
+from tidefs.client.vfs.paged_files import PagedIo
 from tidefs.client.vfs.vfs import Vfs
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CHECKSUM_BLOCK_BYTES
@@ -238,9 +238,9 @@ def open_session(cluster: Cluster) -> Mount:
 
 def _publish_late(vfs: Vfs, nursery: trio.Nursery) -> None:
     """Inject a defect: close returns at once, and publishes a while later."""
-    files, contents = vfs.file_operations, vfs.contents
-    assert isinstance(contents, PagedFiles)
-    flush, release = contents._flush, files._release_modified
+    files, io = vfs.file_operations, vfs.contents.io
+    assert isinstance(io, PagedIo)
+    flush, release = io._flush, files._release_modified
 
     async def fsync_only(opened: OpenFile, *, sync: bool) -> None:
         if sync:
@@ -253,5 +253,5 @@ def _publish_late(vfs: Vfs, nursery: trio.Nursery) -> None:
     async def release_at_once(file: File) -> None:
         nursery.start_soon(release_late, file)
 
-    contents._flush = fsync_only  # type: ignore[method-assign]
+    io._flush = fsync_only  # type: ignore[method-assign]
     files._release_modified = release_at_once  # type: ignore[method-assign]

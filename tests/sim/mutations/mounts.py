@@ -18,7 +18,7 @@ from tidefs.client.vfs.directories import Directories
 from tidefs.client.vfs.files import FileOperations
 from tidefs.client.vfs.leases import Leases
 from tidefs.client.vfs.open_files import OpenFile
-from tidefs.client.vfs.paged_files import PagedFiles
+from tidefs.client.vfs.paged_files import PagedIo
 from tidefs.client.vfs.recalls import Recalls
 from tidefs.fs.codec import Buffer
 from tidefs.fs.limits import CACHE_BLOCK_BYTES, WRITE_BACK_MS
@@ -50,7 +50,7 @@ def _reads_its_cache(_read_through: Any) -> Any:
 def _writes_later(_write_through: Any) -> Any:
     """Commit a write some seconds later, or when the file is closed."""
 
-    async def write_later(self: PagedFiles, opened: OpenFile, offset: int, data: Buffer) -> int:
+    async def write_later(self: PagedIo, opened: OpenFile, offset: int, data: Buffer) -> int:
         return self._write_now(opened.file, offset, data)
 
     return write_later
@@ -212,7 +212,7 @@ BROKEN_MOUNTS: dict[str, Mutation] = {
         patched=patching(Reader, "read_through", _reads_its_cache), options=BYTES
     ),
     "writes-later": Mutation(
-        patched=patching(PagedFiles, "_write_through", _writes_later), options=BYTES
+        patched=patching(PagedIo, "_write_through", _writes_later), options=BYTES
     ),
     "shows-its-own": Mutation(
         patched=patching(Reader, "read_through", _shows_its_own),
