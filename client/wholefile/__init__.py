@@ -6,6 +6,6 @@ close *publishes* the changes atomically. Open, changed and hoarded containers a
 and data that cannot be published moves to the quarantine. The name of a container holds all its
 metadata, and reaches stable storage after its data.
 
-Begin with `whole_files.py`, then read `container.py` and `transfer.py`. The package imports nothing
-from `client/coda/`, which implements the interface in `publish.py`.
+Begin with `whole_files.py`, then read `whole_io.py`, `container.py` and `transfer.py`. The package
+imports nothing from `client/coda/`, which implements the interface in `publish.py`.
 """

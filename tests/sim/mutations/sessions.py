@@ -9,7 +9,7 @@ from tidefs.client.wholefile.container import Container
 from tidefs.client.wholefile.fetch import Fetcher
 from tidefs.client.wholefile.open_container import OpenContainer
 from tidefs.client.wholefile.transfer import Transfers
-from tidefs.client.wholefile.whole_files import WholeFiles
+from tidefs.client.wholefile.whole_io import WholeIo
 from tidefs.fs.messages.meta import SetAttributes
 from tidefs.metaserver.sessions.coherence import Coherence
 
@@ -39,9 +39,9 @@ def _forgets_to_publish(_publish: Any) -> Any:
 def _reads_the_newest(_read_bytes: Any) -> Any:
     """Change an open file's contents when another local open fetches a newer version."""
 
-    def read(self: WholeFiles, opened: OpenFile, offset: int, length: int) -> Any:
+    def read(self: WholeIo, opened: OpenFile, offset: int, length: int) -> Any:
         assert isinstance(opened, OpenContainer)
-        newest = self._containers.newest(opened.file.inode) or opened.container
+        newest = self._copies.containers.newest(opened.file.inode) or opened.container
         return newest.read(offset, length)
 
     return read
@@ -66,7 +66,7 @@ BROKEN_SESSIONS: dict[str, Mutation] = {
         patched=patching(ConnectedPublisher, "publish", _forgets_to_publish), options=SESSIONS
     ),
     "reads-the-newest": Mutation(
-        patched=patching(WholeFiles, "read", _reads_the_newest), options=SESSIONS
+        patched=patching(WholeIo, "read", _reads_the_newest), options=SESSIONS
     ),
     "believes-its-disk": Mutation(
         patched=patching(Fetcher, "find", _believes_its_disk), options=SESSIONS

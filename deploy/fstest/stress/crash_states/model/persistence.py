@@ -311,7 +311,8 @@ class _WriteBack:
 
 class _WholeFiles:
     """``afs`` and ``coda``: names, attributes and publications are in the log. The conditions of a
-    publication are those of `client/wholefile/closing.py` and `whole_files.py`.
+    publication are those of `client/wholefile/closing.py`, `whole_attributes.py` and
+    `whole_files.py`.
 
     A file is in ``_changed`` from a change of its copy until its publication. Meanwhile an edit is
     in one of two places. Usually it waits in ``_unpublished``, and the publication makes one atomic

@@ -1,0 +1,88 @@
+"""Changes a container once no publication is running, and its old contents are preserved."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeVar
+
+from ...fs.errors import Code, TideError
+from ..servers.maybe_awaitable import MaybeAwaitable
+from ..vfs.core import Core
+from .container import Container
+from .named_copies import is_at_risk, preserve
+from .open_container import OpenContainer
+from .store import Containers
+
+T = TypeVar("T")
+
+
+class ContainerEdits:
+    """The changes of applications to the containers of a mount."""
+
+    def __init__(self, core: Core, containers: Containers) -> None:
+        self._containers = containers
+        self._space = containers.space
+        self._clock = core.clock
+
+    def _is_changeable(self, container: Container, start: int) -> bool:
+        """Whether a container may change from this offset on. It must not during its publication,
+        nor before the copies of its contents are stored that mode ``coda`` needs."""
+        if container.write_lock.locked():
+            return False
+        cache = self._containers
+        return cache.offline is None or (
+            self._space.keeps_ancestor(container) and not is_at_risk(cache, container, start)
+        )
+
+    async def _store_copies(self, container: Container, start: int, *, empties: bool) -> None:
+        cache = self._containers
+        await self._space.read_ancestor(container)
+        if cache.offline is not None and is_at_risk(cache, container, start):
+            await preserve(cache, container, empties=empties)
+
+    async def wait_truncatable(self, container: Container, size: int) -> None:
+        """The caller changes the container before its next await, and so before the next holder of
+        the lock runs. Waiting until the lock is free would not work: it is fair, so the waiters
+        would pass it to each other forever."""
+        if not self._is_changeable(container, size):
+            async with container.write_lock:
+                await self._store_copies(container, size, empties=not size)
+
+    def change(
+        self, opened: OpenContainer, start: int, change: Callable[[], T]
+    ) -> MaybeAwaitable[T]:
+        """Apply an application's change to the container of a handle. ``start``: no byte before
+        this offset changes."""
+        if self._is_changeable(opened.container, start):
+            try:
+                return self._changed(opened, change())
+            except TideError as error:
+                if error.code is not Code.NO_SPACE or not self._space.may_make_space_later:
+                    raise
+        return self._change_later(opened, start, change)
+
+    async def _change_later(self, opened: OpenContainer, start: int, change: Callable[[], T]) -> T:
+        """On a full disk, first reclaim the space of removed files."""
+        while True:
+            container = opened.container
+            async with container.write_lock:
+                await self._store_copies(container, start, empties=False)
+                # If the handle has moved during the wait, this is the lock of the wrong container.
+                if opened.container is not container:
+                    continue
+                try:
+                    return self._changed(opened, change())
+                except TideError as error:
+                    is_full = error.code is Code.NO_SPACE
+                    if not is_full or not await self._space.make_space_later():
+                        raise
+                return self._changed(opened, change())
+
+    def _changed(self, opened: OpenContainer, result: T) -> T:
+        opened.file.writes.set_reported(is_reported=False)
+        self._containers.prefer(opened.container)
+        return result
+
+    def truncate(self, opened: OpenContainer, size: int) -> None:
+        opened.container.truncate(size, self._clock.wall_ns())
+        opened.written_by(None)

@@ -1,0 +1,193 @@
+"""The data of an open file: in its container, or in blocks if the handle has no container."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Awaitable
+from functools import partial
+
+from ...fs.attributes import Attributes
+from ...fs.codec import Buffer
+from ...fs.errors import Code, TideError
+from ...fs.limits import FILE_MAX_BYTES
+from ...fs.messages.meta import GetSpace, Space
+from ..file_io.file import File
+from ..servers.future import settled, then
+from ..servers.maybe_awaitable import MaybeAwaitable
+from ..vfs.core import Core
+from ..vfs.interface import Known, NewAttributes, PagedRead
+from ..vfs.open_files import OpenFile
+from ..vfs.paged_files import PagedFiles
+from .appends import Appends
+from .closing import Closing
+from .container import Container
+from .copies import Copies
+from .edits import ContainerEdits
+from .open_container import OpenContainer, has_copy
+from .publish import Publisher
+from .whole_attributes import WholeAttributes
+
+
+class WholeIo:
+    """Implements ``FileIo`` and ``FileRanges``."""
+
+    def __init__(
+        self,
+        core: Core,
+        pages: PagedFiles,
+        copies: Copies,
+        publisher: Publisher,
+        appends: Appends,
+        closing: Closing,
+        edits: ContainerEdits,
+        attributes: WholeAttributes,
+    ) -> None:
+        self._pages = pages
+        self._copies = copies
+        self._publisher = publisher
+        self._appends = appends
+        self._closing = closing
+        self._edits = edits
+        self._whole_attributes = attributes
+        self._opening = copies.opening
+        self._unsent_appends = copies.containers.unsent_appends
+        self._meta = core.meta
+        self._clock = core.clock
+        self._kernel = core.kernel
+        self._attributes = core.metadata.attributes
+        self._merges_appends = core.merges_appends
+
+    # --- read and write
+
+    def begin_read(self, opened: OpenFile) -> MaybeAwaitable[PagedRead]:
+        if not has_copy(opened):
+            return self._pages.io.begin_read(opened)
+
+        def begun(attributes: Attributes) -> PagedRead:
+            container = opened.container
+            known = Known(container.as_opened(attributes), 0, 0)
+            return PagedRead(known, (container.path, container.version))
+
+        cached = self._attributes.peek(opened.file.inode)
+        if (last := opened.attributes if cached is None else cached.attributes) is not None:
+            return begun(last)  # reading a copy needs no server
+        return then(
+            self._whole_attributes.of_inode(opened.file.inode, None),
+            lambda known: begun(known.attributes),
+        )
+
+    def read(self, opened: OpenFile, offset: int, length: int) -> MaybeAwaitable[Buffer]:
+        if has_copy(opened):
+            return opened.container.read(offset, length)
+        return self._pages.io.read(opened, offset, length)
+
+    def write(
+        self, opened: OpenFile, offset: int, data: Buffer, *, append: bool
+    ) -> MaybeAwaitable[int]:
+        """fcntl(2) may have set or cleared O_APPEND since the file was opened."""
+        file = opened.file
+        if append:
+            self._copies.follow(opened)
+        if has_copy(opened):
+            write = partial(self._write, opened, offset, data, append)
+            written = self._edits.change(opened, FILE_MAX_BYTES if append else offset, write)
+            return then(written, lambda at: self._kernel.appended(file, offset, at, len(data)))
+        # An append needs no copy, but a container that is being opened would miss its data.
+        if append and self._opening.is_none(file.inode):
+            return self._copies.bypass(
+                file.inode, self._pages.io.write(opened, offset, data, append=True)
+            )
+        ready = self._opening.wait_none(file.inode) if append else self._copies.fetch_for(opened)
+        return then(ready, lambda _: self.write(opened, offset, data, append=append))
+
+    def _write(self, opened: OpenContainer, offset: int, data: Buffer, append: bool) -> int:
+        """Return the offset of the data."""
+        container = opened.container
+        if append:
+            offset = container.size
+        is_append = append and self._merges_appends
+        if is_append:
+            # Before the write, because appended data can start only in an unchanged container.
+            self._unsent_appends.before_append(container)
+            self._appends.wake()
+        container.write(offset, data, self._clock.wall_ns(), append=is_append)
+        return offset
+
+    # --- flush, fsync, release
+
+    def flush(
+        self, opened: OpenFile, owner: int | None, *, inherited: bool
+    ) -> MaybeAwaitable[None]:
+        if has_copy(opened):
+            return self._closing.flush(opened, owner, inherited=inherited)
+        return self._pages.io.flush(opened, owner, inherited=inherited)
+
+    def sync(self, opened: OpenFile, *, data_only: bool) -> MaybeAwaitable[None]:
+        if not has_copy(opened):
+            self._copies.follow(opened)
+        return self._publisher.sync(opened, data_only=data_only)
+
+    def release(self, opened: OpenFile) -> Awaitable[None] | None:
+        return self._closing.release(opened) if has_copy(opened) else None
+
+    # --- ranges
+
+    async def allocate(self, opened: OpenFile, length: int, size: int) -> None:
+        self._copies.follow(opened)
+        space = await self._space_for(opened.file)
+        if space is not None:
+            self._pages.ranges.check_space(opened.file, length, space)
+        if size > (opened.container.size if has_copy(opened) else opened.file.size):
+            await self.zero(opened, size, size, size)
+        else:  # as ``file_modified`` in ext4_fallocate (fs/ext4/extents.c)
+            touched = NewAttributes(mtime_now=True)
+            await settled(self._whole_attributes.setattr(opened.file.inode, touched, None))
+
+    async def _space_for(self, file: File) -> Space | None:
+        """The free space in a file's volume. None if the servers cannot tell: the local copy stays
+        usable, and its close reports any lack of space."""
+        if not self._meta.is_linked:
+            return None
+        try:
+            space = await self._meta.call(GetSpace(file.inode))
+        except TideError:
+            return None
+        return space if self._meta.is_linked else None  # else the offline emulation has answered
+
+    async def zero(self, opened: OpenFile, start: int, end: int, size: int) -> None:
+        if not has_copy(opened):
+            await self._copies.fetch_for(opened)
+        assert has_copy(opened)
+        await settled(
+            self._edits.change(opened, start, partial(self._zero, opened, start, end, size))
+        )
+
+    def _zero(self, opened: OpenContainer, start: int, end: int, size: int) -> None:
+        container = opened.container
+        container.zero(start, min(end, container.size), self._clock.wall_ns())
+        self._edits.truncate(opened, max(size, container.size))
+
+    def seek(self, opened: OpenFile, offset: int, whence: int) -> MaybeAwaitable[int]:
+        if not has_copy(opened):
+            self._copies.follow(opened)
+        if not has_copy(opened):
+            return self._pages.ranges.seek(opened, offset, whence)
+        if not opened.container.is_whole and self._kernel.caches is not None:
+            return self._seek_written(opened.container, offset, whence)
+        return opened.container.seek(offset, whence == os.SEEK_DATA)
+
+    async def _seek_written(self, container: Container, offset: int, whence: int) -> int:
+        """Seek after flushing changes made through a mapping, which only the kernel has."""
+        await self._kernel.invalidate_inode(container.inode)
+        return container.seek(offset, whence == os.SEEK_DATA)
+
+    def copy(
+        self,
+        source: OpenFile,
+        target: OpenFile,
+        source_offset: int,
+        target_offset: int,
+        length: int,
+    ) -> MaybeAwaitable[int]:
+        """The kernel copies local files as fast as the vfs could."""
+        raise TideError(Code.NOT_SUPPORTED, "cloning a file in the file cache")
