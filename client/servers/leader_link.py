@@ -9,7 +9,7 @@ are returned.
 import logging
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import trio
 
@@ -21,21 +21,24 @@ from ...fs.flight_recorder import NO_INODE, RECALL_ANSWERED, RECALL_RECEIVED, re
 from ...fs.imports import on_demand
 from ...fs.internal_errors import internal_errors
 from ...fs.limits import CALL_TIMEOUT_MS, RECALL_TIMEOUT_MS, SESSION_KEEPALIVE_MS
-from ...fs.messages.base import Done, Request
+from ...fs.messages.base import Done, Notice, Request
 from ...fs.messages.hello import ANY_CLUSTER, CLIENT
 from ...fs.messages.leases import Downgrade, Downgraded, Recall, Returned
+from ...fs.messages.locks import LocksGranted
 from ...fs.messages.meta import Alive, CloseSession, KeepAlive, OpenSession, StoredReply
 from ...fs.messages.monitoring import GetTransfers, Transfers
-from ...fs.messages.referrals import ListWriters
+from ...fs.messages.referrals import ListWriters, VolumeSwitching
 from ...fs.ports import Ports
 from ...fs.releases import THIS_RELEASE
 from ...fs.round_trip import RoundTrip
 from ...fs.rpc.backoff import Backoff
 from ...fs.rpc.connection import Mutation
 from ...fs.rpc.peer import Identity, Incoming, Peer
-from ..leases.table import identity_of
+from ..leases.table import Generations, identity_of
 from ..takeover_record import LinkRecord, SessionRecord
-from .interface import ReclaimEvents
+from .counters import Counters, TransferMeter
+from .feed_signals import FeedSignals
+from .interface import ReclaimEvents, SessionEvents
 from .known_history import KnownHistory
 from .open_gate import OpenGate
 from .session import OpenInodes, Session, resumption
@@ -181,44 +184,106 @@ class Link:
         self.ended.set()
 
 
-class LinkEvents(ReclaimEvents, Protocol):
-    """Callbacks from ``LinkKeeper``. Only ``resuming`` waits."""
+class LinkEvents:
+    """Handles the events of ``LinkKeeper``: ends the generations of the leases that they affect,
+    and then informs the listener. Only ``resuming`` waits."""
 
-    gate: OpenGate
+    def __init__(
+        self,
+        generations: Generations,
+        feeds: FeedSignals,
+        gate: OpenGate,
+        transfer_meter: TransferMeter,
+        counters: Counters,
+        on_link: Callable[[int], None],
+    ) -> None:
+        """``on_link``: called with the session of each new link, before the listener."""
+        self.gate = gate
+        self._generations = generations
+        self._feeds = feeds
+        self._transfer_meter = transfer_meter
+        self._counters = counters
+        self._on_link = on_link
+        self._listener: SessionEvents | None = None
+        """None in a client without a vfs, and until a mount has found its cluster."""
+
+    def listen(self, events: SessionEvents) -> SessionEvents | None:
+        """Report session events to ``events``. Returns the previous listener."""
+        before = self._listener
+        self._listener = events
+        return before
 
     def linked(self, session: int) -> None:
-        """Called for each new link. Notifications on the previous link may have been lost."""
-        ...
+        """Handle a new link. Notifications on the previous link may have been lost."""
+        self._on_link(session)
+        # A recall on the previous link may have been lost, so no grant from that link is valid.
+        self._generations.end_all()
+        self._feeds.linked()
+        if self._listener is not None:
+            self._listener.linked()
 
     def expired(self, session: int) -> None:
-        """Called when a session has expired, with its leases, locks and open files."""
-        ...
+        """Handle the expiry of a session, with its leases, locks and open files."""
+        self._feeds.linking()
+        self._generations.end_all()
+        if self._listener is not None:
+            self._listener.expired(session)
+
+    def lapsed(self, session: int) -> None:
+        """Handle the expiry of a session that will be reclaimed."""
+        self._feeds.linking()
+        self._generations.end_all()
+        if self._listener is not None:
+            cast(ReclaimEvents, self._listener).lapsed(session)
+
+    def reclaimed(self, session: int, locked: set[int]) -> None:
+        """Move the remaining locks to a new session."""
+        if self._listener is not None:
+            cast(ReclaimEvents, self._listener).reclaimed(session, locked)
 
     async def resuming(self) -> None:
-        """Called before a resumption, which ends the leases without a recall."""
-        ...
+        """End the leases before a resumption, which ends them without a recall. Wait until no
+        mapping shows data that they covered."""
+        self._feeds.linking()
+        self._generations.end_all()
+        if self._listener is not None:
+            await self._listener.resuming()
 
     def leases_to_reclaim(self) -> list[int]:
         """End all leases except the write leases of inodes that are being written. Returns those
         inodes, which the session reclaims on the next link."""
-        ...
+        self._feeds.linking()
+        self._generations.end_all()
+        return [] if self._listener is None else self._listener.leases_to_reclaim()
 
     def downgraded(self, generation: int) -> list[int]:
         """Downgrade write leases to shared leases. Returns the inodes whose write leases are
         retained."""
-        ...
+        self._generations.end(generation)
+        return [] if self._listener is None else self._listener.downgraded()
 
     def transfers(self) -> Transfers:
-        """The reply to ``GetTransfers``."""
-        ...
+        """The operations on chunks since the leader last asked."""
+        return self._transfer_meter.take()
 
     def recalled(self, recall: Recall) -> Awaitable[None] | None:
         """End leases. The recall is answered once the returned awaitable, if any, completes."""
-        ...
+        # A task may not have handled an earlier reply yet, and must then ignore its grant.
+        self._generations.end(recall.generation)
+        self._counters.recalls += len(recall.inodes)
+        if self._listener is None:
+            return None
+        return self._listener.recalled(recall.inodes, recall.generation)
 
     def received(self, request: Request[Any]) -> None:
         """Handle a notification from a metaserver, or raise UNKNOWN_METHOD."""
-        ...
+        if isinstance(request, LocksGranted):
+            if self._listener is not None:
+                self._listener.granted(request)
+        elif isinstance(request, VolumeSwitching):
+            self.gate.begin_switch()
+        elif not self._feeds.received(request) and not isinstance(request, Notice):
+            raise TideError(Code.UNKNOWN_METHOD, type(request).__name__)
 
 
 class LinkKeeper:

@@ -17,6 +17,7 @@ a retry could execute it twice, and only the caller knows whether that is harmfu
 
 | part               | job                                                           |
 |--------------------|---------------------------------------------------------------|
+| ``LinkEvents``     | passes on what happens on the link (`leader_link.py`)         |
 | ``RequestRetries`` | waits after a failed attempt, and repeats queries             |
 | ``OpenReferences`` | keeps the leader's record of this client's open files correct |
 | ``ChangeSender``   | sends each change so that it is executed once                 |
@@ -34,9 +35,7 @@ from ...fs.discovery.members import Readdress
 from ...fs.discovery.members_file import MembersFile
 from ...fs.errors import Code, TideError
 from ...fs.limits import BACKOFF_MAX_MS, MOUNT_CONNECT_TIMEOUT_MS, RELEASE_BATCH_MS, RELEASES_MAX
-from ...fs.messages.base import Done, Message, Notice, Request, from_wire, reply_type
-from ...fs.messages.leases import Recall
-from ...fs.messages.locks import LocksGranted
+from ...fs.messages.base import Done, Message, Request, from_wire, reply_type
 from ...fs.messages.meta import (
     CloseSession,
     CreateUnnamed,
@@ -46,8 +45,6 @@ from ...fs.messages.meta import (
     Release,
     StoredReply,
 )
-from ...fs.messages.monitoring import Transfers
-from ...fs.messages.referrals import VolumeSwitching
 from ...fs.ports import Ports
 from ...fs.round_trip import LINK_ROUND_TRIPS, RoundTrip
 from ...fs.rpc.backoff import Backoff
@@ -65,8 +62,8 @@ from .inflight import (
     UnansweredError,
     session_expired,
 )
-from .interface import ReclaimEvents, SessionEvents, UnsentChanges
-from .leader_link import Link, LinkKeeper, SessionOwner
+from .interface import UnsentChanges
+from .leader_link import Link, LinkEvents, LinkKeeper, SessionOwner
 from .open_gate import OpenGate
 from .retry import time_limit
 from .session import IN_DOUBT, REPEATED, WITHOUT_TIMEOUT, OpenInodes, is_change, opened_inode, opens
@@ -103,7 +100,16 @@ class MetaClient:
         """The id of the latest session; 0 before the first one."""
         self.generations = Generations()
         self._opens = OpenInodes()
-        self._links = LinkKeeper(ports, addresses, owner, self._opens, self, readdress, memory)
+        events = LinkEvents(
+            self.generations,
+            self.feeds,
+            self.gate,
+            self.transfer_meter,
+            self.counters,
+            self._linked,
+        )
+        self.listen = events.listen  # part of MetaServers
+        self._links = LinkKeeper(ports, addresses, owner, self._opens, events, readdress, memory)
         self._slots = SlotTable(self._links)
         self._retries = RequestRetries(ports, self._links, self.counters, self._release_unused)
         self._references = OpenReferences(self._links, self._opens, self._retries)
@@ -120,9 +126,13 @@ class MetaClient:
             self.generations,
         )
         self.released = self._references.released  # a forwarding method would add a call
-        self._events: SessionEvents | None = None
-        """None in a client without a vfs, and until a mount has found its cluster."""
         self._unsent: UnsentChanges | None = None
+
+    def _linked(self, session: int) -> None:
+        if session != self.session:
+            self.counters.sessions_in(self.cluster).append(session)
+        self.session = session
+        self._slots.session_changed()
 
     def _release_unused(self, inode: int) -> None:
         self._references.release_unused(inode)
@@ -228,12 +238,6 @@ class MetaClient:
     def round_trip(self) -> RoundTrip:
         """The current estimate of the round trip to the leader."""
         return self._links.round_trip
-
-    def listen(self, events: SessionEvents) -> SessionEvents | None:
-        """Report session events to ``events``. Returns the previous listener."""
-        before = self._events
-        self._events = events
-        return before
 
     @property
     def is_linked(self) -> bool:
@@ -376,81 +380,6 @@ class MetaClient:
         """Record that a reserved chunk was committed or abandoned."""
         if (session := self._links.session) is not None:
             session.reserved.discard((inode, index, handle))
-
-    # --- from the link (LinkEvents) ------------------------------------------------
-
-    def linked(self, session: int) -> None:
-        """Handle a new link."""
-        if session != self.session:
-            self.counters.sessions_in(self.cluster).append(session)
-        self.session = session
-        # A recall on the previous link may have been lost, so no grant from that link is valid.
-        self.generations.end_all()
-        self._slots.session_changed()
-        self.feeds.linked()
-        if self._events is not None:
-            self._events.linked()
-
-    def expired(self, session: int) -> None:
-        """Handle the expiry of a session."""
-        self.feeds.linking()
-        self.generations.end_all()
-        if self._events is not None:
-            self._events.expired(session)
-
-    def lapsed(self, session: int) -> None:
-        """Handle the expiry of a session that will be reclaimed."""
-        self.feeds.linking()
-        self.generations.end_all()
-        if self._events is not None:
-            cast(ReclaimEvents, self._events).lapsed(session)
-
-    def reclaimed(self, session: int, locked: set[int]) -> None:
-        """Move the remaining locks to a new session."""
-        if self._events is not None:
-            cast(ReclaimEvents, self._events).reclaimed(session, locked)
-
-    async def resuming(self) -> None:
-        """End the leases, and wait until no mapping shows data that they covered."""
-        self.feeds.linking()
-        self.generations.end_all()
-        if self._events is not None:
-            await self._events.resuming()
-
-    def leases_to_reclaim(self) -> list[int]:
-        """The inodes whose write leases the session reclaims on the next link."""
-        self.feeds.linking()
-        self.generations.end_all()
-        return [] if self._events is None else self._events.leases_to_reclaim()
-
-    def downgraded(self, generation: int) -> list[int]:
-        """Downgrade write leases to shared leases. Returns the inodes whose write leases are
-        retained."""
-        self.generations.end(generation)
-        return [] if self._events is None else self._events.downgraded()
-
-    def transfers(self) -> Transfers:
-        """The operations on chunks since the leader last asked."""
-        return self.transfer_meter.take()
-
-    def recalled(self, recall: Recall) -> Awaitable[None] | None:
-        """End leases."""
-        # A task may not have handled an earlier reply yet, and must then ignore its grant.
-        self.generations.end(recall.generation)
-        self.counters.recalls += len(recall.inodes)
-        if self._events is None:
-            return None
-        return self._events.recalled(recall.inodes, recall.generation)
-
-    def received(self, request: Request[Any]) -> None:
-        """Handle a notification from a metaserver."""
-        if isinstance(request, LocksGranted):
-            if self._events is not None:
-                self._events.granted(request)
-        elif isinstance(request, VolumeSwitching):
-            self.gate.begin_switch()
-        elif not self.feeds.received(request) and not isinstance(request, Notice):
-            raise TideError(Code.UNKNOWN_METHOD, type(request).__name__)
 
     # --- one request ---------------------------------------------------------------------
 

@@ -79,14 +79,14 @@ def _like_tls(monkeypatch):
 @pytest.fixture
 def links(monkeypatch):
     """The session of each link that the laptop has established."""
-    found, linked = [], MetaClient.linked
+    found, linked = [], MetaClient._linked
 
     def note(meta, session):
         if meta._links._owner.host == "laptop":
             found.append(session)
         linked(meta, session)
 
-    monkeypatch.setattr(MetaClient, "linked", note)
+    monkeypatch.setattr(MetaClient, "_linked", note)
     return found
 
 
