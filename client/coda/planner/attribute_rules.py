@@ -23,7 +23,7 @@ def change_attributes(draft: Draft, item: Item) -> None:
     request = item.request
     now = draft.remote(item.subject)
     if now is None:
-        is_revived = not all(pending.sets_attributes for pending in draft.pending(inode))
+        is_revived = not all(pending.sets_attributes for pending in draft.ours.pending(inode))
         is_wanted = draft.local.is_linked(inode) and not is_directory_time(draft, item)
         if draft.number(inode) and is_wanted and not is_revived:
             detail = (

@@ -30,7 +30,7 @@ def give_way(draft: Draft, item: Item, rewritten: Mapping[EntryKey, RewrittenCac
     """
     used = entries_of(item.request)
     if isinstance(item.request, Publish):
-        used = draft.entries(item.subject)
+        used = draft.ours.entries(item.subject)
     inodes = {item.subject, item.change.displaced, *(directory for directory, _ in used)}
     for entry, cache in rewritten.items():
         if cache.number and cache.inode in inodes and draft.number(cache.inode) == cache.number:
@@ -40,6 +40,6 @@ def give_way(draft: Draft, item: Item, rewritten: Mapping[EntryKey, RewrittenCac
             continue
         now = draft.lookup(entry)
         if now is not None and (now.inode, now.data_version) == (theirs.inode, theirs.data_version):
-            draft.guard(now, contents=True)
+            draft.guards.add(now, contents=True)
             draft.step(Unlink(draft.number(entry[0]), draft.remote_name(entry)), now.inode)
             draft.set_entry(entry, 0)

@@ -34,7 +34,9 @@ class ContentRules:
         """Publish."""
         draft = self._draft
         inode = item.subject
-        lasting = (entry for entry in draft.entries(inode) if entry in self._tree.names_of(inode))
+        lasting = (
+            entry for entry in draft.ours.entries(inode) if entry in self._tree.names_of(inode)
+        )
         entry = next(lasting, None) or entry_of(draft, inode)
         now = draft.remote(inode)
         if not self._local.is_linked(inode):
@@ -69,7 +71,7 @@ class ContentRules:
     def _obstacle(self, inode: int, now: Attributes) -> tuple[ConflictKind, str] | None:
         """Why the local data must not go to its remote inode."""
         draft = self._draft
-        entries = self._draft.entries(inode)
+        entries = self._draft.ours.entries(inode)
         is_moved = not any(draft.is_at(inode, entry) for entry in entries)
         is_superseded = is_moved and any(map(draft.lookup, entries))  # it may be a backup now
         if is_superseded or (draft.is_changed(inode) and not self._may_append(inode, now)):
@@ -114,7 +116,7 @@ class ContentRules:
     def _restrict(self, inode: int, now: Attributes) -> None:
         """Let later changes take readers away before the newest data arrives."""
         draft = self._draft
-        later = [pending for pending in draft.pending(inode) if pending.sets_permissions]
+        later = [pending for pending in draft.ours.pending(inode) if pending.sets_permissions]
         if later and draft.permissions(now).exceeds(draft.last_permissions(inode)):
             for item in later:
                 change_attributes(draft, item)
@@ -145,7 +147,7 @@ class ContentRules:
         self._compared.add(files.main)
         self._sets.append(files)
         exists = self._placement.find_directory(files.directory)
-        ours = {entry: inode for entry in files.entries if (inode := draft.occupant(entry))}
+        ours = {entry: inode for entry in files.entries if (inode := draft.ours.occupant(entry))}
         if not all(self._local.is_kind(inode, Kind.FILE) for inode in ours.values()):
             return
         if all(self._is_unchanged(ours.get(entry, 0), entry, files) for entry in files.entries):
@@ -217,7 +219,7 @@ class ContentRules:
         draft = self._draft
         sets = self._sets
         self._sets = []
-        for inode in (draft.occupant(entry) for files in sets for entry in files.entries):
+        for inode in (draft.ours.occupant(entry) for files in sets for entry in files.entries):
             cached = draft.contents(inode)
             is_sent = any(
                 step.source == inode for outcome in draft.outcomes for step in outcome.steps

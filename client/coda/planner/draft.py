@@ -198,6 +198,94 @@ class PlannedEffects:
         return PlannedEffects(*(copy(getattr(self, member.name)) for member in fields(self)))
 
 
+class LocalView:
+    """The local state before the changes that are not planned yet. It only reads ``progress``."""
+
+    def __init__(self, local: LocalState, progress: PlannedEffects) -> None:
+        self._local = local
+        self._log = local.log
+        self._tree = local.tree
+        self._progress = progress
+
+    def pending(self, inode: int) -> list[Item]:
+        """The remaining changes of an inode."""
+        return [item for item in self._local.own(inode) if item.number not in self._progress.done]
+
+    def occupant(self, entry: EntryKey) -> int:
+        """The inode of a name, or 0."""
+        return self._log.inode_before(entry, self._progress.done)
+
+    def entries(self, inode: int) -> list[EntryKey]:
+        """The cached names of an inode."""
+        candidates = dict.fromkeys(self._candidates(inode))
+        return [entry for entry in candidates if self.occupant(entry) == inode]
+
+    def _candidates(self, inode: int) -> Iterator[EntryKey]:
+        base = self._progress.bases.get(inode) or self._local.base(inode)
+        if base and base.parent:
+            yield base.parent, base.name
+        yield from self._tree.names_of(inode)
+        for number in sorted(self._log.trail(inode).own):
+            yield from entries_of(self._local.item(number).request)
+
+    def entry(self, inode: int) -> EntryKey | None:
+        """A name of an inode, or a former name."""
+        for entry in self._candidates(inode):
+            if self.occupant(entry) == inode:
+                return entry
+        base = self._local.base(inode)
+        return (base.parent, base.name) if base and base.parent else self._tree.entry(inode)
+
+    def upwards(self, directory: int) -> list[int]:
+        """A directory and its cached ancestors."""
+        path = [directory]
+        while (
+            len(path) < DEPTH_MAX and (entry := self.entry(path[-1])) and self._tree.inode(entry[0])
+        ):
+            path.append(entry[0])
+        return path
+
+
+class Guards:
+    """The facts that must still hold when the steps of a plan are applied. The steps themselves
+    check the names that they remove or create, and the version that a Publish replaces.
+
+    Guards describe the servers before the first step. So they are made from ``facts``, and an entry
+    that a step has changed gets none.
+    """
+
+    def __init__(self, facts: Facts) -> None:
+        self.by_inode: dict[int, Guard] = {}
+        self.watched: dict[int, list[Guard]] = {}
+        """See ``Plan.watched``."""
+        self.renamed: set[EntryKey] = set()
+        """The remote entries that steps have changed."""
+        self._facts = facts
+
+    def add(self, now: Attributes, *, contents: bool = False) -> None:
+        """Rely on the permissions and names of a remote inode, and perhaps on its contents."""
+        seen = self._facts.attributes(now.inode)
+        if seen is not None:
+            guard = self.by_inode.get(now.inode) or _guard_of(seen, 0)
+            self.by_inode[now.inode] = (
+                replace(guard, data_version=seen.data_version) if contents else guard
+            )
+
+    def add_entry(self, directory: Attributes, name: bytes, found: Attributes | None) -> None:
+        """Rely on the remote inode that was ``found`` at an entry, and on its contents."""
+        self.add(directory)
+        if found is not None:
+            self.add(found, contents=True)
+        if directory.inode in self.by_inode and (directory.inode, name) not in self.renamed:
+            self.by_inode[directory.inode].entries.append((name, found.inode if found else 0))
+
+    def watch(self, change: int, now: Attributes) -> None:
+        """Like ``add`` with ``contents``, without taking space in the transaction."""
+        seen = self._facts.attributes(now.inode)
+        if seen is not None:
+            self.watched.setdefault(change, []).append(_guard_of(seen, seen.data_version))
+
+
 class Draft:
     """One plan under construction.
 
@@ -206,10 +294,8 @@ class Draft:
     - ``progress`` overlays the stored state with the results of all steps so far, and can outlast
       the plan. A query reads ``progress`` first, and then the log (local numbers) or ``facts``
       (remote numbers). ``progress.bases`` and ``progress.entries`` also cache what was read.
-    - ``_guards``, ``watched``, ``_stated`` and ``_renamed`` belong to the plan. Guards describe the
-      servers before its first step. So they are made from ``facts`` and never from ``progress``,
-      and no entry in ``_renamed`` gets one. ``_stated`` has the ancestors that earlier steps have
-      described, so that later steps omit them.
+    - ``guards`` and ``_stated`` belong to the plan. ``_stated`` has the ancestors that earlier
+      steps have described, so that later steps omit them.
     - ``_steps``, ``effects`` and ``_rebased`` belong to one outcome; ``finish`` moves them to
       ``outcomes``. ``effects`` repeats, for the journal, the outcome's changes of ``done``,
       ``numbers`` and ``names`` in ``progress``, and the bases of the inodes in ``_rebased``.
@@ -229,39 +315,30 @@ class Draft:
         self.contents = contents
         self.facts = facts
         self.progress = progress
+        self.ours = LocalView(local, progress)
         self.to_local = numbers.to_local
         self.outcomes: list[PlannedOutcome] = []
         self.effects = Effects()
-        self.watched: dict[int, list[Guard]] = {}
-        """See ``Plan.watched``."""
+        self.guards = Guards(facts)
         self.may_watch = False
-        """Whether the change that is being planned can ``watch``."""
+        """Whether the change that is being planned can use ``Guards.watch``."""
         self.unit = self.change = self.time_ns = 0
         """The unit, the number and the time of the change that is being planned."""
         self._numbers = numbers
         self._steps: list[Step] = []
         self._rebased: dict[int, None] = {}
-        self._guards: dict[int, Guard] = {}
         self._stated: dict[int, Ancestor] = {}
-        self._renamed: set[EntryKey] = set()
-        """The remote entries that steps have changed."""
 
     def finish(self) -> None:
         """Complete an outcome. Its effects are recorded together with its last step."""
         for inode in self._rebased:
             now = self.remote(inode)
             base = self.base(inode)
-            parent, name = self.entry(inode) or (base.parent, base.name)
+            parent, name = self.ours.entry(inode) or (base.parent, base.name)
             is_same = now is not None and self.permissions(now) == self.base_permissions(inode)
             self.effects.bases.append((replace(base, parent=parent, name=name), is_same))
         self.outcomes.append(PlannedOutcome(self.unit, self._steps, self.effects))
         self._steps, self.effects, self._rebased = [], Effects(), {}
-
-    # --- the local state before the changes that are not planned yet
-
-    def pending(self, inode: int) -> list[Item]:
-        """The remaining changes of an inode."""
-        return [item for item in self.local.own(inode) if item.number not in self.progress.done]
 
     def consume(self, items: Iterable[Item]) -> None:
         """Let changes leave the log with this outcome."""
@@ -269,39 +346,7 @@ class Draft:
         self.progress.done.update(numbers)
         self.effects.changes += numbers
 
-    def occupant(self, entry: EntryKey) -> int:
-        """The inode of a name, or 0."""
-        return self.log.inode_before(entry, self.progress.done)
-
-    def entries(self, inode: int) -> list[EntryKey]:
-        """The cached names of an inode."""
-        candidates = dict.fromkeys(self._candidates(inode))
-        return [entry for entry in candidates if self.occupant(entry) == inode]
-
-    def _candidates(self, inode: int) -> Iterator[EntryKey]:
-        base = self.progress.bases.get(inode) or self.local.base(inode)
-        if base and base.parent:
-            yield base.parent, base.name
-        yield from self.tree.names_of(inode)
-        for number in sorted(self.log.trail(inode).own):
-            yield from entries_of(self.local.item(number).request)
-
-    def entry(self, inode: int) -> EntryKey | None:
-        """A name of an inode, or a former name."""
-        for entry in self._candidates(inode):
-            if self.occupant(entry) == inode:
-                return entry
-        base = self.local.base(inode)
-        return (base.parent, base.name) if base and base.parent else self.tree.entry(inode)
-
-    def upwards(self, directory: int) -> list[int]:
-        """A directory and its cached ancestors."""
-        path = [directory]
-        while (
-            len(path) < DEPTH_MAX and (entry := self.entry(path[-1])) and self.tree.inode(entry[0])
-        ):
-            path.append(entry[0])
-        return path
+    # --- the local state after all changes
 
     def last(self, inode: int) -> tuple[Attributes, Xattrs]:
         """The local state of an inode after all changes."""
@@ -426,39 +471,9 @@ class Draft:
         now = self.remote(inode)
         return now is not None and now.data_version != self.base(inode).attributes.data_version
 
-    # --- guards
-
-    @property
-    def guards(self) -> list[Guard]:
-        """The facts that must still hold when the steps are applied. The steps themselves check
-        the names that they remove or create, and the version that a Publish replaces."""
-        return list(self._guards.values())
-
-    def guard(self, now: Attributes, *, contents: bool = False) -> None:
-        """Rely on the permissions and names of a remote inode, and perhaps on its contents."""
-        seen = self.facts.attributes(now.inode)
-        if seen is not None:
-            guard = self._guards.get(now.inode) or _guard_of(seen, 0)
-            self._guards[now.inode] = (
-                replace(guard, data_version=seen.data_version) if contents else guard
-            )
-
-    def watch(self, now: Attributes) -> None:
-        """Like ``guard`` with ``contents``, without taking space in the transaction."""
-        seen = self.facts.attributes(now.inode)
-        if seen is not None:
-            self.watched.setdefault(self.change, []).append(_guard_of(seen, seen.data_version))
-
     def guard_entry(self, entry: EntryKey) -> None:
-        """Rely on the remote inode at an entry, and on its contents."""
-        directory = self.existing(entry[0])
-        found = self.lookup(entry)
-        self.guard(directory)
-        if found is not None:
-            self.guard(found, contents=True)
-        name = self.remote_name(entry)
-        if directory.inode in self._guards and (directory.inode, name) not in self._renamed:
-            self._guards[directory.inode].entries.append((name, found.inode if found else 0))
+        """Rely on the remote inode at a local entry, and on its contents."""
+        self.guards.add_entry(self.existing(entry[0]), self.remote_name(entry), self.lookup(entry))
 
     # --- steps
 
@@ -497,7 +512,7 @@ class Draft:
         self._update_remote(self.existing(inode), **values)
 
     def _update_remote(self, now: Attributes, **values: Any) -> None:
-        self.guard(now)
+        self.guards.add(now)
         self.progress.inodes[now.inode] = replace(now, **values)
 
     def add_links(self, inode: int, count: int) -> None:
@@ -516,7 +531,7 @@ class Draft:
         values = {"data_version": now.data_version + 1, "size": now.size + added - removed}
         self.rebase(entry[0], **({} if self.is_changed(entry[0]) else values))
         self._update_remote(now, **values)
-        self._renamed.add(key := (now.inode, self.remote_name(entry)))
+        self.guards.renamed.add(key := (now.inode, self.remote_name(entry)))
         self.progress.entries[key] = self.number(inode)
 
     def create(self, inode: int, entry: EntryKey, request: Any) -> None:

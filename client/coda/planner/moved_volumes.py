@@ -34,7 +34,7 @@ def _has_moved(draft: Draft, inode: int) -> bool:
     """The servers say so only until they have deleted their copy of the volume."""
     if draft.remote(inode) is not None:
         return False
-    for ancestor in filter(draft.number, draft.upwards(inode)):
+    for ancestor in filter(draft.number, draft.ours.upwards(inode)):
         number = draft.number(ancestor)
         if draft.remote(ancestor) is not None or (Ask.ATTRIBUTES, number) in draft.facts.open:
             return False

@@ -143,23 +143,25 @@ class NameRules:
             return
         if draft.remote(inode) is None and self._log.stores(inode):
             last = self._tree.names_of(inode)
-            lasting = [own_entry for own_entry in draft.entries(inode) if own_entry in last]
+            lasting = [own_entry for own_entry in draft.ours.entries(inode) if own_entry in last]
             if lasting and entry not in last:  # the data must not stay under this name
                 self._placement.revive(inode, lasting[0])
         if draft.remote(inode) is None:
             if self._local.is_linked(inode):
                 self._placement.revive(inode, entry)
-                draft.rebase(inode, links=len(draft.entries(inode)) + 1)
+                draft.rebase(inode, links=len(draft.ours.entries(inode)) + 1)
             return
         self._link(inode, entry)
 
     def _link(self, inode: int, entry: EntryKey) -> None:
         draft = self._draft
         self._placement.make_writable(entry[0])
-        present = (name for name in draft.entries(inode) if draft.is_at(inode, name))
+        present = (name for name in draft.ours.entries(inode) if draft.is_at(inode, name))
         if draft.is_at(inode, entry):
             draft.rebase(inode, links=draft.base(inode).attributes.links + 1)
-        elif not self._exposes(inode, next(present, None) or draft.entry(inode) or entry, entry):
+        elif not self._exposes(
+            inode, next(present, None) or draft.ours.entry(inode) or entry, entry
+        ):
             is_taken = self._placement.make_free(entry)
             draft.step(Link(draft.number(inode), *self._remote(entry)))
             draft.set_entry(entry, inode)
@@ -172,7 +174,7 @@ class NameRules:
     def _stays(self, inode: int, entry: EntryKey) -> bool:
         """Whether no later change moves, links or removes an inode that gets this name."""
         draft = self._draft
-        is_linked = any(isinstance(pending.request, Link) for pending in draft.pending(inode))
+        is_linked = any(isinstance(pending.request, Link) for pending in draft.ours.pending(inode))
         return not is_linked and self._local.next_at(entry, draft.change) is None
 
     def _opens(self, item: Item, entry: EntryKey) -> bool:
@@ -231,7 +233,7 @@ class NameRules:
         """Part the former file of a save from its remote inode, unless it has a name other than
         that of its backup. A backup becomes a new file."""
         draft = self._draft
-        names = [other for other in draft.entries(inode) if other != entry]
+        names = [other for other in draft.ours.entries(inode) if other != entry]
         names.sort(key=lambda name: draft.is_at(inode, name))
         if len(names) > (inode in self._backups):
             if inode in self._backups and draft.remote(inode) and not draft.is_at(inode, names[0]):
@@ -308,7 +310,7 @@ class NameRules:
             return
         draft.consume(
             pending
-            for pending in draft.pending(inode)
+            for pending in draft.ours.pending(inode)
             if pending.sets_permissions or isinstance(pending.request, SetAttributes)
         )
         if merged.access_acl is not None:
@@ -326,7 +328,7 @@ class NameRules:
         draft = self._draft
         is_moved = not (
             draft.is_at(inode, old)
-            or any(draft.is_at(inode, entry) for entry in draft.entries(inode))
+            or any(draft.is_at(inode, entry) for entry in draft.ours.entries(inode))
         )
         is_readable = draft.permissions(draft.existing(inode)).readers
         is_leaving = leaves_private(draft, inode, old[0], new[0])
@@ -339,7 +341,7 @@ class NameRules:
             cause = "another client gave more users access to that directory"
         else:
             if is_moved:
-                draft.guard(draft.existing(inode), contents=True)
+                draft.guards.add(draft.existing(inode), contents=True)
             if is_leaving:
                 conceal_superseded(draft, inode)
             return False
@@ -382,7 +384,7 @@ class NameRules:
         draft = self._draft
         now = self._draft.existing(inode)
         self._placement.make_writable(entry[0])
-        draft.guard(now, contents=True)
+        draft.guards.add(now, contents=True)
         draft.step(
             (RemoveDirectory if now.kind is Kind.DIRECTORY else Unlink)(*self._remote(entry)),
             now.inode,
@@ -405,7 +407,8 @@ class NameRules:
         ):
             return False
         if any(
-            draft.is_at(later.subject, later_entry) for later_entry in draft.entries(later.subject)
+            draft.is_at(later.subject, later_entry)
+            for later_entry in draft.ours.entries(later.subject)
         ):
             return False
         detail = "it was replaced locally by a file that another client has moved: it is kept"
@@ -420,7 +423,7 @@ class NameRules:
         """Whether another client has moved a directory of a tree that was removed locally."""
         draft = self._draft
         for inode in self._local.upwards(directory):
-            entry = None if self._local.is_linked(inode) else draft.entry(inode)
+            entry = None if self._local.is_linked(inode) else draft.ours.entry(inode)
             if entry is None:
                 break
             former = self._examine(inode, entry)
@@ -528,9 +531,9 @@ class NameRules:
 
     def _will_be_written(self, inode: int) -> bool:
         """Whether a later change writes a file that has one name, and whose data is cached."""
-        later = (pending.request for pending in self._draft.pending(inode))
+        later = (pending.request for pending in self._draft.ours.pending(inode))
         is_written = any(isinstance(request, Publish) for request in later)
-        has_one_name = len(self._draft.entries(inode)) == 1
+        has_one_name = len(self._draft.ours.entries(inode)) == 1
         return is_written and has_one_name and self._placement.can_copy(inode)
 
     def _displace(self, inode: int, entry: EntryKey) -> None:

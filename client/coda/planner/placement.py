@@ -35,7 +35,7 @@ def entry_of(draft: Draft, inode: int) -> EntryKey:
     """The entry under which an inode is listed. The top directory has an empty name in itself."""
     if inode == draft.tree.top:
         return inode, b""
-    return draft.entry(inode) or (draft.tree.top, f"inode {inode}".encode())
+    return draft.ours.entry(inode) or (draft.tree.top, f"inode {inode}".encode())
 
 
 def remote_entry(draft: Draft, entry: EntryKey) -> RemoteEntry:
@@ -90,7 +90,7 @@ def _is_own_work(draft: Draft, theirs: Attributes | None, entry: EntryKey) -> bo
     if theirs is None or theirs.kind is not Kind.FILE:
         return False
     inode = draft.to_local(theirs.inode)
-    is_elsewhere = entry not in (*draft.entries(inode), *draft.tree.names_of(inode))
+    is_elsewhere = entry not in (*draft.ours.entries(inode), *draft.tree.names_of(inode))
     is_ours = is_elsewhere and draft.number(inode) == theirs.inode
     return is_ours and draft.tree.was_written_locally(inode, theirs.data_version)
 
@@ -132,7 +132,7 @@ class Placement:
         one, as after a restore from the trash, stands for it. ``creates``: recreate it if not."""
         missing = list[tuple[int, EntryKey]]()
         while self._draft.remote(directory) is None:
-            entry = self._draft.entry(directory)
+            entry = self._draft.ours.entry(directory)
             if entry is None or len(missing) == DEPTH_MAX or self._tree.inode(directory) is None:
                 return False
             missing.append((directory, entry))
@@ -276,7 +276,7 @@ class Placement:
         """Create a remote inode at a free entry, with the last local contents and attributes."""
         draft = self._draft
         (ours, xattrs) = draft.last(inode)
-        names = draft.entries(inode)
+        names = draft.ours.entries(inode)
         if owner := self._owners.get(draft.change):
             before = draft.last_permissions(inode)
             mode = before._replace(gid=owner[1]).within(before) & ~(
@@ -293,7 +293,7 @@ class Placement:
             report(draft, ConflictKind.UPDATE_UPDATE, entry_of(draft, opened), OPENED)
         draft.create(inode, entry, creation_of(self._tree, ours))
         draft.diverge(*(other[0] for other in names if other != entry))  # the copy has one name
-        draft.consume(pending for pending in draft.pending(inode) if pending.sets_attributes)
+        draft.consume(pending for pending in draft.ours.pending(inode) if pending.sets_attributes)
         if ours.kind is not Kind.DIRECTORY:
             draft.rebase(inode, links=max(1, len(names)))
         if ours.kind is Kind.FILE and draft.contents(inode) is not None:

@@ -191,5 +191,6 @@ class _Planner:
             for outcome in draft.outcomes
         ]
         sent = {step.change for outcome in outcomes for step in outcome.steps}
-        watched = {change: guards for change, guards in draft.watched.items() if change in sent}
-        return Plan(draft.guards, outcomes, draft.progress, watched, self._failed)
+        guards = draft.guards
+        watched = {change: guards.watched[change] for change in guards.watched if change in sent}
+        return Plan(list(guards.by_inode.values()), outcomes, draft.progress, watched, self._failed)

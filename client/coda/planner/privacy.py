@@ -42,8 +42,8 @@ def opened_ancestor(draft: Draft, inode: int, *, new_in: int = 0) -> int:
     directory in which the inode is about to be created."""
     last = _last_paths(draft, inode)
     ends_private = all(_private(draft, above) for above in last)
-    parents = [new_in] if new_in else dict(draft.entries(inode))
-    present = [*map(draft.upwards, parents)] if ends_private else []
+    parents = [new_in] if new_in else dict(draft.ours.entries(inode))
+    present = [*map(draft.ours.upwards, parents)] if ends_private else []
     left = sorted(set().union(*present).difference(*last))
     opened = (_opened_among(draft, above) for above in last + present)
     early = (directory for directory in left if _is_opened_early(draft, directory))
@@ -52,17 +52,17 @@ def opened_ancestor(draft: Draft, inode: int, *, new_in: int = 0) -> int:
 
 def _is_opened_early(draft: Draft, directory: int) -> bool:
     """Whether another client has opened a directory that the log will open only later."""
-    is_pending = any(pending.sets_permissions for pending in draft.pending(directory))
+    is_pending = any(pending.sets_permissions for pending in draft.ours.pending(directory))
     if not is_pending or (now := draft.remote(directory)) is None:
         return False
-    draft.guard(now)
+    draft.guards.add(now)
     return draft.permissions(now).exceeds(draft.base_permissions(directory))
 
 
 def enters_opened(draft: Draft, inode: int, parent: int) -> bool:
     """Whether an inode in ``parent`` ends below an ``opened_ancestor`` that is new to it."""
     opened = {_opened_among(draft, above) for above in _last_paths(draft, inode)} - {0}
-    present = _until_moved(draft, draft.upwards(parent)) if opened else []
+    present = _until_moved(draft, draft.ours.upwards(parent)) if opened else []
     return not opened <= {*present} & {*draft.local.upwards(parent)}
 
 
@@ -85,7 +85,7 @@ def _opened_among(draft: Draft, above: list[int]) -> int:
 
 def _guard(draft: Draft, inodes: Iterable[int]) -> None:
     for now in filter(None, map(draft.remote, inodes)):
-        draft.guard(now)
+        draft.guards.add(now)
 
 
 def may_receive(draft: Draft, inode: int, holder: int) -> bool:
@@ -114,7 +114,7 @@ def leaves_private(draft: Draft, inode: int, parent: int, new_parent: int) -> bo
     once or after all changes."""
     return parent != new_parent and any(
         _leaves(draft, inode, upwards(parent), upwards(new_parent))
-        for upwards in (draft.upwards, draft.local.upwards)
+        for upwards in (draft.ours.upwards, draft.local.upwards)
     )
 
 
@@ -137,7 +137,7 @@ def _leaves(draft: Draft, inode: int, above: list[int], new_above: list[int]) ->
 def _widest(draft: Draft, directory: int) -> Permissions:
     """The permissions on which a move can rely. A later change that restricts them may fail."""
     last = draft.last_permissions(directory)
-    is_pending = any(pending.sets_permissions for pending in draft.pending(directory))
+    is_pending = any(pending.sets_permissions for pending in draft.ours.pending(directory))
     now = draft.remote(directory) if is_pending else None
     return draft.permissions(now) if now and draft.permissions(now).exceeds(last) else last
 
@@ -165,7 +165,7 @@ def _until_moved(draft: Draft, above: list[int]) -> list[int]:
 
 
 def _was_moved(draft: Draft, directory: int) -> bool:
-    entry = draft.entry(directory) if draft.remote(directory) else None
+    entry = draft.ours.entry(directory) if draft.remote(directory) else None
     return entry is not None and not draft.is_at(directory, entry)
 
 
@@ -183,9 +183,9 @@ def risk_of_opening(draft: Draft, top: int) -> Risk | None:
         return Risk.UNVERIFIED
     for now in existing:
         if is_large:
-            draft.watch(now)
+            draft.guards.watch(draft.change, now)
         else:
-            draft.guard(now, contents=True)
+            draft.guards.add(now, contents=True)
     return None
 
 
@@ -233,7 +233,7 @@ def _has_new_readers(draft: Draft, inode: int) -> bool:
 def _has_conflict(draft: Draft, inode: int) -> bool:
     paths = {
         draft.tree.path(inode),
-        *(path_of(draft.tree, entry) for entry in draft.entries(inode)),
+        *(path_of(draft.tree, entry) for entry in draft.ours.entries(inode)),
     }
     planned = (
         listed.conflict for outcome in draft.outcomes for listed in outcome.effects.conflicts
@@ -249,7 +249,7 @@ def _gets_local_permissions(draft: Draft, inode: int, now: Attributes) -> bool:
     is_same = draft.permissions(now) == draft.base_permissions(inode)
     return is_same and (
         not draft.local.is_linked(inode)
-        or any(pending.sets_permissions for pending in draft.pending(inode))
+        or any(pending.sets_permissions for pending in draft.ours.pending(inode))
     )
 
 
@@ -279,8 +279,8 @@ def _private(draft: Draft, directories: list[int]) -> list[tuple[int, int]]:
 
 def _has_left(draft: Draft, inode: int, now: Attributes, private: int) -> bool:
     """Whether another client has given an inode a name outside a private directory."""
-    entry = draft.entry(inode)
-    entries = draft.entries(inode) or ([entry] if entry else [])
+    entry = draft.ours.entry(inode)
+    entries = draft.ours.entries(inode) or ([entry] if entry else [])
     # A name that the log has removed remains if another client has moved it.
     known = min(draft.base(inode).attributes.links, max(draft.last(inode)[0].links, len(entries)))
     is_linked = now.kind is not Kind.DIRECTORY and now.links > known
@@ -300,7 +300,7 @@ def _is_below(draft: Draft, now: Attributes, top: int, parent: int) -> bool:
     """
     path = [now]
     for attributes in path:
-        draft.guard(attributes)
+        draft.guards.add(attributes)
         if attributes.inode in (top, parent):
             continue
         question = Ask.PARENTS, attributes.inode, parent if attributes is now else 0

@@ -154,7 +154,7 @@ class Refusals:
                     redo=self._redo(item),
                 )
             if not self._local.is_linked(inode) and not self._local.is_kind(inode, Kind.DIRECTORY):
-                self._abandon(draft.pending(inode))
+                self._abandon(draft.ours.pending(inode))
 
     def _abandon(self, items: list[Item]) -> None:
         """Let changes leave the log without effect."""
@@ -193,8 +193,8 @@ class Refusals:
         draft = self._draft
         inode = item.subject
         entry = entry_of(draft, inode)
-        draft.diverge(*(other[0] for other in draft.entries(inode) if other != entry))
-        pending = [other for other in draft.pending(inode) if not other.is_exchange]
+        draft.diverge(*(other[0] for other in draft.ours.entries(inode) if other != entry))
+        pending = [other for other in draft.ours.pending(inode) if not other.is_exchange]
         if item.change.made or any(other.change.displaced for other in pending):
             entry, *others = self._tree.names_of(inode) or [entry]
             self._abandon(pending)
