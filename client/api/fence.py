@@ -75,10 +75,10 @@ class Fence:
 
         def is_in_doubt(other: Vfs) -> bool:
             locks = other.core.locks
-            is_reclaimed = locks.manager.session != other.core.meta.session
+            is_reclaimed = locks.holdings.session != other.core.meta.session
             return other is not vfs and locks.in_doubt() and not is_reclaimed
 
-        has_expired = vfs.core.locks.manager.session != vfs.core.meta.session
+        has_expired = vfs.core.locks.holdings.session != vfs.core.meta.session
         while has_expired and any(is_in_doubt(file._vfs) for file in self.locks):  # noqa: ASYNC110
             await trio.sleep(POLL_S)
 

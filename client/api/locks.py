@@ -51,7 +51,7 @@ class AsyncLock(trio.abc.AsyncResource):
             raise ValueError("the lock was released")
         with os_errors(self.path):
             file._vfs.core.open_files.usable(file._handle)
-            await file._vfs.core.locks.manager.confirm_session()
+            await file._vfs.core.locks.holdings.confirm_session()
             file._vfs.core.open_files.usable(file._handle)
 
     async def aclose(self) -> None:

@@ -6,10 +6,11 @@ grant that arrives afterwards is released again. A request about a lock is repea
 session only if that has reclaimed the locks. An attempt then starts again: the servers grant a lock
 that is held at once. Such a lock may have waiters already, and is never cached.
 
-Released locks need not be reported at once (`cached.py`).
+``LockManager`` runs the attempts. ``Holdings`` has the granted locks, and releases them. Released
+locks need not be reported at once (`cached.py`).
 
 Replies about one holder are processed in the order in which the servers sent them
-(``_serialised``). Otherwise a lock that counts as released locally might be held forever.
+(``Holdings.serialised``). Otherwise a lock that counts as released locally might be held forever.
 """
 
 import logging
@@ -254,17 +255,13 @@ class _Tickets:
                     attempt.wakeup.set()
 
 
-class LockManager:
-    """All locks of one mount.
+class Holdings:
+    """The locks that the servers have granted to one mount, until they are released there.
 
     ``known`` has the locks that the servers count as held, and ``held`` has those that applications
     hold or are about to be notified of. A grant of the servers enters both. A local release or
     downgrade changes only ``held``, and puts the file in ``released`` until the report has changed
     ``known`` too. A local acquisition copies a range from ``known`` to ``held``.
-
-    An attempt is in ``_attempts`` until its outcome is known, and also in ``_tickets`` while it
-    waits for another holder. A holder is in ``_mutexes`` while one of its requests is in flight or
-    waits to be sent, but not during the wait for a ticket. No local operation is possible then.
     """
 
     def __init__(
@@ -273,7 +270,6 @@ class LockManager:
         nursery: trio.Nursery,
         write_lease: WriteLease,
         on_change: Callable[[int], None],
-        on_loss: Loss,
         timeout_ms: int | None,
     ) -> None:
         """``write_lease``: see ``CachedLocks``. ``on_change``: called with a file whose locks have
@@ -283,56 +279,55 @@ class LockManager:
         self.known = self.cached.known
         self.session = 0
         """The session in which the locks are held."""
-        self._lapsed: set[int] = set()
-        """Expired sessions, while an attempt may still get an answer from them."""
-        self._meta = meta
-        self._nursery = nursery
-        self._write_lease = write_lease
-        self._on_change = on_change
-        self._on_loss = on_loss
-        self._timeout_ms = timeout_ms
-        self._attempts: dict[_Attempt, None] = {}  # ordered, so that losses are handled in order
-        self._tickets = _Tickets(meta, nursery)
-        self.wait_queued = self._tickets.wait_queued
-        self._mutexes: dict[Holder, _HolderMutex] = {}
-        self.inherited: dict[LockRequest, list[WaitRecord]] = {}
-        """The waits of a predecessor, until ``acquire`` continues them."""
+        self.mutexes: dict[Holder, _HolderMutex] = {}
+        """The holders with a request that is in flight or waits to be sent. No local operation is
+        possible then. The wait for a ticket does not count."""
         self.released: dict[int, float] = {}
         """Files with unreported releases or downgrades, each with the time of the last one. An
         entry starts the report, and retains the write lease across a failover: without that lease,
         no recall would make this mount report."""
+        self._meta = meta
+        self._nursery = nursery
+        self._on_change = on_change
+        self._timeout_ms = timeout_ms
 
-    # --- local operations
+    def concerns(self, holder: Holder) -> bool:
+        """Whether a holder has locks, or a request in flight."""
+        return self.known.holds(holder) or holder in self.mutexes
 
-    def lock_locally(self, wanted: LockRequest) -> bool:
-        """Acquire a lock at once if the servers still count it as held. Return whether that was
-        possible."""
-        piece = LockedRange(wanted.start, wanted.end, wanted.exclusive)
-        # A request in flight may change what the servers hold, and so outdate the cache.
-        if wanted.holder in self._mutexes or not self.cached.lock(
-            wanted.holder, piece, wanted.handle
-        ):
-            return False
-        _record("lock acquired locally", wanted.holder, wanted.start)
-        self._changed_locally(wanted.holder.inode)  # it may be a downgrade
-        return True
+    def concerns_file(self, inode: int) -> bool:
+        """False if no holder has locks on a file, and no request is in flight."""
+        return inode in self.known.files or bool(self.mutexes)
 
-    def unlock_locally(self, holder: Holder, start: int, end: int) -> bool:
-        """Release a lock at once and report it later, if no attempt waits for the file. Return
-        whether that was possible."""
-        inode = holder.inode
-        # A local attempt may be queued on the servers behind this lock, and needs a real release.
-        if holder in self._mutexes or any(
-            attempt.wanted.holder.inode == inode for attempt in self._attempts
-        ):
-            return False
-        if not self.cached.unlock(holder, start, end):
-            return False
-        _record("lock released locally", holder, start)
-        self._changed_locally(inode)
-        return True
+    async def confirm_session(self) -> None:
+        """Return when the session that holds the locks has renewed its lease, or has expired."""
+        try:
+            await self._meta.renew(self.session)
+        except TideError as error:
+            if error.code is not Code.SESSION_EXPIRED:
+                raise
 
-    def _changed_locally(self, inode: int) -> None:
+    def requests(self) -> list[SetLock]:
+        """The requests that would reacquire all held locks."""
+        return [
+            SetLock(
+                *holder,
+                bool(piece.exclusive),
+                piece.start,
+                piece.end,
+                False,
+                self.cached.pid_of(holder),
+            )
+            for inode in sorted(self.held.inodes(*LockKind))
+            for holder in self.held.holders(inode)
+            for piece in self.held.pieces(holder, 0, LOCK_END)
+            if piece.exclusive is not None
+        ]
+
+    # --- local releases
+
+    def changed_locally(self, inode: int) -> None:
+        """Schedule the report of a local release or downgrade."""
         self._on_change(inode)
         if not self.released:
             self._nursery.start_soon(self._report_soon)
@@ -342,7 +337,7 @@ class LockManager:
         """Report the released locks of a file, except those of ``but``."""
         for holder in self.known.holders(inode):
             if holder != but and self.cached.unreported(holder):
-                async with self._serialised(holder):
+                async with self.serialised(holder):
                     await self._report(holder)
                 self._on_change(inode)
 
@@ -352,7 +347,7 @@ class LockManager:
                 await self._unlock_remotely(holder, start, end)
                 continue
             try:
-                await self._downgrade_remotely(holder, start, end)
+                await self.downgrade_remotely(holder, start, end)
             except TideError as error:
                 if error.code is not Code.SESSION_EXPIRED:
                     raise
@@ -372,6 +367,165 @@ class LockManager:
             if self.released[inode] == since:  # until then the write lease must be retained
                 del self.released[inode]
 
+    # --- releases on the servers
+
+    async def release(self, holder: Holder, start: int, end: int) -> None:
+        """Release all locks of ``holder`` in a range. Nothing is sent if it holds none.
+
+        If the call is cancelled, the locks are still released as soon as possible. Raises NO_LOCKS,
+        and changes nothing, if splitting a lock would exceed the limit on locks.
+        """
+        if not self.concerns(holder):
+            return
+        done = trio.Event()
+        failures: list[TideError] = []
+        self._nursery.start_soon(self._release, holder, start, end, done, failures)
+        await _wait_in_time(done, self._timeout_ms)
+        if failures:
+            raise failures[0]
+
+    async def _release(
+        self, holder: Holder, start: int, end: int, done: trio.Event, failures: list[TideError]
+    ) -> None:
+        try:
+            async with self.serialised(holder):
+                if self.known.holds(holder):
+                    await self.unlock(holder, start, end)
+        except TideError as error:
+            failures.append(error)
+        finally:
+            done.set()
+
+    def drop(self, holder: Holder, start: int, end: int) -> None:
+        """Record that the servers have ended a holder's locks in a range by themselves."""
+        self.held.unlocked(holder, start, end)
+        self.cached.unlocked(holder, start, end)
+        self._on_change(holder.inode)
+
+    async def downgrade_remotely(self, holder: Holder, start: int, end: int) -> int:
+        """Convert a lock to shared mode on the servers. Return its token."""
+        pid = self.cached.pid_of(holder)
+        request = SetLock(*holder, False, start, end, wait=False, pid=pid)
+        answer = await self._call_while_held(holder, request)
+        self.known.granted(holder, LockedRange(start, end, False), answer.token, 0)
+        return answer.token
+
+    async def unlock(self, holder: Holder, start: int, end: int) -> None:
+        """Release locks on the servers, and then here. The caller is ``serialised``."""
+        await self._unlock_remotely(holder, start, end)
+        self.held.unlocked(holder, start, end)
+        self.cached.expect_waiters(holder.inode)
+        self._on_change(holder.inode)
+
+    async def _unlock_remotely(self, holder: Holder, start: int, end: int) -> None:
+        """Release a lock on the servers. Retry while their disks are full: otherwise the lock would
+        stay held, unused, until the session ends."""
+        _record("lock release began", holder, start)
+        is_full = True
+        while is_full:
+            is_full = False
+            try:
+                # The unlock must not overtake a change under the lock whose caller was cancelled.
+                await self._meta.settled()
+                await self._call_while_held(holder, Unlock(*holder, start, end))
+            except TideError as error:
+                if error.code not in (Code.SESSION_EXPIRED, Code.NO_SPACE):
+                    raise
+                is_full = error.code is Code.NO_SPACE
+            if is_full:
+                await trio.sleep(LOCK_POLL_MS / 1000)
+        self.cached.unlocked(holder, start, end)
+
+    async def _call_while_held(self, holder: Holder, request: Request[R]) -> R:
+        """Send a request in the session that has a holder's locks. SESSION_EXPIRED: none has."""
+        while True:
+            session = self.session
+            try:
+                return await self._meta.call(request, session=session)
+            except TideError as error:
+                has_moved = session != self.session and self.known.holds(holder)
+                if error.code is not Code.SESSION_EXPIRED or not has_moved:
+                    raise
+
+    @asynccontextmanager
+    async def serialised(self, holder: Holder) -> AsyncIterator[None]:
+        """Exclude other requests about a holder."""
+        mutex = self.mutexes.setdefault(holder, _HolderMutex())
+        mutex.users += 1
+        try:
+            async with mutex.lock:
+                yield
+        finally:
+            mutex.users -= 1
+            if not mutex.users:
+                del self.mutexes[holder]
+
+
+class LockManager:
+    """Acquires the locks of one mount, enters them in ``Holdings``, and reports lost ones.
+
+    An attempt is in ``_attempts`` until its outcome is known, and also in ``_tickets`` while it
+    waits for another holder.
+    """
+
+    def __init__(
+        self,
+        meta: MetaServers,
+        nursery: trio.Nursery,
+        holdings: Holdings,
+        write_lease: WriteLease,
+        on_change: Callable[[int], None],
+        on_loss: Loss,
+        timeout_ms: int | None,
+    ) -> None:
+        """``write_lease``, ``on_change``, ``timeout_ms``: the same as for ``holdings``."""
+        self._holdings = holdings
+        self._held = holdings.held
+        self._cached = holdings.cached
+        self._known = holdings.known
+        self._lapsed: set[int] = set()
+        """Expired sessions, while an attempt may still get an answer from them."""
+        self._meta = meta
+        self._nursery = nursery
+        self._write_lease = write_lease
+        self._on_change = on_change
+        self._on_loss = on_loss
+        self._timeout_ms = timeout_ms
+        self._attempts: dict[_Attempt, None] = {}  # ordered, so that losses are handled in order
+        self._tickets = _Tickets(meta, nursery)
+        self.wait_queued = self._tickets.wait_queued
+        self.inherited: dict[LockRequest, list[WaitRecord]] = {}
+        """The waits of a predecessor, until ``acquire`` continues them."""
+
+    # --- local operations
+
+    def lock_locally(self, wanted: LockRequest) -> bool:
+        """Acquire a lock at once if the servers still count it as held. Return whether that was
+        possible."""
+        piece = LockedRange(wanted.start, wanted.end, wanted.exclusive)
+        # A request in flight may change what the servers hold, and so outdate the cache.
+        is_busy = wanted.holder in self._holdings.mutexes
+        if is_busy or not self._cached.lock(wanted.holder, piece, wanted.handle):
+            return False
+        _record("lock acquired locally", wanted.holder, wanted.start)
+        self._holdings.changed_locally(wanted.holder.inode)  # it may be a downgrade
+        return True
+
+    def unlock_locally(self, holder: Holder, start: int, end: int) -> bool:
+        """Release a lock at once and report it later, if no attempt waits for the file. Return
+        whether that was possible."""
+        inode = holder.inode
+        # A local attempt may be queued on the servers behind this lock, and needs a real release.
+        if holder in self._holdings.mutexes or any(
+            attempt.wanted.holder.inode == inode for attempt in self._attempts
+        ):
+            return False
+        if not self._cached.unlock(holder, start, end):
+            return False
+        _record("lock released locally", holder, start)
+        self._holdings.changed_locally(inode)
+        return True
+
     # --- for applications
 
     async def acquire(self, wanted: LockRequest, prepare: Prepare) -> bool:
@@ -389,7 +543,7 @@ class LockManager:
         self._nursery.start_soon(self._run_attempt, attempt)
         try:
             # A soft mount limits only the wait for the servers, not that for another holder.
-            await self._wait_in_time(attempt.requested)
+            await _wait_in_time(attempt.requested, self._timeout_ms)
             await attempt.done.wait()
         except (TideError, trio.Cancelled) as error:
             if isinstance(attempt.outcome, LockAnswer):
@@ -404,53 +558,6 @@ class LockManager:
         if isinstance(attempt.outcome, LockAnswer):
             return attempt.waited
         raise attempt.outcome or TideError(Code.DEVICE_ERROR, "the file system is being unmounted")
-
-    async def release(self, holder: Holder, start: int, end: int) -> None:
-        """Release all locks of ``holder`` in a range. Nothing is sent if it holds none.
-
-        If the call is cancelled, the locks are still released as soon as possible. Raises NO_LOCKS,
-        and changes nothing, if splitting a lock would exceed the limit on locks.
-        """
-        if not self.concerns(holder):
-            return
-        done = trio.Event()
-        failures: list[TideError] = []
-        self._nursery.start_soon(self._release, holder, start, end, done, failures)
-        await self._wait_in_time(done)
-        if failures:
-            raise failures[0]
-
-    async def _release(
-        self, holder: Holder, start: int, end: int, done: trio.Event, failures: list[TideError]
-    ) -> None:
-        try:
-            async with self._serialised(holder):
-                if self.known.holds(holder):
-                    await self._unlock(holder, start, end)
-        except TideError as error:
-            failures.append(error)
-        finally:
-            done.set()
-
-    async def _wait_in_time(self, event: trio.Event) -> None:
-        with time_limit(self._timeout_ms, lambda: "a lock"):
-            await event.wait()
-
-    def concerns(self, holder: Holder) -> bool:
-        """Whether a holder has locks, or a request in flight."""
-        return self.known.holds(holder) or holder in self._mutexes
-
-    def concerns_file(self, inode: int) -> bool:
-        """False if no holder has locks on a file, and no request is in flight."""
-        return inode in self.known.files or bool(self._mutexes)
-
-    async def confirm_session(self) -> None:
-        """Return when the session that holds the locks has renewed its lease, or has expired."""
-        try:
-            await self._meta.renew(self.session)
-        except TideError as error:
-            if error.code is not Code.SESSION_EXPIRED:
-                raise
 
     # --- session events
 
@@ -473,18 +580,15 @@ class LockManager:
         self.inherited.clear()
         # Their tickets have ended with the session, so no grant would wake them.
         self._tickets.wake_all()
-        for inode in sorted(self.held.inodes(LockKind.APPEND)):
-            holder = Holder(inode, LockKind.APPEND, 0)
-            self.held.unlocked(holder, 0, LOCK_END)
-            self.cached.unlocked(holder, 0, LOCK_END)
-            self._on_change(inode)
+        for inode in sorted(self._held.inodes(LockKind.APPEND)):
+            self._holdings.drop(Holder(inode, LockKind.APPEND, 0), 0, LOCK_END)
 
     def reclaimed(self, session: int, locked: set[int]) -> None:
         """Move the locks on these files to a new session, and drop all others."""
-        known = self.known.inodes(*_OF_APPLICATIONS)
-        self.session = session
+        known = self._known.inodes(*_OF_APPLICATIONS)
+        self._holdings.session = session
         for inode in known - locked:
-            self.cached.drop(inode)
+            self._cached.drop(inode)
         self._lose(known - locked)
         for inode in sorted(known):
             self._on_change(inode)
@@ -495,7 +599,7 @@ class LockManager:
         for attempt in self._attempts:
             if attempt.session == session:
                 attempt.lose()
-        if self.session == session:
+        if self._holdings.session == session:
             self.lapsed(session)
             self.reclaimed(0, set())
         self._lapsed.clear()  # the ids may repeat in another history
@@ -504,38 +608,21 @@ class LockManager:
         """Give up the locks on these files as lost, because a change under them is."""
         self._lose(inodes)
         for inode in sorted(inodes):
-            self._changed_locally(inode)
+            self._holdings.changed_locally(inode)
 
     def _lose(self, inodes: set[int]) -> None:
-        held = inodes & self.held.inodes(*_OF_APPLICATIONS)
+        held = inodes & self._held.inodes(*_OF_APPLICATIONS)
         for attempt in self._attempts:
             holder = attempt.wanted.holder
-            if holder.inode in held and holder.inode not in self.known.files:
+            if holder.inode in held and holder.inode not in self._known.files:
                 attempt.lose()
-        for holder in (holder for inode in held for holder in self.held.holders(inode)):
+        for holder in (holder for inode in held for holder in self._held.holders(inode)):
             if holder.kind is not LockKind.APPEND:
-                self.held.unlocked(holder, 0, LOCK_END)
+                self._held.unlocked(holder, 0, LOCK_END)
         if inodes:
             self._on_loss(held, inodes)
 
     # --- moving locks between the servers and the emulator (HeldLocks)
-
-    def requests(self) -> list[SetLock]:
-        """The requests that would reacquire all held locks."""
-        return [
-            SetLock(
-                *holder,
-                bool(piece.exclusive),
-                piece.start,
-                piece.end,
-                False,
-                self.cached.pid_of(holder),
-            )
-            for inode in sorted(self.held.inodes(*LockKind))
-            for holder in self.held.holders(inode)
-            for piece in self.held.pieces(holder, 0, LOCK_END)
-            if piece.exclusive is not None
-        ]
 
     def wanted(self) -> list[SetLock]:
         """The requests of waiting applications."""
@@ -545,19 +632,19 @@ class LockManager:
         """See ``HeldLocks``."""
         for attempt in self._attempts:
             attempt.move(session)
-        self.session = session if self.held else 0
+        self._holdings.session = session if self._held else 0
         lost = {request.inode for request, answer in answers if answer is None}
         for request, answer in answers:
             holder = Holder(request.inode, request.kind, request.owner)
             piece = LockedRange(request.start, request.end, request.exclusive)
-            for table in (self.held, self.known):
+            for table in (self._held, self._known):
                 if request.inode in lost:
                     table.unlocked(holder, 0, LOCK_END)
                 elif answer is not None:
                     table.granted(holder, piece, answer.token, 0)
         if lost:
             self._on_loss(lost, lost)
-        for inode in {request.inode for request, _ in answers} | self.held.inodes(*LockKind):
+        for inode in {request.inode for request, _ in answers} | self._held.inodes(*LockKind):
             self._on_change(inode)
 
     # --- takeover
@@ -571,31 +658,31 @@ class LockManager:
     def is_at_rest(self) -> bool:
         """Whether the servers know exactly the locks and waits of the applications."""
         return not (
-            self._mutexes
+            self._holdings.mutexes
             or len(self._attempts) != self.queued_count
-            or self.held.inodes(LockKind.APPEND)
-            or any(map(self.cached.has_unreported, self.released))
+            or self._held.inodes(LockKind.APPEND)
+            or any(map(self._cached.has_unreported, self._holdings.released))
         )
 
     def export(self, *, with_waits: bool) -> LocksRecord:
         """The locks of a manager that is at rest. Without ``with_waits``, the successor sends the
         waiting requests again."""
-        known = self.known.export()
+        known = self._known.export()
         waits = [
             WaitRecord(attempt.wanted.request(), attempt.wanted.handle, attempt.session, ticket)
             for ticket, attempt in self._tickets.queued().items()
             if with_waits
         ]
-        pids = [self.cached.pid_of(holder_of(record)) for record in known]
-        return LocksRecord(self.session, self.held.export(), known, pids, waits)
+        pids = [self._cached.pid_of(holder_of(record)) for record in known]
+        return LocksRecord(self._holdings.session, self._held.export(), known, pids, waits)
 
     def inherit(self, record: LocksRecord) -> None:
         """Adopt the locks and waits of a predecessor."""
-        self.session = record.session
-        self.held.inherit(record.held)
-        self.known.inherit(record.known)
+        self._holdings.session = record.session
+        self._held.inherit(record.held)
+        self._known.inherit(record.known)
         for known, pid in zip(record.known, record.pids, strict=True):
-            self.cached.set_pid(holder_of(known), pid)
+            self._cached.set_pid(holder_of(known), pid)
         for wait in record.waits:
             request = wait.request
             holder = Holder(request.inode, request.kind, request.owner)
@@ -651,7 +738,8 @@ class LockManager:
 
     async def _request_and_wait(self, attempt: _Attempt) -> LockAnswer:
         wanted = attempt.wanted
-        await self.report_released(wanted.holder.inode, but=wanted.holder)  # it may block this one
+        # An unreported release may block this lock.
+        await self._holdings.report_released(wanted.holder.inode, but=wanted.holder)
         answer = await self._request_serialised(attempt)
         while not answer.token:
             attempt.waited = True
@@ -664,7 +752,7 @@ class LockManager:
 
     async def _request_serialised(self, attempt: _Attempt) -> LockAnswer:
         wanted = attempt.wanted
-        async with self._serialised(wanted.holder):
+        async with self._holdings.serialised(wanted.holder):
             try:
                 answer = await self._request(attempt)
             except TideError as error:
@@ -701,7 +789,7 @@ class LockManager:
         if attempt.lost or attempt.has_moved():
             attempt.check()
             return None
-        async with self._serialised(attempt.wanted.holder):
+        async with self._holdings.serialised(attempt.wanted.holder):
             # Withdraw also collects a grant, so the servers decide its race with an interruption.
             request = Withdraw(attempt.wanted.holder.inode, ticket)
             try:
@@ -720,27 +808,25 @@ class LockManager:
         if attempt.lost:
             attempt.check()
         wanted = attempt.wanted
-        attempt.before = self.held.pieces(wanted.holder, wanted.start, wanted.end)
+        attempt.before = self._held.pieces(wanted.holder, wanted.start, wanted.end)
         piece = LockedRange(wanted.start, wanted.end, wanted.exclusive)
-        self.session = attempt.session
+        self._holdings.session = attempt.session
         _record("lock acquired", wanted.holder, wanted.start, token=answer.token)
-        self.held.granted(wanted.holder, piece, answer.token, wanted.handle)
+        self._held.granted(wanted.holder, piece, answer.token, wanted.handle)
         write_lease = self._write_lease(wanted.holder.inode, answer.generation)
         # Not cached after a wait, or without a lease since the grant: a client may be queued behind
         # the lock, and would not recall the lease to learn of its release.
         if attempt.waited or not (answer.generation or write_lease == attempt.write_lease):
             write_lease = 0
-        self.cached.granted(wanted.holder, piece, answer.token, wanted.handle, write_lease)
-        self.cached.set_pid(wanted.holder, wanted.pid)
+        self._cached.granted(wanted.holder, piece, answer.token, wanted.handle, write_lease)
+        self._cached.set_pid(wanted.holder, wanted.pid)
         self._on_change(wanted.holder.inode)
 
     def _release_for_conversion(self, wanted: LockRequest) -> None:
         """Drop a flock(2) lock whose conversion was not granted: flock converts by releasing
         first."""
         if wanted.holder.kind is LockKind.WHOLE:
-            self.held.unlocked(wanted.holder, wanted.start, wanted.end)
-            self.cached.unlocked(wanted.holder, wanted.start, wanted.end)
-            self._on_change(wanted.holder.inode)
+            self._holdings.drop(wanted.holder, wanted.start, wanted.end)
 
     async def _restore(self, attempt: _Attempt) -> None:
         """Undo a lock of which the application was not notified: restore its previous locks, as far
@@ -749,72 +835,21 @@ class LockManager:
             return
         wanted = attempt.wanted
         with suppress(TideError):
-            async with self._serialised(wanted.holder):
+            async with self._holdings.serialised(wanted.holder):
                 for start, end, exclusive in attempt.before:
                     if exclusive is None:
-                        await self._unlock(wanted.holder, start, end)
+                        await self._holdings.unlock(wanted.holder, start, end)
                     elif exclusive is False and wanted.exclusive:
-                        token = await self._downgrade_remotely(wanted.holder, start, end)
-                        self.held.granted(
+                        token = await self._holdings.downgrade_remotely(wanted.holder, start, end)
+                        self._held.granted(
                             wanted.holder, LockedRange(start, end, False), token, wanted.handle
                         )
                 self._on_change(wanted.holder.inode)
 
-    async def _downgrade_remotely(self, holder: Holder, start: int, end: int) -> int:
-        """Convert a lock to shared mode on the servers. Return its token."""
-        pid = self.cached.pid_of(holder)
-        request = SetLock(*holder, False, start, end, wait=False, pid=pid)
-        answer = await self._call_while_held(holder, request)
-        self.known.granted(holder, LockedRange(start, end, False), answer.token, 0)
-        return answer.token
 
-    async def _unlock(self, holder: Holder, start: int, end: int) -> None:
-        await self._unlock_remotely(holder, start, end)
-        self.held.unlocked(holder, start, end)
-        self.cached.expect_waiters(holder.inode)
-        self._on_change(holder.inode)
-
-    async def _unlock_remotely(self, holder: Holder, start: int, end: int) -> None:
-        """Release a lock on the servers. Retry while their disks are full: otherwise the lock would
-        stay held, unused, until the session ends."""
-        _record("lock release began", holder, start)
-        is_full = True
-        while is_full:
-            is_full = False
-            try:
-                # The unlock must not overtake a change under the lock whose caller was cancelled.
-                await self._meta.settled()
-                await self._call_while_held(holder, Unlock(*holder, start, end))
-            except TideError as error:
-                if error.code not in (Code.SESSION_EXPIRED, Code.NO_SPACE):
-                    raise
-                is_full = error.code is Code.NO_SPACE
-            if is_full:
-                await trio.sleep(LOCK_POLL_MS / 1000)
-        self.cached.unlocked(holder, start, end)
-
-    async def _call_while_held(self, holder: Holder, request: Request[R]) -> R:
-        """Send a request in the session that has a holder's locks. SESSION_EXPIRED: none has."""
-        while True:
-            session = self.session
-            try:
-                return await self._meta.call(request, session=session)
-            except TideError as error:
-                has_moved = session != self.session and self.known.holds(holder)
-                if error.code is not Code.SESSION_EXPIRED or not has_moved:
-                    raise
-
-    @asynccontextmanager
-    async def _serialised(self, holder: Holder) -> AsyncIterator[None]:
-        mutex = self._mutexes.setdefault(holder, _HolderMutex())
-        mutex.users += 1
-        try:
-            async with mutex.lock:
-                yield
-        finally:
-            mutex.users -= 1
-            if not mutex.users:
-                del self._mutexes[holder]
+async def _wait_in_time(event: trio.Event, timeout_ms: int | None) -> None:
+    with time_limit(timeout_ms, lambda: "a lock"):
+        await event.wait()
 
 
 def _record(kind: str, holder: Holder, start: int, **details: int) -> None:

@@ -39,7 +39,7 @@ from ..file_io.deferred import DeferredWrites
 from ..file_io.file import File
 from ..file_io.file_table import FileTable
 from ..file_io.writer import Writer
-from ..locks.manager import LockManager, LockRequest, LostAttemptError
+from ..locks.manager import Holdings, LockManager, LockRequest, LostAttemptError
 from ..locks.table import Holder
 from ..modes import Mode
 from ..salvage.changes import is_volume_closed
@@ -101,6 +101,7 @@ class Appender:
         deferred_writes: DeferredWrites,
         attributes: AttributesCache,
         locks: LockManager,
+        holdings: Holdings,
         acquire_write_lease: Callable[[File], Awaitable[None]],
         lock_granted: Callable[[File, LockAnswer], Awaitable[None]],
     ) -> None:
@@ -116,6 +117,7 @@ class Appender:
         self._deferred_writes = deferred_writes
         self._attributes = attributes
         self._locks = locks
+        self._holdings = holdings
         self._acquire_write_lease = acquire_write_lease
         self._lock_granted = lock_granted
         self._held: dict[int, _AppendLock] = {}
@@ -194,7 +196,7 @@ class Appender:
         file. ``appends``: the caller appends, with ``write``."""
         async with file.writes.appending:
             await self._commit_and_release(file)
-            is_locked = self._locks.held.token(file.inode, LockKind.RANGE, LockKind.WHOLE)
+            is_locked = self._holdings.held.token(file.inode, LockKind.RANGE, LockKind.WHOLE)
             await self._acquire(file)
             if appends:
                 self._held[file.inode] = _AppendLock(file, 0, self._acquire, waited=True)
@@ -363,7 +365,7 @@ class Appender:
                 waited = await self._locks.acquire(_lock_request(file), granted)
             except LostAttemptError:
                 continue
-            if self._locks.held.holds(_holder(file)):
+            if self._holdings.held.holds(_holder(file)):
                 return waited
         raise fenced(f"a change of inode {file.inode}")
 
@@ -404,7 +406,7 @@ class Appender:
 
     async def _release(self, file: File) -> None:
         try:
-            await self._locks.release(_holder(file), 0, LOCK_END)
+            await self._holdings.release(_holder(file), 0, LOCK_END)
         except TideError as error:  # on a soft mount; the lock manager retries
             log.info("inode %d: the append lock will be released later: %s", file.inode, error)
         if file.is_blank:  # the file was retained only for this lock

@@ -280,7 +280,7 @@ class Core:
             self.changes,
             self.tails,
             self.writer,
-            self.locks.manager,
+            self.locks.holdings,
         )
 
     def _assemble_attribute_calls(
@@ -305,7 +305,7 @@ class Core:
             self.files,
             self.metadata,
             self.open_files,
-            self.locks.manager.held,
+            self.locks.holdings.held,
             environment.overview,
             file_cache,
         )
@@ -387,5 +387,5 @@ class Core:
         return (
             self.changes.touches(inode)
             or (file is not None and file.needs_write_lease)
-            or inode in self.locks.manager.released
+            or inode in self.locks.holdings.released
         )

@@ -34,6 +34,7 @@ class FileLocks:
         self._open_files = core.open_files
         self._closing = core.open_files.closing
         self._manager = core.locks.manager
+        self._holdings = core.locks.holdings
         self._changes = core.changes
         self._processes = core.locking_processes
         self._revalidation = core.revalidation
@@ -51,7 +52,7 @@ class FileLocks:
 
     async def _getlk(self, opened: OpenFile, owner: int, lock: LockRange) -> LockRange | None:
         await self._closing.wait_none(opened.file.inode)
-        await self._manager.report_released(opened.file.inode)
+        await self._holdings.report_released(opened.file.inode)
         what = (opened.file.inode, LockKind.RANGE, owner, lock.exclusive, lock.start, lock.end)
         found = await self._query(what)
         if not found.locks:
@@ -109,15 +110,15 @@ class FileLocks:
         holder = wanted.holder
         await self._closing.wait_none(file.inode)
         downgrades = holder.kind is LockKind.WHOLE or not wanted.exclusive
-        if downgrades and self._manager.held.holds_exclusively(holder):
+        if downgrades and self._holdings.held.holds_exclusively(holder):
             await self._before_unlock(file, holder)
         await self._acquire(opened, wanted)
 
     async def _acquire(self, opened: OpenFile, wanted: LockRequest) -> None:
         piece = LockedRange(wanted.start, wanted.end, wanted.exclusive)
         is_fcntl = wanted.holder.kind is LockKind.RANGE  # flock(2) converts by releasing first
-        is_held = is_fcntl and self._manager.held.covers(wanted.holder, piece)
-        is_first = not (is_fcntl and self._manager.held.holds(wanted.holder))
+        is_held = is_fcntl and self._holdings.held.covers(wanted.holder, piece)
+        is_first = not (is_fcntl and self._holdings.held.holds(wanted.holder))
 
         async def prepare(answer: LockAnswer) -> None:
             if self._revalidation is not None and not is_held:
@@ -128,7 +129,7 @@ class FileLocks:
         if self._caches_locks:
             self._write_leases.was_locked(opened.file.inode, has_waited=has_waited)
         opened.check_not_lost()
-        if self._manager.held.holds(wanted.holder):  # another thread may have released the lock
+        if self._holdings.held.holds(wanted.holder):  # another thread may have released the lock
             self._processes.acquired(Acquired(wanted.holder, wanted.handle, wanted.pid))
 
     def unlock(
@@ -137,7 +138,7 @@ class FileLocks:
         opened = self._open_files.usable(handle)
         inode = opened.file.inode
         holder = Holder(inode, LockKind.WHOLE if flock else LockKind.RANGE, owner)
-        if not self._manager.concerns(holder):
+        if not self._holdings.concerns(holder):
             return None
         if flock:
             start = 0
@@ -154,7 +155,7 @@ class FileLocks:
         try:
             await self._before_unlock(file, holder)
         finally:
-            await self._manager.release(holder, start, end)
+            await self._holdings.release(holder, start, end)
 
     async def _before_unlock(self, file: File, holder: Holder) -> None:
         """Commit the writes under a lock. A process that is killed may close the locked file first,
@@ -177,16 +178,16 @@ class FileLocks:
 
     def at_close(self, file: File, owner: int | None) -> list[Holder]:
         """The locks that end with one close(2) by ``owner``: all its fcntl locks on the file."""
-        if owner is None or not self._manager.concerns_file(file.inode):
+        if owner is None or not self._holdings.concerns_file(file.inode):
             return []
         holder = Holder(file.inode, LockKind.RANGE, owner)
-        return [holder] if self._manager.concerns(holder) else []
+        return [holder] if self._holdings.concerns(holder) else []
 
     def at_release(self, handle: int, file: File) -> list[Holder]:
         """The locks that end with an open file description: flock(2) and F_OFD_SETLK. The kernel
         does not report them. (Processes that held other locks through it lost them when they closed
         it.)"""
-        return self._manager.known.through(file.inode, handle)
+        return self._holdings.known.through(file.inode, handle)
 
     async def unlock_all(self, file: File, holders: list[Holder]) -> None:
         """Release locks. Raises TideError if written data could not be stored."""

@@ -282,7 +282,7 @@ class FileOperations:
     async def _when_session_confirmed(self, again: Callable[[], MaybeAwaitable[T]]) -> T:
         """Call ``again`` once it is known whether the session, with its locks on the file, still
         exists."""
-        await self._session_locks.manager.confirm_session()
+        await self._session_locks.holdings.confirm_session()
         return await settled(again())
 
     # --- flush, fsync and release

@@ -23,7 +23,7 @@ from ..file_io.writer import Writer
 from ..leases import recall_phases
 from ..leases.recall_phases import RecallAction, RecallPhase, RecallState
 from ..leases.table import LeaseState
-from ..locks.manager import LockManager
+from ..locks.manager import Holdings
 from ..modlog.log import WriteBackLog
 from ..modlog.tails import Tails
 from ..modlog.write_back import WriteBack
@@ -75,7 +75,7 @@ class Recalls:
         changes: WriteBackLog,
         tails: Tails,
         writer: Writer,
-        locks: LockManager,
+        locks: Holdings,
     ) -> None:
         self._clock = clock
         self._nursery = nursery

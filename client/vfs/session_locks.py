@@ -20,7 +20,7 @@ from ..file_io.deferred import DeferredWrites
 from ..file_io.file import File
 from ..file_io.file_table import FileTable
 from ..file_io.writer import Writer
-from ..locks.manager import LockManager
+from ..locks.manager import Holdings, LockManager
 from ..modes import Mode
 from ..servers.interface import LockOwner
 from ..servers.session import fenced
@@ -66,9 +66,17 @@ class SessionLocks:
         self._processes = open_files.processes
         self.on_loss: list[Callable[[], None]] = []
         """Called when locks are lost."""
+        self.holdings = Holdings(
+            backend.meta,
+            backend.nursery,
+            self._write_lease_number,
+            self._changed,
+            backend.timeout_ms,
+        )
         self.manager = LockManager(
             backend.meta,
             backend.nursery,
+            self.holdings,
             self._write_lease_number,
             self._changed,
             self._lost,
@@ -82,6 +90,7 @@ class SessionLocks:
             deferred_writes,
             metadata.attributes,
             self.manager,
+            self.holdings,
             leases.acquire_write_lease,
             self.lock_granted,
         )
@@ -102,14 +111,14 @@ class SessionLocks:
             await self._writer.pusher.renew_grants(file)
 
     def _changed(self, inode: int) -> None:
-        self._processes.unlocked(inode, self.manager.held.holds)
-        if inode not in self.manager.known.files:
+        self._processes.unlocked(inode, self.holdings.held.holds)
+        if inode not in self.holdings.known.files:
             self._processes.ended(inode)
         file = self._files.peek(inode)
         if file is None:
             return
-        token = self.manager.held.token(inode)
-        file.locks = file.locks.held(self.manager.session, token)
+        token = self.holdings.held.token(inode)
+        file.locks = file.locks.held(self.holdings.session, token)
 
     # --- the session
 
@@ -193,7 +202,7 @@ class SessionLocks:
     # --- locks while the mount is offline (HeldLocks)
 
     def held(self) -> list[SetLock]:
-        return self.manager.requests()
+        return self.holdings.requests()
 
     def wanted(self) -> list[SetLock]:
         return self.manager.wanted()

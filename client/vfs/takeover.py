@@ -31,8 +31,8 @@ async def drain(core: Core) -> None:
     for file in core.files.modified():
         await core.writer.write_back(file)
     await core.locks.appender.finish_all()
-    for inode in list(core.locks.manager.released):
-        await core.locks.manager.report_released(inode)
+    for inode in list(core.locks.holdings.released):
+        await core.locks.holdings.report_released(inode)
     await core.write_back.flush()
     if core.closes is not None:
         await core.closes.finish()

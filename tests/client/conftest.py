@@ -578,7 +578,7 @@ def show_parts(vfs):
         readings=metadata.atime_updates,
         files=core.files,
         open_files=core.open_files,
-        locks=core.locks.manager,
+        locks=core.locks.holdings,
         appender=core.locks.appender,
         writer=core.writer,
         reader=core.reader,
