@@ -2,7 +2,7 @@
 
 from enum import IntEnum
 
-from .messages.base import Message, Since2
+from .messages.base import Message
 from .replicated_limits import WRITE_AGE_MAX_MS
 
 MODE_XATTR = b"user.tidefs.mode"
@@ -89,7 +89,7 @@ class Attributes(Message):
     data_version: int
     has_xattrs: bool = True  # False: it has neither extended attributes nor an access control list
     caching: str = ""  # the consistency mode that was set for this directory, or a referral mark
-    content_version: Since2[int] = 0
+    content_version: int = 0
     """Of a file: the data version of the last change of its contents. Later data versions only
     invalidate caches. 0: not stated, as for changes before cluster version 4."""
 

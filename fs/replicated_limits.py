@@ -1,9 +1,8 @@
 """The limits of the replicated state machine, which must be equal on all members.
 
-Members of two releases apply the same log. If a limit differed, one member would reject an entry
-that another applies. These values therefore never change. A new value gets a new name, and takes
-effect with a new cluster version (``metaserver/state/versions.py``). ``limits.py`` re-exports these
-names for all other code.
+Later releases replay the same log. If a limit differed, one would reject an entry that another has
+applied. So a value changes only with a new cluster version, and `metaserver/upgrade/` keeps the old
+one. ``limits.py`` re-exports these names for all other code.
 """
 
 _KIB = 1024

@@ -16,9 +16,10 @@ from itertools import islice, takewhile
 from typing import Any, NamedTuple, TypeAlias
 
 from ...fs.attributes import Attributes, Kind
+from ...fs.codec import convert
 from ...fs.errors import Code, TideError
 from ...fs.limits import COMPOUND_STEPS_MAX, NAME_MAX_BYTES, PATH_MAX_BYTES, SYMLINKS_FOLLOWED_MAX
-from ...fs.messages.base import Request, from_wire, to_wire
+from ...fs.messages.base import Request, to_wire
 from ...fs.messages.meta import CURRENT, Compound, EntryReply, GetAttributes, Lookup, Node, Step
 from ...fs.permissions import SEARCH
 from ..servers.future import settled
@@ -337,12 +338,12 @@ async def _look_up(
         return (await settled(cluster.vfs.getattr(directory, None))).attributes, deque()
     first, *others = reply.outcomes[: len(steps)]
     found: _Run = deque(
-        cluster.with_local_writes(from_wire(EntryReply, outcome.fields).attributes)
+        cluster.with_local_writes(convert(EntryReply, outcome.fields).attributes)
         for outcome in others
     )
     if reply.code == Code.NO_ENTRY:
         found.append(None)
-    return from_wire(Node, first.fields).attributes, found
+    return convert(Node, first.fields).attributes, found
 
 
 def _names_in(path: bytes) -> list[bytes]:

@@ -16,8 +16,9 @@ from typing import Any, NamedTuple
 import trio
 from msgspec.structs import replace
 
+from ...fs.codec import convert
 from ...fs.errors import TideError
-from ...fs.messages.base import Request, from_wire, to_wire
+from ...fs.messages.base import Request, to_wire
 from ...fs.messages.meta import Compound, GetLayout, Layout, ReportFailure, Step
 from ..servers.interface import MetaServers
 from .sender import BatchSender
@@ -86,7 +87,7 @@ class ChunksAhead:
             reply = await self._meta.call(_compound(requests))
         except TideError:
             return None
-        layouts = [from_wire(Layout, outcome.fields) for outcome in reply.outcomes]
+        layouts = [convert(Layout, outcome.fields) for outcome in reply.outcomes]
         for ahead, layout in zip(requests[1:], layouts[1:], strict=False):
             self._reserved[ahead.inode] = _Reserved(ahead, session, layout)
             self._meta.reserved(ahead.inode, 0, layout.chunks[0].handle)

@@ -8,9 +8,10 @@ from contextlib import suppress
 import trio
 from msgspec.structs import replace
 
+from ...fs.codec import convert
 from ...fs.errors import TideError
 from ...fs.limits import COMPOUND_STEPS_MAX
-from ...fs.messages.base import from_wire, to_wire
+from ...fs.messages.base import to_wire
 from ...fs.messages.meta import Compound, GetLayout, Layout, Outcome, Step
 from ..servers.interface import MetaServers
 from .log import Record, Stage, Staged
@@ -49,7 +50,7 @@ class Staging:
             await group.done.wait()
         else:
             await self._fetch(group)
-        return from_wire(Layout, group.outcomes[at].fields) if at < len(group.outcomes) else None
+        return convert(Layout, group.outcomes[at].fields) if at < len(group.outcomes) else None
 
     async def _fetch(self, group: _Layouts) -> None:
         try:

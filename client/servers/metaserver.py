@@ -30,12 +30,12 @@ from typing import Any, TypeVar, cast
 
 import trio
 
-from ...fs.codec import Buffer
+from ...fs.codec import Buffer, convert
 from ...fs.discovery.members import Readdress
 from ...fs.discovery.members_file import MembersFile
 from ...fs.errors import Code, TideError
 from ...fs.limits import BACKOFF_MAX_MS, MOUNT_CONNECT_TIMEOUT_MS, RELEASE_BATCH_MS, RELEASES_MAX
-from ...fs.messages.base import Done, Message, Request, from_wire, reply_type
+from ...fs.messages.base import Done, Message, Request, reply_type
 from ...fs.messages.meta import (
     CloseSession,
     CreateUnnamed,
@@ -759,4 +759,4 @@ def _outcome_of(request: Request[Any], stored: StoredReply) -> Message | TideErr
     """The reply to a change of an expired session; None: it was not executed."""
     if stored.code:
         return TideError(Code(stored.code), type(request).__name__)
-    return None if stored.fields is None else from_wire(reply_type(type(request)), stored.fields)
+    return None if stored.fields is None else convert(reply_type(type(request)), stored.fields)

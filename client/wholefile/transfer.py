@@ -17,11 +17,10 @@ import msgspec
 import trio
 
 from ...fs.attributes import Attributes
-from ...fs.codec import Buffer
+from ...fs.codec import Buffer, convert
 from ...fs.concurrent_calls import each
 from ...fs.errors import Code, TideError
 from ...fs.limits import CHUNK_BYTES, CONTAINER_PIECES_IN_FLIGHT, INLINE_MAX_BYTES, SPARSE_MIN_BYTES
-from ...fs.messages.base import from_wire
 from ...fs.messages.meta import (
     CreateUnnamed,
     GetReply,
@@ -169,7 +168,7 @@ class Transfers:
                 raise InDoubtError(error.code, error.detail, data=error.data) from error
             if stored.fields is None:
                 raise
-            return from_wire(Node, stored.fields)
+            return convert(Node, stored.fields)
 
     async def _publish_inline(
         self, request: Publish, container: Container, session: int | None

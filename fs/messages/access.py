@@ -2,7 +2,7 @@
 
 import msgspec
 
-from .base import Done, Message, Request, Since2, StrictMessage, method
+from .base import Done, Message, Request, method
 from .hello import METASERVER
 from .meta import Change
 
@@ -11,7 +11,7 @@ OWNER = 0
 """The access number of the holder of the authority's key. This access cannot be revoked."""
 
 
-class Access(StrictMessage):
+class Access(Message):
     """The access record of an enrolled machine. ``number`` is also in the machine's certificate.
 
     ``volume``: the inode of the only volume that the machine may use; 0: the whole tree. A negative
@@ -102,10 +102,10 @@ class Enrolled(Message):
     volume: int = 0
     read_only: bool = False
     servers: list[tuple[str, int]] = msgspec.field(default_factory=list)
-    uid: Since2[int | None] = None
+    uid: int | None = None
     """None: this field and the following ones are unknown."""
-    groups: Since2[tuple[int, ...]] = ()
-    until_s: Since2[int] = 0
+    groups: tuple[int, ...] = ()
+    until_s: int = 0
 
 
 class Identified(Message):

@@ -14,7 +14,7 @@ with NO_CAPABILITY.
 
 from typing import NamedTuple
 
-from .base import Done, Message, Request, Since2, method
+from .base import Done, Message, Request, method
 from .disks import ScrubStatus
 from .health import InternalErrors
 from .locations import ServerAddress
@@ -87,10 +87,10 @@ class WriteChunk(Request[Written]):
     sync: bool = False
     also: tuple[tuple[int, int], ...] = ()
     capability: bytes = b""
-    identity: Since2[int] = 0
+    identity: int = 0
     """Unless 0, each replica retains a receipt, and refuses reads of the data (OUT_OF_ORDER) until
     the rest of the chain has it."""
-    end: Since2[SyncedEnd | None] = None
+    end: SyncedEnd | None = None
     """Only with ``sync``. Each replica stores the end durably before it replies, but never before
     the data is durable, and only while the chunk still has ``version``."""
 
@@ -194,7 +194,7 @@ class BlockSums(Message):
 
     length: int
     lost: int
-    end: Since2[SyncedEnd | None] = None
+    end: SyncedEnd | None = None
 
 
 @method(0x0206)
@@ -290,7 +290,7 @@ class SetVersion(Request[Done]):
     version_min: int
     version: int
     cut: int
-    only_if_clean: Since2[bool] = False
+    only_if_clean: bool = False
     """OUT_OF_ORDER if the replica is not clean. A new version makes it clean."""
 
 
@@ -329,7 +329,7 @@ class ChunkDigest(Message):
     """A checksum of a chunk: equal for equal data, and almost never equal for different data."""
 
     digest: int
-    newest_write: Since2[tuple[int, int]] = (0, 0)
+    newest_write: tuple[int, int] = (0, 0)
     """The version and the serial number of the newest receipt."""
 
 
@@ -454,7 +454,7 @@ class Registered(Message):
     keys: Keys | None = None
     floor: int = 0
     retired: tuple[bytes, ...] = ()
-    later_generation: Since2[int] = 0
+    later_generation: int = 0
     """Unless 0, the server is *not* registered, because it has had this generation before."""
 
 
@@ -468,9 +468,9 @@ class Register(Request[Registered]):
     total_bytes: int
     free_bytes: int
     labels: tuple[str, ...] = ()
-    generation: Since2[int | None] = None
+    generation: int | None = None
     """See `chunkserver/generation.py`. None: the leader checks none."""
-    release: Since2[str] = ""
+    release: str = ""
     """That of the sender (`fs/releases.py`)."""
 
 
@@ -497,13 +497,13 @@ class Heartbeat(Request[Done]):
     total_bytes: int
     free_bytes: int
     wall_ns: int = 0
-    internal_errors: Since2[InternalErrors | None] = None
-    generation: Since2[int] = 0
-    lacks_inodes: Since2[bool] = False
+    internal_errors: InternalErrors | None = None
+    generation: int = 0
+    lacks_inodes: bool = False
     """Whether a lack of inodes leaves no disk for new replicas."""
-    unindexed_chunks: Since2[int] = 0
+    unindexed_chunks: int = 0
     """How many chunks the report still lacks, because their headers must be read first."""
-    scrubs: Since2[tuple[ScrubStatus, ...]] = ()
+    scrubs: tuple[ScrubStatus, ...] = ()
 
 
 @method(0x0243)

@@ -2,7 +2,7 @@
 
 from enum import StrEnum
 
-from .base import Done, Message, Request, Since2, method
+from .base import Done, Message, Request, method
 
 
 class ChunkserverState(StrEnum):
@@ -26,7 +26,7 @@ class Chunkserver(Message):
     total_bytes: int
     free_bytes: int
     chunks: int
-    release: Since2[str] = ""  # empty while it is down
+    release: str = ""  # empty while it is down
 
 
 class Chunkservers(Message):
@@ -65,7 +65,7 @@ class ForgetChunkservers(Request[Done]):
 
     servers: list[int]
     check_only: bool = False
-    accept_loss: Since2[bool] = False
+    accept_loss: bool = False
 
 
 class DownChunkservers(Message):

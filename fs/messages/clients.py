@@ -1,6 +1,6 @@
 """Requests about client sessions, from commands to the leader (method numbers 0x0c1., 0x0cc.)."""
 
-from .base import Done, Message, Request, Since2, method
+from .base import Done, Message, Request, method
 
 CLIENTS_LISTED_MAX = 200
 """The most sessions in one reply, which then fits a frame and takes a few milliseconds to build."""
@@ -32,10 +32,10 @@ class ClientSession(Message):
     open_files: int
     ending: bool
     lease_left_ms: int
-    silent: Since2[bool] = False
-    held_bytes: Since2[int] = 0
-    protected_ms: Since2[int] = 0
-    release: Since2[str] = ""  # empty: not known to this leader
+    silent: bool = False
+    held_bytes: int = 0
+    protected_ms: int = 0
+    release: str = ""  # empty: not known to this leader
 
 
 class ClientSessions(Message):

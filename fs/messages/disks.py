@@ -6,7 +6,7 @@ stores its disks itself; the replicated state has no record of them.
 
 from enum import StrEnum
 
-from .base import Message, Request, Since2, method
+from .base import Message, Request, method
 
 
 class DiskState(StrEnum):
@@ -47,7 +47,7 @@ class DiskStatus(Message):
     free_bytes: int
     stored_bytes: int
     chunks: int
-    lacks_inodes: Since2[bool] = False
+    lacks_inodes: bool = False
 
 
 class ScrubStatus(Message):
@@ -127,7 +127,7 @@ class ApplyToDisk(Request[Disks]):
 
     action: str
     path: str
-    in_service: Since2[tuple[tuple[int, str], ...]] = ()
+    in_service: tuple[tuple[int, str], ...] = ()
 
 
 # --- chunkserver to leader ---------------------------------------------------------------------

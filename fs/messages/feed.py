@@ -11,7 +11,7 @@ import msgspec
 
 from ..attributes import Kind
 from ..permissions import SUPERUSER
-from .base import Done, Message, Notice, Request, Since2, method
+from .base import Done, Message, Notice, Request, method
 from .meta import Change
 
 FEED_XATTR = b"system.tidefs.feed."
@@ -75,7 +75,7 @@ class FeedOpened(Message):
 
     volume: int
     cursor: str
-    is_late: Since2[bool] = False
+    is_late: bool = False
 
 
 @method(0x0C80)

@@ -23,14 +23,14 @@ lease until every session that may hold leases from its predecessor has resumed 
 import msgspec
 
 from ..attributes import Attributes
-from .base import Message, Request, Since2, method
+from .base import Message, Request, method
 from .meta import Grant, Node
 
 
 class Returned(Message):
     """The answer to the ``Recall`` of this generation."""
 
-    generation: Since2[int] = 0
+    generation: int = 0
 
 
 @method(0x0170)
@@ -43,7 +43,7 @@ class Recall(Request[Returned]):
     """
 
     inodes: list[int]
-    generation: Since2[int] = 0
+    generation: int = 0
 
 
 class Scope(Message):
@@ -59,9 +59,9 @@ class Claimed(Node):
     volume and under no quota."""
 
     scope: Scope | None = None
-    has_appender: Since2[bool] = False
+    has_appender: bool = False
     """Whether another session holds the append lock, which this client should then respect."""
-    shared_ms: Since2[int] = 0
+    shared_ms: int = 0
     """How much longer the directory counts as shared, because another client has changed it."""
 
 
@@ -84,7 +84,7 @@ class Nodes(Message):
     attributes: list[Attributes]
     leased: Grant = False
     scopes: list[Scope] = msgspec.field(default_factory=list)
-    shared: Since2[list[tuple[int, int]]] = msgspec.field(default_factory=list)
+    shared: list[tuple[int, int]] = msgspec.field(default_factory=list)
 
 
 class Contents(Message):
@@ -130,7 +130,7 @@ class Confirm(Request[Nodes]):
     """
 
     inodes: list[int]
-    watches: Since2[bool] = False
+    watches: bool = False
 
 
 class Downgraded(Message):
@@ -147,4 +147,4 @@ class Downgrade(Request[Downgraded]):
     retains its caches, and only the leases in active use must be recalled.
     """
 
-    generation: Since2[int] = 0
+    generation: int = 0

@@ -1,6 +1,6 @@
 """Locations: servers with their addresses, and chunks with their replicas."""
 
-from .base import Message, Since2
+from .base import Message
 
 
 class ServerAddress(Message):
@@ -19,7 +19,7 @@ class ChunkLocation(Message):
     version: int
     replicas: list[ServerAddress]
     fresh: bool  # reserved and not yet committed: it may not exist on any chunkserver
-    prefix_bytes: Since2[int] = 0
+    prefix_bytes: int = 0
     """If ``replicas`` is empty only because a truncation could not be applied, as to a shared chunk
     on full disks: the length of the valid data on ``prefix_replicas``. Zeros follow it."""
-    prefix_replicas: Since2[tuple[ServerAddress, ...]] = ()
+    prefix_replicas: tuple[ServerAddress, ...] = ()

@@ -12,7 +12,7 @@ section 2.4). Writes carry it, and a chunkserver refuses a token that is older t
 from enum import IntEnum
 
 from ..attributes import Attributes
-from .base import Done, Message, Notice, Request, Since2, method
+from .base import Done, Message, Notice, Request, method
 from .meta import Change
 
 
@@ -45,7 +45,7 @@ class LockAnswer(Message):
     ticket: int
     attributes: Attributes
     after_loss: bool
-    generation: Since2[int] = 0
+    generation: int = 0
 
 
 @method(0x0160)
@@ -128,8 +128,8 @@ class Lock(Message):
     host: str  # the host of the session
     token: int
     ticket: int
-    is_silent: Since2[bool] = False  # the lock ends as soon as another session needs it
-    is_protected: Since2[bool] = False  # but not yet for the request of a reader
+    is_silent: bool = False  # the lock ends as soon as another session needs it
+    is_protected: bool = False  # but not yet for the request of a reader
 
 
 class LockList(Message):

@@ -13,7 +13,7 @@ import msgspec
 
 from ..attributes import Attributes, Kind
 from ..ids import ROOT
-from .base import Done, Embedded, Message, Request, Since2, method
+from .base import Done, Embedded, Message, Request, method
 from .disks import ScrubStatus
 from .health import Alert, InternalErrors, RepairProgress
 from .locations import ChunkLocation
@@ -133,7 +133,7 @@ class Space(Message):
     by_quota: bool = False
     grows_soon: bool = False
     """The space of deleted files is about to be freed."""
-    quota_free_bytes: Since2[int] = -1
+    quota_free_bytes: int = -1
     """What the volume's quota leaves, even if the disks are full. -1: it has none."""
 
 
@@ -188,8 +188,8 @@ class ServerStatus(Message):
     total_bytes: int
     free_bytes: int
     chunks: int
-    release: Since2[str] = ""  # of a chunkserver that is up; a metaserver reports its own
-    scrubs: Since2[tuple[ScrubStatus, ...]] = ()  # of the disks of a chunkserver that is up
+    release: str = ""  # of a chunkserver that is up; a metaserver reports its own
+    scrubs: tuple[ScrubStatus, ...] = ()  # of the disks of a chunkserver that is up
 
 
 class Status(Message):
@@ -217,10 +217,10 @@ class Status(Message):
     """The findings of the health checks. Each is also a sentence in ``problems`` or ``notes``."""
     in_maintenance: list[int] = msgspec.field(default_factory=list)
     """The ids of the servers in maintenance."""
-    backup_bytes: Since2[int] = 0
+    backup_bytes: int = 0
     """Data that only the pins of metadata backups hold."""
-    has_referrals: Since2[bool] = False
-    repair: Since2[RepairProgress | None] = None
+    has_referrals: bool = False
+    repair: RepairProgress | None = None
     """None unless chunks are being re-replicated."""
 
 
@@ -236,7 +236,7 @@ class Lookup(Request[EntryReply]):
 
     parent: int
     name: bytes
-    pin: Since2[bool] = False
+    pin: bool = False
 
 
 @method(0x0102)
@@ -308,7 +308,7 @@ class Open(Request[Content]):
 
     inode: int
     known_data_version: int
-    writes: Since2[bool] = False
+    writes: bool = False
 
 
 @method(0x0109)
@@ -362,13 +362,13 @@ class GetLayout(Request[Layout]):
     write: bool
     volume: int = ROOT
     """The volume of a file that is not reported yet, which decides the number of replicas."""
-    grows_to: Since2[int] = 0
+    grows_to: int = 0
     """With ``write``: if the file is shorter than this size, the grant discards the data that other
     sessions have written past the end of the file. The Commit could expose that data."""
-    exclusive: Since2[bool] = False
+    exclusive: bool = False
     """With ``write``: the grant of an existing chunk is new, and ends before another session can
     write the chunk. IN_USE: another session may have uncommitted writes."""
-    nowait: Since2[bool] = False
+    nowait: bool = False
     """With ``write``: NO_REPLICA in place of UNAVAILABLE, which the sender would only repeat, if a
     chunk has no reachable replica although other chunks can be written."""
 
@@ -466,10 +466,10 @@ class OpenSession(Request[SessionOpened]):
     host: str
     pid: int
     leases: bool = False
-    retains_replies: Since2[bool] = False
-    reclaims: Since2[bool] = False
-    mount: Since2[int] = 0
-    release: Since2[str] = ""
+    retains_replies: bool = False
+    reclaims: bool = False
+    mount: int = 0
+    release: str = ""
     """That of the sender (`fs/releases.py`)."""
 
 
@@ -487,12 +487,12 @@ class ResumeSession(Request[Alive]):
     more: bool = False
     claims: list[int] = msgspec.field(default_factory=list)
     """The write leases to reclaim (see `leases.py`): those on inodes that are being written."""
-    reclaims: Since2[bool] = False
+    reclaims: bool = False
     """As in ``OpenSession``. A leader that has not been told uses the value at the opening, or
     True if that preceded cluster version 5."""
-    mount: Since2[int] = 0
+    mount: int = 0
     """As in ``OpenSession``."""
-    release: Since2[str] = ""
+    release: str = ""
 
 
 @method(0x0122)
@@ -504,9 +504,9 @@ class KeepAlive(Request[Alive]):
     """
 
     session: int
-    internal_errors: Since2[InternalErrors | None] = None
-    opened: Since2[tuple[int, ...]] = ()
-    closed: Since2[tuple[int, ...]] = ()
+    internal_errors: InternalErrors | None = None
+    opened: tuple[int, ...] = ()
+    closed: tuple[int, ...] = ()
 
 
 @method(0x0123)
@@ -522,7 +522,7 @@ class StoredReply(Message):
 
     is_known: bool
     fields: list[object] | None = None
-    code: Since2[int] = 0
+    code: int = 0
 
 
 @method(0x0124)
@@ -754,9 +754,9 @@ class Commit(Change[Node]):
     chunks: list[NewChunk]
     inline_base: int
     data_changed: bool  # bytes of existing chunks were overwritten
-    size_min: Since2[int] = 0
+    size_min: int = 0
     """With ``chunks``: LAYOUT_CHANGED if the file is shorter."""
-    written_ns: Since2[int | None] = None
+    written_ns: int | None = None
     """The time of the last write, for the ctime. Unlike ``mtime_ns``, never from utimensat(2)."""
 
 
@@ -848,5 +848,5 @@ class Publish(Change[Node]):
     size: int
     mtime_ns: int | None
     base: int
-    written_ns: Since2[int | None] = None
+    written_ns: int | None = None
     """As in ``Commit``."""

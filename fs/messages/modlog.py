@@ -20,7 +20,7 @@ import msgspec
 from ..attributes import Attributes
 from ..codec import convert
 from ..errors import Code, TideError
-from .base import METHODS, Embedded, Message, Since2, method
+from .base import METHODS, Embedded, Message, method
 from .meta import (
     Change,
     Commit,
@@ -99,7 +99,7 @@ class BatchedChange(Embedded, dict=True):
     payload_bytes: int = 0
     inode: int = 0
     base: int = 0
-    ancestors: Since2[tuple[Ancestor, ...]] = ()
+    ancestors: tuple[Ancestor, ...] = ()
 
     @cached_property
     def request(self) -> Change[Any]:
@@ -161,7 +161,7 @@ class Reintegrated(Message):
 
     refused: list[Refused]
     versions: list[tuple[int, int, int]]
-    is_disk_full: Since2[bool] = False
+    is_disk_full: bool = False
 
 
 @method(0x0150)
@@ -174,7 +174,7 @@ class BeginLog(Change[LogBegun]):
     """
 
     ended: int
-    is_durable: Since2[bool] = False
+    is_durable: bool = False
 
 
 @method(0x0151)
@@ -200,5 +200,5 @@ class Reintegrate(Change[Reintegrated]):
     changes: list[BatchedChange]
     overwritten: list[int] = msgspec.field(default_factory=list)
     closes: list[BatchedClose] = msgspec.field(default_factory=list)
-    guards: Since2[list[Guard] | None] = None
-    needs_leases: Since2[bool] = False
+    guards: list[Guard] | None = None
+    needs_leases: bool = False

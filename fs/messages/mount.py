@@ -8,7 +8,7 @@ Long lists are paginated. A request names the last known number, initially 0, an
 items that follow. ``end`` marks the last page.
 """
 
-from .base import Done, Message, Request, Since2, method
+from .base import Done, Message, Request, method
 
 
 class ConnectionStatus(Message):
@@ -43,12 +43,12 @@ class ConnectionStatus(Message):
     damaged on this machine."""
     obstacle: str = ""
     """Why changes cannot be sent although a metaserver answers."""
-    paused: Since2[str] = ""
+    paused: str = ""
     """The file and the error, for each volume whose changes wait for space or quota."""
-    only_paused: Since2[bool] = False
+    only_paused: bool = False
     """All changes wait for that, and none is being tried. In the reply to FlushLog, it is enough
     that those do that were made before the flush began."""
-    later_changes: Since2[int] = 0
+    later_changes: int = 0
     """In the reply to FlushLog, how many of ``changes`` were made after the flush began."""
 
 
@@ -69,7 +69,7 @@ class OrderConnection(Request[ConnectionStatus]):
 class FlushLog(Request[ConnectionStatus]):
     """Send the present changes without the delay of a weak connection."""
 
-    continues: Since2[bool] = False
+    continues: bool = False
     """Begin no new flush, but report on the latest one."""
 
 
@@ -97,7 +97,7 @@ class ListSyncedOpen(Request[OpenPaths]):
     """Open files below a directory with writes that are synced locally and not published."""
 
     directory: int
-    unsynced_too: Since2[bool] = False
+    unsynced_too: bool = False
 
 
 class Statistics(Message):
@@ -231,11 +231,11 @@ class ConflictState(Message):
     """The conflict record has only paths, and no versions."""
     has_own_work: bool = False
     """``name`` has a file that was written on this machine under another name."""
-    has_shared_work: Since2[bool] = False
+    has_shared_work: bool = False
     """``copy`` is, or contains, something that this machine has only moved."""
-    wrapper: Since2[Located | None] = None
+    wrapper: Located | None = None
     """The directory in a remote repository that holds ``copy``."""
-    has_later_work: Since2[bool] = False
+    has_later_work: bool = False
     """``name`` is a repository that has changed since the conflict, as by a merge of ``copy``."""
 
 
@@ -266,7 +266,7 @@ class ChangeNames(Request[NamesChanged]):
     versions. Otherwise LAYOUT_CHANGED. ``unchanged``: further names to check."""
 
     changes: list[NameChange]
-    unchanged: Since2[tuple[Located, ...]] = ()
+    unchanged: tuple[Located, ...] = ()
 
 
 class Children(Message):
@@ -362,7 +362,7 @@ class Walk(Message):
     """Whether this walk made the comparison at ``checked_ns``."""
     outdated: int = 0
     """The number of files that the last comparison left cached in an older version."""
-    referrals: Since2[tuple[str, ...]] = ()
+    referrals: tuple[str, ...] = ()
     """The first paths at which the walk has left out a volume of another cluster."""
 
 

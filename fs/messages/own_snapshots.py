@@ -5,7 +5,7 @@ request of `snapshots.py` that it builds itself. So a sender chooses neither a f
 of a schedule. ``uid`` is the user on whose behalf a request is sent; 0 may change any directory.
 """
 
-from .base import Done, Message, Request, Since2, method
+from .base import Done, Message, Request, method
 from .snapshots import Snapshot
 
 NONCE_BYTES = 16
@@ -32,7 +32,7 @@ class CreateOwnSnapshot(Request[Snapshot]):
     uid: int
     name: bytes
     nonce: bytes
-    is_temporary: Since2[bool] = False
+    is_temporary: bool = False
 
 
 @method(0x0721)

@@ -7,7 +7,7 @@ here.
 
 from typing import TypeAlias
 
-from .base import Done, Message, Notice, Request, Since2, method
+from .base import Done, Message, Notice, Request, method
 from .health import InternalErrors
 from .locations import ServerAddress
 
@@ -113,7 +113,7 @@ class HeartbeatReply(Notice):
     last_index: int
     vote_timeout_ms: int = 0
     wall_ns: int = 0
-    internal_errors: Since2[InternalErrors | None] = None
+    internal_errors: InternalErrors | None = None
 
 
 @method(0x0407)
@@ -222,9 +222,9 @@ class MemberStatus(Message):
     # On a leader, for each member: (server, match index, ms since its last reply or -1).
     lag: list[tuple[int, int, int]]
     spare_bytes: int = 0  # free space until changes are refused; negative while they are refused
-    has_lost_records: Since2[bool] = False  # its log lacks records that it has acknowledged
-    lacks_inodes: Since2[bool] = False  # on its disk
-    release: Since2[str] = ""  # see fs/releases.py
+    has_lost_records: bool = False  # its log lacks records that it has acknowledged
+    lacks_inodes: bool = False  # on its disk
+    release: str = ""  # see fs/releases.py
 
 
 @method(0x0420)
@@ -243,7 +243,7 @@ class Digest(Message):
 class GetDigest(Request[Digest]):
     """Compute the checksum of the whole state. This takes long; any member answers."""
 
-    at_landmark: Since2[bool] = False
+    at_landmark: bool = False
     """Wait for the first entry of the next second, so that busy members choose the same entry."""
 
 

@@ -1,6 +1,6 @@
 """Backups of the metadata, and recovery from the loss of a majority (method numbers 0x0c4.)."""
 
-from .base import Done, Message, Request, Since2, method
+from .base import Done, Message, Request, method
 
 RECOVERY_HOLD = "RECOVERY_HOLD"
 """The name of the health check that lasts until ``AcceptRecovery``."""
@@ -25,7 +25,7 @@ class ReadBackup(Request[BackupPiece]):
 
     run: int
     piece: int
-    pin_timeout_ms: Since2[int] = 15_000
+    pin_timeout_ms: int = 15_000
 
 
 @method(0x0C41)
@@ -33,7 +33,7 @@ class RecordBackup(Request[Done]):
     """A backup is complete and on stable storage: the leader records the time, and ends the pins
     of earlier backups. ``run`` 0: the backup that began last."""
 
-    run: Since2[int] = 0
+    run: int = 0
 
 
 @method(0x0C45)

@@ -1,6 +1,6 @@
 """Snapshots of directories, and the trash (method numbers 0x07..)."""
 
-from .base import Done, Message, Request, Since2, method
+from .base import Done, Message, Request, method
 from .meta import Change
 
 
@@ -99,7 +99,7 @@ class ListChanges(Request[Changes]):
     since: int
     until: int
     behind: bytes = b""
-    exact: Since2[bool] = False
+    exact: bool = False
     """Also list directories with another mtime or consistency mode, and files with other chunks,
     whose writes may be uncommitted. Ignore unlisted extended attributes."""
 

@@ -6,7 +6,7 @@ size until the tail is closed, either by its writer or by the leader, which reco
 the replicas. `docs/design/synced-appends.md` has the design.
 """
 
-from .base import Message, Request, Since2, method
+from .base import Message, Request, method
 from .meta import Change, NewChunk
 
 
@@ -58,5 +58,5 @@ class GetKeptTail(Request[KeptTail]):
 
     inode: int
     token: int
-    nowait: Since2[bool] = False
+    nowait: bool = False
     """NO_REPLICA in place of BUSY if the recovery waits for chunkservers."""

@@ -1,6 +1,6 @@
 """The recursive size of a directory, for `tidefs du`."""
 
-from .base import Message, Request, Since2, method
+from .base import Message, Request, method
 
 
 class TreeTotals(Message):
@@ -15,7 +15,7 @@ class TreeTotals(Message):
     files: int
     directories: int
     exact: bool
-    referrals: Since2[int] = 0
+    referrals: int = 0
     """The number of referrals below the directory, whose files the totals omit."""
 
 

@@ -6,7 +6,7 @@ never leave it. It is identified by the inode number of its root.
 
 from enum import IntEnum
 
-from .base import Done, Message, Request, Since2, method
+from .base import Done, Message, Request, method
 from .meta import Change
 
 ROOT_VOLUME = "root"
@@ -74,14 +74,14 @@ class Volume(Message):
     stored_bytes: int
     inodes: int
     removed: bool
-    trash_s: Since2[int | None] = None
+    trash_s: int | None = None
     """In ``Volumes`` only: the trash retention, if the volume has its own."""
-    state: Since2[VolumeState] = VolumeState.ACTIVE
+    state: VolumeState = VolumeState.ACTIVE
     """In ``Volumes`` only, like the following fields."""
-    role: Since2[Role] = Role.ACTIVE
-    partner: Since2[OtherCluster | None] = None
+    role: Role = Role.ACTIVE
+    partner: OtherCluster | None = None
     """The other cluster of the last mirror command that has concerned the volume."""
-    rival: Since2[OtherCluster | None] = None
+    rival: OtherCluster | None = None
     """A cluster in which a copy of this active volume was found to be active too."""
 
 

@@ -45,15 +45,7 @@ from ..limits import (
     SEND_BACKLOG_BUSY_BYTES,
     WAITING_CALLS_MAX,
 )
-from ..messages.base import (
-    METHODS,
-    Message,
-    Notice,
-    Request,
-    from_wire,
-    reply_type,
-    to_wire,
-)
+from ..messages.base import METHODS, Message, Notice, Request, reply_type, to_wire
 from ..messages.hello import CLIENT, Hello, Welcome
 from .frames import EMPTY, Frame, encode
 from .handshake import Identity, check_welcome, describe, explained, shown, welcome
@@ -409,13 +401,13 @@ class Connection:
         if self.state is _OPEN and what in (HELLO, WELCOME):
             return  # a duplicate
         if what == HELLO and self._identity is not None:
-            hello = from_wire(Hello, fields)
+            hello = convert(Hello, fields)
             answer = welcome(self._identity, hello)
             self._put(encode((WELCOME, to_wire(answer))))
             self.follows_progress = hello.role == CLIENT
             self._open(hello)
         elif what == WELCOME and self._hello is not None:
-            answer = from_wire(Welcome, fields)
+            answer = convert(Welcome, fields)
             check_welcome(self._hello, answer, self._expected_role)
             self._credits = self._serving_max = answer.credits
             self._open(answer)
@@ -439,7 +431,7 @@ class Connection:
             self.send_queued()
         outcome: object
         try:
-            outcome = from_wire(reply_type(type(call.request)), fields)
+            outcome = convert(reply_type(type(call.request)), fields)
         except TideError as error:
             outcome = error.copy(f"the reply of {self.name}: {error.detail}")
         call.sink(outcome, payload)
@@ -469,7 +461,7 @@ class Connection:
             self._send_error(number, TideError(Code.UNKNOWN_METHOD, f"method {shown(method)}"))
             return None
         try:
-            request = from_wire(kind, fields)
+            request = convert(kind, fields)
             wanted = convert(Mutation, mutation) if mutation else None
         except TideError as error:
             self._send_error(number, error)
@@ -482,7 +474,7 @@ class Connection:
         if kind is None or not issubclass(kind, Notice):
             raise BadNoticeError(Code.UNKNOWN_METHOD, f"method {shown(method)} is not a notice")
         try:
-            return ReceivedRequest(NO_NUMBER, from_wire(kind, fields), payload, None)
+            return ReceivedRequest(NO_NUMBER, convert(kind, fields), payload, None)
         except TideError as error:
             raise BadNoticeError(error.code, error.detail) from None
 

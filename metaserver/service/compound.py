@@ -10,10 +10,10 @@ from typing import Any
 import msgspec
 
 from ...fs.attributes import Attributes
-from ...fs.codec import Buffer
+from ...fs.codec import Buffer, convert
 from ...fs.errors import Code, TideError
 from ...fs.limits import COMPOUND_STEPS_MAX
-from ...fs.messages.base import METHODS, Message, Request, from_wire
+from ...fs.messages.base import METHODS, Message, Request
 from ...fs.messages.meta import CURRENT, Change, Compound, CompoundReply, Outcome, Step
 from ..state.read_requests import Answer
 
@@ -91,7 +91,7 @@ class Execution:
         for at, name in enumerate(kind.__struct_fields__[: len(fields)]):
             if name in _INODE_FIELDS and fields[at] == CURRENT:
                 fields[at] = self._current
-        return from_wire(kind, fields)
+        return convert(kind, fields)
 
     def _note(self, answer: Answer) -> None:
         message = answer.message

@@ -6,7 +6,7 @@ from ...fs.codec import pack
 from ...fs.messages import referrals
 from ...fs.messages.access import Access
 from ...fs.messages.authority import KeyRecord, Phase
-from ...fs.messages.base import METHODS, Done, Message, Request, Since2, method, to_wire
+from ...fs.messages.base import METHODS, Done, Message, Request, method, to_wire
 from ...fs.messages.meta import Change, SessionOpened
 from ...fs.messages.raft import Configuration
 from ...fs.messages.tails import KeptTail
@@ -75,8 +75,8 @@ class StartSession(Request[SessionOpened]):
     host: str
     pid: int
     leases: bool = False
-    retains_replies: Since2[bool] = False
-    ends_with_lease: Since2[bool] = False
+    retains_replies: bool = False
+    ends_with_lease: bool = False
 
 
 @method(0x0390)
@@ -101,8 +101,8 @@ class SilenceSession(Request[Done]):
 
     session: int
     open_inodes: list[int]
-    protects: Since2[bool] = False
-    leased_volumes: Since2[tuple[int, ...]] = ()
+    protects: bool = False
+    leased_volumes: tuple[int, ...] = ()
 
 
 @method(0x03A1)
@@ -164,7 +164,7 @@ class GrantChunk(Request[Done]):
     handle: int
     version: int
     cut: int
-    writer: Since2[int] = 0
+    writer: int = 0
     """The session that gets the grant, as for AddWriter. 0: none, or not recorded in an old log."""
 
 
@@ -412,7 +412,7 @@ class PurgeHour(Request[Done]):
 
     volume: int
     hour: int
-    only: Since2[tuple[tuple[int, int], ...]] = ()
+    only: tuple[tuple[int, int], ...] = ()
 
 
 @method(0x0330)
@@ -466,7 +466,7 @@ class NoteBackup(Request[Done]):
     """Record the time of this entry as the time of the last backup, and end the pins before that of
     ``run``; 0: before the newest."""
 
-    run: Since2[int] = 0
+    run: int = 0
 
 
 @method(0x0362)

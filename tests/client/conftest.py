@@ -24,11 +24,11 @@ from tidefs.client.vfs.core import Environment
 from tidefs.client.vfs.emulation import NoEmulation
 from tidefs.client.wholefile.opening import open_containers
 from tidefs.fs.attributes import Kind
-from tidefs.fs.codec import pack, unpack
+from tidefs.fs.codec import convert, pack, unpack
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import DIRTY_MAX_BYTES, FILE_CACHE_BYTES, KIB, READDIR_ENTRIES_MAX
 from tidefs.fs.messages import locks, meta, names, prefetch
-from tidefs.fs.messages.base import METHODS, Done, from_wire
+from tidefs.fs.messages.base import METHODS, Done
 from tidefs.fs.messages.leases import (
     Claim,
     Claimed,
@@ -435,7 +435,7 @@ class FakeMeta:
         outcomes = []
         for step in request.steps:
             try:
-                reply, _ = self.answer(from_wire(METHODS[step.method], step.fields), b"")
+                reply, _ = self.answer(convert(METHODS[step.method], step.fields), b"")
             except TideError as error:
                 return meta.CompoundReply(outcomes, error.code, error.detail)
             outcomes.append(meta.Outcome(list(unpack(pack(reply)))))

@@ -18,7 +18,7 @@ from tidefs.tests.deploy.file_backups import back_up, follow, has_failed, leftov
 from tidefs.tests.deploy.recovery_steps import kill
 from tidefs.tests.docs.shell import run_in_shell
 from tidefs.tests.live_cluster import LiveCluster
-from tidefs.tests.released.source import LAST_RELEASE, unpack
+from tidefs.tests.released.source import unpack
 from tidefs.tests.waiting import wait_until
 
 pytestmark = pytest.mark.mount
@@ -147,7 +147,7 @@ def test_a_cluster_is_not_mistaken_for_its_backup(cluster, make_cluster, stage, 
     ("release", "incomplete", "complete"),
     [
         ("0.4", "root has 1 entr", "sizes and mtimes were not compared"),
-        (LAST_RELEASE, "root has failed: it has 1 entry", "is restored"),
+        ("0.6", "root has failed: it has 1 entry", "is restored"),
     ],
 )
 def test_a_backup_of_an_earlier_release_is_restored(

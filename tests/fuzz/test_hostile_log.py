@@ -4,11 +4,11 @@ import subprocess
 import sys
 
 import pytest
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages import meta, modlog, snapshots
-from tidefs.fs.messages.base import Done, to_version_1, to_wire
+from tidefs.fs.messages.base import METHODS, Done, Embedded, Message, to_wire
 from tidefs.metaserver.state.entries import LogEntry, Noop, StartSession, Upgrade
 from tidefs.metaserver.state.operations.registry import logged_request
 from tidefs.metaserver.state.records import CLUSTER_VERSION
@@ -22,6 +22,19 @@ from tidefs.tests.released import source
 from tidefs.tests.sim.harness import determinism
 
 ENTRIES = 1_000
+FIELDS_IN_0_3 = {
+    "BatchedChange": 6,
+    "BeginLog": 1,
+    "Commit": 7,
+    "GrantChunk": 3,
+    "NoteBackup": 0,
+    "Publish": 5,
+    "PurgeHour": 2,
+    "Reintegrate": 5,
+    "SilenceSession": 2,
+    "StartSession": 4,
+}
+"""The number of fields in release 0.3, of the logged messages that have more now."""
 
 REPLAY_BY_RELEASE = """
 import sys
@@ -95,8 +108,21 @@ class Log:
 
 
 def logged_fields(request, version):
-    """Below version 4, a log has only the fields of protocol 1."""
-    return unpack(pack(to_wire(request) if version >= 4 else to_version_1(request)))
+    """Below version 4, a log has only the fields of release 0.3."""
+    fields = to_wire(request)
+    return unpack(pack(fields if version >= 4 else fields_in_0_3(type(request), fields)))
+
+
+def fields_in_0_3(kind, fields):
+    return [*map(in_0_3, fields[: FIELDS_IN_0_3.get(kind.__name__)])]
+
+
+def in_0_3(value):
+    if isinstance(value, Embedded) and value.method in METHODS:
+        value = replace(value, fields=fields_in_0_3(METHODS[value.method], value.fields))
+    if isinstance(value, Message):
+        return fields_in_0_3(type(value), astuple(value))
+    return [*map(in_0_3, value)] if isinstance(value, list | tuple) else value
 
 
 def at_version(entry, version):

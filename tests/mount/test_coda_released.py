@@ -132,7 +132,7 @@ def resolve(desk, kinds):
     assert desk.listed() == {}
 
 
-@pytest.mark.parametrize("writer", ["0.2", "0.3", "0.4", "0.5", LAST_RELEASE])
+@pytest.mark.parametrize("writer", ["0.2", "0.3", "0.4", "0.5", "0.6", LAST_RELEASE])
 def test_unsent_changes_arrive_and_conflicts_are_resolved(stage, writer):
     """Open conflicts of 0.2 have no versions: see ``test_coda_resolve.py``."""
     site, kinds = Site(stage, writer), {}

@@ -21,9 +21,8 @@ RELEASES = {
     "0.7": "16ed5c50",
 }
 """The commit of each release, the oldest first (docs/reference/releases.md)."""
-FIRST_RELEASE, LAST_RELEASE = "0.1", "0.6"
-REFUSED_RELEASE = "0.5"
-"""The newest release whose processes this one refuses."""
+FIRST_RELEASE = "0.1"
+LAST_RELEASE = "0.7"
 SAMPLES = {
     "checkpoint": ("0.1", "0.2", "0.3", "0.4", "0.5", "0.6", "0.7"),
     "migration": ("0.3",),

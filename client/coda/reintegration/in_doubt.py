@@ -14,8 +14,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from ....fs.attributes import Attributes
+from ....fs.codec import convert
 from ....fs.errors import Code, TideError
-from ....fs.messages.base import METHODS, from_wire, reply_type
+from ....fs.messages.base import METHODS, reply_type
 from ....fs.messages.meta import (
     Create,
     GetAttributes,
@@ -116,7 +117,7 @@ async def _was_linked(meta: MetaServers, change: LoggedChange) -> bool:
 
 def _applied(doubt: Doubt) -> Applied:
     return [
-        (attempt, from_wire(reply_type(METHODS[attempt.method]), attempt.reply.fields))
+        (attempt, convert(reply_type(METHODS[attempt.method]), attempt.reply.fields))
         for attempt in doubt.attempts
         if attempt.reply is not None and attempt.reply.fields is not None
     ]

@@ -11,10 +11,10 @@ from typing import TypeVar, cast
 
 import trio
 
-from ....fs.codec import decode, pack
+from ....fs.codec import convert, decode, pack
 from ....fs.errors import Code, TideError
 from ....fs.limits import XATTR_VALUE_MAX_BYTES
-from ....fs.messages.base import Message, Request, from_wire, reply_type, to_wire
+from ....fs.messages.base import Message, Request, reply_type, to_wire
 from ....fs.messages.clones import PLACE_XATTR, RELAY_XATTR, Place, RelayedSteps
 from ....fs.messages.meta import Compound, CompoundReply, Step
 from ....fs.ports.randomness import RealRandomness
@@ -69,7 +69,7 @@ class RelayedSession:
             return cast(R, reply)
         if reply.code:
             raise TideError(Code(reply.code), reply.detail)
-        return cast(R, from_wire(reply_type(type(request)), reply.outcomes[0].fields))
+        return cast(R, convert(reply_type(type(request)), reply.outcomes[0].fields))
 
     async def settled(self) -> None:
         """Wait for the reply to a request whose caller was cancelled."""

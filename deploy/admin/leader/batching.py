@@ -3,9 +3,10 @@
 from collections.abc import Sequence
 from typing import Protocol, TypeVar
 
+from ....fs.codec import convert
 from ....fs.errors import Code, TideError
 from ....fs.limits import COMPOUND_STEPS_MAX
-from ....fs.messages.base import Message, Request, from_wire, reply_type, to_wire
+from ....fs.messages.base import Message, Request, reply_type, to_wire
 from ....fs.messages.meta import Compound, Step
 
 R = TypeVar("R", bound=Message)
@@ -28,7 +29,7 @@ async def call_each(leader_client: RequestSender, requests: Sequence[Request[R]]
         done = await leader_client.call(Compound(steps))
         for request, outcome in zip(part, done.outcomes, strict=False):
             kind = reply_type(type(request))
-            replies.append(from_wire(kind, outcome.fields))
+            replies.append(convert(kind, outcome.fields))
         if done.code in _NOT_FOUND:
             replies.append(None)
         elif done.code:

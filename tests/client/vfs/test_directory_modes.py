@@ -42,10 +42,7 @@ async def test_an_alias_is_stored_as_the_name_of_its_mode(autojump_clock, cluste
         assert cluster.state.attributes(directory).caching == "afs"
 
 
-async def test_setting_the_mode_expires_the_kernels_dentry(
-    autojump_clock, cluster, on, monkeypatch
-):
-    monkeypatch.setattr("tidefs.client.vfs.xattrs.NAMES_SCANNED_MAX", 2)
+async def test_setting_the_mode_expires_the_kernels_dentry(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         parent = await make(mount, 1, b"parent")
         directories = [await make(mount, parent, b"%d" % number) for number in range(6)]

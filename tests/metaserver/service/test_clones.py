@@ -4,10 +4,11 @@ import os
 
 import pytest
 from tidefs.fs.attributes import Kind
+from tidefs.fs.codec import convert
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import LOCK_END
 from tidefs.fs.messages import meta, volumes
-from tidefs.fs.messages.base import from_wire, reply_type, to_wire
+from tidefs.fs.messages.base import reply_type, to_wire
 from tidefs.fs.messages.clones import MARK_XATTR, UNFINISHED, CloneAsUser
 from tidefs.fs.messages.locks import LockKind, SetLock
 from tidefs.fs.messages.modlog import BatchedChange, BeginLog, Reintegrate
@@ -46,7 +47,7 @@ class Ann:
         reply = await self.client.change(CloneAsUser(steps, self.top, ANN, [ANN]))
         if reply.code:
             raise TideError(Code(reply.code), reply.detail)
-        return from_wire(reply_type(type(request)), reply.outcomes[0].fields)
+        return convert(reply_type(type(request)), reply.outcomes[0].fields)
 
     async def batch(self, changes_for):
         """``changes_for`` receives the number that a creation among its changes gets."""

@@ -25,7 +25,6 @@ SOURCES = [
     ROOT / "fs/messages/health.py",
     ROOT / "deploy/admin/reports/cluster_report.py",
     ROOT / "deploy/admin/reports/member_health.py",
-    ROOT / "deploy/admin/reports/upgrade_progress.py",
     ROOT / "deploy/local_cluster/supervisor.py",
     ROOT / "fs/messages/recovery.py",
 ]
