@@ -6,8 +6,6 @@ Each name is imported at its first use, because every command and server imports
 
 import importlib
 
-__version__ = "0.8.0"
-
 TYPE_CHECKING = False  # type checkers take this name for true; importing `typing` takes time
 if TYPE_CHECKING:
     from .client.api.async_file import AsyncFile
@@ -20,6 +18,9 @@ if TYPE_CHECKING:
     from .client.api.staging import AsyncStagedFile
     from .client.api.watching import AsyncWatch, Event
     from .deploy.api.connect.connecting import connect, connect_async
+    from .fs.releases import THIS_RELEASE
+
+    __version__ = THIS_RELEASE
 
 __all__ = [
     "AsyncFile",
@@ -59,6 +60,8 @@ _EXPORTS = {
 if not TYPE_CHECKING:  # otherwise type checkers would accept any misspelt name
 
     def __getattr__(name: str) -> object:
+        if name == "__version__":
+            return importlib.import_module(".fs.releases", __name__).THIS_RELEASE
         if name == "admin" or name in __all__:
             importlib.import_module(".client.api", __name__)  # checks before trio's import
         if name == "admin":
@@ -69,4 +72,4 @@ if not TYPE_CHECKING:  # otherwise type checkers would accept any misspelt name
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
     def __dir__() -> list[str]:
-        return sorted({*globals(), *__all__, "admin"})
+        return sorted({*globals(), *__all__, "__version__", "admin"})

@@ -2,9 +2,7 @@
 
 import re
 
-from .. import __version__
-
-THIS_RELEASE = __version__
+THIS_RELEASE = "0.8.0"
 
 _RELEASE = re.compile(r"[0-9]{1,9}(\.[0-9]{1,9}){0,3}[-+.0-9A-Za-z]{0,32}")
 

@@ -488,8 +488,7 @@ class ResumeSession(Request[Alive]):
     claims: list[int] = msgspec.field(default_factory=list)
     """The write leases to reclaim (see `leases.py`): those on inodes that are being written."""
     reclaims: bool = False
-    """As in ``OpenSession``. A leader that has not been told uses the value at the opening, or
-    True if that preceded cluster version 5."""
+    """As in ``OpenSession``. A leader that has not been told uses the value at the opening."""
     mount: int = 0
     """As in ``OpenSession``."""
     release: str = ""

@@ -34,7 +34,7 @@ def next_release(stage):
     top.mkdir(parents=True)
     subprocess.run(["cp", "-a", *PRODUCT, top], cwd=REPOSITORY, check=True)
     for path, name, value in (
-        (top / "__init__.py", "__version__", NEXT),
+        (top / "fs/releases.py", "THIS_RELEASE", NEXT),
         (top / "fs/rpc/handshake.py", "PROTOCOL_VERSION", PROTOCOL_VERSION + 1),
     ):
         path.write_text(re.sub(f"(?m)^{name} = .*", f"{name} = {value!r}", path.read_text()))

@@ -7,10 +7,9 @@ from tidefs.tests.tidy.packages import ROOT
 
 
 def test_there_is_no_import_circle():
-    """Imports for type checking count. The root package does not: it imports the API lazily."""
+    """Lazy imports, and those for type checking, count too."""
     graph = grimp.build_graph("tidefs", cache_dir=None)
-    product = graph.find_descendants("tidefs")
-    imports = {name: graph.find_modules_directly_imported_by(name) for name in product}
+    imports = {name: graph.find_modules_directly_imported_by(name) for name in graph.modules}
     assert "tidefs.metaserver.state.machine" in imports["tidefs.metaserver.upgrade.opening"]
     TopologicalSorter(imports).prepare()  # raises CycleError
 
