@@ -9,7 +9,7 @@ from tidefs.tests.capabilities import REQUIRE_ALL
 
 SOURCE = """
 import pytest, shutil
-from tidefs.deploy import probes
+from tidefs.deploy.machine import probes
 from tidefs.tests.capabilities import require
 
 probes.FUSE_DEVICE = "/nonexistent"

@@ -77,8 +77,8 @@ class ReplayTables(Tables):
 
     def put_totals(self) -> None:
         super().put_totals()
-        if not self.totals.version:  # it stores neither, so a member that restarts has lost them
-            self.totals.wall_ns = self.totals.lease_ms = 0
+        if not self.totals.version:  # it stores no lease, so a member that restarts has lost it
+            self.totals.lease_ms = 0
         self.kv.put(keys.TOTALS, pack(old_totals(self.totals)))
 
     def _new_totals(self) -> Totals:

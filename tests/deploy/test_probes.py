@@ -39,7 +39,7 @@ def assert_names_what_works(message):
     ],
 )
 def test_a_probe_notices_a_missing_privilege(probe, capability, cause):
-    script = f"from tidefs.deploy import probes; print(probes.{probe}())"
+    script = f"from tidefs.deploy.machine import probes; print(probes.{probe}())"
     assert cause in without(capability, sys.executable, "-c", script).stdout
 
 

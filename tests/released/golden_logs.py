@@ -8,6 +8,7 @@ import msgpack
 import msgspec
 from tidefs.fs.codec import decode
 from tidefs.fs.errors import TideError
+from tidefs.fs.messages.meta import SessionOpened
 from tidefs.fs.messages.modlog import Refused
 from tidefs.metaserver.state.entries import LogEntry
 
@@ -44,6 +45,8 @@ def is_recorded_reply(reply, recorded):
         return reply.code == recorded
     if isinstance(reply, Refused):
         return [reply.at, reply.code] == recorded[:2]
+    if isinstance(reply, SessionOpened):
+        recorded = recorded[:4]  # releases 0.4 to 0.7 have a fifth field, which no state stores
     if not isinstance(recorded, list):
         return reply == recorded
     if isinstance(reply, msgspec.Struct):

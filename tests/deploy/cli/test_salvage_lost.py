@@ -84,7 +84,7 @@ def test_whole_files_and_fragments_are_exported_apart(tmp_path):
 
 def logged(request):
     after = Attributes(getattr(request, "inode", 11), Kind.FILE, 0o644, 1, *[0] * 8, 1, 1)
-    return Record(request, b"", 0, None, (after,)).for_salvage(CAUSE)
+    return Record(request, b"", 0, None, after, ()).for_salvage(CAUSE)
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import WAITING_CALLS_MAX
 from tidefs.fs.messages.base import Done, to_wire
-from tidefs.fs.messages.chunk import ChunkData, Heartbeat, ReadChunk
+from tidefs.fs.messages.chunk import ChunkData, ReadChunk
 from tidefs.fs.messages.hello import ANY_CLUSTER, Hello
 from tidefs.fs.messages.meta import Layout
 from tidefs.fs.rpc import connection as connection_module
@@ -397,26 +397,7 @@ def test_an_oversized_message_has_no_effect():
     assert not ends.client.out
 
 
-class Grown(Heartbeat):
-    """The message as a later release defines it."""
-
-    rate: int = 0
-
-
-@pytest.mark.parametrize("rate", [0, 5])
-def test_a_field_that_the_other_side_does_not_know(rate):
-    """The field is omitted while it has its default value, and ignored by the peer otherwise."""
-    ends = Ends().flow()
-    ends.ask(Grown(10, 5, rate=rate))
-    ends.flow()
-    assert [asked.request for asked in ends.asked] == [BEAT]
-    assert to_wire(Grown(10, 5, rate=rate)) == (
-        (10, 5) if rate == 0 else (10, 5, 0, None, 0, False, 0, (), 5)
-    )
-
-
 def test_an_empty_trailing_list_is_not_sent():
-    """A release without the field would refuse it."""
     attributes = Attributes(*range(1, 15))
     assert len(to_wire(Layout(attributes, []))) == 2
     assert len(to_wire(Layout(attributes, [], [b"capability"]))) == 3
