@@ -15,7 +15,8 @@ from tidefs.fs.ports import Ports
 from tidefs.fs.ports.disk_real import RealDisk
 from tidefs.fs.ports.network_real import RealNetwork
 from tidefs.fs.ports.randomness import RealRandomness
-from tidefs.fs.rpc.handshake import Identity
+from tidefs.fs.releases import THIS_RELEASE
+from tidefs.fs.rpc.handshake import PROTOCOL_VERSION, Identity
 from tidefs.fs.rpc.peer import Mutation, connect, no_requests
 from tidefs.tests.live_cluster import LiveServer
 from tidefs.tests.patient_clock import PatientClock
@@ -139,7 +140,12 @@ async def test_exits_cleanly_on_sigterm(tmp_path, nursery):
     with running(tmp_path) as server:
         await until(server.is_ready)
         told = json.loads((tmp_path / "ready").read_text())
-        assert told == {"pid": server.process.pid, "addresses": [f"unix:{tmp_path}/meta.sock"]}
+        assert told == {
+            "pid": server.process.pid,
+            "addresses": [f"unix:{tmp_path}/meta.sock"],
+            "protocol_version": PROTOCOL_VERSION,
+            "release": THIS_RELEASE,
+        }
         caller = Caller(tmp_path, nursery)
         await caller.connect()
         await caller.create("file")
