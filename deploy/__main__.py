@@ -1,5 +1,5 @@
 """``python -m tidefs.deploy``: the ``tidefs`` command, with this interpreter."""
 
-from .cli.main import main
+from .cli import main
 
 main()

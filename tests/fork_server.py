@@ -184,9 +184,9 @@ def _serve(listener):
 
 def _import_product():
     """At the first request, because many runs of pytest start no process."""
-    if f"{MODULE}.cli.main" in sys.modules:
+    if f"{MODULE}.cli.dispatch" in sys.modules:
         return
-    cli = importlib.import_module(f"{MODULE}.cli.main")
+    cli = importlib.import_module(f"{MODULE}.cli.dispatch")
     for name in cli.COMMANDS:
         cli.tidefs.get_command(None, name)
     for name in ("chunkserver.server", "client.mount.process", "deploy.api.connect.connecting"):

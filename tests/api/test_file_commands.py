@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 import pytest
-from tidefs.deploy.cli.main import tidefs
+from tidefs.deploy.cli.dispatch import tidefs
 from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.live_cluster import TIDEFS
 

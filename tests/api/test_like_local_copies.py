@@ -14,7 +14,7 @@ from random import Random
 
 import fsspec
 import pytest
-from tidefs.deploy.cli.main import tidefs
+from tidefs.deploy.cli.dispatch import tidefs
 from tidefs.fs.acl import ACCESS, DEFAULT, AclEntry, Tag, encode
 from tidefs.fs.limits import MIB
 from tidefs.tests import tiers

@@ -23,7 +23,7 @@ from tidefs.client.fuse.dispatch import Dispatcher
 from tidefs.client.fuse.protocol.opcodes import Opcode
 from tidefs.client.servers.counters import Counters
 from tidefs.client.servers.local_chunks import LocalChunks
-from tidefs.deploy.cli.main import main as run_command
+from tidefs.deploy.cli import main as run_command
 
 OPCODE = struct.Struct("4xI")
 """The start of struct fuse_in_header (fuse(4))."""

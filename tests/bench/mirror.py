@@ -20,7 +20,7 @@ from tidefs.tests.live_cluster import LiveCluster, temporary_stage
 MEASURED = """if True:
     import re, sys, time
     from tidefs.client.servers.counters import Counters
-    from tidefs.deploy.cli.main import tidefs as main
+    from tidefs.deploy.cli.dispatch import tidefs as main
 
     requests = 0
 

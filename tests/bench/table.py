@@ -6,7 +6,7 @@ tests/bench/table.py DIR [options of tidefs bench]
 import sys
 import tempfile
 
-from tidefs.deploy.cli.main import tidefs
+from tidefs.deploy.cli.dispatch import tidefs
 from tidefs.deploy.machine import probes
 
 if __name__ == "__main__":

@@ -11,7 +11,7 @@ import tidefs
 from click.testing import CliRunner
 from tidefs import admin
 from tidefs.deploy.admin.recovery import backup_program, file_backup, file_restore
-from tidefs.deploy.cli import main as cli
+from tidefs.deploy.cli import dispatch as cli
 from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.deploy.terminal.exits import Exit, Failure
 from tidefs.tests.deploy.file_backups import back_up, follow, has_failed, leftovers, of_manual

@@ -10,7 +10,7 @@ from tidefs.chunkserver.config import ChunkserverConfig
 from tidefs.deploy.admin.access.joining import split_token
 from tidefs.deploy.admin.leader.sources import parse_directory, parse_source
 from tidefs.deploy.cli.commands import mount_helper
-from tidefs.deploy.cli.main import tidefs
+from tidefs.deploy.cli.dispatch import tidefs
 from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED
 from tidefs.deploy.machine import probes

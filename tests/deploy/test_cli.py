@@ -13,7 +13,7 @@ import click
 import pytest
 from click.testing import CliRunner
 from tidefs import __version__
-from tidefs.deploy.cli.main import COMMANDS, tidefs
+from tidefs.deploy.cli.dispatch import COMMANDS, tidefs
 from tidefs.deploy.local_cluster.cluster import Cluster
 from tidefs.deploy.machine import probes
 from tidefs.deploy.terminal.exits import MEANINGS, Exit, failure_of
@@ -60,7 +60,7 @@ def test_help_has_short_sections_and_begins_with_the_three_main_uses():
 
 HELP_AND_LOOK = """
 import sys
-import tidefs.deploy.cli.main as cli
+import tidefs.deploy.cli.dispatch as cli
 try:
     cli.tidefs(["--help"])
 except SystemExit:
@@ -330,3 +330,15 @@ def test_a_path_that_cannot_be_examined_is_named(tmp_path, monkeypatch):
     monkeypatch.setattr(local_paths, "is_directory", denied)  # root may examine every path
     words = "semantics", tmp_path / "tide", "--report", tmp_path / "closed/page.html"
     assert ": Permission denied; check" in refused(Exit.MISSING_PREREQUISITE, *words)
+
+
+def test_a_missing_package_is_named_with_the_remedy():
+    """A clone that was updated, but not installed again, lacks the new dependencies."""
+    script = "import sys; sys.modules['psutil'] = None; from tidefs.deploy.cli import main; main()"
+    done = subprocess.run(
+        [sys.executable, "-c", script, "stress"], capture_output=True, text=True, check=False
+    )
+    assert done.returncode == Exit.MISSING_PREREQUISITE
+    assert "psutil" in done.stderr
+    assert "run `pip install -e .`" in done.stderr
+    assert "Traceback" not in done.stderr

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import trio
 from click.testing import CliRunner
-from tidefs.deploy.cli.main import tidefs
+from tidefs.deploy.cli.dispatch import tidefs
 from tidefs.deploy.local_cluster.access import write_secrets
 from tidefs.deploy.local_cluster.cluster import free_ports, open_cluster
 from tidefs.deploy.terminal.exits import Exit

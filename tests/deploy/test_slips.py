@@ -8,7 +8,7 @@ from click.testing import CliRunner
 from tidefs.deploy.admin.leader.sources import Source
 from tidefs.deploy.admin.leader.target import Target
 from tidefs.deploy.cli.commands.mount_process import log_of
-from tidefs.deploy.cli.main import tidefs
+from tidefs.deploy.cli.dispatch import tidefs
 from tidefs.deploy.local_cluster import access
 from tidefs.deploy.local_cluster import cluster as cluster_module
 from tidefs.deploy.local_cluster.cluster import Cluster, make_directory, open_or_create

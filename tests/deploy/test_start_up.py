@@ -9,7 +9,7 @@ import pytest
 PROBE = """
 import atexit, gc, json, sys
 import click
-from tidefs.deploy.cli.main import main
+from tidefs.deploy.cli import main
 
 def parse(command, context, arguments, parse=click.Command.parse_args):
     global collector

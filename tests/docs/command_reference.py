@@ -12,8 +12,8 @@ from collections.abc import Iterator
 import click
 from tidefs.client.options import help_text
 from tidefs.deploy.admin.leader.sources import HELP
+from tidefs.deploy.cli.dispatch import COMMANDS, SECTIONS, tidefs
 from tidefs.deploy.cli.files.file_command import URL_HELP
-from tidefs.deploy.cli.main import COMMANDS, SECTIONS, tidefs
 from tidefs.tests.docs.markdown_text import code_block, inline
 
 ARGUMENTS = (

@@ -5,7 +5,7 @@ import trio
 from click.testing import CliRunner
 from tidefs.deploy.admin.reports.activity import ActivityWatch, Interval
 from tidefs.deploy.cli.commands.top import lines
-from tidefs.deploy.cli.main import tidefs
+from tidefs.deploy.cli.dispatch import tidefs
 from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.messages.monitoring import WATCH_MS, Activity, ActivityRow, Load
 

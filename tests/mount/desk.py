@@ -5,7 +5,7 @@ import os
 from pathlib import Path
 
 from click.testing import CliRunner
-from tidefs.deploy.cli.main import tidefs
+from tidefs.deploy.cli.dispatch import tidefs
 from tidefs.tests.live_cluster import call
 from tidefs.tests.released.source import unpack
 

@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 from tidefs.deploy.admin.restores.steps import RestoreChecks
 from tidefs.deploy.cli.commands import snapshot as _loaded  # noqa: F401 - users may not read the source
-from tidefs.deploy.cli.main import tidefs
+from tidefs.deploy.cli.dispatch import tidefs
 from tidefs.fs.codec import pack
 from tidefs.fs.messages.own_snapshots import REQUEST_XATTR, CreateOwnSnapshot
 from tidefs.fs.messages.snapshots import CreateSnapshot

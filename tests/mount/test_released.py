@@ -20,7 +20,7 @@ from urllib.parse import quote
 
 import pytest
 from click.testing import CliRunner
-from tidefs.deploy.cli.main import tidefs
+from tidefs.deploy.cli.dispatch import tidefs
 from tidefs.tests.live_cluster import LiveCluster
 from tidefs.tests.mount.descriptions import retained_files, shown, without_times_of_names
 from tidefs.tests.released.source import AS_DATA, RELEASES, SAMPLES, sample_of

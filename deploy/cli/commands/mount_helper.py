@@ -33,7 +33,7 @@ from ...machine import probes
 from ...terminal.console import echo
 from ...terminal.exits import Exit, Failure, failure_of
 from ...terminal.waits import quiet_for
-from ..main import tidefs
+from ..dispatch import tidefs
 from ..start_up import begin_imports
 from .fstab_options import own_options, retry_time_ms
 

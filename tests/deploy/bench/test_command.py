@@ -9,7 +9,7 @@ import sys
 
 import pytest
 from click.testing import CliRunner
-from tidefs.deploy.cli.main import tidefs
+from tidefs.deploy.cli.dispatch import tidefs
 from tidefs.deploy.fstest.bench.cases import CASES
 from tidefs.deploy.terminal.exits import Exit
 

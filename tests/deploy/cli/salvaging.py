@@ -3,7 +3,7 @@
 import os
 
 from click.testing import CliRunner
-from tidefs.deploy.cli.main import tidefs
+from tidefs.deploy.cli.dispatch import tidefs
 
 POINT = "/no/such/point"
 LATIN = os.fsdecode(b"-caf\xe9\n")

@@ -6,7 +6,7 @@ import shlex
 import pytest
 from click.testing import CliRunner
 from tidefs.deploy.cli.commands.access import _user
-from tidefs.deploy.cli.main import tidefs
+from tidefs.deploy.cli.dispatch import tidefs
 from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED, read
 from tidefs.deploy.terminal.exits import Exit

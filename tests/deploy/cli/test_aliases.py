@@ -6,7 +6,7 @@ import click
 import pytest
 from click.testing import CliRunner
 from tidefs.deploy.cli.commands import conflicts
-from tidefs.deploy.cli.main import tidefs
+from tidefs.deploy.cli.dispatch import tidefs
 
 
 def parsed(path, arguments):

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 from tidefs.deploy.admin.reports.client_sessions import sessions_named
-from tidefs.deploy.cli.main import tidefs
+from tidefs.deploy.cli.dispatch import tidefs
 from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.waiting import wait_until
 

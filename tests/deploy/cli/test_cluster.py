@@ -13,7 +13,7 @@ from tidefs.deploy.admin.leader import group_view, leader_client, target
 from tidefs.deploy.admin.leader.group_view import GroupObserver
 from tidefs.deploy.admin.leader.rpc_client import ConnectionSettings, run_with_client
 from tidefs.deploy.admin.servers import membership
-from tidefs.deploy.cli.main import tidefs
+from tidefs.deploy.cli.dispatch import tidefs
 from tidefs.deploy.local_cluster import member_slots
 from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED, read

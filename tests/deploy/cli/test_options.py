@@ -8,7 +8,7 @@ import trio
 from click.testing import CliRunner
 from tidefs.deploy.admin.mounts import statistics_reader
 from tidefs.deploy.api.admin import commands
-from tidefs.deploy.cli.main import tidefs
+from tidefs.deploy.cli.dispatch import tidefs
 from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.names import GetNames

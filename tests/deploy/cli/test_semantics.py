@@ -13,7 +13,7 @@ import pytest
 from click.testing import CliRunner
 from tidefs.client.fuse.mountinfo import mounts
 from tidefs.client.wholefile.cache_dir import ELSEWHERE
-from tidefs.deploy.cli.main import tidefs
+from tidefs.deploy.cli.dispatch import tidefs
 from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE
 from tidefs.deploy.fstest.semantics.mounts import DIRECTORY_PREFIX
 from tidefs.deploy.local_cluster.cluster import open_cluster

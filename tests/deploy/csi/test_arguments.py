@@ -6,7 +6,7 @@ import sys
 import pytest
 from click.testing import CliRunner
 from tidefs import __version__
-from tidefs.deploy.cli.main import tidefs
+from tidefs.deploy.cli.dispatch import tidefs
 from tidefs.deploy.kubernetes.csi.settings import Role
 from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.deploy.csi.calls import capability, from_snapshot, in_process, sockets, status
@@ -216,9 +216,7 @@ def test_an_unusable_endpoint_is_left_alone(csi):
 
 
 def test_the_command_names_the_missing_extra(tmp_path):
-    program = (
-        "import sys; sys.modules['grpc'] = None; from tidefs.deploy.cli.main import main; main()"
-    )
+    program = "import sys; sys.modules['grpc'] = None; from tidefs.deploy.cli import main; main()"
     words = [sys.executable, "-c", program, "csi", tmp_path, "--endpoint", tmp_path / "a.sock"]
     done = subprocess.run(words, capture_output=True, text=True, check=False)
     assert done.returncode == Exit.MISSING_PREREQUISITE

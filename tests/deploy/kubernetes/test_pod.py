@@ -10,7 +10,7 @@ from http.client import HTTPConnection
 
 import pytest
 from click.testing import CliRunner
-from tidefs.deploy.cli.main import tidefs
+from tidefs.deploy.cli.dispatch import tidefs
 from tidefs.deploy.kubernetes import api, patience, servers
 from tidefs.deploy.kubernetes.servers import Claim
 from tidefs.deploy.local_cluster.cluster import free_ports

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import click
 import pytest
 from tidefs.client.mount import sd_notify
-from tidefs.deploy.cli.main import tidefs
+from tidefs.deploy.cli.dispatch import tidefs
 from tidefs.deploy.local_cluster import processes
 from tidefs.fs.process import start_progress
 from tidefs.fs.process.start_progress import Work, work_of

@@ -4,7 +4,7 @@ import json
 
 import pytest
 from click.testing import CliRunner
-from tidefs.deploy.cli.main import tidefs
+from tidefs.deploy.cli.dispatch import tidefs
 from tidefs.deploy.machine import probes
 from tidefs.deploy.terminal.exits import Exit
 

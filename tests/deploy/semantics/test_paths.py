@@ -10,7 +10,7 @@ from concurrent.futures import wait
 
 import pytest
 from click.testing import CliRunner
-from tidefs.deploy.cli.main import tidefs
+from tidefs.deploy.cli.dispatch import tidefs
 from tidefs.deploy.fstest.semantics import run
 from tidefs.deploy.fstest.semantics.calls import KernelCalls
 from tidefs.deploy.fstest.semantics.catalogue import CATALOGUE

@@ -8,7 +8,7 @@ import sys
 import pytest
 from click.testing import CliRunner
 from tidefs.client.modes import DEFAULT_MODE, MODES
-from tidefs.deploy.cli.main import tidefs
+from tidefs.deploy.cli.dispatch import tidefs
 from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.capabilities import require
 from tidefs.tests.deploy.builds import build_wheel, copy_product

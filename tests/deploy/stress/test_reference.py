@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from tidefs.deploy.cli.main import tidefs
+from tidefs.deploy.cli.dispatch import tidefs
 from tidefs.deploy.fstest.stress.workloads.catalogue import REFERENCE, exclusion
 from tidefs.deploy.fstest.stress.workloads.reference.calls import Omission, ProcessCalls
 from tidefs.deploy.fstest.stress.workloads.reference.comparison import (

@@ -180,7 +180,7 @@ def test_a_batch_whose_reply_is_lost_in_a_failover_is_applied_once(make_cluster,
 PAUSING = """if True:
     import os, signal, sys
     from tidefs.deploy.admin.progress import ProgressLines
-    from tidefs.deploy.cli.main import main
+    from tidefs.deploy.cli import main
 
     def show(self, line):
         if line.startswith("cloned"):

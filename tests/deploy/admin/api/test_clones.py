@@ -14,7 +14,7 @@ from tidefs import admin
 from tidefs.deploy.admin.clones import batches, copier, rules
 from tidefs.deploy.admin.clones.relay import RelayedSession
 from tidefs.deploy.admin.mounts.call import sync
-from tidefs.deploy.cli import main as cli
+from tidefs.deploy.cli import dispatch as cli
 from tidefs.deploy.cli.commands import clone as clone_command
 from tidefs.deploy.cli.commands.clone import split_source
 from tidefs.deploy.terminal.exits import Exit

@@ -17,7 +17,7 @@ import pytest
 import trio
 from click.testing import CliRunner
 from tidefs import admin
-from tidefs.deploy.cli.main import tidefs
+from tidefs.deploy.cli.dispatch import tidefs
 from tidefs.tests.live_cluster import LiveCluster
 from tidefs.tests.waiting import wait_until
 

@@ -16,7 +16,7 @@ from tidefs.client.servers.counters import Counters
 from tidefs.deploy.admin.leader.session import in_session
 from tidefs.deploy.admin.leader.target import Target
 from tidefs.deploy.admin.mirror.sites import MirrorSite
-from tidefs.deploy.cli.main import tidefs as main
+from tidefs.deploy.cli.dispatch import tidefs as main
 from tidefs.fs.messages.meta import Change
 from tidefs.fs.messages.own_snapshots import CreateOwnSnapshot
 from tidefs.fs.messages.roles import SetRole

@@ -142,6 +142,12 @@ class Commands(click.Group):
                 raise
             message = f"{error.filename}: {error.strerror}; check its permissions"
             raise Failure(Exit.MISSING_PREREQUISITE, message) from None
+        except ModuleNotFoundError as error:
+            message = (
+                f"{error}, so this installation is incomplete: install TideFS again; in a clone,"
+                " run `pip install -e .`"
+            )
+            raise Failure(Exit.MISSING_PREREQUISITE, message) from None
         except KeyboardInterrupt:
             raise Failure(Exit.INTERRUPTED, "interrupted") from None
 
@@ -189,7 +195,7 @@ def tidefs() -> None:
     end_imports()  # click has resolved the subcommand, and runs it next
 
 
-def main() -> None:
+def run() -> None:
     """Run the command line, and exit with one of the exit codes."""
     begin_imports(sys.argv[1:])
     try:
