@@ -2,6 +2,6 @@
 
 This is the top layer. It may import the client, the metaserver and the chunkserver.
 
-Begin with `cli/dispatch.py`, which lists the subcommands. `local_cluster/cluster.py` runs the servers
-of one machine. docs/design/source-tree.md describes the other packages.
+Begin with `cli/dispatch.py`, which lists the subcommands. `local_cluster/cluster.py` runs the
+servers of one machine. docs/design/source-tree.md describes the other packages.
 """

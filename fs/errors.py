@@ -179,6 +179,8 @@ class ErrorData(NamedTuple):
     """STALE_HANDLE: the volume has moved, so all cached paths into it are out of date."""
     is_frozen: bool = False
     """BUSY: the volume is moving. The change was not executed."""
+    is_upgrading: bool = False
+    """UNAVAILABLE: the leader is upgrading the metadata."""
 
 
 NO_DATA = ErrorData()

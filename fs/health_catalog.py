@@ -487,6 +487,13 @@ GROUPS = (
                 " recover`",
             ),
             Check(
+                "METADATA_UPGRADING",
+                ERROR,
+                "The leader converts the metadata of an earlier release, and serves clients only"
+                " afterwards",
+                "Wait; the finding states the progress, or the disk space to free",
+            ),
+            Check(
                 "NO_ACCESS",
                 ERROR,
                 "The metaservers refuse this machine: its access is missing, revoked or expired",
@@ -499,6 +506,13 @@ GROUPS = (
                 "The process of a mount on this machine has ended, so its files cannot be"
                 " accessed. The severity is notice unless SOURCE is that mount point",
                 "Mount it again, or run `tidefs umount`",
+            ),
+            Check(
+                "MOUNT_PAUSED",
+                WARNING,
+                "The servers refuse a mount on this machine, because it runs another release. Calls"
+                " on the mount wait, unless it is in mode `coda`",
+                "Install the same release on all machines, and mount again",
             ),
             Check(
                 "MOUNT_UNRESPONSIVE",

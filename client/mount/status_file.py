@@ -29,6 +29,7 @@ from ...fs.messages.meta import Position
 from ...fs.process.proc_stat import stat_fields
 from ...fs.process.quantities import format_size
 from ...fs.releases import THIS_RELEASE
+from ...fs.rpc.handshake import PROTOCOL_VERSION
 from ..fuse.mountinfo import Mount
 
 STATUS_MAX_BYTES = 4096
@@ -103,6 +104,8 @@ class Status(msgspec.Struct, frozen=True):
     is_unmounted: bool = False
     """Whether the process has stopped serving the kernel."""
     release: str = ""
+    protocol_version: int = 0
+    """0 in releases up to 0.7."""
     refusal: str = ""
     """Why servers of another release refuse the mount, with the remedy."""
 
@@ -124,6 +127,7 @@ class StatusFile:
             socket=self.socket.name,
             takeover=self.takeover_socket.name,
             release=THIS_RELEASE,
+            protocol_version=PROTOCOL_VERSION,
         )
         if fits(options):
             self._status = msgspec.structs.replace(self._status, options=tuple(options))

@@ -88,7 +88,8 @@ def _mismatch(other: Side, this: Side) -> TideError:
     elif older.kind not in (CLIENT, MOUNT):
         remedy = (
             f"{install} on all machines, {'' if can_be_taken_over else 'unmount, '}stop all servers"
-            " (`tidefs down`), and start them again (`tidefs up`)"
+            " (`tidefs down`), copy their directories to allow a rollback, and start them again"
+            " (`tidefs up`)"
         )
     elif can_be_taken_over:
         remedy = f"{install} on the {older.kind}'s machine, and run `tidefs mount --takeover`"

@@ -21,6 +21,9 @@ async def upgrade(driver: Driver, term: int, lease_ms: int) -> None:
     """Return when the state is upgraded, or this member does not lead ``term`` any more.
     ``lease_ms``: the session lease that this member is configured with."""
     once = WarningLimiter(log)
+    is_news = driver.is_upgrading and bool(driver.state.totals.cluster)  # not for a new cluster
+    if is_news:
+        log.info("upgrading the metadata, with %d records to convert", records_left(driver.state))
     while driver.is_upgrading and driver.term == term and driver.leads():
         try:
             if _missing_bytes(driver):
@@ -31,6 +34,8 @@ async def upgrade(driver: Driver, term: int, lease_ms: int) -> None:
                 once.warn(error.code.name, "the upgrade of the metadata waits: %s", error)
             with trio.move_on_after(RETRY_MS / 1000):
                 await driver.wait_not_leading(term)
+    if is_news and not driver.is_upgrading:
+        log.info("the metadata is upgraded: no earlier release can open it")
 
 
 def upgrade_progress(driver: Driver) -> str:
@@ -42,7 +47,7 @@ def upgrade_progress(driver: Driver) -> str:
         )
     done = driver.state.totals.migrated
     percent = 100 * done // max(1, done + records_left(driver.state))
-    return f"the metadata is being upgraded, {percent} % done: requests are answered afterwards"
+    return f"the metadata is being upgraded, {percent} % done: wait until it ends"
 
 
 def _missing_bytes(driver: Driver) -> int:

@@ -13,7 +13,7 @@ import trio
 
 from ...fs.access.audit import ADMINISTRATIVE_REQUESTS, Audit
 from ...fs.codec import Buffer
-from ...fs.errors import Code, TideError
+from ...fs.errors import Code, ErrorData, TideError
 from ...fs.messages.base import Done, Request
 from ...fs.messages.check import CheckState, RepairState, StateRepaired
 from ...fs.messages.hello import METASERVER
@@ -213,7 +213,10 @@ class Router:
         server = self._view.server
         if core.role is Role.LEADER and self._driver.is_upgrading:
             return TideError(
-                Code.UNAVAILABLE, upgrade_progress(self._driver), delay_ms=ELECTION_RETRY_MS
+                Code.UNAVAILABLE,
+                upgrade_progress(self._driver),
+                delay_ms=ELECTION_RETRY_MS,
+                data=ErrorData(is_upgrading=True),
             )
         if core.role is Role.LEADER:
             return TideError(

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.mount
 RELEASES = ["0.3", "0.7"]
 """Those whose refusals have different forms."""
 NEXT = "99.0.0"
-RESTART = "unmount, stop all servers (`tidefs down`), and start them again"
+RESTART = "unmount, stop all servers (`tidefs down`), copy their directories"
 REMOUNT = "unmount, and mount again"
 
 
@@ -121,6 +121,24 @@ def test_an_old_mount_is_not_taken_over(release, stage):
     assert (point / "file").read_text() == "still open"
 
 
+def paused(cluster):
+    return [alert for alert in cluster.status()["alerts"] if alert["name"] == "MOUNT_PAUSED"]
+
+
+def test_a_forgotten_mount_of_release_0_7_makes_the_cluster_unhealthy(stage):
+    old, new = of("0.7", stage), of(None, stage)
+    old.up("--chunkservers", 1)
+    point = old.mount()
+    new.down("--force")
+    new.up()
+    [alert] = paused(new)
+    assert alert["cause"].startswith(f"{point} is paused")
+    assert REMOUNT in alert["remedy"]
+    assert not new.status()["healthy"]
+    new.umount(point)
+    assert not paused(new)
+
+
 def test_a_refused_mount_is_paused_until_servers_accept_it(stage, wait_until):
     this, later = of(None, stage), next_release(stage)
     this.up("--chunkservers", 1)
@@ -129,17 +147,18 @@ def test_a_refused_mount_is_paused_until_servers_accept_it(stage, wait_until):
     this.down("--force")
     later.up()
 
-    cause = f"the metaserver runs release {NEXT}, the client release {__version__}"
+    cause = f"the metaserver runs release {NEXT}, the (client|mount) release {__version__}"
     for cluster in this, later:
-        [note] = wait_until(lambda one=cluster: [n for n in one.status()["notes"] if "paused" in n])
-        assert re.match(f"{point} is paused: .*{cause}.*`tidefs mount --takeover`", note)
+        [alert] = wait_until(lambda one=cluster: paused(one))
+        assert re.match(f"{point} is paused: .*{cause}", alert["cause"])
+        assert "`tidefs mount --takeover`" in alert["remedy"]
     logs = "".join(path.read_text() for path in this.directory.glob("*/*log"))
     assert len(re.findall(f"paused: .*{cause}", logs)) == 1
 
     later.down("--force")
     this.up()
     assert (point / "file").read_text() == "kept"
-    wait_until(lambda: not any("paused" in note for note in this.status()["notes"]))
+    wait_until(lambda: not paused(this))
 
 
 def test_listings_show_the_release_of_each_process(stage):

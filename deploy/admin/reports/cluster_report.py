@@ -21,6 +21,7 @@ from ....fs.messages.hello import CHUNKSERVER, METASERVER
 from ....fs.messages.meta import ServerStatus, Status
 from ....fs.messages.mount import GetConnection
 from ....fs.releases import release_of
+from ....fs.rpc.handshake import MOUNT, Side, check_versions
 from ...local_cluster.cluster import Cluster
 from ...local_cluster.cluster_file import Member
 from ...local_cluster.data_directories import is_fenced, is_lost
@@ -136,6 +137,8 @@ def _no_status_alert(error: TideError, view: GroupView) -> Alert:
         if "`tidefs " in why:  # the metaserver has named the remedy
             return from_sentence("NO_ACCESS", ERROR, why, separator=". " if ". " in why else ": ")
         return Alert("NO_ACCESS", ERROR, why, "enrol this machine with `tidefs access add`")
+    if error.data.is_upgrading:
+        return from_sentence("METADATA_UPGRADING", ERROR, error.detail)
     if error.code is Code.WRONG_PROTOCOL:
         return from_sentence("NO_LEADER", ERROR, why, separator="; ")
     if error.code in (Code.WRONG_CLUSTER, Code.WRONG_ROLE):
@@ -337,8 +340,6 @@ def _statuses(report: StatusDraft) -> Iterator[tuple[str, status_file.Status]]:
 
 
 def _troubles(point: str, status: status_file.Status) -> Iterator[str]:
-    if status.refusal:
-        yield f"{point} is paused: {status.refusal}"
     if status.has_missed_events:
         yield (
             f"inotify on {point} has missed changes from other machines: `tidefs stats"
@@ -364,10 +365,24 @@ def _troubles(point: str, status: status_file.Status) -> Iterator[str]:
         )
 
 
+def _refusal_of(status: status_file.Status, *, is_reachable: bool) -> str:
+    """Why the servers refuse a mount. A mount of release 0.7 does not record that, but servers
+    that answer this command have its protocol version."""
+    if is_reachable:
+        try:
+            check_versions(Side(MOUNT, status.protocol_version, status.release), Side(METASERVER))
+        except TideError as error:
+            return error.detail
+    return status.refusal
+
+
 def add_mount_findings(report: StatusDraft) -> None:
     """Add what the status files of the report's mounts say: changes that inotify has missed, data
     that waits for space or servers, and internal errors of which the leader does not know."""
     for point, status in _statuses(report):
+        if refusal := _refusal_of(status, is_reachable=report.totals.reachable):
+            sentence = f"{point} is paused: {refusal}"
+            report.add(from_sentence("MOUNT_PAUSED", WARNING, sentence, separator="; "))
         report.notes += _troubles(point, status)
         if status.lacks_space:
             report.notes.append(

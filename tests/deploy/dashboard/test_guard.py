@@ -186,7 +186,7 @@ def test_a_signal_ends_the_command_despite_a_stream_and_a_stalled_reader(stopped
 
 
 def test_the_command_names_the_missing_extra(stopped):
-    program = "import sys, tidefs.deploy.cli.dispatch as cli; sys.modules['starlette'] = None; cli.dispatch()"
+    program = "import sys, tidefs.deploy.cli as cli; sys.modules['starlette'] = None; cli.main()"
     command = [sys.executable, "-c", program, "dashboard", stopped]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == Exit.MISSING_PREREQUISITE

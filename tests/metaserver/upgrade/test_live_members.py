@@ -75,6 +75,7 @@ async def test_no_client_is_answered_until_the_upgrade_ends(group_of):
         for request in (meta.OpenSession(b"n" * 16, "here", 1), meta.GetAttributes(1)):
             error = await refusal(leader, request)
             assert error.code is Code.UNAVAILABLE
+            assert error.data.is_upgrading
             assert f"the metadata is being upgraded, {percent} % done" in error.detail
             for follower in group.others(leader):
                 assert (await refusal(follower, request)).code is Code.NOT_LEADER
