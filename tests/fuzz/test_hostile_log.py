@@ -109,8 +109,11 @@ class Log:
 
 def logged_fields(request, version):
     """Below version 4, a log has only the fields of release 0.3."""
-    fields = to_wire(request)
-    return unpack(pack(fields if version >= 4 else fields_in_0_3(type(request), fields)))
+    if version >= 4:
+        return unpack(pack(to_wire(request)))
+    kind = type(request)
+    known = kind(*astuple(request)[: FIELDS_IN_0_3.get(kind.__name__)])
+    return unpack(pack(fields_in_0_3(kind, to_wire(known))))
 
 
 def fields_in_0_3(kind, fields):

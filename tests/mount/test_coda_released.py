@@ -66,7 +66,7 @@ class Site:
             write(self._stage / "site", sitecustomize, "sitecustomize.py")
             commands.release = f"{self._stage / 'site'}{os.pathsep}{commands.release}"
         point = commands.mount("laptop", *options)
-        if release in (None, LAST_RELEASE):
+        if release is None:
             return Desk(point, point, self._office)
         return ReleasedDesk(point, self._office, release)
 
