@@ -15,7 +15,7 @@ from ...fs.access.identity_files import AUTHORITY, CERTIFICATE, KEY
 from ...fs.access.identity_network import renew_directory
 from ...fs.access.keyring import Keyring, keyring_directory
 from ...fs.access.tokens import enrol
-from ...fs.errors import Code, TideError
+from ...fs.errors import TideError
 from ...fs.messages.access import OWNER, Access, Enrolled, RemoveAccess
 from ...fs.messages.hello import CLIENT
 from ...fs.ports.network import Principal
@@ -37,7 +37,7 @@ from ..local_cluster.cluster_file import new_server_id
 from ..terminal.exits import Exit, Failure
 from .api import Secret, Secrets
 from .cluster_secret import ClusterSecret
-from .patience import not_yet, patiently
+from .patience import patiently
 
 FILES = (AUTHORITY, CERTIFICATE, KEY)
 """The keys of the driver's Secret."""
@@ -100,13 +100,7 @@ def _renew(secrets: Secrets, found: Secret, addresses: Sequence[str]) -> str:
 def _enrol(target: Target, machine: str) -> dict[str, bytes]:
     """Grant unlimited access, redeem its token, and return the files of the identity."""
     access = Access(new_server_id(), machine)
-    try:
-        invitation = with_leader(target, lambda session: authorise(session, target, access))
-    except TideError as error:
-        if error.code is not Code.NOT_SUPPORTED:
-            raise
-        # A new cluster raises its version only when all its founders have started.
-        raise not_yet("not all metaservers have started") from None
+    invitation = with_leader(target, lambda session: authorise(session, target, access))
     token, _ = split_token(invitation)
     assert token is not None
     with tempfile.TemporaryDirectory() as name:

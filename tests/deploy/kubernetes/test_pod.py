@@ -294,17 +294,10 @@ def test_servers_are_ready_only_with_a_majority(serve):
 
 
 @pytest.mark.full
-def test_the_enrolment_of_the_driver_waits_for_the_last_founder(pods, serve, monkeypatch):
-    def echo(text):
-        if text == "waiting: not all metaservers have started" and late:
-            serve(late.pop())
-
-    late = [2]
-    monkeypatch.setattr(patience, "echo", echo)
+def test_the_enrolment_of_the_driver_needs_only_a_majority_of_the_founders(pods, serve):
     serve(0)
     serve(1)
     run("pod", "admin", pods.source, "--secret=cluster", "--driver-secret=driver")
-    assert not late
     assert pods.api.data("driver")
 
 
