@@ -25,6 +25,11 @@ _STATX_BYTES = 0x100
 _STX_MNT_ID_OFFSET = 0x90
 """include/uapi/linux/stat.h. The structure begins with ``stx_mask``."""
 
+_SYNC_FILE_RANGE_WAIT_BEFORE = 0x1
+"""include/uapi/linux/fs.h"""
+_WAIT_FOR_NO_PAGE = ctypes.c_int64(1 << 43), ctypes.c_int64(1), _SYNC_FILE_RANGE_WAIT_BEFORE
+"""The offset is at 8 TiB, since a 32-bit kernel skips the check from 16 TiB on (fs/sync.c)."""
+
 _PIDFD_SEND_SIGNAL = 424
 _PIDFD_OPEN = 434
 """include/uapi/asm-generic/unistd.h. Numbers from 424 on are the same on all architectures except
@@ -108,6 +113,15 @@ def fallocate(descriptor: int, mode: int, offset: int, length: int) -> None:
 def syncfs(descriptor: int) -> None:
     """syncfs(2), which no CPython has."""
     _call("syncfs", ctypes.c_int, descriptor)
+
+
+def check_write_back(descriptor: int) -> None:
+    """Raise the error of a failed write-back that this open file has not reported yet.
+
+    sync_file_range(2) waits only for the pages of its range, here none, and then reports the error
+    of the whole file (``file_fdatawait_range`` in mm/filemap.c).
+    """
+    _call("sync_file_range", ctypes.c_int, descriptor, *_WAIT_FOR_NO_PAGE)
 
 
 def unique_mount_id(path: str) -> int:

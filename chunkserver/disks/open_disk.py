@@ -324,6 +324,9 @@ class _MonitoredFile:
     def sync_nowait(self) -> bool:
         return self._disk.call(self._disk.write_failed, self._file.sync_nowait)
 
+    def check_write_back(self) -> None:
+        self._disk.call(self._disk.write_failed, self._file.check_write_back)
+
     def drop_cached(self) -> None:
         self._file.drop_cached()
 

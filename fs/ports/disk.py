@@ -72,6 +72,16 @@ class File(Protocol):
         was done and ``sync`` must be called."""
         ...
 
+    def check_write_back(self) -> None:
+        """Raise the error that ``sync`` would report for a write-back that has already failed. This
+        neither writes nor waits. The error is then permanent for this open file.
+
+        A page can be evicted only after its write-back has ended. So if this call succeeds *after*
+        a read, the read has returned all that was written through this open file. That needs the
+        file to stay open from the first unsynced write on: Linux forgets the error with the inode.
+        """
+        ...
+
     def drop_cached(self) -> None:
         """Drop the file's page cache, so that reads return the data on stable storage."""
         ...

@@ -282,6 +282,15 @@ class RealFile:
             self._failed_sync = translate(error, "syncing", self._path)
             raise self._failed_sync from None
 
+    def check_write_back(self) -> None:
+        if self._failed_sync is not None:
+            raise self._failed_sync
+        try:
+            linux.check_write_back(self._descriptor)
+        except OSError as error:
+            self._failed_sync = translate(error, "syncing", self._path)
+            raise self._failed_sync from None
+
     def drop_cached(self) -> None:
         with contextlib.suppress(OSError):  # advice: posix_fadvise(2)
             os.posix_fadvise(self._descriptor, 0, 0, os.POSIX_FADV_DONTNEED)

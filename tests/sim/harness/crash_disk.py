@@ -17,7 +17,15 @@ It injects these faults, all of which real disks have:
 - ``failing``: paths whose sync fails with DEVICE_ERROR. As on Linux
   (Documentation/filesystems/vfs.rst, "Handling errors during writeback") the pages are clean
   afterwards: they read as written, also for the next process, no later sync writes them, and a
-  crash of the machine restores the old content.
+  crash of the machine, or ``evict``, restores the old content.
+- ``fail_write_back``: the kernel writes a file's dirty pages in the background, and that fails. No
+  call fails then. The pages are clean, as above. Each file that is open reports the error from its
+  next ``sync`` or ``check_write_back`` on. A file that is opened later reports it only if no other
+  has, and the inode has stayed in memory (Documentation/core-api/errseq.rst).
+- ``evict``: memory pressure drops all clean pages, and the inodes that nothing uses.
+- ``lose``: a file or a directory is gone, as after a repair of the file system.
+- ``spoil``: a file's page has a bad sector, and fails each read and each partial write until it is
+  written whole. A spoiled directory cannot be listed, and nothing in it can be reached.
 
 Never injected by a crash: a synced page that changes, a sector that holds neither the old nor the
 new bytes.
@@ -33,81 +41,13 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ports.disk import DiskSpace, File
 from tidefs.fs.ports.randomness import Randomness
 
-PAGE_BYTES = 4096
-SECTOR_BYTES = 512
+from .crash_inode import PAGE_BYTES, Inode, pages_of
+
 TOTAL_BYTES = 1 << 40
 
 
 class Died(BaseException):
     """The process was killed in the middle of a write. Nothing may catch this but the test."""
-
-
-class Inode:
-    """The data of one file, in the page cache and on stable storage."""
-
-    def __init__(self) -> None:
-        self.cache = bytearray()
-        self.stable = bytearray()
-        self.dirty: dict[int, int] = {}  # page -> number of its last write
-        self.allocated: set[int] = set()
-        self.writes = 0
-
-    def touch(self, start: int, stop: int) -> None:
-        """Mark the bytes from ``start`` to ``stop`` as dirty."""
-        self.writes += 1
-        for page in range(start // PAGE_BYTES, -(-stop // PAGE_BYTES)):
-            self.dirty[page] = self.writes
-
-    def resize(self, length: int) -> None:
-        """Set the size in the page cache; an extension reads as zeros."""
-        old = len(self.cache)
-        if length < old:
-            self.touch(length, max(old, len(self.stable)))
-            del self.cache[length:]
-            last = -(-length // PAGE_BYTES)
-            self.allocated = {page for page in self.allocated if page < last}
-        else:
-            self.cache.extend(bytes(length - old))
-
-    def page(self, page: int) -> bytes:
-        """One page of the cache, padded with zeros beyond the end of the file."""
-        return _page(self.cache, page)
-
-    def commit(self, length: int, pages: dict[int, tuple[int, bytes]]) -> None:
-        """Put ``pages`` (write number, content) and the size on stable storage."""
-        _resize(self.stable, length)
-        for page, (_write, content) in pages.items():
-            _put(self.stable, page, content)
-        self.clean(pages)
-
-    def clean(self, pages: dict[int, tuple[int, bytes]]) -> None:
-        """Mark ``pages`` as clean, unless they were changed meanwhile."""
-        for page, (write, _content) in pages.items():
-            if self.dirty.get(page) == write:
-                del self.dirty[page]
-
-    def crash(self, randomness: Randomness) -> None:
-        """Determine the content of stable storage after a power loss."""
-        self.stable = self._survivor(randomness)
-        self.cache = bytearray(self.stable)
-        self.dirty.clear()
-        self.allocated = set(range(-(-len(self.cache) // PAGE_BYTES)))
-
-    def _survivor(self, randomness: Randomness) -> bytearray:
-        old, new = len(self.stable), len(self.cache)
-        length = old
-        if old != new:
-            between = min(old, new) + randomness.below(abs(old - new) + 1)
-            length = (old, new, between)[randomness.below(3)]
-        left = bytearray(self.stable)
-        _resize(left, length)
-        for page in sorted(self.dirty):
-            fate = randomness.below(3)
-            if fate == 1:
-                _put(left, page, self.page(page))
-            elif fate == 2:
-                _put(left, page, _torn(_page(left, page), self.page(page), randomness))
-        return left
 
 
 class Change(NamedTuple):
@@ -128,6 +68,8 @@ class CrashFile:
         self._inode = inode
         self._life = disk.lives
         self._open = True
+        self._errors = inode.reported
+        inode.opens += 1
 
     def _check(self) -> None:
         self._disk.check_alive()
@@ -138,7 +80,13 @@ class CrashFile:
         self._check()
         if self._disk.cold():
             return None
-        return bytes(self._inode.cache[offset : offset + length])
+        return self._read(offset, length)
+
+    def _read(self, offset: int, length: int) -> bytes:
+        inode = self._inode
+        if inode.unreadable and not inode.unreadable.isdisjoint(pages_of(offset, offset + length)):
+            raise TideError(Code.DEVICE_ERROR, f"reading {self._path}")
+        return bytes(inode.cache[offset : offset + length])
 
     def prefetch(self, offset: int, length: int) -> bool:
         return False
@@ -152,11 +100,13 @@ class CrashFile:
         self._check()
         await self._disk.wait_for_device()
         self._check()
-        return bytes(self._inode.cache[offset : offset + length])
+        return self._read(offset, length)
 
     def write(self, offset: int, buffers: Sequence[Buffer]) -> None:
         self._check()
         data = b"".join(bytes(buffer) for buffer in buffers)
+        if self._inode.unreadable:
+            self._replace_bad_sectors(offset, offset + len(data))
         dying = self._disk.count_write()
         if dying is not None:
             data = data[: dying.below(len(data) + 1)]
@@ -174,15 +124,30 @@ class CrashFile:
         if space < len(data):
             raise TideError(Code.NO_SPACE, f"writing {self._path}")
 
+    def _replace_bad_sectors(self, start: int, stop: int) -> None:
+        """A write to a part of a page reads the rest first. The device replaces a bad sector when
+        it is written."""
+        inode = self._inode
+        for page in sorted(inode.unreadable.intersection(pages_of(start, stop))):
+            if start > page * PAGE_BYTES or stop < min((page + 1) * PAGE_BYTES, len(inode.cache)):
+                raise TideError(Code.DEVICE_ERROR, f"writing {self._path}")
+            inode.unreadable.remove(page)
+
+    def check_write_back(self) -> None:
+        self._check()
+        if self._errors != self._inode.errors:
+            self._inode.reported = self._inode.errors
+            raise TideError(Code.DEVICE_ERROR, f"syncing {self._path}")
+
     async def sync(self) -> None:
         self._check()
         inode = self._inode
         length = len(inode.cache)
-        pages = {page: (write, inode.page(page)) for page, write in inode.dirty.items()}
+        pages = inode.dirty_pages()
         await self._disk.wait_for_sync(inode)
-        self._check()
+        self.check_write_back()
         if self._disk.fails(inode):
-            inode.clean(pages)
+            inode.fail(pages)
             raise TideError(Code.DEVICE_ERROR, f"syncing {self._path}")
         inode.commit(length, pages)
 
@@ -191,14 +156,12 @@ class CrashFile:
         inode = self._inode
         if self._disk.syncs_block() or self._disk.fails(inode):
             return False
-        inode.commit(
-            len(inode.cache),
-            {page: (write, inode.page(page)) for page, write in inode.dirty.items()},
-        )
+        self.check_write_back()
+        inode.commit(len(inode.cache), inode.dirty_pages())
         return True
 
     def drop_cached(self) -> None:
-        """Do nothing: the simulated page cache stands for the device."""
+        self._inode.evict()
 
     def size(self) -> int:
         self._check()
@@ -224,6 +187,8 @@ class CrashFile:
             self._inode.resize(offset + length)
 
     def close(self) -> None:
+        if self._open and self._life == self._disk.lives:
+            self._inode.opens -= 1
         self._open = False
 
 
@@ -253,6 +218,7 @@ class CrashDisk:
         self._stable_files: dict[str, Inode] = {}
         self._stable_directories: set[str] = {""}
         self._changes: list[Change] = []
+        self._spoiled_directories: set[str] = set()
         self._used_bytes = 0
         self._writes_left: int | None = None
         self._dying = randomness
@@ -261,6 +227,7 @@ class CrashDisk:
 
     def open(self, path: str, *, create: bool = False) -> File:
         self.check_alive()
+        self._reach(_parent(path))
         inode = self._files.get(path)
         if path in self._directories:
             raise TideError(Code.IS_A_DIRECTORY, f"opening {path}")
@@ -273,10 +240,12 @@ class CrashDisk:
         return CrashFile(self, path, inode)
 
     def exists(self, path: str) -> bool:
+        self._reach(_parent(_plain(path)))
         return path in self._files or _plain(path) in self._directories
 
     def names(self, path: str) -> list[str]:
         directory = _plain(path)
+        self._reach(directory)
         if directory not in self._directories:
             code = Code.NOT_A_DIRECTORY if directory in self._files else Code.NO_ENTRY
             raise TideError(code, f"listing {path}")
@@ -287,6 +256,7 @@ class CrashDisk:
         return sorted(name[start:] for name in below if name and "/" not in name[start:])
 
     def make_directory(self, path: str) -> None:
+        self._reach(_parent(_plain(path)))
         directory = ""
         for name in _plain(path).split("/"):
             directory = f"{directory}/{name}" if directory else name
@@ -298,6 +268,8 @@ class CrashDisk:
 
     def rename(self, path: str, new_path: str) -> None:
         self.check_alive()
+        self._reach(_parent(path))
+        self._reach(_parent(new_path))
         if path in self._directories:
             self._rename_directory(path, new_path)
             return
@@ -316,12 +288,16 @@ class CrashDisk:
         self._need_directory(new_path)
         self._files = {_moved(name, path, new_path): inode for name, inode in self._files.items()}
         self._directories = {_moved(name, path, new_path) for name in self._directories}
+        self._spoiled_directories = {
+            _moved(name, path, new_path) for name in self._spoiled_directories
+        }
         self._changes = [_moved_change(change, path, new_path) for change in self._changes]
         self._changes.append(Change(path, new_path, None))
 
     def remove(self, path: str) -> None:
         self.check_alive()
         directory = _plain(path)
+        self._reach(directory)
         if not self.exists(directory):
             raise TideError(Code.NO_ENTRY, f"removing {path}")
         for name in sorted(name for name in self._files if _within(name, directory)):
@@ -368,6 +344,8 @@ class CrashDisk:
         self.lives += 1
         self.dead = False
         self._writes_left = None
+        for inode in self._files.values():
+            inode.opens = 0
 
     def crash(self, randomness: Randomness, *, reboots: bool = True) -> None:
         """Simulate a power loss and a reboot with the content of stable storage. Without
@@ -405,6 +383,44 @@ class CrashDisk:
         """Cancel ``die_after_writes``."""
         self._writes_left = None
 
+    def fail_write_back(self, path: str) -> bool:
+        """Fail the write-back of a file's dirty pages. Returns whether it had any."""
+        inode = self._files[path]
+        if not inode.dirty:
+            return False
+        inode.fail(inode.dirty_pages())
+        inode.errors += 1
+        return True
+
+    def evict(self) -> None:
+        """Drop all clean pages, and the inodes of the files that are not open."""
+        for inode in self._files.values():
+            inode.evict()
+
+    def lose(self, path: str) -> None:
+        """Lose a file, or a directory with its contents, on stable storage too."""
+        for name in [name for name in self._files if _within(name, path)]:
+            self._used_bytes -= len(self._files.pop(name).allocated) * PAGE_BYTES
+        for name in [name for name in self._stable_files if _within(name, path)]:
+            del self._stable_files[name]
+        for directories in self._directories, self._stable_directories, self._spoiled_directories:
+            directories -= {name for name in directories if _within(name, path)}
+        self._changes = [
+            change._replace(made=None, inode=None)
+            if change.made is not None and _within(change.made, path)
+            else change
+            for change in self._changes
+        ]
+
+    def spoil(self, path: str, offset: int | None = None) -> None:
+        """Make a directory unreadable, or the page of a file at ``offset``, or all its pages."""
+        if path in self._directories:
+            self._spoiled_directories.add(path)
+            return
+        inode = self._files[path]
+        span = (0, len(inode.cache)) if offset is None else (offset, offset + 1)
+        inode.unreadable.update(pages_of(*span))
+
     def flip_bit(self, path: str, offset: int, bit: int = 0) -> None:
         """Flip one bit of a file, in the page cache and on stable storage."""
         inode = self._files[path]
@@ -433,6 +449,7 @@ class CrashDisk:
         self._boots, self._mounts, self._used_bytes = other._boots, other._mounts, other._used_bytes
         self._directories = set(other._directories)
         self._stable_directories = set(other._stable_directories)
+        self._spoiled_directories = set(other._spoiled_directories)
         with_inodes = other._files, other._stable_files, other._changes
         self._files, self._stable_files, self._changes = deepcopy(with_inodes)
 
@@ -444,6 +461,14 @@ class CrashDisk:
     def paths(self) -> list[str]:
         """All files, sorted."""
         return sorted(self._files)
+
+    def directories(self) -> list[str]:
+        """All directories below the root, sorted."""
+        return sorted(self._directories - {""})
+
+    def unsynced_paths(self) -> list[str]:
+        """The files that have dirty pages, sorted."""
+        return sorted(path for path, inode in self._files.items() if inode.dirty)
 
     def content(self, path: str) -> bytes:
         """The content of a file in the page cache."""
@@ -488,7 +513,7 @@ class CrashDisk:
         """Allocate pages for a write, in order; return how many of its bytes fit."""
         if not length:
             return 0
-        for page in range(offset // PAGE_BYTES, -(-(offset + length) // PAGE_BYTES)):
+        for page in pages_of(offset, offset + length):
             if page not in inode.allocated:
                 if self.used_bytes + PAGE_BYTES > self.capacity_bytes:
                     return max(page * PAGE_BYTES - offset, 0)
@@ -499,6 +524,10 @@ class CrashDisk:
     def give_back(self, pages: int) -> None:
         """Free a number of pages."""
         self._used_bytes -= pages * PAGE_BYTES
+
+    def _reach(self, directory: str) -> None:
+        if any(_within(directory, spoiled) for spoiled in self._spoiled_directories):
+            raise TideError(Code.DEVICE_ERROR, f"reading the directory {directory}")
 
     def _need_directory(self, path: str) -> None:
         parent = _parent(path)
@@ -564,30 +593,4 @@ def _moved_change(change: Change, path: str, new_path: str) -> Change:
 def _touches(change: Change, directory: str) -> bool:
     return any(
         path is not None and _parent(path) == directory for path in (change.removed, change.made)
-    )
-
-
-def _resize(content: bytearray, length: int) -> None:
-    if length < len(content):
-        del content[length:]
-    else:
-        content.extend(bytes(length - len(content)))
-
-
-def _page(content: bytearray, page: int) -> bytes:
-    return bytes(content[page * PAGE_BYTES : (page + 1) * PAGE_BYTES]).ljust(PAGE_BYTES, b"\0")
-
-
-def _put(content: bytearray, page: int, new: bytes) -> None:
-    """Write a page, as far as the file reaches."""
-    start = page * PAGE_BYTES
-    stop = min(start + PAGE_BYTES, len(content))
-    if start < stop:
-        content[start:stop] = new[: stop - start]
-
-
-def _torn(old: bytes, new: bytes, randomness: Randomness) -> bytes:
-    return b"".join(
-        (new if randomness.below(2) else old)[at : at + SECTOR_BYTES]
-        for at in range(0, PAGE_BYTES, SECTOR_BYTES)
     )

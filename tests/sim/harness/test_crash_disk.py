@@ -152,3 +152,77 @@ async def test_unsynced_files_move_with_their_directory():
     await disk.sync_directory("")
     disk.crash(SimulatedRandomness("y"))
     assert await disk.open("b/f").read(0, 9) == b"bytes"
+
+
+async def overwritten(disk: CrashDisk):
+    """An open file with a synced page of "a", and an unsynced overwrite with "b"."""
+    disk.make_directory("d")
+    file = disk.open("d/f", create=True)
+    file.write(0, [b"a" * PAGE_BYTES])
+    await file.sync()
+    await disk.sync_directory("")
+    await disk.sync_directory("d")
+    file.write(0, [b"b" * PAGE_BYTES])
+    return file
+
+
+async def test_a_failed_write_back_returns_old_bytes_after_an_eviction():
+    disk = disk_of()
+    file = await overwritten(disk)
+    disk.evict()
+    file.check_write_back()
+    assert disk.fail_write_back("d/f")
+    assert await file.read(0, 1) == b"b"
+    disk.evict()
+    assert await file.read(0, 1) == b"a"
+    with pytest.raises(TideError, match="syncing d/f"):
+        file.check_write_back()
+    with pytest.raises(TideError, match="syncing d/f"):
+        await file.sync()
+    await disk.open("d/f").sync()
+
+
+@pytest.mark.parametrize("evicts", [False, True])
+async def test_the_error_of_a_closed_file_lasts_until_its_inode_is_evicted(evicts):
+    disk = disk_of()
+    (await overwritten(disk)).close()
+    disk.fail_write_back("d/f")
+    if evicts:
+        disk.evict()
+        await disk.open("d/f").sync()
+    else:
+        with pytest.raises(TideError, match="syncing d/f"):
+            await disk.open("d/f").sync()
+
+
+async def test_a_bad_sector_fails_until_its_page_is_written_whole():
+    disk = disk_of()
+    file = await overwritten(disk)
+    disk.spoil("d/f", 100)
+    with pytest.raises(TideError, match="reading"):
+        await file.read(0, 1)
+    with pytest.raises(TideError, match="writing"):
+        file.write(0, [b"c"])
+    file.write(0, [b"c" * PAGE_BYTES])
+    assert await file.read(0, 1) == b"c"
+
+
+async def test_a_spoiled_directory_can_only_be_renamed():
+    disk = disk_of()
+    await overwritten(disk)
+    disk.spoil("d")
+    for call, path in (disk.names, "d"), (disk.open, "d/f"), (disk.remove, "d"):
+        with pytest.raises(TideError, match="reading the directory d"):
+            call(path)
+    disk.rename("d", "aside")
+    disk.make_directory("d")
+    assert disk.names("d") == []
+
+
+@pytest.mark.parametrize("path", ["d", "d/f"])
+async def test_a_lost_file_does_not_return_after_a_power_loss(path):
+    disk = disk_of()
+    await overwritten(disk)
+    disk.lose(path)
+    disk.crash(SimulatedRandomness("crash"))
+    assert disk.paths() == []

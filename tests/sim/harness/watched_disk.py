@@ -87,8 +87,11 @@ class WatchedFile:
     def _sync_late(self) -> None:
         if not self._disk.dead:
             inode = self._file._inode
-            pages = {page: (write, inode.page(page)) for page, write in inode.dirty.items()}
-            inode.commit(len(inode.cache), pages)
+            inode.commit(len(inode.cache), inode.dirty_pages())
+
+    def check_write_back(self) -> None:
+        self._disk.check()
+        self._file.check_write_back()
 
     def drop_cached(self) -> None:
         self._disk.check()
