@@ -20,6 +20,7 @@ from .harness.inside import observed
 from .harness.options import (
     CLONES_IN,
     ELECTION_PATIENCES_MS,
+    FAILING_DISKS_IN,
     LOGGERS_IN,
     MAIL_IN,
     MAPPINGS_IN,
@@ -177,6 +178,8 @@ def _options(seed: int, how: How, chance: random.Random, broken: Mutation) -> Op
             options, election_patience_ms=patience_ms, random_links=has_links, progress=True
         )
         options = replace(options, stranded=random.Random(f"{seed} strands").random() < STRANDED_IN)
+        if (of_disks := random.Random(f"{seed} disks")).random() < FAILING_DISKS_IN:
+            options = options.with_failing_disks(of_disks)
     return _as_requested(replace(options, **broken.options), how)
 
 

@@ -73,7 +73,10 @@ from tidefs.fs.limits import SESSION_LEASE_MS
 from .cluster import DISK_LATENCY_S, handle_of
 from .crash_disk import TOTAL_BYTES
 from .nemesis_base import PARTITION_MAX_S
+from .nemesis_cache_disks import CacheDiskFaults
+from .nemesis_chunk_disks import ChunkDiskFaults
 from .nemesis_group import GROUP_FAULTS
+from .nemesis_meta_disks import MetaDiskFaults
 from .nemesis_outages import OutageFaults
 from .network import Weather
 
@@ -111,7 +114,7 @@ POWER_FAULTS = ("crash_metaservers", "crash_chunkservers")
 """The faults that lose all unsynced data, everywhere at once."""
 
 
-class Nemesis(OutageFaults):
+class Nemesis(OutageFaults, ChunkDiskFaults, MetaDiskFaults, CacheDiskFaults):
     """Injects faults into one cluster until it is healed."""
 
     def __init__(

@@ -9,8 +9,11 @@ from tidefs.client.modes import MODES, ValidityBasis, mode_named
 from tidefs.fs.limits import RAFT_PATIENCE_MS
 
 from .nemesis import CHUNK_FAULTS, FAULTS, POWER_FAULTS
+from .nemesis_cache_disks import CACHE_DISK_FAULTS, cache_disk_faults
+from .nemesis_chunk_disks import CHUNK_DISK_FAULTS, chunk_disk_faults
 from .nemesis_disconnection import DISCONNECTION_FAULTS
 from .nemesis_locks import LOCK_FAULTS
+from .nemesis_meta_disks import META_DISK_FAULTS, meta_disk_faults
 from .nemesis_outages import EVICTION, OUTAGE, TAIL_FAULTS
 
 KIB = 1024
@@ -43,6 +46,9 @@ LOGGERS_IN, STRICT_LOGGERS_IN = 0.1, 0.2
 
 STRANDED_IN = 0.5
 """The share of runs that end with calls that wait for chunkservers."""
+
+FAILING_DISKS_IN = 0.3
+"""The share of runs in which disks fail write-backs, evict pages and lose files."""
 
 RANDOM_LINKS_IN = 0.5
 """The share of runs with random links. Only the others lose and duplicate packets of mounts."""
@@ -490,6 +496,12 @@ class Options:
             faults=(*others, *lost, *aimed * (1 + len(others) // 3)),
         )
 
+    def with_failing_disks(self, chance: random.Random) -> "Options":
+        """Add faults of the disks of one kind of store, or of all kinds."""
+        kinds = [of(self) for of in (chunk_disk_faults, meta_disk_faults, cache_disk_faults)]
+        added = chance.choice([*filter(None, kinds), sum(kinds, ())])
+        return replace(self, faults=(*self.faults, *added))
+
     def _with_deaths(self, chance: random.Random) -> "Options":
         """In some write-back runs, kill clients instead of partitioning them for long."""
         mode = mode_named(self.mode)
@@ -522,6 +534,7 @@ class Options:
         time."""
         faults = POWER_FAULTS if names == "power" else tuple(names.split(","))
         known = {*FAULTS, *LOCK_FAULTS, OUTAGE, EVICTION, *TAIL_FAULTS, *DISCONNECTION_FAULTS}
+        known |= {*CHUNK_DISK_FAULTS, *META_DISK_FAULTS, *CACHE_DISK_FAULTS}
         unknown = {*faults} - known
         assert not unknown, f"unknown: {unknown}"
         return replace(self, faults=faults, think_max_s=0.1)
