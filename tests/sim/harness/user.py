@@ -196,7 +196,22 @@ class User:
 
     @on_path
     async def look(self, path: Path) -> Attributes:
-        """lstat(2)."""
+        """lstat(2). As the kernel does, it asks again for the attributes of a file that a lookup
+        has returned without a lease, and repeats the lookup after ESTALE."""
+        while True:
+            known = await self._walk(path)
+            found = known.attributes
+            is_unleased = not known.attributes_ttl_ms and self.vfs.core.mode.leases
+            if found.kind is not Kind.FILE or not is_unleased:
+                return found
+            try:
+                return (await settled(self.vfs.getattr(found.inode, None))).attributes
+            except TideError as error:
+                if not error.is_deleted:
+                    raise
+
+    @on_path
+    async def _resolve(self, path: Path) -> Attributes:
         return (await self._walk(path)).attributes
 
     async def _walk(self, path: Path) -> Known:
@@ -246,11 +261,11 @@ class User:
 
     @on_path
     async def readlink(self, path: Path) -> bytes:
-        return await settled(self.vfs.readlink((await self.look(path)).inode))
+        return await settled(self.vfs.readlink((await self._resolve(path)).inode))
 
     @on_path
     async def link(self, path: Path, new_path: Path) -> Attributes:
-        return await self.link_inode((await self.look(path)).inode, new_path)
+        return await self.link_inode((await self._resolve(path)).inode, new_path)
 
     async def link_inode(self, inode: int, new_path: Path) -> Attributes:
         """The second half of link(2), after the source has been looked up."""
@@ -289,7 +304,7 @@ class User:
 
     async def sync_directory(self, path: Path) -> None:
         """fsync(2) of a directory."""
-        inode = (await self.look(path)).inode
+        inode = (await self._resolve(path)).inode
         with Reports(self.vfs, inode, self.name_of(path), first_s=0).syncing():
             handle = (await settled(self.vfs.opendir(inode))).handle
             try:
@@ -302,25 +317,25 @@ class User:
     @on_path
     async def change(self, path: Path, new: NewAttributes) -> Attributes:
         """chmod(2), utimensat(2), truncate(2)."""
-        inode = (await self.look(path)).inode
+        inode = (await self._resolve(path)).inode
         async with changing(self.vfs, inode):
             return (await settled(self.vfs.setattr(inode, new, None))).attributes
 
     @on_path
     async def set_xattr(self, path: Path, name: bytes, value: bytes, flags: int) -> None:
-        await settled(self.vfs.setxattr((await self.look(path)).inode, name, value, flags))
+        await settled(self.vfs.setxattr((await self._resolve(path)).inode, name, value, flags))
 
     @on_path
     async def get_xattr(self, path: Path, name: bytes) -> bytes:
-        return await settled(self.vfs.getxattr((await self.look(path)).inode, name))
+        return await settled(self.vfs.getxattr((await self._resolve(path)).inode, name))
 
     @on_path
     async def list_xattrs(self, path: Path) -> list[bytes]:
-        return await settled(self.vfs.listxattr((await self.look(path)).inode))
+        return await settled(self.vfs.listxattr((await self._resolve(path)).inode))
 
     @on_path
     async def remove_xattr(self, path: Path, name: bytes) -> None:
-        await settled(self.vfs.removexattr((await self.look(path)).inode, name))
+        await settled(self.vfs.removexattr((await self._resolve(path)).inode, name))
 
     # --- files ---------------------------------------------------------------------------------
 
@@ -339,7 +354,7 @@ class User:
     @on_path
     async def open(self, path: Path, flags: int = os.O_RDWR) -> OpenFile:
         """open(2)."""
-        attributes = await self.look(path)
+        attributes = await self._resolve(path)
         opened = await settled(self.vfs.open(attributes.inode, flags))
         return OpenFile(self.vfs, attributes.inode, opened.handle, self.name_of(path), flags)
 
