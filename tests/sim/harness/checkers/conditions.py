@@ -139,7 +139,8 @@ class Conditions:
     def check_losses(self) -> None:
         """Raise a violation if a mount has reported a change without a cause in that change's own
         file, name or process (rule 1 of "Buffered changes" in ``docs/design/outages.md``)."""
-        for host, losses in self.expiries.losses.items():
+        for host, reports in self.expiries.losses.items():
+            losses = [one for one in reports if not _waits_for_replicas(one)]
             explained = [one for one in losses if self._has_cause(host, one)]
             unexplained = [one for one in losses if one not in explained]
             for cause in explained:  # the list grows
@@ -216,3 +217,10 @@ class Conditions:
             call = call_of(error)
             self.excuses.use(excuse, Scope(call.file, call.host, call.began_s, trio.current_time()))
         return applies
+
+
+def _waits_for_replicas(report: Loss) -> bool:
+    """Whether salvage has only the copy of parked data. If that data is lost, a second report
+    follows, which needs a cause."""
+    change = report.change
+    return change.outcome is Outcome.WAITING and change.cause.code is Code.NO_REPLICA
