@@ -100,19 +100,6 @@ class ServerChoice:
 
     # --- too few servers ---------------------------------------------------------------------
 
-    def check_reachable(self, handle: int) -> None:
-        """Raise NO_REPLICA if a chunk must wait for its own servers, unlike other chunks."""
-        handle = self._state.tables.chunks.data_of(handle)
-        chunk = self._state.chunk(handle)
-        if (
-            chunk is None
-            or self._servers.good(handle, chunk.version)
-            or self._servers.is_lost(handle)
-        ):
-            return
-        if len(self._servers.up()) >= self.minimum(handle):
-            raise TideError(Code.NO_REPLICA, f"no chunkserver with {name_of(handle)} is up")
-
     def check_enough(self, handle: int, count: int) -> None:
         """Raise UNAVAILABLE if ``count`` replicas are too few for a write, or NO_SPACE if full
         servers are the cause."""
@@ -153,18 +140,13 @@ class ServerChoice:
         return bool(good) and handle in good[0].damaged and self._servers.have_all_reported()
 
     def _lacks_space_for_replicas(self, handle: int) -> bool:
-        """Whether a chunk has too few replicas, all servers are up, and the other servers are
-        full."""
+        """Whether a chunk has too few replicas, and enough other servers are up, but full. A
+        committed chunk also waits for the servers that are down, which may have a replica."""
         chunk = self._state.chunk(handle)
-        if chunk is None or not self._servers.have_all_reported():
+        if chunk is not None and not self._servers.have_all_reported():
             return False
-        good = self._servers.good(handle, chunk.version)
-        others = [
-            chunkserver.candidate
-            for chunkserver in self._servers.not_draining()
-            if chunkserver not in good
-        ]
-        missing = self.minimum(handle) - len(good)
-        return bool(good) and sum(candidate.has_space for candidate in others) < missing <= len(
-            others
-        )
+        record = chunk or self._reservations.of(handle)
+        good = [] if record is None else self._servers.good(handle, record.version)
+        others = [server.candidate for server in self._servers.not_draining() if server not in good]
+        with_space = sum(candidate.has_space for candidate in others)
+        return bool(good) and with_space < self.minimum(handle) - len(good) <= len(others)
