@@ -143,7 +143,7 @@ TABLE: dict[Code, Row] = {
     Code.REPLICA_FAILED: Row(errno.EIO, True, "a replica failed"),
     Code.LAYOUT_CHANGED: Row(errno.EIO, True, "the layout of the file has changed"),
     Code.NO_CAPABILITY: Row(errno.EIO, True, "the client has no valid capability for the chunk"),
-    Code.NO_REPLICA: Row(errno.EIO, True, "a chunk of the file has no reachable replica"),
+    Code.NO_REPLICA: Row(errno.EIO, True, "too few replicas of the file can be written"),
     Code.CORRUPT: Row(errno.EIO, False, "stored data is damaged"),
     Code.BAD_CONFIG: Row(errno.EINVAL, False, "the configuration is not valid"),
     Code.FOREIGN_FOLDER: Row(errno.EINVAL, False, "the directory does not belong to this server"),

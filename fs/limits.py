@@ -228,12 +228,20 @@ WRITE_BACK_FREE_MIN_BYTES = 1 * GIB
 """The free space that the chunkservers must have for a client to buffer writes under a write lease.
 With less, writers wait for the servers."""
 PARKED_AFTER_MS = 5_000
-"""How long the other changes of a mount wait behind buffered data that has no reachable replica."""
+"""How long the other changes of a mount, and the other inodes of a recall, wait behind data that
+the chunkservers do not accept."""
+PARKED_NAMED_AFTER_MS = 30_000
+"""How long a rename or a link waits for such data of its file."""
 PARKED_RETRY_MS = 2_000
 """The pause between attempts to store buffered data that has no space or no reachable replica."""
 PARKED_LEASE_MS = 60_000
-"""How long other clients wait for buffered data that has no space or no reachable replica.
-Afterwards they can use and delete the file without that data."""
+"""How long other clients wait for buffered data that has no space. Afterwards they can use the file
+without that data."""
+BARRIER_MS = 5_000
+"""How long a snapshot, a backup or a change of a volume delays the writers of its files before it
+lets them continue and tries again. Each further attempt may take twice as long."""
+BARRIER_TIMEOUT_MS = 60_000
+"""How long such a request makes attempts before it is refused."""
 WRITE_BACK_SPACE_TTL_MS = 1_000
 """How long a client relies on the reported free space when it decides whether to buffer writes."""
 WRITE_BACK_MS = 1_000

@@ -1,6 +1,7 @@
 """The services of the mount that file I/O uses, and queries for layouts and extents."""
 
 from collections.abc import Awaitable, Callable, Container
+from functools import partial
 from typing import NamedTuple, Protocol, TypeVar
 
 import trio
@@ -61,8 +62,12 @@ class Backend(NamedTuple):
             return self.meta.session
         return file.locks.session
 
-    def retry(self) -> Retry:
-        """Create the retry state for an operation that starts now."""
+    def retry(self, written: File | None = None) -> Retry:
+        """Create the retry state for an operation that starts now. ``written``: the file, if the
+        operation stores its data."""
+        if self.offline_timeout_ms is None and written is not None:
+            may_park = partial(self.write_back.may_park, written.inode)
+            return Retry(self.clock, self.timeout_ms, may_park)
         if self.offline_timeout_ms is None:
             return Retry(self.clock, self.timeout_ms)
         round_trips = FIRST_CALL_ROUND_TRIPS + 2  # with a grant, and the report of a failure

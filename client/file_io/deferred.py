@@ -12,7 +12,12 @@ import trio
 from ...fs.attributes import Attributes, ctime_after_write
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
-from ...fs.limits import INLINE_MAX_BYTES, PARKED_AFTER_MS, WRITE_BACK_LOG_MAX_BYTES
+from ...fs.limits import (
+    INLINE_MAX_BYTES,
+    PARKED_AFTER_MS,
+    PARKED_NAMED_AFTER_MS,
+    WRITE_BACK_LOG_MAX_BYTES,
+)
 from ...fs.messages.meta import Commit, Link, Patch, Rename
 from ..modlog.log import Staged
 from .backend import Backend
@@ -38,12 +43,14 @@ class DeferredWrites:
         writer: Writer,
         park: Callable[[File, TideError], object],
     ) -> None:
-        """``park`` retains data for which the chunkservers have no space."""
+        """``park`` retains data that the chunkservers do not accept."""
         self._backend = backend
         self._write_back = backend.write_back
         self._changes = backend.changes
         self._writer = writer
         self._park = park
+        self._timed_out: dict[int, float] = {}
+        """By inode, since when it has waited for replicas, if a soft timeout ended that wait."""
 
     def write(
         self,
@@ -189,11 +196,14 @@ class DeferredWrites:
     async def _stage_patiently(
         self, file: File, inline_base: int, again: bool, session: int
     ) -> Staged:
-        """Raise NO_REPLICA only after the time that a restart of a chunkserver takes, and only if
-        the log has no rename or link of the file, which parked data would make a lost change."""
+        """Raise NO_REPLICA only after the time that a restart of a chunkserver takes. A rename or
+        link of the file waits longer: if it passes the data and this client dies, the name has an
+        incomplete file."""
         retry = None
-        until_s = 0.0
+        stuck = self._timed_out
+        since_s = stuck.pop(file.inode, None) if stuck else None
         while True:
+            began_s = trio.current_time()  # an attempt on a silent server takes long
             try:
                 return await self._stage(file, inline_base, again)
             except TideError as error:
@@ -201,14 +211,16 @@ class DeferredWrites:
                     raise
                 if session != self._backend.meta.session:  # the replay decides about that data
                     raise TideError(Code.SESSION_EXPIRED, f"session {session}") from error
-                if retry is None:
-                    retry = self._backend.retry()
-                    until_s = trio.current_time() + PARKED_AFTER_MS / 1000
+                since_s = since_s or began_s
                 requests = self._changes.requests_for(file.inode)
                 is_named = any(isinstance(request, Rename | Link) for request in requests)
-                if trio.current_time() >= until_s and not is_named:
+                patience_ms = PARKED_NAMED_AFTER_MS if is_named else PARKED_AFTER_MS
+                if trio.current_time() >= since_s + patience_ms / 1000:
                     raise
+                retry = retry or self._backend.retry()
+                stuck[file.inode] = since_s
                 await retry.pause(error)
+                del stuck[file.inode]
 
     async def _stage(self, file: File, inline_base: int, again: bool) -> Staged:
         if again:
@@ -232,4 +244,4 @@ class DeferredWrites:
                 staging = self._writer.committer.stage(file, inline_base, retry)
             if (staged := await staging) is not None:
                 return staged
-            retry = retry or self._backend.retry()
+            retry = retry or self._backend.retry(file)

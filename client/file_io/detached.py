@@ -79,7 +79,7 @@ class DetachedWrites:
         for offset, data in pieces:
             file.write(offset, data, attributes.mtime_ns)
         try:
-            staged = await self._writer.stage_synced(file, attributes.data_version)
+            staged = await self._stage_patiently(file, attributes.data_version)
         except BaseException:
             self._discard(file)
             raise
@@ -94,6 +94,17 @@ class DetachedWrites:
             file.writes.committed(attributes)
 
         return replace(staged, done=done)
+
+    async def _stage_patiently(self, file: File, inline_base: int) -> Staged:
+        """Wait for the replicas, since this data cannot be parked."""
+        retry = self._backend.retry()
+        while True:
+            try:
+                return await self._writer.stage_synced(file, inline_base)
+            except TideError as error:
+                if error.code is not Code.NO_REPLICA:
+                    raise
+                await retry.pause(error)
 
     def _discard(self, file: File) -> None:
         """Release the chunks of a failed attempt."""

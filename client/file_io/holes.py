@@ -86,8 +86,8 @@ class Holes:
         """Write zeros without changing the size."""
         while start < min(end, file.size):
             length = WRITE_BEHIND_BYTES - start % WRITE_BEHIND_BYTES
-            if not self._writer.has_space(length):
-                await self._writer.wait_space(length)
+            if not self._writer.has_space(file, length):
+                await self._writer.wait_space(file, length)
             await self._acquire_write_lease(file)  # it can be recalled at every earlier step
             stop = min(start + length, end, file.size)
             if start < stop:

@@ -163,7 +163,7 @@ class Pusher:
                 await self._push(file, index, ranges, is_last)
 
     async def _push(self, file: File, index: int, ranges: Sequence[Range], is_last: bool) -> None:
-        retry = self._backend.retry()
+        retry = self._backend.retry(file)
         await self.prepare(file)
         while True:
             slot = None

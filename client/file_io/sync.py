@@ -61,7 +61,7 @@ class Syncer:
 
     async def _sync_chunks(self, file: File, retry: Retry | None) -> None:
         before = file.writes.changes.redone
-        own = self._backend.retry()
+        own = self._backend.retry(file)
         while file.writes.unsynced and file.writes.changes.redone == before:
             failures: list[TideError] = []
             chunks = file.writes.unsynced.chunks

@@ -81,6 +81,9 @@ class Parked(Protocol):
     async def store(self, size: int | None = None) -> None:
         """Store the data, or raise TideError. ``size``: the file is about to be truncated to it."""
 
+    async def before_naming(self) -> None:
+        """Wait until the file may get another name, or raise TideError."""
+
     async def before_return(self) -> None:
         """Wait until the recalled write lease may be returned."""
 

@@ -30,6 +30,7 @@ from ...fs.errors import Code, TideError
 from ...fs.imports import on_demand
 from ...fs.limits import (
     DIRTY_MAX_BYTES,
+    PARKED_AFTER_MS,
     WRITE_BACK_MS,
     WRITE_BEHIND_AGE_MS,
     WRITE_BEHIND_BYTES,
@@ -82,45 +83,53 @@ class Writer:
         self._syncer = Syncer(backend, self.pusher, acquire_write_lease)
         self.committer = Committer(backend, self.pusher)
         self._resender = Resender(backend, self.pusher, self.committer, acquire_write_lease)
-        self._busy = 0  # pushes and commits in the background
         self._pushes: dict[File, set[trio.CancelScope]] = {}
         """The cancel scopes of each file's background pushes."""
+        self._stuck: set[File] = set()
+        """Those of ``_pushes`` whose work has kept a writer waiting, until a push succeeds."""
         self._space = trio.lowlevel.ParkingLot()
         self._pinned_max_bytes = files.blocks.capacity_bytes * 3 // 4
 
     # --- cache space for changes
 
-    def has_space(self, length: int) -> bool:
-        """Whether ``length`` more bytes may become dirty now."""
+    def has_space(self, file: File, length: int) -> bool:
+        """Whether ``length`` more bytes of a file may become dirty now. Stuck files leave the
+        others their space, as far as the block cache has it."""
+        dirty_bytes = self._files.account.bytes
+        if self._stuck and file not in self._stuck:
+            dirty_bytes -= sum(stuck.writes.changes.bytes for stuck in self._stuck)
         return (
-            self._files.account.bytes + length <= DIRTY_MAX_BYTES
+            dirty_bytes + length <= DIRTY_MAX_BYTES
             and self._files.blocks.pinned_bytes + length <= self._pinned_max_bytes
         )
 
-    async def wait_space(self, length: int) -> None:
+    async def wait_space(self, file: File, length: int) -> None:
         """Wait until ``length`` more bytes may become dirty. Changes that cannot be written do not
         count: their errors were or will be reported."""
-        while not self.has_space(length):
-            # Background work wakes this task when it ends. Without any, nothing would, so the
-            # caller frees space itself.
-            if self._busy:
+        while not self.has_space(file, length):
+            # Background work wakes this task when it ends.
+            if self._pushes.keys() <= self._stuck:
+                modified = (other for other in self._files.modified() if other not in self._stuck)
+                if candidates := [other for other in modified if other.writes.failure is None]:
+                    largest = max(candidates, key=lambda other: other.writes.changes.bytes)
+                    self._backend.nursery.start_soon(self._flush_quietly, largest)
+                elif not self._stuck:
+                    return
+            with trio.move_on_after(PARKED_AFTER_MS / 1000) as patience:
                 await self._space.park()
-                continue
-            candidates = [file for file in self._files.modified() if file.writes.failure is None]
-            if not candidates:
-                return
-            await self._flush_quietly(max(candidates, key=lambda file: file.writes.changes.bytes))
+            if patience.cancelled_caught:
+                self._stuck.update(self._pushes)
 
     def may_buffer(self, file: File, length: int) -> bool:
         """Like ``has_space``, for a write(2): the link must also keep up with the file. That limit
         is per file, so a file that waits for its servers delays no other."""
-        return not self._is_ahead_of_link(file) and self.has_space(length)
+        return not self._is_ahead_of_link(file) and self.has_space(file, length)
 
     async def wait_to_buffer(self, file: File, length: int) -> None:
         """Like ``wait_space``, for a write(2)."""
         if self._is_ahead_of_link(file):
             await self._wait_for_link(file)
-        await self.wait_space(length)
+        await self.wait_space(file, length)
 
     def _is_ahead_of_link(self, file: File) -> bool:
         changes = file.writes.changes
@@ -167,7 +176,6 @@ class Writer:
             # Before the task starts, so that a flush waits for this push, and the next write does
             # not push the range again.
             file.writes.changes.take(begin, stop)
-            self._busy += 1
             pushing = self._stoppable(file)
             self._backend.nursery.start_soon(self._push_behind, file, begin, stop, pushing)
 
@@ -191,6 +199,8 @@ class Writer:
                 self._pushes[file].remove(scope)
                 if not self._pushes[file]:
                     del self._pushes[file]
+                    if self._stuck:
+                        self._stuck.discard(file)
 
         return entered()
 
@@ -201,7 +211,6 @@ class Writer:
             with stoppable:
                 await self._push_and_commit(file, start, end)
         finally:
-            self._busy -= 1
             self._space.unpark_all()
 
     async def _push_and_commit(self, file: File, start: int, end: int) -> None:
@@ -433,6 +442,9 @@ class Writer:
             for start, end in ranges:
                 file.writes.changes.failed(start, end)
             raise
+        else:
+            if self._stuck:
+                self._stuck.discard(file)
         finally:
             file.writes.push_ended()
 

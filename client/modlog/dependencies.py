@@ -57,7 +57,7 @@ class Dependencies:
         if record.restricts:  # other data may rely on it
             return None
         is_named = isinstance(record.request, Rename | Link)
-        return self.damaged.get(inode) or (self._log.parked.get(inode) if is_named else None)
+        return self.damaged.get(inode) or (self._lacks_space(inode) if is_named else None)
 
     def _replacement_lacks(self, record: Record) -> TideError | None:
         """The same for a file that is to take the name which this change frees. Otherwise
@@ -68,7 +68,13 @@ class Dependencies:
         if following is None or not isinstance(following.request, Rename | Link):
             return None
         inode = following.result.inode
-        return self.damaged.get(inode) or self._log.parked.get(inode)
+        return self.damaged.get(inode) or self._lacks_space(inode)
+
+    def _lacks_space(self, inode: int) -> TideError | None:
+        """The error of parked data that may never be stored. Data that waits for replicas retains
+        its write lease, so no other client can read the file without it, under any name."""
+        error = self._log.parked.get(inode)
+        return None if error is None or error.code is Code.NO_REPLICA else error
 
     def copied(self, file: Attributes) -> None:
         """Record that a conflict copy, which has one name, takes the place of a file."""

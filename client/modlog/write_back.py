@@ -351,9 +351,9 @@ class WriteBack:
         )
 
     def may_park(self, inode: int) -> bool:
-        """Whether the log has data for existing chunks, and so must not wait for their replicas.
+        """Whether the log has data of the file, and so must not wait for its replicas.
         Mode ``coda`` moves such data to its offline log."""
-        return inode in self._log.kept and not (self._only_whole_files or self._log.is_new(inode))
+        return inode in self._log.kept and not self._only_whole_files
 
     def volume_of_new(self, inode: int) -> int:
         """The volume of an unsent new inode; the root volume for any other inode."""

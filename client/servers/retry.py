@@ -14,7 +14,7 @@ from contextlib import contextmanager
 import trio
 
 from ...fs.errors import Code, ErrorData, TideError
-from ...fs.limits import BACKOFF_FIRST_MS, BACKOFF_MAX_MS, DATA_TIMEOUT_MS
+from ...fs.limits import BACKOFF_FIRST_MS, BACKOFF_MAX_MS, DATA_TIMEOUT_MS, PARKED_AFTER_MS
 from ...fs.ports.clock import Clock
 from ...fs.rpc.backoff import exact_delay
 
@@ -59,8 +59,13 @@ class Retry:
     An attempt is never interrupted: a soft mount fails after the first attempt that ends too late.
     """
 
-    def __init__(self, clock: Clock, timeout_ms: int | None) -> None:
+    def __init__(
+        self, clock: Clock, timeout_ms: int | None, may_park: Callable[[], bool] = bool
+    ) -> None:
+        """``may_park``: whether the operation writes data that can wait outside the write-back
+        log. It then fails with NO_REPLICA after PARKED_AFTER_MS."""
         self._clock = clock
+        self._may_park = may_park
         self._timeout_ms = timeout_ms
         self._began_ns = clock.monotonic_ns()
         self._pauses = 0
@@ -99,9 +104,16 @@ class Retry:
             limit_ms = SPACE_TIMEOUT_MS if error.code is Code.NO_SPACE else DATA_TIMEOUT_MS
             if tried_ms - self._refused_at_ms >= limit_ms:
                 raise error
+        elif tried_ms >= PARKED_AFTER_MS and self._may_park() and not self._ends_itself(error):
+            raise TideError(Code.NO_REPLICA, str(error)) from error
         delay_ms = exact_delay(self._pauses, BACKOFF_FIRST_MS, BACKOFF_MAX_MS)
         self._pauses += 1
         await trio.sleep(max(delay_ms, error.delay_ms) / 1000)
+
+    @staticmethod
+    def _ends_itself(error: TideError) -> bool:
+        """Whether ``classify`` counts the error towards a final one."""
+        return error.data.is_disk_full or error.data.is_damaged
 
 
 async def request_until(is_leased: Callable[[], bool], ask: Callable[[], Awaitable[None]]) -> None:

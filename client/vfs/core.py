@@ -268,6 +268,7 @@ class Core:
             self.salvage,
         )
         self.recalls = Recalls(
+            self.meta,
             clock,
             nursery,
             self.files,
@@ -281,6 +282,7 @@ class Core:
             self.tails,
             self.writer,
             self.locks.holdings,
+            reports_stuck=not self.mode.disconnects,
         )
 
     def _assemble_attribute_calls(

@@ -5,10 +5,11 @@ files are not queued behind it. The log carries at most its mtime, and accepts n
 nothing is parked. The file still counts as having deferred writes. Any call that needs them on the
 servers makes an attempt to store them. It fails for lack of space, but waits for a replica.
 
-A recall waits for the data, but only for a limited time, because the other client may want to
-delete the file, or to list its directory. The data is then treated as after the expiry of a
-session: it is stored under a new write lease, unless another client has changed the file. If
-fsync(2) has reported the error, the data is dropped instead, so that all mounts read the same.
+The mount retains the file's write lease (`stuck_files.py`), so other clients wait for the data
+too. If it lacks space they wait only for a limited time, because one of them may want to truncate
+the file. The data is then treated as after the expiry of a session: it is stored under a new write
+lease, unless another client has changed the file. If fsync(2) has reported the error, the data is
+dropped instead, so that all mounts read the same.
 
 The salvage store has a copy of the data while it is parked, so that later changes may be applied
 (`client/modlog/rule.py`).
@@ -17,6 +18,7 @@ The salvage store has a copy of the data while it is parked, so that later chang
 from __future__ import annotations
 
 import logging
+import math
 from contextlib import suppress
 
 import trio
@@ -24,7 +26,7 @@ from msgspec.structs import replace
 
 from ...fs.attributes import was_rewritten
 from ...fs.errors import Code, TideError
-from ...fs.limits import PARKED_LEASE_MS, PARKED_RETRY_MS
+from ...fs.limits import PARKED_LEASE_MS, PARKED_NAMED_AFTER_MS, PARKED_RETRY_MS
 from ...fs.messages.meta import GetAttributes, Link, Lookup, Rename, RenameFlags
 from ...fs.messages.tails import GetKeptTail
 from ..file_io.backend import Backend
@@ -43,6 +45,8 @@ log = logging.getLogger(__name__)
 _RETURNED = -1
 """A ``WriteState.lease_session`` that is no session."""
 _FINAL = frozenset({Code.STALE_HANDLE, Code.STALE_VERSION, Code.FENCED, Code.READ_ONLY})
+_PERMANENT = frozenset({Code.NO_SPACE, Code.OVER_QUOTA, Code.BAD_CHECKSUM, Code.DEVICE_ERROR})
+"""The errors that the return of a chunkserver does not end."""
 
 
 class ParkedData:
@@ -74,7 +78,9 @@ class ParkedData:
         self._mtime_ns = records[-1].result.mtime_ns if is_set_aside else None
         """None: the log carries the mtime."""
         self.owners = frozenset(owner for record in records for owner in record.owners)
-        self._return_at = trio.current_time() + PARKED_LEASE_MS / 1000
+        self._name_at = trio.current_time() + PARKED_NAMED_AFTER_MS / 1000
+        self._return_at = math.inf
+        self._failed(error)
         file.parked = self
         waiting = LostChange(file.inode, "write", error, file.unsaved.changed_data(), file.size)
         backend.salvage.add(waiting._replace(outcome=Outcome.WAITING))
@@ -87,9 +93,25 @@ class ParkedData:
             with suppress(TideError):
                 await self.store()
 
+    def _failed(self, error: TideError) -> None:
+        """The lease lasts for a limited time after the first error other than NO_REPLICA."""
+        if error.code is not Code.NO_REPLICA and self._return_at == math.inf:
+            self.error = error
+            self._return_at = trio.current_time() + PARKED_LEASE_MS / 1000
+
+    async def before_naming(self) -> None:
+        """Linux locks the directories during a rename, so the wait for replicas is limited."""
+        if self.error.code is Code.NO_REPLICA:
+            with trio.move_on_at(self._name_at):
+                await self.over.wait()
+        if self.error.code is not Code.NO_REPLICA and not self.over.is_set():
+            await self.store()
+
     async def before_return(self) -> None:
-        with trio.move_on_at(self._return_at):
-            await self.over.wait()
+        while not self.over.is_set() and trio.current_time() < self._return_at:
+            # The deadline may be set meanwhile.
+            with trio.move_on_after(PARKED_RETRY_MS / 1000):
+                await self.over.wait()
         file = self._file
         async with file.writes.lock:  # an attempt needs the lease to its end
             if self.over.is_set():
@@ -118,6 +140,8 @@ class ParkedData:
                 elif error.code in HANDLED_BY_FLUSH:
                     await retry.pause(error)
                 else:
+                    if error.code in _PERMANENT:
+                        self._failed(error)
                     raise
 
     async def _attempt(self, retry: Retry) -> None:
@@ -199,7 +223,7 @@ class ParkedData:
 
 
 async def store_named(meta: MetaServers, files: FileTable, request: Rename | Link) -> None:
-    """Store the parked data of the files that a request would give a name, or raise TideError."""
+    """Wait for the parked data of the files that a request would name, or raise TideError."""
     if isinstance(request, Link):
         inodes = [request.inode]
     else:
@@ -209,4 +233,4 @@ async def store_named(meta: MetaServers, files: FileTable, request: Rename | Lin
         inodes = [(await meta.call(lookup)).attributes.inode for lookup in lookups]
     for file in map(files.peek, inodes):
         if file is not None and file.parked is not None:
-            await file.parked.store()
+            await file.parked.before_naming()

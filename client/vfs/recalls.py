@@ -1,6 +1,6 @@
 """Applies recalls and session events to the lease table, and does the work that they require.
 
-`../recall_phases.py` has the order of that work, and its deadlines.
+`../leases/recall_phases.py` has the order of that work, and its deadlines.
 """
 
 from __future__ import annotations
@@ -9,11 +9,13 @@ import logging
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from functools import partial
+from typing import TYPE_CHECKING
 
 import msgspec
 import trio
 
 from ...fs.errors import TideError
+from ...fs.imports import on_demand
 from ...fs.limits import KERNEL_PAGE_POLL_MS, KERNEL_READ_DRAIN_MS, WRITE_BACK_MS
 from ...fs.messages.quotas import BUDGETS
 from ...fs.ports.clock import Clock
@@ -27,11 +29,17 @@ from ..locks.manager import Holdings
 from ..modlog.log import WriteBackLog
 from ..modlog.tails import Tails
 from ..modlog.write_back import WriteBack
+from ..servers.interface import MetaServers
 from .kernel import Kernel
 from .leases import Leases
 from .local_changes import WriteLeases
 from .metadata import Metadata
 from .open_files import OpenFiles
+
+if TYPE_CHECKING:
+    from . import stuck_files
+else:
+    stuck_files = on_demand(".stuck_files", __package__)
 
 log = logging.getLogger(__name__)
 
@@ -63,6 +71,7 @@ class Recalls:
 
     def __init__(
         self,
+        meta: MetaServers,
         clock: Clock,
         nursery: trio.Nursery,
         files: FileTable,
@@ -76,7 +85,12 @@ class Recalls:
         tails: Tails,
         writer: Writer,
         locks: Holdings,
+        *,
+        reports_stuck: bool,
     ) -> None:
+        """``reports_stuck``: false in a mode that goes offline instead of waiting for servers."""
+        self._meta = meta
+        self._reports_stuck = reports_stuck
         self._clock = clock
         self._nursery = nursery
         self._files = files
@@ -293,18 +307,19 @@ class Recalls:
                 with _logged_errors(inode):
                     await self._locks.report_released(inode)
             await self._send_changes()
+        uncommitted = []
         for inode in filter(self._table.is_returning, inodes):
             file = self._files.peek(inode)
             if file is not None and file.needs_write_lease:
-                await self._open_files.announce([inode])
-                if file.parked is not None:
-                    await file.parked.before_return()
-                if file.parked is None:
-                    with _logged_errors(inode):
-                        await self._writer.write_back(file)
-            # Only now: the flush finishes under the recalled lease. A request for a new one would
-            # wait for this answer, which waits for the flush.
-            self._table.returned(inode, state.generation, state.connection)
+                uncommitted.append(file)
+            else:
+                self._table.returned(inode, state.generation, state.connection)
+        if uncommitted:
+            await self._open_files.announce([file.inode for file in uncommitted])
+            returns = stuck_files.Returns(
+                self._meta, self._nursery, self._table, self._writer, state
+            )
+            await returns.finish(uncommitted, may_report=self._reports_stuck)
         if recall.has_tails:  # the leader would otherwise fence the chunk and read its end
             with _logged_errors(inodes[0]):
                 await self._tails.close_retired()

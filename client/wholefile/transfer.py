@@ -274,8 +274,8 @@ class Transfers:
             if is_zeros(piece) and not (overwrites and overwrites.intersects(start, end)):
                 continue
             # Without this wait, the whole file would pile up in memory as dirty data.
-            if not self._writer.has_space(end - start):
-                await self._writer.wait_space(end - start)
+            if not self._writer.has_space(source, end - start):
+                await self._writer.wait_space(source, end - start)
             source.write(start, piece, self._backend.clock.wall_ns())
             self._writer.written(source, start)
         return total % CHECKSUM_END

@@ -178,8 +178,8 @@ class Uploader:
         for start in range(begin, container.size, MERGED_MAX_BYTES):
             stop = min(start + MERGED_MAX_BYTES, container.size)
             piece = await exactly(container, start, stop)
-            if not self._writer.has_space(len(piece)):
-                await self._writer.wait_space(len(piece))
+            if not self._writer.has_space(upload.file, len(piece)):
+                await self._writer.wait_space(upload.file, len(piece))
             offset = at + start - begin
             mtime_ns = container.mtime_ns or self._clock.wall_ns()
             offset = self._attempts.append(upload, offset, piece, mtime_ns)

@@ -110,6 +110,7 @@ LIMITED_CLIENT_REQUESTS = frozenset(
         locks.TestLock,
         leases.Claim,
         leases.Confirm,
+        leases.ReportStuck,
         leases.ClaimFree,
         leases.GetContents,
         feed.OpenFeed,

@@ -23,7 +23,7 @@ lease until every session that may hold leases from its predecessor has resumed 
 import msgspec
 
 from ..attributes import Attributes
-from .base import Message, Request, method
+from .base import Done, Message, Request, method
 from .meta import Grant, Node
 
 
@@ -44,6 +44,20 @@ class Recall(Request[Returned]):
 
     inodes: list[int]
     generation: int = 0
+
+
+@method(0x0176)
+class ReportStuck(Request[Done]):
+    """The client cannot store its changes of these files, and retains their write leases beyond its
+    answer to the ``Recall`` of this generation. So the other inodes of that recall are free.
+
+    The report must precede the answer. It lasts until the same request with ``is_over``, or until
+    the session ends or moves to another connection. At most LEASES_RECALLED_AT_ONCE.
+    """
+
+    inodes: list[int]
+    generation: int
+    is_over: bool = False
 
 
 class Scope(Message):

@@ -369,8 +369,7 @@ class GetLayout(Request[Layout]):
     """With ``write``: the grant of an existing chunk is new, and ends before another session can
     write the chunk. IN_USE: another session may have uncommitted writes."""
     nowait: bool = False
-    """With ``write``: NO_REPLICA in place of UNAVAILABLE, which the sender would only repeat, if a
-    chunk has no reachable replica although other chunks can be written."""
+    """With ``write``: NO_REPLICA in place of UNAVAILABLE, which the sender would only repeat."""
 
 
 @method(0x010C)

@@ -81,7 +81,10 @@ class Layouts:
             if request.grows_to:
                 self._end_shared_grant(request, session)
             self._exclude_others(request, session)
-            draft = self._draft_to_write(request, session)
+            try:
+                draft = self._draft_to_write(request, session)
+            except TideError as error:
+                raise _as_asked(request, error) from None
             right = Right.WRITE_ONLY if write_only else Right.READ_WRITE
         else:
             draft = self._draft_to_read(request)
@@ -102,14 +105,18 @@ class Layouts:
         """Answer after waiting for chunk reports and for new grants."""
         if not request.write:
             return await self._read_slowly(request)
+        try:
+            return await self._write_slowly(request, session, right)
+        except TideError as error:
+            raise _as_asked(request, error) from None
+
+    async def _write_slowly(self, request: GetLayout, session: int, right: Right) -> Answer:
         for _ in range(ATTEMPTS + 1):
             draft = await self._located(partial(self._draft_to_write, request, session))
             if not draft.unready:
                 self._exclude_others(request, session)
                 return Answer(self._layout(request, draft, right))
             for handle in draft.unready:
-                if request.nowait:
-                    self._choice.check_reachable(handle)
                 await self._grants.obtain(handle, session)
         raise TideError(Code.UNAVAILABLE, f"inode {request.inode} keeps changing: try again")
 
@@ -294,7 +301,7 @@ class Layouts:
         """The grant of a reservation, if available now. A new chunk is placed immediately."""
         if reservation.servers or reservation.is_reclaimed:
             return self._grants.known(reservation.handle)
-        if self._grants.is_paused:
+        if self._grants.is_paused(reservation.handle):
             return None
         up = len(self._servers.up())
         if not self._chunks.settled and up < self._choice.wanted(reservation.handle):
@@ -312,6 +319,12 @@ class Layouts:
                 self._capabilities.check(handle, request.capability)
             self._grants.failed(handle, request.version, servers)
         return Answer(Done())
+
+
+def _as_asked(request: GetLayout, error: TideError) -> TideError:
+    """The error of a write layout: see ``GetLayout.nowait``."""
+    is_replaced = request.nowait and error.code is Code.UNAVAILABLE
+    return TideError(Code.NO_REPLICA, error.detail) if is_replaced else error
 
 
 def _location(chunk: FileChunk, version: int, servers: list[ServerAddress]) -> ChunkLocation:

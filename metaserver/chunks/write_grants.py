@@ -98,18 +98,19 @@ class Grants:
         """By chunk without a grant, the newest version that was sent to its replicas."""
         self._floor = 0
         """Grants at or below this version are invalid."""
-        self._paused: trio.Event | None = None
-        """Exists while ``_pauses`` is positive, and is set when the last pause ends."""
-        self._pauses = 0
+        self._pauses: list[Callable[[int], bool]] = []
+        """Tests of the files whose chunks get no grant."""
+        self._resumed = trio.Event()
+        """Set, and replaced, when a pause ends."""
         self._granting: dict[int, trio.Event] = {}
-        """The locks of the chunks whose grants are in progress. None enters during a pause."""
+        """The locks of the chunks whose grants are in progress. No paused chunk enters."""
         self._copy_on_write = copy_on_write
 
     # --- valid grants ------------------------------------------------------------------------
 
     def known(self, handle: int) -> Grant | None:
         """The valid grant of a chunk, or None if a new grant is needed."""
-        is_blocked = self._paused is not None or self._locks.is_locked(handle)
+        is_blocked = (self._pauses and self.is_paused(handle)) or self._locks.is_locked(handle)
         return None if is_blocked else self._valid(handle)
 
     def _valid(self, handle: int) -> Grant | None:
@@ -199,27 +200,28 @@ class Grants:
 
     # --- during snapshot creation ------------------------------------------------------------
 
-    @property
-    def is_paused(self) -> bool:
-        """Whether grants to clients are suspended."""
-        return self._paused is not None
+    def is_paused(self, handle: int) -> bool:
+        """Whether the grants of a chunk, an alias or a reservation are suspended."""
+        if not self._pauses:
+            return False
+        chunk = self._state.tables.chunks.record_or_alias(handle) or self._reservations.of(handle)
+        return chunk is not None and any(covers(chunk.inode) for covers in self._pauses)
 
     @asynccontextmanager
-    async def paused(self) -> AsyncIterator[ChunkVersion]:
-        """Suspend new grants and end the existing ones. Yields a version above all existing grants.
-        Pauses may overlap."""
-        resumed = self._paused = trio.Event() if self._paused is None else self._paused
-        self._pauses += 1
+    async def paused(self, covers: Callable[[int], bool]) -> AsyncIterator[ChunkVersion]:
+        """Suspend new grants for the chunks of some files, and end all existing grants. Yields a
+        version above those. Pauses may overlap."""
+        self._pauses.append(covers)
         try:
-            for unlocked in list(self._granting.values()):  # they may truncate or replace chunks
-                await unlocked.wait()
-            yield self._versions.next()
+            for handle, unlocked in list(self._granting.items()):
+                if self.is_paused(handle):  # the grant may truncate or replace the chunk
+                    await unlocked.wait()
+            self._floor = floor = self._versions.next()
+            yield floor
         finally:
-            self._floor = self._versions.next()
-            self._pauses -= 1
-            if not self._pauses:
-                self._paused = None
-                resumed.set()
+            self._pauses.remove(covers)
+            self._resumed.set()
+            self._resumed = trio.Event()
 
     # --- one grant of a chunk at a time ------------------------------------------------------
 
@@ -232,10 +234,10 @@ class Grants:
         deleted, and NO_SPACE if too few servers have space for it.
         """
         while True:
-            while self._paused is not None:
-                await self._paused.wait()
+            while self._pauses and self.is_paused(handle):
+                await self._resumed.wait()
             async with self._locks.exclusively(handle) as unlocked:
-                if not self.is_paused:
+                if not self.is_paused(handle):
                     self._granting[handle] = unlocked
                     try:
                         return await self._obtain_locked(handle, session)

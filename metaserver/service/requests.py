@@ -36,7 +36,7 @@ from ...fs.messages.clones import CloneAsUser
 from ...fs.messages.disks import ChangeDisk, ListDisks, ReportDisks
 from ...fs.messages.feed import OpenFeed, ReadFeed
 from ...fs.messages.hello import CHUNKSERVER
-from ...fs.messages.leases import Claim, ClaimFree, Confirm, GetContents
+from ...fs.messages.leases import Claim, ClaimFree, Confirm, GetContents, ReportStuck
 from ...fs.messages.locks import ReclaimSession, TestLock
 from ...fs.messages.maintenance import ListMaintenance, StartMaintenance, StopMaintenance
 from ...fs.messages.prefetch import GetLayouts, ReadTree
@@ -365,7 +365,13 @@ def _lease_handlers(leader: Leader, authorization: Authorization, layouts: Layou
     prefetches = Prefetches(leader, authorization, layouts)
     recalls = leader.recalls
     session_on = leader.sessions.live_session_on
+
+    def report_stuck(request: ReportStuck, caller: Caller) -> Answer:
+        recalls.report_stuck(session_on(caller.peer), request)
+        return Answer(Done())
+
     return {
+        ReportStuck: report_stuck,
         Claim: write_leases.acquire,
         ClaimFree: write_leases.acquire_free,
         Confirm: lambda request, caller: Answer(

@@ -1,30 +1,39 @@
 """Creates snapshots and the pins of backups, each consistent across all files.
 
-Clients may have unsent changes under write leases, so all write leases end first, and none is
-granted meanwhile. Then the chunkservers are told to refuse writes at the versions that clients
-have, and no new version is granted until the snapshot is logged. From then on, a write to one of
-its chunks needs copy-on-write. Pending truncations that a file has grown past are applied
-beforehand (`metaserver/chunks/copy_on_write.py`).
+Clients may have unsent changes under write leases, so the write leases in the area end first
+(`metaserver/sessions/areas.py`), and none is granted meanwhile. Then the chunkservers are told to
+refuse writes at the versions that clients have, and no new version is granted in the area until
+the snapshot is logged. From then on, a write to one of its chunks needs copy-on-write. Each step
+that delays others has a deadline, at which the snapshot lets go and begins again.
+
+Pending truncations that a file has grown past are applied beforehand
+(`metaserver/chunks/copy_on_write.py`).
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 
 import trio
 from msgspec.structs import replace
 
 from ...fs.errors import Code, TideError
-from ...fs.limits import MEMBER_ANSWER_TIMEOUT_MS, SESSION_LEASE_MS
+from ...fs.limits import (
+    BARRIER_TIMEOUT_MS,
+    BUSY_DELAY_MS,
+    MEMBER_ANSWER_TIMEOUT_MS,
+    SESSION_LEASE_MS,
+)
 from ...fs.messages.chunk import SetWriteFloor
 from ...fs.messages.snapshots import CreateSnapshot, Snapshot
 from ..chunks.capabilities import Capabilities
 from ..chunks.chunk_manager import ChunkManager
 from ..replication.driver import Driver
 from ..replication.pause_aware_clock import PauseAwareClock
-from ..sessions.coherence import Coherence
+from ..sessions.areas import barrier_times_s
+from ..sessions.coherence import Coherence, PendingChange
 from ..sessions.leases import NO_SESSION
 from ..state.entries import PinChunks
 from ..state.machine import State
@@ -59,8 +68,6 @@ class SnapshotCreator:
         """Answer a ``CreateSnapshot``. ``with_paths``: an error may name the path of any file."""
         self._state.precheck(request)
         await self._chunks.wait_settled()
-        # Most truncations are applied before clients are blocked.
-        await self._truncations.apply(request.directory, with_paths=with_paths)
         async with self._frozen(request, with_paths=with_paths) as floor:
             created = await self._driver.perform(replace(request, floor=floor))
         assert isinstance(created, Snapshot)
@@ -83,34 +90,53 @@ class SnapshotCreator:
     async def _frozen(
         self, request: CreateSnapshot | PinChunks, *, with_paths: bool
     ) -> AsyncIterator[int]:
-        """Stop all writes, and yield the write floor. The caller must propose its entry at once."""
-        async with self._coherence.block_write_leases():
+        """Stop the writes in the area, and yield the write floor. The caller must propose its
+        entry at once. Raises BUSY if a file is stuck, or if the attempts take too long."""
+        end_s = trio.current_time() + BARRIER_TIMEOUT_MS / 1000
+        times_s = barrier_times_s()
+        time_s = next(times_s)
+        while True:
+            # Most truncations are applied before clients are delayed.
+            await self._apply_truncations(request, with_paths=with_paths)
+            await trio.sleep(self._unreachable_for_s())
             with self._coherence.changing(NO_SESSION, request) as pending:
-                while True:
-                    await self._coherence.wait_free(pending, with_paths=with_paths)
-                    await trio.sleep(self._unreachable_for_s())
-                    truncated = self._truncated(request, with_paths=with_paths)
-                    async with truncated, self._grants.paused() as floor:
-                        await self._capabilities.end_writes()
-                        await self._set_floor(floor)
+                await self._coherence.wait_free(pending, with_paths=with_paths)
+                with trio.move_on_after(time_s) as attempt:
+                    async with self._fenced(request, pending, with_paths=with_paths) as floor:
                         # A chunkserver may have gone down, or a session got a write lease.
                         if not self._unreachable_for_s() and self._coherence.is_free(pending):
+                            attempt.deadline = math.inf  # the entry must not outlast the fence
+                            await trio.lowlevel.checkpoint_if_cancelled()
                             self._coherence.proposed(pending)
                             yield floor
                             return
+            if attempt.cancelled_caught:
+                time_s = next(times_s)
+            if trio.current_time() >= end_s:
+                detail = "the writes could not be stopped in time: see `tidefs status`"
+                raise TideError(Code.BUSY, detail, delay_ms=BUSY_DELAY_MS)
 
     @asynccontextmanager
-    async def _truncated(
+    async def _fenced(
+        self, request: CreateSnapshot | PinChunks, pending: PendingChange, *, with_paths: bool
+    ) -> AsyncIterator[int]:
+        """Within this context, no chunk of the area is written. In a snapshot, no file extends
+        past a pending truncation, and no other file enters its directory."""
+        assert pending.area is not None
+        async with AsyncExitStack() as stack:
+            if isinstance(request, CreateSnapshot):
+                await stack.enter_async_context(self._coherence.block_resizing(pending.area))
+            await self._apply_truncations(request, with_paths=with_paths)
+            floor = await stack.enter_async_context(self._grants.paused(pending.area))
+            await self._capabilities.end_writes()
+            await self._set_floor(floor)
+            yield floor
+
+    async def _apply_truncations(
         self, request: CreateSnapshot | PinChunks, *, with_paths: bool
-    ) -> AsyncIterator[None]:
-        """Within this context, no file of a snapshot extends past a pending truncation, and no
-        other file enters its directory."""
-        if isinstance(request, PinChunks):
-            yield
-            return
-        async with self._coherence.block_resizing():
+    ) -> None:
+        if isinstance(request, CreateSnapshot):
             await self._truncations.apply(request.directory, with_paths=with_paths)
-            yield
 
     def _unreachable_for_s(self) -> float:
         """How long a chunkserver that is disconnected from the leader may still accept writes."""

@@ -96,6 +96,8 @@ class Obstacle(Enum):
     """Another request must finish."""
     TAILS = 4
     """The size of a file must be recovered: see `tail_gate.py`."""
+    STUCK = 5
+    """A session cannot store its changes of a file: see `stuck_leases.py`."""
 
 
 class Arbiter:
@@ -114,8 +116,8 @@ class Arbiter:
     ) -> None:
         self.reading = CountedMarks[int]()
         """The inodes for which reads await the end of a write lease."""
-        self.barriers = 0
-        """While this is positive, no write lease is granted."""
+        self.barriers: list[Callable[[int], bool]] = []
+        """Tests of the inodes on which no write lease is granted."""
         self._leases = leases
         self._grace_period = grace_period
         self._exists = exists
@@ -135,7 +137,7 @@ class Arbiter:
         self, session: int, written: Sequence[int], read: Sequence[int], *, of_all: bool = False
     ) -> Obstacle | None:
         """A change waits for the sessions that may rely on what it writes, or may have changed what
-        it reads. ``of_all``: it concerns every write lease, as a snapshot does."""
+        it reads. ``of_all``: it concerns inodes that it does not name, as a snapshot does."""
         if (
             self._grace_period.others_may_have_leases(session)
             or self._grace_period.others_may_have_changes(session)
@@ -156,10 +158,12 @@ class Arbiter:
         leases = self._leases
         if self._may_be_held_by_missing(session, (inode,)):
             return Obstacle.MISSING
+        if inode in leases.stuck:
+            return Obstacle.STUCK
         if leases.conflicts(session, (inode,)):
             return Obstacle.LEASES
         if (
-            self.barriers
+            (self.barriers and any(covers(inode) for covers in self.barriers))
             or not self._leads()
             or leases.changing.by_others(session, inode)
             or self.reading.by_others(session, inode)

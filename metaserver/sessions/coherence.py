@@ -11,17 +11,14 @@ names.
 
 ``arbiter.py`` decides what a request waits for. `docs/design/leases.md` has the order of all waits.
 
-The end of file that the holder of an append lock knows is protected too. A holder with leases
-appends under a write lease, so a recall tells it of every change. A holder without leases relies on
-the size in its grant. Until that holder releases the lock, other sessions can neither change the
-size nor get a write lease, under which they could change it locally.
-
-A request for the append lock waits for the requests that were already waiting, so appenders cannot
-starve them. The holder itself waits for none of these requests.
+A change with an area (`areas.py`) raises a *barrier*: no write lease is granted there until
+the change is logged. At a deadline it lifts the barrier and its marks, waits for the overdue
+recalls while it holds nothing, and tries again.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
+from functools import partial
 from itertools import islice
 from typing import Any, TypeAlias
 
@@ -29,9 +26,9 @@ import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.flight_recorder import NO_INODE, recorder
-from ...fs.limits import WRITE_LEASE_TIMEOUT_MS
+from ...fs.limits import BARRIER_TIMEOUT_MS, BUSY_DELAY_MS, WRITE_LEASE_TIMEOUT_MS
 from ...fs.messages.base import Request
-from ...fs.messages.locks import LockKind, SetLock
+from ...fs.messages.locks import LockKind
 from ...fs.messages.meta import (
     Change,
     Commit,
@@ -46,22 +43,22 @@ from ...fs.messages.meta import (
     Unlink,
 )
 from ...fs.messages.modlog import Reintegrate
-from ...fs.messages.quotas import SetQuota
 from ...fs.messages.referrals import LinkVolume
 from ...fs.messages.replace import Replace
-from ...fs.messages.roles import SetRole
-from ...fs.messages.snapshots import CreateSnapshot, RemoveSnapshot
+from ...fs.messages.snapshots import RemoveSnapshot
 from ...fs.messages.tails import GetKeptTail
 from ...fs.messages.trash import Restore, RestoreEntries
-from ...fs.messages.volumes import CreateVolume, MountVolume, RemoveVolume, SetVolume
+from ...fs.messages.volumes import CreateVolume, MountVolume
 from ..replication.driver import Driver
-from ..state.entries import JoinMove, PinChunks
 from ..state.machine import State
+from ..state.paths import shown_file
 from ..state.read_requests import Answer
 from ..state.tables.tails import TailRecord
 from ..state.volume_rules import is_writable, volume_of
+from .append_holders import AppendHolders
 from .arbiter import Arbiter, GracePeriod, Obstacle
-from .leases import NO_SESSION, CountedMarks, Leases
+from .areas import OF_SCOPES, WITH_AREA, barrier_times_s, is_in_area
+from .leases import NO_SESSION, CountedMarks, Leases, PendingRecall
 from .read_write_sets import (
     Inodes,
     Names,
@@ -74,23 +71,20 @@ from .read_write_sets import (
     write_set,
 )
 from .recalls import Recalls
+from .stuck_leases import StuckLeases
 from .tail_gate import TailGate
 
 RECALLED_AHEAD = 256
 """The number of inodes that are recalled ahead of the removal of their directory entries."""
 STUCK_CLAIM_MS = 200
-"""The delay before a write lease on a file of unknown size is denied. A writer asks again at
+"""The delay before a write lease on a stuck file is denied. A writer asks again at
 once."""
 
 Answered: TypeAlias = Answer | Awaitable[Answer]
 Answering: TypeAlias = Callable[[], Answered]
 
 
-_OF_SCOPES = (SetVolume, SetQuota, RemoveVolume)
-"""The changes that alter a scope: the facts about a volume in the reply that grants a write
-lease."""
-_OF_ALL = (*_OF_SCOPES, CreateSnapshot, PinChunks, JoinMove, SetRole)
-_OF_VOLUMES = (*_OF_ALL, CreateVolume, MountVolume, LinkVolume)
+_OF_VOLUMES = (*WITH_AREA, CreateVolume, MountVolume, LinkVolume)
 _OF_NAMES = (Rename, Link, Replace, Restore, RestoreEntries)
 _OF_SIZES = (SetAttributes, Commit, Publish, Punch, ShareData, Reintegrate, *_OF_NAMES)
 """The changes that can alter the size of a file, or bring a file below a directory."""
@@ -114,13 +108,15 @@ class _ObstructedError(Exception):
 class PendingChange:
     """A change, from its request until its outcome is known."""
 
-    __slots__ = ("change", "inodes", "marked_for", "names", "session")
+    __slots__ = ("area", "change", "inodes", "marked_for", "names", "session")
 
     def __init__(self, session: int, change: Change[Any], inodes: Inodes) -> None:
         self.session = session
         self.marked_for = session
         """The session that may still be granted leases on the write set."""
         self.change = change
+        self.area: Callable[[int], bool] | None = None
+        """Tests whether an inode is in the area of the change, if it has one."""
         self.inodes = inodes
         """The write set, as far as it is known."""
         self.names: Names = ()
@@ -154,6 +150,7 @@ class Coherence:
         self._grace_period = grace_period
         self._arbiter = arbiter
         self._recalls = recalls
+        self._stuck = StuckLeases(state.tables, leases)
         self._appends = AppendHolders(state, leases)
         self._changing_names = CountedMarks[tuple[int, bytes]]()
         """The directory entries that are affected by logged changes that are not applied yet."""
@@ -163,8 +160,8 @@ class Coherence:
         self._finished: trio.Event | None = None
         """Set when a change, a read or a write lease request ends. None while no task waits."""
         self._scope_changes = 0
-        """The number of pending changes of scopes. Each is also a barrier."""
-        self._size_barriers = 0
+        """The number of pending changes of scopes."""
+        self._size_barriers: list[Callable[[int], bool]] = []
         self._resizing: set[PendingChange] = set()
         """The logged changes of sizes that are not applied yet."""
         self._recalled_in = (NO_SESSION, 0)
@@ -180,32 +177,17 @@ class Coherence:
             self._reclaimed = trio.Event()
 
     @asynccontextmanager
-    async def block_write_leases(self) -> AsyncIterator[None]:
-        """Within this context, grant no write leases, except on inodes that a client has created
-        under an existing one. Most unused write leases are downgraded to shared leases first."""
-        recorder.record(NO_INODE, "write leases blocked")
-        # Raised before the downgrade, so that no session takes a write lease again meanwhile.
-        self._arbiter.barriers += 1
-        try:
-            await self._recalls.downgrade()
-            yield
-        finally:
-            self._arbiter.barriers -= 1
-            recorder.record(NO_INODE, "write leases unblocked")
-            self._one_finished()
-
-    @asynccontextmanager
-    async def block_resizing(self) -> AsyncIterator[None]:
-        """Within this context, no file changes its size or gets another name. The body must not
-        wait for a client, which may have to commit a file before it answers."""
-        self._size_barriers += 1
+    async def block_resizing(self, covers: Callable[[int], bool]) -> AsyncIterator[None]:
+        """Within this context, none of these inodes changes its size, and no file gets a name in
+        one. The body must not wait for a client, which may have to commit before it answers."""
+        self._size_barriers.append(covers)
         try:
             # The barrier stops only new proposals. Changes that are logged will still be applied.
-            while self._resizing:
+            while any(any(map(covers, logged.inodes)) for logged in self._resizing):
                 await self._wait_next_finished()
             yield
         finally:
-            self._size_barriers -= 1
+            self._size_barriers.remove(covers)
             self._one_finished()
 
     async def recall_volume(self, volume: int) -> None:
@@ -229,13 +211,13 @@ class Coherence:
 
     def begin(self, session: int, change: Change[Any]) -> PendingChange:
         """Mark a change as pending, until ``end``. It may be proposed once it ``is_free``."""
+        if isinstance(change, WITH_AREA):  # ``wait_free`` marks it, with the barrier
+            self._scope_changes += isinstance(change, OF_SCOPES)
+            pending = PendingChange(session, change, ())
+            pending.area = partial(is_in_area, self._state.tables, change)
+            return pending
         inodes = self._write_set(change)
         self._leases.changing.add(session, inodes)
-        if isinstance(change, _OF_SCOPES):
-            self._scope_changes += 1
-            # A write lease granted now would state the old scope, and its holder would buffer
-            # changes under it.
-            self._arbiter.barriers += 1
         return PendingChange(session, change, inodes)
 
     @contextmanager
@@ -253,7 +235,11 @@ class Coherence:
         after that session has answered the recall."""
         if self.is_state_current:
             return True
-        inodes = (*self._write_set(change), *read_set(self._state, change))
+        has_area = isinstance(change, WITH_AREA)
+        read = self._read_set(change) if has_area else read_set(self._state, change)
+        inodes = (*self._write_set(change), *read)
+        if self._leases.stuck and self._stuck.of_change(session, change, inodes):
+            return False
         of_all = isinstance(change, _OF_VOLUMES)
         return self._arbiter.for_change(session, (), inodes, of_all=of_all) is None
 
@@ -263,12 +249,15 @@ class Coherence:
 
     def _obstacle(self, pending: PendingChange) -> Obstacle | None:
         change = pending.change
-        if self._size_barriers and isinstance(change, _OF_SIZES):
+        if (
+            (pending.area is not None and self._may_gain_leases(pending.area))
+            or (self._size_barriers and self._is_resizing_blocked(pending))
+            or (self._changing_names and self._resolves_changing_names(change))
+            or self._appends.delays(pending, pending.session, change)
+        ):
             return Obstacle.REQUESTS
-        if self._changing_names and self._resolves_changing_names(change):
-            return Obstacle.REQUESTS
-        if self._appends.delays(pending, pending.session, change):
-            return Obstacle.REQUESTS
+        if self._leases.stuck and self._stuck_files_of(pending):
+            return Obstacle.STUCK
         reads_matter = self._leases.has_exclusive or self._grace_period.is_active
         read = self._read_set(change) if reads_matter else ()
         of_all = isinstance(change, _OF_VOLUMES)  # a write-back needs the quota and the mode
@@ -278,30 +267,103 @@ class Coherence:
             return Obstacle.TAILS
         return obstacle
 
+    def _may_gain_leases(self, area: Callable[[int], bool]) -> bool:
+        """Whether an area has no barrier, or a logged batch may create inodes in it. Their write
+        leases exist already, but cannot be attributed to the area yet."""
+        batches = (logged for logged in self._resizing if type(logged.change) is Reintegrate)
+        is_barred = area in self._arbiter.barriers
+        return not is_barred or any(any(map(area, batch.inodes)) for batch in batches)
+
+    def _is_resizing_blocked(self, pending: PendingChange) -> bool:
+        return isinstance(pending.change, _OF_SIZES) and any(
+            any(map(covers, pending.inodes)) for covers in self._size_barriers
+        )
+
     def _tails_of(self, pending: PendingChange) -> list[TailRecord]:
         change = pending.change
         inodes = (*pending.inodes, *read_set(self._state, pending.change))
-        of_all = isinstance(change, _OF_ALL)
+        of_all = pending.area is not None
         return self._tails.of_change(pending.session, change, inodes, of_all=of_all)
+
+    def _stuck_files_of(self, pending: PendingChange) -> list[int]:
+        inodes = (*pending.inodes, *read_set(self._state, pending.change))
+        return self._stuck.of_change(pending.session, pending.change, inodes)
 
     async def wait_free(self, pending: PendingChange, *, with_paths: bool = False) -> None:
         """Recall conflicting leases until the change is free. The caller must then propose it at
-        once. Raises BUSY if the change needs the size of a file that cannot be recovered now;
-        ``with_paths``: that error may name the file's path."""
+        once. Raises BUSY if the change needs a stuck file, or if the mounts in its area do not
+        answer in time; ``with_paths``: that error may name the path of any file."""
+        if pending.area is None:
+            return await self._wait_free(pending, with_paths=with_paths)
+        with trio.move_on_after(BARRIER_TIMEOUT_MS / 1000):
+            for attempt, time_s in enumerate(barrier_times_s()):
+                if pending.area not in self._arbiter.barriers:
+                    await self._prepare_barrier(pending, with_paths, downgrades=not attempt)
+                    self._arbiter.barriers.append(pending.area)
+                    recorder.record(NO_INODE, "write leases blocked")
+                with trio.move_on_after(time_s):
+                    return await self._wait_free(pending, with_paths=with_paths)
+                self._lift_barrier(pending)
+        self._lift_barrier(pending)
+        raise self._overdue_error(pending, with_paths=with_paths)
+
+    async def _wait_free(self, pending: PendingChange, *, with_paths: bool) -> None:
         while True:
             # During each wait, the names may have come to refer to other inodes.
             self._extend_write_set(pending)
             obstacle = self._obstacle(pending)
             if obstacle is None:
                 return
-            if obstacle is Obstacle.TAILS:
+            if obstacle is Obstacle.STUCK:
+                self._stuck.check(self._stuck_files_of(pending), with_path=with_paths)
+            elif obstacle is Obstacle.TAILS:
                 tails = self._tails_of(pending)
                 self._tails.check_not_stuck(tails, with_path=with_paths)
                 await self._recover(tails)
-                continue
-            read = self._read_set(pending.change)
-            ahead = self._removed_next(pending) if obstacle is Obstacle.LEASES else ()
-            await self._wait(obstacle, pending.session, pending.inodes, read, ahead)
+            else:
+                read = self._read_set(pending.change)
+                ahead = self._removed_next(pending) if obstacle is Obstacle.LEASES else ()
+                await self._wait(obstacle, pending.session, pending.inodes, read, ahead)
+
+    async def _prepare_barrier(
+        self, pending: PendingChange, with_paths: bool, *, downgrades: bool
+    ) -> None:
+        """Wait for all that is known to delay a change, before the change delays others."""
+        while self._arbiter.for_change(pending.session, (), (), of_all=True):
+            await self._reclaimed.wait()
+        self._check_not_stuck(pending, with_paths=with_paths)
+        if downgrades:
+            try:
+                await self._recalls.downgrade()
+            finally:
+                self._one_finished()
+        await self._recalls.wait_complete(self._unanswered(pending))
+        self._check_not_stuck(pending, with_paths=with_paths)
+
+    def _check_not_stuck(self, pending: PendingChange, *, with_paths: bool) -> None:
+        self._stuck.check(self._stuck_files_of(pending), with_path=with_paths)
+        self._tails.check_not_stuck(self._tails_of(pending), with_path=with_paths)
+
+    def _unanswered(self, pending: PendingChange) -> list[PendingRecall]:
+        change = pending.change
+        written = self._leases.pending(pending.session, self._write_set(change))
+        return written + self._leases.pending_exclusive(pending.session, self._read_set(change))
+
+    def _lift_barrier(self, pending: PendingChange) -> None:
+        if pending.area in self._arbiter.barriers:
+            self._arbiter.barriers.remove(pending.area)
+            recorder.record(NO_INODE, "write leases unblocked")
+        self._leases.changing.remove(pending.marked_for, pending.inodes)
+        pending.inodes = ()
+        self._one_finished()
+
+    def _overdue_error(self, pending: PendingChange, *, with_paths: bool) -> TideError:
+        detail = "the mounts have not returned their leases in time"
+        for recall in self._unanswered(pending)[:1]:
+            inode = recall.inodes[0]
+            file = shown_file(self._state.tables, inode) if with_paths else f"inode {inode}"
+            detail = f"session {recall.session} has not sent its changes of {file}"
+        return TideError(Code.BUSY, f"{detail}: see `tidefs clients`", delay_ms=BUSY_DELAY_MS)
 
     async def _wait(
         self,
@@ -331,13 +393,13 @@ class Coherence:
 
     def end(self, pending: PendingChange) -> None:
         """Unmark a change whose outcome is known."""
+        if pending.area is not None:
+            self._scope_changes -= isinstance(pending.change, OF_SCOPES)
+            self._lift_barrier(pending)
         self._leases.changing.remove(pending.marked_for, pending.inodes)
         self._changing_names.remove(NO_SESSION, pending.names)
         self._appends.end(pending)
         self._resizing.discard(pending)
-        if isinstance(pending.change, _OF_SCOPES):
-            self._scope_changes -= 1
-            self._arbiter.barriers -= 1
         self._one_finished()
 
     def detach(self, pending: PendingChange) -> None:
@@ -389,18 +451,22 @@ class Coherence:
 
     def _read_set(self, change: Change[Any]) -> Inodes:
         """The read set of a change, with the ancestors of a deletion. A session that deletes under
-        a write lease reads these itself: it may delay a recall until its change is answered."""
+        a write lease reads these itself: it may delay a recall until its change is answered.
+
+        A change with an area reads all inodes there that may have buffered changes."""
+        if isinstance(change, WITH_AREA):
+            in_area = partial(is_in_area, self._state.tables, change)
+            return (*read_set(self._state, change), *filter(in_area, self._leases.exclusive))
         path = trash_path(self._state, change)
         is_leased = self._leases.is_exclusive_elsewhere(NO_SESSION, path[:1])
         return (*read_set(self._state, change), *(() if is_leased else path))
 
     def _write_set(self, change: Change[Any]) -> Inodes:
-        """The write set of a change. For a new quota, a volume removal or a snapshot, it includes
-        all inodes under write leases: their holders buffer changes, which must be applied first."""
+        """The write set of a change, with the leased inodes of a snapshot that it removes."""
         written = write_set(self._state, change)
         if isinstance(change, RemoveSnapshot):
             return (*written, *self._leases.held_among(snapshot_inodes(self._state, change)))
-        return (*written, *self._leases.exclusive) if isinstance(change, _OF_ALL) else written
+        return written
 
     def _extend_write_set(self, pending: PendingChange) -> None:
         written = self._write_set(pending.change)
@@ -433,6 +499,8 @@ class Coherence:
     def is_readable(self, session: int, inodes: Inodes) -> bool:
         """Whether ``read`` would answer a read of these inodes immediately."""
         if self._tails.open and self._leases.has_tail_elsewhere(session, inodes):
+            return False
+        if self._leases.stuck and self._stuck.of_read(session, inodes):
             return False
         return self._arbiter.for_read(session, inodes) is None
 
@@ -473,6 +541,8 @@ class Coherence:
     def _check_readable(
         self, session: int, inodes: Inodes, *, needs_size: bool = True, writes: bool = False
     ) -> None:
+        if needs_size and self._leases.stuck:
+            self._stuck.check(self._stuck.of_read(session, inodes))
         obstacle = self._arbiter.for_read(session, inodes)
         if obstacle is not None:
             raise _ObstructedError(obstacle, inodes)
@@ -534,10 +604,10 @@ class Coherence:
                 while queue[0] is not ticket:
                     await self._wait_next_finished()
                 while obstacle := self._for_write_lease(ticket, session, inode):
-                    if obstacle is not Obstacle.TAILS:
+                    if obstacle not in (Obstacle.TAILS, Obstacle.STUCK):
                         await self._wait(obstacle, session, inodes, ())
-                    elif tails := self._tails.of_read(
-                        session, inodes, needs_size=False, writes=True
+                    elif obstacle is Obstacle.TAILS and (
+                        tails := self._tails.of_read(session, inodes, needs_size=False, writes=True)
                     ):
                         await self._recover(tails)
                     else:  # no error, because a removal or a rename also works without the lease
@@ -570,7 +640,7 @@ class Coherence:
     ) -> list[int]:
         """Grant write leases on those inodes that no other session uses and whose changes the
         session may buffer. Return these inodes. For ``scoped``, see ``Claim``."""
-        if self._arbiter.barriers or not self._recalls.make_space(len(inodes)):
+        if not self._recalls.make_space(len(inodes)):
             return []
         granted = [inode for inode in inodes if self._can_grant_write_lease(session, inode, scoped)]
         for inode in granted:
@@ -598,85 +668,6 @@ class Coherence:
             if locks.count_held(inode, kind)
             for lock in (*locks.held(inode, kind), *locks.waiting(inode, kind))
         )
-
-
-# --- append holders ------------------------------------------------------------------------------
-
-
-class AppendHolders:
-    """The append locks of sessions without leases. A ``ticket`` identifies a request until
-    ``end``.
-
-    A lock request enters ``_ahead`` in ``delays``, and ``_logged`` when it is proposed. A request
-    that a holder delays enters ``_waiting``; other sessions' later lock requests for the inode wait
-    until it has left. Only ``end`` removes a ticket, from all three tables.
-    """
-
-    def __init__(self, state: State, leases: Leases) -> None:
-        self._state = state
-        self._leases = leases
-        self._logged: dict[object, tuple[int, int]] = {}
-        """The inode and the session of each lock request that is logged, but not applied."""
-        self._waiting: dict[object, set[int]] = {}
-        """For each request that has had to wait, the inodes whose holders have delayed it."""
-        self._ahead: dict[object, list[object]] = {}
-        """For each lock request, the requests that were waiting when it arrived."""
-
-    def delays(self, ticket: object, session: int, change: Change[Any]) -> bool:
-        """Whether a change must wait."""
-        if isinstance(change, SetLock) and self._is_append_without_leases(session, change):
-            waiting = [other for other, inodes in self._waiting.items() if change.inode in inodes]
-            ahead = self._ahead.setdefault(ticket, waiting)
-            is_behind = any(other in self._waiting for other in ahead)
-            return is_behind and session not in self._holders(change.inode)
-        if isinstance(change, SetAttributes | Commit | Publish | Punch) and change.size is not None:
-            return self.excludes(ticket, session, change.inode)
-        if type(change) is ShareData:
-            return self.excludes(ticket, session, change.inode)
-        if isinstance(change, Reintegrate) and change.guards is not None:  # it has no write leases
-            return any(self.delays(ticket, session, step.request) for step in change.changes)
-        return False
-
-    def excludes(self, ticket: object, session: int, inode: int) -> bool:
-        """Whether another session relies on the size of the file. A session that got the lock from
-        the queue learns the size only after the recall of a write lease."""
-        holders = self._holders(inode)
-        if not holders or holders[0] == session:
-            return False
-        if self._leases.is_exclusive_elsewhere(holders[0], (inode,)):
-            return False
-        self._waiting.setdefault(ticket, set()).add(inode)
-        return True
-
-    def is_requested(self, inode: int) -> bool:
-        """Whether a logged request may be about to grant the lock."""
-        return any(locked == inode for locked, _ in self._logged.values())
-
-    def proposed(self, ticket: object, session: int, change: Change[Any]) -> None:
-        """Record that a change is logged."""
-        if isinstance(change, SetLock) and self._is_append_without_leases(session, change):
-            self._logged[ticket] = change.inode, session
-
-    def end(self, ticket: object) -> None:
-        """Forget a request whose outcome is known."""
-        for table in (self._logged, self._waiting, self._ahead):
-            table.pop(ticket, None)
-
-    def _holders(self, inode: int) -> list[int]:
-        """The holder, followed by the sessions that may be about to get the lock."""
-        locks = self._state.tables.locks
-        is_held = locks.count_held(inode, LockKind.APPEND)
-        held = [lock.session for lock in locks.held(inode, LockKind.APPEND)] if is_held else []
-        # A logged request counts, because it is applied before any change that is proposed now.
-        logged = [session for locked, session in self._logged.values() if locked == inode]
-        return [*filter(self._has_no_leases, held), *logged]
-
-    def _is_append_without_leases(self, session: int, request: SetLock) -> bool:
-        return request.kind is LockKind.APPEND and self._has_no_leases(session)
-
-    def _has_no_leases(self, session: int) -> bool:
-        record = self._state.session(session)
-        return record is not None and not record.leases
 
 
 # --- the leader's own changes --------------------------------------------------------------------

@@ -107,6 +107,9 @@ class Leases:
     ``_pending_by_session``, and in ``_pending`` under each of its inodes. A conflict can therefore
     come from ``_holders`` or from ``_pending``, and a session can be in both for one inode.
 
+    A session that cannot store a file retains its write lease beyond the recall. The inode is then
+    in ``stuck``, and gets no new lease. No request waits for it: see `stuck_leases.py`.
+
     The marks are independent of these tables. `coherence.py` adds and removes them.
     """
 
@@ -126,6 +129,8 @@ class Leases:
         """The inodes of pending changes."""
         self.awaiting_write_lease = CountedMarks[int]()
         """The inodes for which a session awaits a write lease."""
+        self.stuck: dict[int, tuple[int, int]] = {}
+        """By inode, the session and the generation of the last ``ReportStuck``."""
         self.unbroken: set[int] = set()
         """The sessions that have lost no lease since they were added (``Confirm.watches``).
         ``_drop`` and ``end`` remove a session."""
@@ -165,6 +170,7 @@ class Leases:
             self.changing.any_by_others(session, inodes)
             or (not has_waited and self.awaiting_write_lease.any_by_others(session, inodes))
             or self.is_exclusive_elsewhere(session, inodes)
+            or (self.stuck and not self.stuck.keys().isdisjoint(inodes))
             or (self._tails and self.has_tail_elsewhere(session, inodes, but=self.lost_tails))
         )
 
@@ -226,8 +232,8 @@ class Leases:
 
     @property
     def has_exclusive(self) -> bool:
-        """Whether any write lease is held or being recalled."""
-        return bool(self._exclusive) or self._pending_exclusive > 0
+        """Whether any write lease is held, being recalled or stuck."""
+        return bool(self._exclusive or self.stuck) or self._pending_exclusive > 0
 
     @property
     def exclusive(self) -> tuple[int, ...]:
@@ -267,13 +273,15 @@ class Leases:
         return self._others(NO_SESSION, inode)
 
     def is_held_by(self, session: int, inode: int) -> bool:
-        """Whether the session's lease on the inode is held or being recalled."""
+        """Whether the session's lease on the inode is held, being recalled or stuck."""
         recalled = (recall.session for recall in self._pending.get(inode, ()))
-        return session in recalled or session in self.holders(inode)
+        is_stuck = inode in self.stuck and self.stuck[inode][0] == session
+        return is_stuck or session in recalled or session in self.holders(inode)
 
     def exclusive_to(self, session: int) -> list[int]:
-        """The inodes on which the session's write lease is held or being recalled."""
+        """The inodes on which the session's write lease is held, being recalled or stuck."""
         found = {inode for inode in self._inodes.get(session, ()) if inode in self._exclusive}
+        found.update(self._stuck_of(session))
         for recall in self._pending_by_session.get(session, ()):
             found |= recall.exclusive
         return sorted(found)
@@ -396,9 +404,33 @@ class Leases:
             recorder.record(inode, "recall complete", session=recall.session)
         recall.finish()
 
+    def mark_stuck(self, session: int, generation: int, inodes: Iterable[int]) -> list[int]:
+        """Let the write leases of a pending recall outlast it, and return their inodes. Other
+        inodes are ignored."""
+        marked = []
+        for recall in self._pending_by_session.get(session, ()):
+            if recall.generation == generation:
+                marked = [inode for inode in inodes if inode in recall.exclusive]
+        for inode in marked:
+            self.stuck[inode] = session, generation
+            recorder.record(inode, "write lease stuck", session=session)
+        return marked
+
+    def end_stuck(self, session: int, generation: int, inodes: Iterable[int]) -> None:
+        """End the write leases that ``mark_stuck`` has retained."""
+        for inode in inodes:
+            if self.stuck.get(inode) == (session, generation):
+                del self.stuck[inode]
+                recorder.record(inode, "lease ended", session=session)
+
+    def _stuck_of(self, session: int) -> list[int]:
+        return [inode for inode, (holder, _) in self.stuck.items() if holder == session]
+
     def end(self, session: int) -> None:
         """Drop the leases and complete the recalls of a session that has ended or reconnected."""
         self.unbroken.discard(session)
+        for inode in self._stuck_of(session):
+            del self.stuck[inode]
         for inode in list(self._inodes.get(session, ())):
             self._drop(session, inode)
         for recall in list(self._pending_by_session.get(session, ())):
@@ -407,6 +439,8 @@ class Leases:
     def forget(self, inodes: Iterable[int]) -> None:
         """Drop the leases on deleted inodes, which cannot change again."""
         for inode in inodes:
+            if inode in self.stuck:
+                del self.stuck[inode]
             for holder in self.holders(inode):
                 self._drop(holder, inode)
 

@@ -7,7 +7,7 @@ replies can overtake a Recall that waits for a credit; they have a later generat
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 import msgspec
 import trio
@@ -21,7 +21,7 @@ from ...fs.limits import (
     RECALL_TIMEOUT_MS,
 )
 from ...fs.messages.base import Message
-from ...fs.messages.leases import Confirm, Downgrade, Nodes, Recall, Returned
+from ...fs.messages.leases import Confirm, Downgrade, Nodes, Recall, ReportStuck, Returned
 from ...fs.messages.locks import LockAnswer
 from ...fs.messages.volumes import VolumeState
 from ...fs.rpc.peer import Peer
@@ -172,8 +172,7 @@ class Recalls:
         await complete.wait()
 
     async def downgrade(self) -> None:
-        """Ask sessions with many write leases to downgrade the unused ones. No session may get a
-        new write lease meanwhile, except on inodes that it creates."""
+        """Ask sessions with many write leases to downgrade the unused ones."""
         async with trio.open_nursery() as nursery:
             for session, inodes in self._leases.exclusive_by_session().items():
                 peer = self._connections.peer_of(session)
@@ -182,13 +181,26 @@ class Recalls:
 
     async def _downgrade(self, session: int, peer: Peer, inodes: list[int]) -> None:
         request = Downgrade(self._leases.end_generation())
+        # The session must not take one of these leases again before its reply is applied.
+        barrier = frozenset(inodes).__contains__
+        self._arbiter.barriers.append(barrier)
         try:
             reply = await peer.call(request, timeout_ms=RECALL_TIMEOUT_MS)
         except TideError:  # its leases are recalled instead
             return
+        finally:
+            self._arbiter.barriers.remove(barrier)
         if self._connections.peer_of(session) is peer:
             kept = set(reply.kept)
             self._leases.downgrade(session, (inode for inode in inodes if inode not in kept))
+
+    def report_stuck(self, session: int, request: ReportStuck) -> None:
+        """Apply a ``ReportStuck``."""
+        inodes = request.inodes[:LEASES_RECALLED_AT_ONCE]
+        if request.is_over:
+            self._leases.end_stuck(session, request.generation, inodes)
+        elif marked := self._leases.mark_stuck(session, request.generation, inodes):
+            _log_delay(session, marked)
 
     def _send(self, recall: PendingRecall, now_ns: int) -> None:
         recall.then(lambda _: self._note_duration(now_ns))
@@ -224,13 +236,7 @@ class Recalls:
             return
         if error.code is Code.BUSY:  # the client is alive, but cannot commit its writes yet
             if delays == DELAYS_LOGGED_AT:
-                log.warning(
-                    "session %d cannot commit its changes, so other clients wait for %d inodes,"
-                    " such as %d: see the log of that client",
-                    recall.session,
-                    len(recall.inodes),
-                    recall.inodes[0],
-                )
+                _log_delay(recall.session, recall.inodes)
             self._post(recall, peer, self._clock.now_ns(), delays)
             return
         waited_ms = (self._clock.now_ns() - sent_ns) // _MS
@@ -252,3 +258,13 @@ class Recalls:
     def _note_duration(self, since_ns: int) -> None:
         waited_ns = self._clock.now_ns() - since_ns
         self._statistics.longest_ns = max(self._statistics.longest_ns, waited_ns)
+
+
+def _log_delay(session: int, inodes: Sequence[int]) -> None:
+    log.warning(
+        "session %d cannot commit its changes, so other clients wait for %d inodes, such as %d:"
+        " see the log of that client",
+        session,
+        len(inodes),
+        inodes[0],
+    )

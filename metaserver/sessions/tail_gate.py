@@ -15,17 +15,15 @@ from ...fs.errors import Code, TideError
 from ...fs.messages.base import Request
 from ...fs.messages.locks import SetLock
 from ...fs.messages.meta import Link, Rename, Unlink
-from ...fs.messages.roles import SetRole
-from ...fs.messages.snapshots import CreateSnapshot
-from ..state.ancestry import may_be_in_snapshot
-from ..state.entries import JoinMove
 from ..state.paths import shown_file
 from ..state.tables.catalog import Tables
 from ..state.tables.tails import TailRecord
-from ..state.volume_rules import volume_of
+from .areas import FINAL, is_in_area
 from .leases import NO_SESSION
 
 RETRY_MS = 500
+OF_NAMES_ONLY = (Unlink, Rename, Link)
+"""The changes of a file that need neither its size nor its data."""
 
 
 class TailGate:
@@ -65,29 +63,20 @@ class TailGate:
     def of_change(
         self, session: int, change: Request[Any], inodes: Iterable[int], *, of_all: bool
     ) -> list[TailRecord]:
-        """The tails that obstruct a change of these inodes. ``of_all``: it concerns every write
-        lease. The leader's other changes, such as the recovery, do not depend on sizes."""
+        """The tails that obstruct a change of these inodes. ``of_all``: it has an
+        area. The leader's other changes, such as the recovery, do not depend on sizes."""
         if of_all:
             return [
                 tail
                 for tail in self.open.values()
-                if tail.token not in self.stuck or self._needs_size(change, tail)
-                if tail.token not in self.lost
+                if tail.token not in self.stuck or isinstance(change, FINAL)
+                if tail.token not in self.lost and is_in_area(self._tables, change, tail.inode)
             ]
         if session == NO_SESSION:
             return []
-        needs_size = not isinstance(change, Unlink | Rename | Link)
+        needs_size = not isinstance(change, OF_NAMES_ONLY)
         writes = needs_size and not isinstance(change, SetLock)
         return self.of_read(session, inodes, needs_size=needs_size, writes=writes)
-
-    def _needs_size(self, change: Request[Any], tail: TailRecord) -> bool:
-        """Whether a change makes the size of a file final. A metadata backup contains the open
-        tails and pins their chunks, so it makes none final."""
-        if isinstance(change, CreateSnapshot):
-            return may_be_in_snapshot(self._tables, tail.inode, change.directory)
-        if isinstance(change, JoinMove | SetRole):
-            return volume_of(self._tables, tail.inode) == change.root
-        return False
 
     def check_not_stuck(
         self, tails: Iterable[TailRecord], *, code: Code = Code.BUSY, with_path: bool = False

@@ -230,6 +230,7 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     leases.Claim: _of_inode(Need.VISIBLE),  # renaming a file needs a write lease on it
     leases.ClaimFree: _of_inodes(Need.VISIBLE),
     leases.Confirm: _of_inodes(Need.VISIBLE),
+    leases.ReportStuck: _nothing,  # only the session's own write leases
     leases.GetContents: _of_inodes(Need.READ),
     prefetch.GetLayouts: _of_inodes(Need.READ),
     prefetch.ReadTree: _nothing,  # each directory is checked as for a ReadDirectory

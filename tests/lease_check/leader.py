@@ -203,7 +203,7 @@ class Leader(Process):
             self._end(session)
             return
         if kind == "snapshot":
-            self.arbiter.barriers -= 1
+            self.arbiter.barriers.pop()
             self.out.append((OBSERVED, (session, tuple(self.versions))))
             return
         if kind in CHANGES:
@@ -239,7 +239,7 @@ class Leader(Process):
             self.leases.complete(self.recalls.pop(generation))
 
     def begin_snapshot(self):
-        self.arbiter.barriers += 1
+        self.arbiter.barriers.append(bool)  # it covers every inode
         self.downgrades = {}
         for session, inodes in self.leases.exclusive_by_session().items():
             if peer := self.connections.peer_of(session):

@@ -155,21 +155,20 @@ class MoveParticipant:
         force: bool,
     ) -> list[Blocker] | None:
         """Recall the write leases, and log the vote unless there are blockers. None: logged."""
-        async with self._coherence.block_write_leases():
-            with self._coherence.changing(NO_SESSION, entry) as pending:
-                await self._coherence.wait_free(pending)
-                found = await blockers()
-                if found and not force:
-                    return found
-                await self._coherence.wait_free(pending)
-                timeout.deadline = math.inf  # the entry must not be applied after the barrier
-                await trio.lowlevel.checkpoint_if_cancelled()
-                try:
-                    await self._driver.perform(entry)
-                except TideError as error:
-                    if error.code is not Code.WOULD_BLOCK:
-                        raise
-                    return []  # a lock was granted meanwhile
+        with self._coherence.changing(NO_SESSION, entry) as pending:
+            await self._coherence.wait_free(pending)
+            found = await blockers()
+            if found and not force:
+                return found
+            await self._coherence.wait_free(pending)
+            timeout.deadline = math.inf  # the entry must not be applied after the barrier
+            await trio.lowlevel.checkpoint_if_cancelled()
+            try:
+                await self._driver.perform(entry)
+            except TideError as error:
+                if error.code is not Code.WOULD_BLOCK:
+                    raise
+                return []  # a lock was granted meanwhile
         return None
 
     async def prepare(self, request: referrals.PrepareVolume) -> None:
@@ -178,8 +177,7 @@ class MoveParticipant:
             request.root, VolumeState.PREPARED, request.coordinator, request.name, True
         )
         if await self._must_join(entry):
-            async with self._coherence.block_write_leases():
-                await perform_own(self._driver, self._coherence, entry)
+            await perform_own(self._driver, self._coherence, entry)
 
     async def _must_join(self, entry: JoinMove) -> bool:
         """False for a repeated request. No vote is cast whose outcome could not be learned."""

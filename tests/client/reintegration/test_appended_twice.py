@@ -147,7 +147,7 @@ def test_lines_merge_while_the_local_appender_goes_on():
 def test_the_rest_of_a_partly_committed_append_follows(monkeypatch, theirs):
     monkeypatch.setattr(upload, "MERGED_MAX_BYTES", 2)
 
-    async def wait_space(size):
+    async def wait_space(file, size):
         await trio.sleep(3 * WRITE_BEHIND_AGE_MS / 1000)
 
     async def scene(stage):
@@ -156,7 +156,7 @@ def test_the_rest_of_a_partly_committed_append_follows(monkeypatch, theirs):
         if theirs:
             await write(office, theirs)
         writer = laptop.vfs.core.writer
-        writer.has_space = lambda size: False
+        writer.has_space = lambda file, size: False
         writer.wait_space = wait_space
         async with unanswered(stage, file.close, "Commit"):
             assert await all_contents(office) == [b"old" + theirs + b"ab"]

@@ -166,7 +166,7 @@ async def test_sizes_are_fixed_once_the_logged_changes_are_applied(coherence, fi
         coherence.end(logged)
 
     nursery.start_soon(end)
-    async with coherence.block_resizing():
+    async with coherence.block_resizing(lambda inode: True):
         assert is_ended
         assert not coherence.is_free(later)
     assert coherence.is_free(later)

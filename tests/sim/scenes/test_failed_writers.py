@@ -95,7 +95,7 @@ def test_replicas_agree_after_a_write_to_full_disks():
 
 
 def test_replicas_agree_after_a_soft_mount_has_given_up(monkeypatch):
-    monkeypatch.setattr(Backend, "retry", lambda backend: Retry(backend.clock, 3_000))
+    monkeypatch.setattr(Backend, "retry", lambda backend, written=None: Retry(backend.clock, 3_000))
 
     async def scene(stage):
         _, file = await synced_file(stage, "uncached")
