@@ -62,6 +62,7 @@ from .workloads.rivals import Rival
 from .workloads.sharers import Sharer
 from .workloads.sharing import make_sharers
 from .workloads.stranded import strand_calls
+from .workloads.stuck_file import work_beside_stuck_file
 from .workloads.taste import Taste
 from .workloads.travellers import Traveller
 from .workloads.visitors import Ledger
@@ -171,6 +172,9 @@ class Scenario:
         if self._options.stranded and cluster.chunkservers:
             self._trace.note("check", "colleagues work beside calls that wait for chunkservers")
             await strand_calls(stage, self._seed, self._options.mode)
+        if self._options.stuck_file and cluster.chunkservers:
+            self._trace.note("check", "all mounts work beside a file that cannot be written")
+            await work_beside_stuck_file(stage, self._seed, self._options.mode)
 
     # --- workloads -----------------------------------------------------------------------------
 

@@ -28,6 +28,7 @@ from .harness.options import (
     RANDOM_LINKS_IN,
     STRANDED_IN,
     STRICT_LOGGERS_IN,
+    STUCK_FILE_IN,
     VOLUMES_IN,
     Options,
 )
@@ -178,6 +179,8 @@ def _options(seed: int, how: How, chance: random.Random, broken: Mutation) -> Op
             options, election_patience_ms=patience_ms, random_links=has_links, progress=True
         )
         options = replace(options, stranded=random.Random(f"{seed} strands").random() < STRANDED_IN)
+        is_stuck = random.Random(f"{seed} stuck").random() < STUCK_FILE_IN
+        options = replace(options, stuck_file=is_stuck)
         if (of_disks := random.Random(f"{seed} disks")).random() < FAILING_DISKS_IN:
             options = options.with_failing_disks(of_disks)
     return _as_requested(replace(options, **broken.options), how)

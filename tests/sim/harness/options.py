@@ -47,6 +47,9 @@ LOGGERS_IN, STRICT_LOGGERS_IN = 0.1, 0.2
 STRANDED_IN = 0.5
 """The share of runs that end with calls that wait for chunkservers."""
 
+STUCK_FILE_IN = 0.3
+"""The share of runs that end with a file that cannot be written."""
+
 FAILING_DISKS_IN = 0.3
 """The share of runs in which disks fail write-backs, evict pages and lose files."""
 
@@ -201,6 +204,8 @@ class Options:
     """Each client's link has a random round trip and bandwidth (``links.py``)."""
     stranded: bool = False
     """The run ends with calls that wait for chunkservers (``stranded.py``)."""
+    stuck_file: bool = False
+    """The run ends with calls beside a file that cannot be written (``stuck_file.py``)."""
     progress: bool = False
     """The mounts must make progress within bounds after the last fault (``progress.py``)."""
 

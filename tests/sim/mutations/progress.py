@@ -6,9 +6,13 @@ import trio
 from tidefs.client.coda.disconnected.connection import Connection
 from tidefs.client.coda.disconnected.revalidation import Revalidation
 from tidefs.client.coda.reintegration import reintegration
+from tidefs.client.file_io import deferred
 from tidefs.client.leases import recall_phases
+from tidefs.client.vfs.stuck_files import Returns
 from tidefs.fs.discovery import leader_search
 from tidefs.fs.errors import Code, TideError
+from tidefs.metaserver.sessions import areas
+from tidefs.metaserver.sessions.stuck_leases import StuckLeases
 
 from ..harness import links
 from ..harness.checkers import progress
@@ -43,6 +47,8 @@ def _returning(round_trip_s: float, *, has_logger: bool) -> Patched:
 
 
 DISTANT = {**ALONE, "steps": 10, "think_max_s": 10.0, "random_links": True, "progress": True}
+STUCK = {**ALONE, "mode": "strict", "steps": 1, "stuck_file": True}
+HOUR_MS = 3_600_000
 
 BROKEN_PROGRESS: dict[str, Mutation] = {
     "never-drains": Mutation(
@@ -64,8 +70,21 @@ BROKEN_PROGRESS: dict[str, Mutation] = {
         patched=patching(recall_phases, "ROWS", _without_deadline_for_reads),
         options={**ALONE, "mode": "strict", "steps": 1, "stranded": True},
     ),
+    "never-parks": Mutation(patched=constants(deferred, PARKED_AFTER_MS=HOUR_MS), options=STUCK),
+    "never-passes-a-rename": Mutation(
+        patched=constants(deferred, PARKED_NAMED_AFTER_MS=HOUR_MS), options=STUCK
+    ),
+    "reports-no-stuck-file": Mutation(
+        patched=patching(Returns, "_stuck_among", nothing_soon), options=STUCK
+    ),
+    "reads-past-stuck-files": Mutation(
+        patched=patching(StuckLeases, "of_read", lambda _: lambda *_: []), options=STUCK
+    ),
+    "snapshots-everything": Mutation(
+        patched=patching(areas, "may_be_in_snapshot", lambda _: lambda *_: True), options=STUCK
+    ),
     "ages-for-an-hour": Mutation(
-        patched=constants(reintegration, AGEING_MS=3_600_000),
+        patched=constants(reintegration, AGEING_MS=HOUR_MS),
         options=DISTANT,
         set_up=_returning(0.6, has_logger=True),
     ),

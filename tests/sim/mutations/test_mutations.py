@@ -25,6 +25,7 @@ EARLY_EXPIRY = "is ended for its silence"
 NO_ORDER = "the history is not linearizable"
 NOWHERE = r"update \d+ of c\d is nowhere"
 WRONG_TREE = "the tree is not what it must be"
+STUCK = "waits for a stuck file"
 UNSYNCED = rf"{COMPLETE}|but \d+ are synced"
 
 CAUGHT_BY = {
@@ -60,6 +61,11 @@ CAUGHT_BY = {
     "trusts-for-an-hour": (2, NO_ORDER),
     "shows-old-pages": (1, r"for mount \d+, which wrote"),
     "waits-for-stranded-reads": (1, "waits for another mount's stranded call"),
+    "never-parks": (1, STUCK),
+    "never-passes-a-rename": (9, STUCK),
+    "reports-no-stuck-file": (1, STUCK),
+    "reads-past-stuck-files": (2, "reads a stuck file without its last writes"),
+    "snapshots-everything": (1, STUCK),
     "ignores-recalls": (1, NO_ORDER),
     "lets-go-while-it-reads": (1, NO_ORDER),
     "believes-after-its-lease": (2, NO_ORDER),
