@@ -133,6 +133,7 @@ nav:
           - design/outages.md
           - design/failover.md
           - design/timeouts.md
+          - design/waits.md
           - design/offline-operation.md
           - design/hoard.md
           - design/inotify.md
