@@ -70,6 +70,8 @@ class Identity(NamedTuple):
     """The only cluster that the client accepts."""
     mount_point: str = ""
     """With ``host``, it identifies the client across remounts. Without it, ``pid`` does."""
+    descriptors_max: int | None = None
+    """RLIMIT_NOFILE of the process; None: no limit."""
 
 
 class WriteBackState(NamedTuple):
@@ -298,6 +300,8 @@ def assemble(
     """Create the other components of a client. ``starter`` gets their background tasks."""
     meta, cluster, local, containers, tasks, store, disk_cache = foundation
     mode = options.mode
+    if containers is not None and identity.descriptors_max is not None:
+        containers.space.descriptors.limit(identity.descriptors_max)
     # The lambdas here name components that need the servers, and so are created further down.
     servers = None if local is None else local.servers(ports, meta, lambda: parts, meta.history)
     overview = None

@@ -176,6 +176,9 @@ class ContainerRecord(Struct, array_like=True):
     kept: bool
     verified: bool
     written_ns: int | None = None
+    file_state: int | None = None
+    """See `client/wholefile/checked_file.py`. None from a release that does not track it."""
+    has_checksum: bool = False
 
 
 class StoreRecord(Struct):

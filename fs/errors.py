@@ -79,6 +79,7 @@ class Code(IntEnum):
     FOREIGN_FOLDER = 82
     NOT_CACHED = 83
     MERGED = 84
+    TOO_MANY_FILES = 85
     INTERNAL = 99
 
 
@@ -149,6 +150,7 @@ TABLE: dict[Code, Row] = {
     Code.FOREIGN_FOLDER: Row(errno.EINVAL, False, "the directory does not belong to this server"),
     Code.NOT_CACHED: Row(errno.ENONET, False, "not cached, and no server is reachable"),
     Code.MERGED: Row(errno.ESTALE, False, "the directory was merged with that of another client"),
+    Code.TOO_MANY_FILES: Row(errno.ENFILE, False, "the client has too many open files"),
     Code.INTERNAL: Row(errno.EIO, False, "an internal error; this is a bug in TideFS"),
 }
 assert set(TABLE) == set(Code), "every code has a row"

@@ -624,6 +624,15 @@ DISK_CACHE_BYPASS_MS = 60_000
 BACKING_FILES_IDLE_MAX = 16_384
 """The maximum number of passthrough backing files that stay registered with the kernel while no
 process has them open."""
+CACHE_DESCRIPTORS_MAX = 65_536
+"""The maximum number of descriptors of a file cache, and at most a quarter of RLIMIT_NOFILE.
+Programs can have more files open."""
+CACHE_UNSYNCED_FILES_MAX = 1_024
+"""How many closed files of a file cache keep a descriptor until they are synced. Any other unsynced
+file is verified with its checksum at its next use."""
+CACHE_SYNC_DELAY_MS = 35_000
+"""How long a closed file of a file cache waits for its sync, at least. Linux has then written it
+(``dirty_expire_centisecs`` and ``dirty_writeback_centisecs``)."""
 CONTAINER_PIECE_BYTES = 1 * MIB
 """The amount of data in one request of a whole-file transfer."""
 CONTAINER_PIECES_IN_FLIGHT = 4

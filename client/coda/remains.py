@@ -14,7 +14,8 @@ from contextlib import closing
 from ...fs.errors import Code, TideError
 from ...fs.ports.disk import Disk
 from ..cache_format import CopyId
-from ..wholefile.container import SPARSE, Container, checksum_of_all, copy_into, sum_of
+from ..wholefile.checksums import SPARSE, checksum_of_all
+from ..wholefile.container import Container, copy_into, sum_of
 from ..wholefile.container_files import DIRECTORY, KEPT, OPEN, is_local_only, parts_of, path_of
 from ..wholefile.store import Containers, new_containers
 from .disconnected.doubts import left_uploads

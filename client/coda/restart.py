@@ -273,7 +273,10 @@ class Leftovers:
                 if not sent_as and await self._is_usable(container):
                     continue
             except TideError as error:
-                log.warning("inode %d cannot be logged yet: %s", container.inode, error)
+                if container.file.damage:
+                    self._set_damaged_aside(container)
+                else:
+                    log.warning("inode %d cannot be logged yet: %s", container.inode, error)
                 continue
             self._index.discard_left(container)
             if sent_as:
@@ -281,11 +284,23 @@ class Leftovers:
             elif cause := self._cause_of_rollback(container):
                 ours = self._quarantine.add(container)
                 self.rolled_back.append((container.inode, ours, cause))
-            elif self._keeps and (container.changed or await self._containers.verify(container)):
+            elif self._keeps and (container.changed or await self._is_intact(container)):
                 kept.append(self._quarantine.add(container))
             else:
                 self._space.drop(container)
         return kept
+
+    def _set_damaged_aside(self, container: Container) -> None:
+        if container.changed:  # `damage.py` has dealt with any other
+            self._index.discard_left(container)
+            self._quarantine.add_damaged(container)
+
+    async def _is_intact(self, container: Container) -> bool:
+        container.openings += 1  # the caller disposes of it
+        try:
+            return await self._containers.verify(container)
+        finally:
+            container.openings -= 1
 
     async def _is_usable(self, container: Container) -> bool:
         inode = self._tree.inode(container.inode)
@@ -373,7 +388,7 @@ class Leftovers:
         self._index.discard_left(container)
         self._containers.settle(container, version, checksum)
         self._containers.prefer(container)
-        container.close()
+        container.file.release()
 
     def _is_as_before(self, found: Ancestor) -> bool:
         """Whether the crash came before any byte changed, so that no conflict is possible."""
@@ -391,6 +406,8 @@ async def verify(containers: Containers) -> None:
         containers.enter(container)
         try:
             await containers.verify(container)
+        except TideError as error:  # its first read verifies it
+            log.info("inode %d is not verified yet: %s", container.inode, error)
         finally:
             containers.leave(container)
     if containers.offline is not None:

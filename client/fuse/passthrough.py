@@ -2,7 +2,7 @@
 
 A read-only open file whose data is a file on a local disk can be *backed* by that file. Its read(2)
 and mmap(2) then bypass the client, and return the data of the backing file regardless of the
-inode's size and attributes.
+inode's size and attributes. Nothing checks these reads, so a file is backed only once it is synced.
 
 While a node has a backed open file, the kernel accepts no open file of that node that is unbacked
 or has another backing file. Such an open therefore gets another *node* (`nodeids.py`): the request
@@ -262,8 +262,10 @@ class Passthrough:
         backing = local.backing_file
         number = self._unused.pop(backing, 0)
         if not number:
+            if (descriptor := local.descriptor()) is None:
+                return _NodeUse(None, 0, local)
             # with a mutable buffer, ioctl returns the call's result
-            request = bytearray(BACKING_MAP.pack(local.descriptor(), 0))
+            request = bytearray(BACKING_MAP.pack(descriptor, 0))
             try:
                 number = fcntl.ioctl(self._device.descriptor, _BACKING_OPEN, request)
             except OSError as error:

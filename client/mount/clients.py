@@ -21,6 +21,7 @@ from ...fs.limits import MOUNT_CONNECT_TIMEOUT_MS
 from ...fs.messages.referrals import Contact, GetReferral, Location
 from ...fs.ports import Ports
 from ...fs.ports.cache_files import CacheFiles
+from ...fs.process.process import file_limit
 from ..cache.dentries import Places, path_in
 from ..client import Client, Identity, WriteBackState, open_client
 from ..coda.disconnected.backlog import Backlog
@@ -86,6 +87,7 @@ class Clients:
             request.readdress,
             request.memory,
             mount_point=request.point,
+            descriptors_max=file_limit(),
         )
         if request.location is not None:
             self.identity = self.identity._replace(cluster=request.location.contact.cluster)

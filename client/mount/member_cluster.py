@@ -80,6 +80,7 @@ class MemberCluster:
             route.memory,
             self.contact.cluster,
             own.mount_point,
+            own.descriptors_max,
         )
 
     async def resolve(self) -> None:

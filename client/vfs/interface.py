@@ -79,8 +79,8 @@ class LocalFile(Protocol):
         """Whether another client is known to have published a later version."""
         ...
 
-    def descriptor(self) -> int:
-        """A read-only descriptor of the local file."""
+    def descriptor(self) -> int | None:
+        """A descriptor of the local file; None if the client must serve the reads for now."""
         ...
 
 

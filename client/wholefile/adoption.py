@@ -5,9 +5,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from ..takeover_record import StoreRecord
+from ..cache_format import LOCAL_VERSIONS
+from ..takeover_record import ContainerRecord, StoreRecord
+from .checked_file import DAMAGED, DOUBTFUL, WATCHED
 from .container import Container, inherited_container
-from .container_files import DIRECTORY, NEW, is_local_only
+from .container_files import DIRECTORY, NEW, copy_named, is_local_only
 from .store import HOARD_MARK, Containers
 
 
@@ -23,6 +25,8 @@ def find_all(cache: Containers) -> None:
         cache.space.bytes += container.data.bytes
         if container.changed:
             index.left.append(container)
+            if not cache.space.descriptors.is_full:
+                container.file.watch()
         else:
             index.by_inode.setdefault(container.inode, []).append(container)
             index.idle.add(container)
@@ -82,6 +86,9 @@ def inherit(cache: Containers, record: StoreRecord) -> None:
             index.dirty[container] = None
         else:
             index.by_size.add(container)
+    idle = set(record.idle)
+    for entry in record.containers:
+        _inherit_file(listed[entry.path], entry, is_idle=entry.path in idle)
     for path in record.idle:
         index.idle.add(listed[path])
     index.unsent = {listed[path]: None for path in record.unsent}
@@ -93,6 +100,27 @@ def inherit(cache: Containers, record: StoreRecord) -> None:
     cache.files.unsynced_quarantined = record.unsynced_quarantined
     cache.files.number = record.number
     cache.files.is_renamed = True
+
+
+def _inherit_file(container: Container, record: ContainerRecord, *, is_idle: bool) -> None:
+    """Open a file with unsynced writes while the predecessor has it open too, so that Linux cannot
+    forget an error."""
+    file = container.file
+    state = record.file_state
+    has_checksum = record.has_checksum
+    if state is None:
+        named = copy_named(container.path)
+        has_checksum = named is not None and named.size == container.size and not container.changed
+        state = DOUBTFUL if has_checksum and (is_idle or not container.verified) else WATCHED
+    file.expected = (container.size, container.checksum) if has_checksum else None
+    file.is_replaceable = not container.changed and 0 < container.version < LOCAL_VERSIONS
+    file.is_released = is_idle
+    file.writes = int(container.size > 0)  # its file exists
+    if state == WATCHED and container.size:  # an empty container may have no file
+        file.watch()
+    elif state != WATCHED:
+        file.state = state
+        file.damage = "the previous process has found it" if state == DAMAGED else ""
 
 
 def take_directory(cache: Containers) -> None:

@@ -18,7 +18,7 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import MIB
 from ...fs.ports.disk import Disk
 from ..cache_format import LOCAL_VERSIONS, CopyId
-from .container import checksum_of_all
+from .checksums import checksum_of_all
 
 log = logging.getLogger(__name__)
 
@@ -131,7 +131,11 @@ class Ancestors:
             content = await file.read(0, ancestor.size + 1)
             if len(content) != ancestor.size or checksum_of_all(content) != ancestor.checksum:
                 raise TideError(Code.CORRUPT, path)
-            await file.sync()
+            try:
+                await file.sync()
+            except TideError:
+                file.drop_cached()  # the error is reported once, so no later check may see these
+                raise
             return content
 
     async def find(self, inode: int, version: int) -> str:

@@ -25,7 +25,8 @@ from ..cache.intervals import IntervalSet, Range
 from ..file_io.file import File
 from ..file_io.layout import PLACEMENT_ERRORS
 from ..vfs.core import Core
-from .container import Container, checksum_read, exactly, pieces
+from .checksums import pieces
+from .container import Container, checksum_read, exactly
 from .delta.bases import MountBases
 from .delta.matching import PROBE_BYTES, ContainerFile, RemoteFile, find_remote
 from .delta.receive import DeltaReceiver

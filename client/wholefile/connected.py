@@ -23,7 +23,8 @@ from ..vfs.core import Core
 from ..vfs.open_files import OpenFile
 from ..vfs.paged_files import PagedIo
 from . import durability
-from .container import Container, checksum_of_all
+from .checksums import checksum_of_all
+from .container import Container
 from .delta.bases import MountBases
 from .open_container import OpenContainer, has_copy
 from .publish import Publisher, reporting

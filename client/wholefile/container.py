@@ -9,11 +9,7 @@
 The name holds all metadata, and changes atomically (numbers are hexadecimal). A container is
 sparse: ``data`` lists the ranges that are not holes. A container that is changed in place keeps its
 name, whose checksum is then wrong. So the checksum of a container from an earlier mount is verified
-before its first use.
-
-A checksum is a sum over pieces, and is of one of two kinds. A *dense* checksum counts every piece.
-A *sparse* checksum has the bit ``SPARSE`` set, and omits pieces of zeros: holes cost no time, and
-need not be at the same offsets after a restart. Caches of release 0.2 have only dense checksums.
+before its first use (`checksums.py`).
 """
 
 from collections.abc import Callable, Iterable
@@ -23,7 +19,6 @@ from typing import Protocol
 import msgspec
 import trio
 
-from ...fs import codec
 from ...fs.attributes import Attributes
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
@@ -36,18 +31,18 @@ from ..servers.future import settled
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..takeover_record import ContainerRecord
 from ..vfs.interface import BackingFile
+from .checked_file import CONFIRMED, CheckedFile
+from .checksums import CHECKSUM_END, SPARSE, aligned, checksum_of, is_zeros, pieces
+from .descriptors import Descriptors
 
-CHECKSUM_END = 1 << 64
-SPARSE = CHECKSUM_END
 FILLED_MAX_BYTES = MIB
 """Holes of up to this many bytes in total are not worth a sparse checksum."""
-_ZEROS = bytes(CONTAINER_PIECE_BYTES)
 
 
 class Space(Protocol):
     """The operations that a container needs from its store."""
 
-    def open(self, path: str) -> File: ...
+    descriptors: Descriptors
 
     def account(self, new_bytes: int) -> None:
         """Account for ``new_bytes`` more in use; fewer, if negative."""
@@ -104,7 +99,7 @@ class Container:
         self.size = size
         self.path = path
         self.checksum = 0
-        self.file: File | None = None
+        self.file = CheckedFile(space.descriptors, path)
         self.data = IntervalSet()
         self.openings = 0
         self.changed = False
@@ -153,20 +148,17 @@ class Container:
         length = min(length, self.size - offset)
         if length <= 0:
             return b""
-        found = self._opened().read_nowait(offset, length)
-        return self._read(offset, length) if found is None else found
+        found = self.file.read_nowait(offset, length)
+        return self.file.read(offset, length) if found is None else found
 
     def content(self) -> Buffer | None:
-        """All data, if it is in the page cache."""
-        return self._opened().read_nowait(0, self.size) if self.size else b""
-
-    async def _read(self, offset: int, length: int) -> Buffer:
-        return await self._opened().read(offset, length)
+        """All data, if it can be read without waiting and without an error."""
+        return self.file.read_nowait(0, self.size) if self.size or self.file.damage else b""
 
     def put(self, offset: int, buffers: list[Buffer]) -> None:
         """Store existing data of the file, without marking the container as changed."""
         end = offset + sum(map(len, buffers))
-        file = self._opened()
+        file = self.file
         self._before_change(offset, end)
         try:
             file.write(offset, buffers)
@@ -215,14 +207,12 @@ class Container:
     def take_file(self) -> None:
         """Reload the size and data ranges of a file that an earlier mount changed in place."""
         before = self.data.bytes
+        self.file.expected = None
+        self.file.is_replaceable = False
+        self.file.watch()
         self.size = self.file_bytes()
         self.find_data(is_changed=True)
         self._space.account(self.data.bytes - before)
-
-    def cut_excess(self) -> None:
-        """Remove what an earlier mount has appended, and not published."""
-        if self.file_bytes() > self.size:
-            self._opened().truncate(self.size)
 
     def seek(self, offset: int, for_data: bool) -> int:
         """The offset of the next data, or of the next hole; NO_SUCH_POSITION."""
@@ -241,7 +231,7 @@ class Container:
         if size < self.size:
             self._before_change(size, self.size)
             self._space.account(-self.data.remove(size, END_OF_FILE_MAX))
-        self._opened().truncate(size)
+        self.file.truncate(size)
         self.size = size
 
     def zero(self, start: int, end: int, now_ns: int) -> None:
@@ -249,7 +239,7 @@ class Container:
         self._space.admit(self, 0)
         self._before_change(start, end)
         for begin, stop in pieces(self.data.within(start, end)):
-            self._opened().write(begin, [bytes(stop - begin)])
+            self.file.write(begin, [bytes(stop - begin)])
         self._space.account(-self.data.remove(start, end))
         self._change(now_ns)
 
@@ -296,44 +286,35 @@ class Container:
             self.kept,
             self.verified,
             self.written_ns,
+            self.file.state,
+            self.file.expected is not None,
         )
 
-    def _opened(self) -> File:
-        if self.file is None:
-            self.file = self._space.open(self.path)
-        return self.file
-
     def open_again(self) -> File:
-        """Another descriptor, which the caller closes."""
-        return self._space.open(self.path)
+        """Another descriptor, which the caller closes. What it reads is unchecked."""
+        return self._space.descriptors.open_path(self.path)
 
-    def descriptor(self) -> int:
-        """The file descriptor."""
-        return self._opened().fileno()
+    def descriptor(self) -> int | None:
+        """A descriptor through which the kernel may read. None until the data is synced, because
+        nothing checks those reads."""
+        if self.file.state != CONFIRMED:
+            self._space.descriptors.sync_soon(self.file)
+            return None
+        with suppress(TideError), self.file.held() as file:  # the first read reports the error
+            return file.fileno()
+        return None
 
     def file_bytes(self) -> int:
         """The size of the file on the disk."""
-        return self._opened().size()
+        return self.file.size()
 
     async def sync(self) -> None:
         """Return when everything is on stable storage."""
-        await self._opened().sync()
-
-    async def write_again(self) -> None:
-        """Rewrite the data in the page cache after a failed sync, so that the next sync includes it
-        (see ``File.sync``)."""
-        self.close()
-        for start, end in pieces(list(self.data)):
-            content = self._opened().read_nowait(start, end - start)
-            if content:
-                self._opened().write(start, [content])
-            await trio.lowlevel.checkpoint()
+        await self.file.sync()
 
     def close(self) -> None:
-        """Close the descriptor. It is opened again when it is needed."""
-        if self.file is not None:
-            self.file.close()
-            self.file = None
+        """Close the file of a container that was only inspected."""
+        self.file.close()
 
 
 def inherited_container(space: Space, record: ContainerRecord) -> Container:
@@ -347,41 +328,6 @@ def inherited_container(space: Space, record: ContainerRecord) -> Container:
     container.verified = record.verified
     container.written_ns = record.written_ns
     return container
-
-
-def pieces(ranges: list[Range]) -> list[Range]:
-    """Split ranges at multiples of CONTAINER_PIECE_BYTES."""
-    size = CONTAINER_PIECE_BYTES
-    return [
-        (max(start, at), min(end, at + size))
-        for start, end in ranges
-        for at in range(start - start % size, end, size)
-    ]
-
-
-def aligned(ranges: Iterable[Range], size: int) -> IntervalSet:
-    """The ranges, extended to whole pieces of a file of this size."""
-    unit = CONTAINER_PIECE_BYTES
-    return IntervalSet(
-        (start - start % unit, min(size, end + -end % unit)) for start, end in ranges
-    )
-
-
-def is_zeros(piece: Buffer) -> bool:
-    """Whether a piece has only zeros."""
-    return _ZEROS.startswith(piece)
-
-
-def checksum_of(offset: int, piece: list[Buffer]) -> int:
-    """The contribution of a piece to its container's checksum. Pieces can be added in any order."""
-    return codec.checksum_of(piece, offset // CONTAINER_PIECE_BYTES)
-
-
-def checksum_of_all(content: Buffer) -> int:
-    """The checksum of a container with these bytes."""
-    view = memoryview(content)
-    sums = [checksum_of(start, [view[start:end]]) for start, end in pieces([(0, len(view))])]
-    return sum(sums) % CHECKSUM_END
 
 
 async def checksum_read(container: Container, *, sparse: bool | None = None) -> int:

@@ -16,8 +16,9 @@ from itertools import count
 from typing import NamedTuple
 
 from ...fs.errors import Code, TideError
-from ...fs.ports.disk import Disk
+from ...fs.ports.disk import Disk, NoDescriptorError
 from ..cache_format import LOCAL_VERSIONS, QUARANTINE, CopyId
+from .checked_file import DOUBTFUL, WATCHED
 from .container import Container, Space
 
 DIRECTORY = "c"
@@ -128,7 +129,7 @@ class ContainerFiles:
     def protect(self, container: Container, *, synced: bool = False) -> None:
         """Name a container so that it survives a process crash. ``synced``: the name marks it as
         usable after a machine crash too."""
-        if not container.kept:
+        if not container.kept and not container.file.damage:
             self.number += 1
             parts = container.inode, container.version, self.number
             container.prefix = intact_prefix(container)
@@ -143,11 +144,11 @@ class ContainerFiles:
 
     def rename(self, container: Container, path: str) -> None:
         """Move the file of a container."""
-        if container.file is None and container.path.startswith(NEW):
+        if not container.file.writes and container.path.startswith(NEW):
             # The file of an empty container does not exist yet.
             self._disk.open(container.path, create=True).close()
         self._disk.rename(container.path, path)
-        container.path = path
+        container.path = container.file.path = path
         self.named_later.pop(container, None)
         self.is_renamed = True
 
@@ -165,7 +166,12 @@ class ContainerFiles:
         for path in paths:
             if self._disk.exists(path):
                 with closing(self._disk.open(path)) as file:
-                    await file.sync()
+                    try:
+                        await file.sync()
+                    except TideError:
+                        if not path.startswith(QUARANTINE):
+                            file.drop_cached()  # or a restart would verify the unwritten pages
+                        raise
 
     async def sync_names(self) -> None:
         """Put the names of the containers on stable storage."""
@@ -178,9 +184,18 @@ class ContainerFiles:
     # --- the quarantine
 
     def quarantine(self, container: Container) -> str:
-        """Move the file of a container to the quarantine, and return its new path."""
+        """Move the file of a container to the quarantine, unless it is there. Return its path."""
+        if container.path.startswith(QUARANTINE):
+            return container.path
         path = free_quarantine_path(self._disk, container.inode)
-        self.rename(container, path)
+        try:
+            self.rename(container, path)
+        except TideError as error:
+            if error.code is not Code.NO_ENTRY:
+                raise
+            # The file is gone. An empty one stands for it in the reports.
+            self._disk.open(path, create=True).close()
+            container.path = container.file.path = path
         self.unsynced_quarantined.append(path)
         return path
 
@@ -209,11 +224,22 @@ class ContainerFiles:
             container = Container(space, whole.inode, whole.version, whole.size, path)
             container.checksum = whole.checksum
             # An empty file is opened without waiting, so also without ``Containers.verify``.
-            container.verified = not whole.size and not self._size(path)
+            container.verified = not whole.size and self._size(path) == 0
+            container.file.expected = whole.size, whole.checksum
+            container.file.is_replaceable = not is_local_only(container)
+            if not container.verified:
+                container.file.state = DOUBTFUL
         elif len(parts) == 3 and path.startswith((KEPT, OPEN)):
             inode, version, _ = parts
-            container = Container(space, inode, version, self._size(path), path)
+            self.number = max(self.number, parts[-1])
+            if (size := self._size(path)) is None:
+                log.warning("unsent data of inode %d is unreadable", inode)
+                self.quarantine(Container(space, inode, version, 0, path))
+                return None
+            container = Container(space, inode, version, size, path)
             container.changed = container.kept = True
+            # The earlier mount may have left dirty pages, or an error that nobody has received.
+            container.file.state = WATCHED
         else:
             self.remove(path)
             return None
@@ -221,6 +247,12 @@ class ContainerFiles:
         container.find_data(is_changed=container.changed)
         return container
 
-    def _size(self, path: str) -> int:
-        with closing(self._disk.open(path)) as file:
-            return file.size()
+    def _size(self, path: str) -> int | None:
+        """None if the file is damaged."""
+        try:
+            with closing(self._disk.open(path)) as file:
+                return file.size()
+        except NoDescriptorError:
+            raise
+        except TideError:
+            return None

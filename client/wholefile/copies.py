@@ -7,9 +7,11 @@ change the remote file, which saves a fetch. Bypasses and opens exclude each oth
 from __future__ import annotations
 
 from collections.abc import Awaitable
+from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
+from ...fs.errors import TideError
 from ..file_io.file import File
 from ..servers.future import finally_, then
 from ..servers.maybe_awaitable import MaybeAwaitable
@@ -88,6 +90,18 @@ class Copies:
         container = await self.container_for(opened.file)
         self.move(opened, container)
         self.containers.leave(container)
+
+    async def replace(self, opened: OpenContainer, damaged: Container) -> bool:
+        """Move the handles of a damaged container to a new copy of the same version. Return whether
+        ``opened`` has another container."""
+        if opened.copy is damaged and damaged.file.is_replaceable:
+            with suppress(TideError):  # the caller reports the damage
+                container = await self.container_for(opened.file)
+                if container.version == damaged.version and not container.changed:
+                    for each in self.movable(damaged):
+                        self.move(each, container)
+                self.containers.leave(container)
+        return opened.copy not in (damaged, None)
 
     def movable(self, container: Container) -> list[OpenContainer]:
         """The handles of a container that the kernel does not read directly."""

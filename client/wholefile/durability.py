@@ -7,7 +7,6 @@ the log has replaced is deleted only after that log is synced.
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import closing
 from typing import NamedTuple
 
 from ...fs.attributes import Attributes
@@ -20,7 +19,6 @@ from .container_files import (
     DIRECTORY,
     Whole,
     copy_named,
-    is_local_only,
     is_named_whole,
     parts_of,
     was_synced,
@@ -66,10 +64,9 @@ async def keep_open(cache: Containers) -> None:
         if container not in cache.index.dirty:
             continue  # it was closed while others were synced
         path = container.path
-        # Otherwise a program's close would close the descriptor during the sync.
         cache.enter(container)
         try:
-            await container.sync()
+            await _sync(cache, container)
         finally:
             cache.leave(container)
         if container in cache.index.dirty and container.path == path:
@@ -174,19 +171,13 @@ def _has_whole(cache: Containers, copy: CopyId) -> bool:
 
 async def _sync(cache: Containers, container: Container) -> None:
     if not cache.index.is_listed(container) and not container.openings:
-        return None  # it was deleted during the sync of another
-    if not container.verified and not is_local_only(container):  # ``leave`` would delete it
-        with closing(container.open_again()) as file:
-            return await file.sync()
-    cache.enter(container)
+        return  # it was deleted during the sync of another
     try:
         await container.sync()
     except TideError:
-        # After a failure, a plain retry could succeed without writing the lost pages.
-        await container.write_again()
-        raise
-    finally:
-        cache.leave(container)
+        # Lost data is reported (`damage.py`), and must not keep the rest from being synced.
+        if not container.file.damage:
+            raise
 
 
 async def ancestor(cache: Containers, inode: int, before: Attributes) -> str:

@@ -8,6 +8,7 @@ from typing import TypeVar
 from ...fs.errors import Code, TideError
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..vfs.core import Core
+from .checked_file import DOUBTFUL, FAILED, WATCHED
 from .container import Container
 from .named_copies import is_at_risk, preserve
 from .open_container import OpenContainer
@@ -22,23 +23,32 @@ class ContainerEdits:
     def __init__(self, core: Core, containers: Containers) -> None:
         self._containers = containers
         self._space = containers.space
+        self._descriptors = containers.space.descriptors
         self._clock = core.clock
 
     def _is_changeable(self, container: Container, start: int) -> bool:
         """Whether a container may change from this offset on. It must not during its publication,
-        nor before the copies of its contents are stored that mode ``coda`` needs."""
+        nor before the copies of its contents are stored that mode ``coda`` needs, nor before its
+        file is verified and can be opened."""
         if container.write_lock.locked():
             return False
         cache = self._containers
-        return cache.offline is None or (
-            self._space.keeps_ancestor(container) and not is_at_risk(cache, container, start)
-        )
+        if cache.offline is not None and (
+            not self._space.keeps_ancestor(container) or is_at_risk(cache, container, start)
+        ):
+            return False
+        file = container.file
+        return file.state <= WATCHED and not (self._descriptors.is_full and not file.descriptor)
 
     async def _store_copies(self, container: Container, start: int, *, empties: bool) -> None:
         cache = self._containers
+        if container.file.descriptor is None and self._descriptors.is_full:
+            await self._descriptors.make_room()
         await self._space.read_ancestor(container)
         if cache.offline is not None and is_at_risk(cache, container, start):
             await preserve(cache, container, empties=empties)
+        if container.file.state in (DOUBTFUL, FAILED):
+            await container.file.verify()
 
     async def wait_truncatable(self, container: Container, size: int) -> None:
         """The caller changes the container before its next await, and so before the next holder of

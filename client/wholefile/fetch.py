@@ -28,7 +28,9 @@ from ..file_io.file import File
 from ..file_io.file_table import FileTable
 from ..vfs.core import Core
 from .catch_up import CatchUp
+from .checked_file import CONFIRMED
 from .container import Container
+from .container_files import is_local_only
 from .store import Containers
 from .transfer import Transfers
 
@@ -129,7 +131,11 @@ class Fetcher:
         is_right = newest.version == self._version(file) and (
             file.has_deferred or not file.modified
         )
-        return newest if is_right and newest.verified else None
+        if not is_right or not newest.verified:
+            return None
+        # A task that uses it verifies it, and all handles must share it.
+        is_sound = newest.openings or newest.file.state == CONFIRMED or newest.file.is_sound()
+        return newest if is_sound else None
 
     def _version(self, file: File) -> int:
         """The data version that an open(2) gets now."""
@@ -150,31 +156,47 @@ class Fetcher:
                 if (newest := self._current(file)) is not None:
                     # Entered first, so that it is not evicted while it is verified.
                     self._containers.enter(newest)
-                    is_intact = newest.verified or await self._containers.verify(newest)
+                    try:
+                        is_intact = await self._is_intact(newest)
+                    except BaseException:
+                        self._containers.leave(newest)
+                        raise
                     if is_intact and self._containers.newest(file.inode) is newest:
                         return newest
                     self._containers.leave(newest)
+                    if not is_intact and self._current(file) is newest:
+                        newest.file.check()  # the only copy is damaged, and still open
                     continue
                 made = await self._fetch(file)
                 if made is not None:
                     return made
 
+    async def _is_intact(self, container: Container) -> bool:
+        is_known = container.verified and container.file.is_sound()
+        return is_known or await self._containers.verify(container)
+
     def _current(self, file: File) -> Container | None:
         newest = self._containers.newest(file.inode)
-        if newest is None or newest.changed or newest.version == self._version(file):
+        if newest is None or newest.changed:
             return newest
-        return None
+        is_lost = newest.file.damage and not is_local_only(newest)
+        return newest if not is_lost and newest.version == self._version(file) else None
 
-    async def _fetch(self, file: File) -> Container | None:
-        """Fetch one version of the file; None: check for a container again."""
+    async def _fetch(self, file: File, *, may_repeat: bool = True) -> Container | None:
+        """Fetch one version of the file; None: check for a container again. A download that the
+        local disk has damaged is repeated once."""
         if not await self._is_needed(file):
             return None
+        if self._space.descriptors.is_full:
+            await self._space.descriptors.make_room()
         download = self._download(file)
         try:
             if await self._run_rounds(file, download):
                 return download.container
-        except BaseException:
+        except BaseException as error:
             self._suspend(download)
+            if may_repeat and isinstance(error, TideError) and download.container.file.damage:
+                return await self._fetch(file, may_repeat=False)
             raise
         self._space.drop(download.container)
         return None
@@ -251,6 +273,8 @@ class Fetcher:
         # container that has become current meanwhile may have local writes, and must stay.
         if await self._is_outdated(file, container) or self._current(file) is not None:
             return False
+        if container.file.damage:  # found by a sync in the background
+            container.file.check()
         self._containers.settle(container, file.version, checksum)
         self._containers.prefer(container)
         return True
@@ -296,7 +320,7 @@ class Fetcher:
 
     def _suspend(self, download: _Download) -> None:
         container = download.container
-        if not container.data:
+        if not container.data or container.file.damage:
             self._space.drop(container)
             return
 

@@ -16,7 +16,8 @@ from ...fs.limits import MIB
 from ...fs.ports.disk import File
 from ..cache.intervals import IntervalSet
 from ..servers.maybe_awaitable import MaybeAwaitable
-from .container import Container, exactly, pieces
+from .checksums import pieces
+from .container import Container, exactly
 from .store import Containers
 
 SAVED_AT_ONCE_MAX_BYTES = 8 * MIB
@@ -24,15 +25,16 @@ SAVED_AT_ONCE_MAX_BYTES = 8 * MIB
 
 
 class Frozen(Container):
-    """A read-only view. It has its own descriptor, so it outlives the deletion of ``original``."""
+    """A read-only view. It holds the file of ``original``, so it outlives its deletion."""
 
-    __slots__ = ("_detached", "_saved", "is_spoiled", "modified", "original")
+    __slots__ = ("_detached", "_is_attached", "_saved", "is_spoiled", "modified", "original")
 
     def __init__(self, containers: Containers, original: Container, saved: Container) -> None:
         super().__init__(
             containers.space, original.inode, original.version, original.size, original.path
         )
         self.original = original
+        self._is_attached = True
         self.is_spoiled = False
         self.modified = IntervalSet()
         """The ranges of the original that have changed since."""
@@ -45,7 +47,8 @@ class Frozen(Container):
         self._saved = saved
         self._detached = IntervalSet()
         """Ranges that are not read from the original: they are in ``_saved``, or holes."""
-        self._opened()
+        self.file = original.file
+        self.file.hold()
 
     def before_change(self, start: int, end: int) -> None:
         """Save a range of the original that is about to change."""
@@ -58,7 +61,7 @@ class Frozen(Container):
             return False
         try:
             for begin, stop in pieces(self.data.within(start, end)):
-                old = self._opened().read_nowait(begin, stop - begin)
+                old = self.file.read_nowait(begin, stop - begin)
                 if old is None or len(old) < stop - begin:
                     return False
                 self._saved.put(begin, [old])
@@ -76,8 +79,10 @@ class Frozen(Container):
 
     def detach(self) -> None:
         """Stop following the original. The view must not be read afterwards."""
-        self.original.unwatch(self.before_change)
-        self.close()
+        if self._is_attached:
+            self._is_attached = False
+            self.original.unwatch(self.before_change)
+            self.file.unhold()
 
     def open_again(self) -> File:
         """A descriptor of the original, with its later changes: for hints only."""
@@ -91,7 +96,7 @@ class Frozen(Container):
         if end <= offset:
             return b""
         if not self.is_spoiled and not self._detached.intersects(offset, end):
-            found = self._opened().read_nowait(offset, end - offset)
+            found = self.file.read_nowait(offset, end - offset)
             if found is not None:
                 return found
         return self._read(offset, end - offset)
@@ -99,7 +104,7 @@ class Frozen(Container):
     async def _read(self, offset: int, length: int) -> Buffer:
         """Read the original first: any range that changes during that read is saved by its end."""
         end = offset + length
-        present = await self._opened().read(offset, length)
+        present = await self.file.read(offset, length)
         if self.is_spoiled:
             raise TideError(Code.BUSY, f"inode {self.inode} was rewritten during its transfer")
         if not self._detached.covers(offset + len(present), end):
@@ -122,5 +127,5 @@ def frozen(containers: Containers, container: Container) -> Iterator[Frozen]:
         yield view
     finally:
         view.detach()
-        if saved.file is not None:
+        if saved.file.writes:
             containers.space.drop(saved)

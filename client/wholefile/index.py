@@ -6,6 +6,9 @@ were open when another client published a version, and for the last complete sta
 
 from __future__ import annotations
 
+from itertools import chain
+
+from .checked_file import CheckedFile
 from .container import Container
 from .container_files import is_local_only
 from .delta.by_size import BySize
@@ -97,6 +100,14 @@ class ContainerIndex:
             for containers in self.by_inode.values()
             for container in containers
         }
+
+    def with_file(self, file: CheckedFile, likely_inode: int) -> Container | None:
+        """The listed, changed or ``left`` container of a file."""
+        likely = self.by_inode.get(likely_inode, ())
+        containers = chain(
+            likely, self.dirty, self.left, chain.from_iterable(self.by_inode.values())
+        )
+        return next((container for container in containers if container.file is file), None)
 
     def similar_in_size(self, size: int) -> list[Container]:
         """See ``BySize.near``."""

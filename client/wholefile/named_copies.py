@@ -16,7 +16,8 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import MIB
 from ..cache_format import CopyId
 from . import durability
-from .container import Container, checksum_of_all, copy_into
+from .checksums import checksum_of_all
+from .container import Container, copy_into
 from .container_files import NEW, intact_prefix, was_synced
 from .store import Containers
 

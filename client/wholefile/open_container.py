@@ -69,7 +69,7 @@ class OpenContainer(OpenFile):
             container.changed or file.has_deferred or file.version in (0, container.version)
         )
 
-    def descriptor(self) -> int:
+    def descriptor(self) -> int | None:
         return self.container.descriptor()
 
     def written_by(self, owner: int | None) -> None:

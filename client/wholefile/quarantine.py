@@ -6,7 +6,7 @@ import logging
 from collections.abc import Callable
 
 from .container import Container
-from .container_files import ContainerFiles
+from .container_files import ContainerFiles, quarantined_inode
 from .offline_work import OfflineWork
 from .space import CacheSpace
 
@@ -28,7 +28,17 @@ class Quarantine:
     def add(self, container: Container) -> str:
         """Quarantine a container for the user. Return its new path in the cache directory."""
         self._space.detach(container)
-        return self._files.quarantine(container)
+        path = self._files.quarantine(container)
+        container.file.release()  # it stays watched until it is synced
+        return path
+
+    def report_damaged(self, path: str) -> None:
+        """Report a file that was damaged after it was quarantined."""
+        cause = "the local disk has lost a part of the preserved data"
+        if self._offline is None:
+            self._report(quarantined_inode(path), path, cause)
+        else:
+            self._offline.report(quarantined_inode(path), path, f"{cause} in {path}")
 
     def add_outdated(self, container: Container) -> str:
         """Quarantine and report synced writes that are based on a superseded version."""
@@ -41,7 +51,7 @@ class Quarantine:
         return path
 
     def add_damaged(self, container: Container) -> None:
-        """Quarantine and report local-only data that has the wrong checksum."""
+        """Quarantine and report local-only data that the disk has lost in part."""
         path = self.add(container)
         if self._offline is not None:
             detail = f"the unsent data is damaged on the local disk. It is kept as {path}"

@@ -10,7 +10,8 @@ from ...fs.attributes import Attributes, has_contents_of
 from ...fs.errors import Code, TideError
 from ...fs.messages.meta import GetAttributes, Node
 from ..vfs.core import Core
-from .container import Container, aligned, exactly, pieces
+from .checksums import aligned, pieces
+from .container import Container, exactly
 from .fetch import Fetcher
 from .publish import FULL, NO_SERVERS, Publisher
 from .store import Containers

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from ...fs.errors import Code, TideError
 from ...fs.limits import MIB
-from ...fs.ports.disk import Disk, File
+from ...fs.ports.disk import Disk
 from .ancestors import Ancestor
 from .container import Container
 from .container_files import (
@@ -19,6 +19,7 @@ from .container_files import (
     is_named_whole,
     parts_of,
 )
+from .descriptors import Descriptors
 from .index import ContainerIndex
 from .offline_work import OfflineWork
 
@@ -44,6 +45,7 @@ class CacheSpace:
     ) -> None:
         self.capacity_bytes = capacity_bytes
         self.bytes = 0
+        self.descriptors = Descriptors(disk, NEW)
         self._disk = disk
         self._index = index
         self._files = files
@@ -55,9 +57,6 @@ class CacheSpace:
     def is_offline(self) -> bool:
         """Whether the mount is offline, so that writes stay local."""
         return self._offline is not None and self._offline.is_offline()
-
-    def open(self, path: str) -> File:
-        return self._disk.open(path, create=path.startswith(NEW))
 
     def mark_dirty(self, container: Container) -> None:
         self._index.dirty[container] = None
@@ -117,6 +116,7 @@ class CacheSpace:
         """Like ``drop``, for a container that the hoard does not need. Local-only data is always
         deleted ``later``."""
         is_named_later = container in self._files.named_later
+        container.file.discard()
         self.detach(container)
         if later or is_local_only(container) or is_named_later:
             self._files.replaced.append(container.path)
@@ -127,7 +127,6 @@ class CacheSpace:
         """Forget a container and its space, but leave its file."""
         self._index.remove(container)
         self._files.named_later.pop(container, None)
-        container.close()
         self.bytes -= container.data.bytes
         container.data.clear()
         if container.on_deleted is not None:

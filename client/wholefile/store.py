@@ -7,8 +7,8 @@ process.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Mapping
+from functools import partial
 
 from ...fs.attributes import Attributes
 from ...fs.codec import Buffer
@@ -16,7 +16,8 @@ from ...fs.errors import TideError
 from ...fs.limits import KIB
 from ...fs.ports.disk import Disk
 from ..cache_format import LOCAL_VERSIONS, CopyId
-from .container import Container, checksum_of, checksum_read
+from .checksums import checksum_of
+from .container import Container
 from .container_files import (
     NEW,
     ContainerFiles,
@@ -25,14 +26,13 @@ from .container_files import (
     is_named_whole,
     was_synced,
 )
+from .damage import on_damage
 from .idle import NO_HOARD
 from .index import ContainerIndex
 from .offline_work import OfflineWork
 from .quarantine import Quarantine
 from .space import CacheSpace
 from .unsent_appends import UnsentAppends
-
-log = logging.getLogger(__name__)
 
 SMALL_BYTES = 256 * KIB
 HOARD_MARK = f"{NEW}.hoard"
@@ -141,6 +141,7 @@ class Containers:
     def enter(self, container: Container) -> None:
         """Increment the open count."""
         container.openings += 1
+        container.file.is_released = False
         self.index.earlier.pop(container, None)
         self.index.idle.discard(container)
 
@@ -151,8 +152,7 @@ class Containers:
             return
         if (before := self.index.invalidated.pop(container, 0)) and not self.space.is_offline():
             container.version = before
-        if container not in self.index.unsynced or container.size <= SMALL_BYTES:
-            container.close()  # otherwise ``durability.sync`` does
+        container.file.release()
         if container in self.index.broken:
             self.index.broken.discard(container)
             self.quarantine.add_damaged(container)
@@ -172,7 +172,7 @@ class Containers:
     def shelve(self, container: Container) -> None:
         """Close an incomplete container, and keep it until its space is needed."""
         container.openings -= 1
-        container.close()
+        container.file.release()
         self.index.idle.add(container)
         self.space.account(0)
 
@@ -189,14 +189,13 @@ class Containers:
     async def verify(self, container: Container) -> bool:
         """Whether a container has the checksum in its name. It may not after a machine crash during
         a change, or before it was fully on the disk. Such a container is deleted when it is closed,
-        or quarantined if it is local-only."""
+        or quarantined if it is local-only (`damage.py`)."""
         try:
-            container.cut_excess()
-            container.verified = await checksum_read(container) == container.checksum
-        except TideError as error:
-            log.info("a cached file is unreadable: %s", error)
-        if not container.verified and is_local_only(container):
-            self.index.broken.add(container)
+            await container.file.verify()
+        except TideError:
+            if not container.file.damage:
+                raise
+        container.verified = not container.file.damage
         return container.verified
 
     def note_read(self, inode: int) -> None:
@@ -247,7 +246,7 @@ class Containers:
     def mark_hoard(self) -> None:
         """Create ``HOARD_MARK``."""
         if not self.disk.exists(HOARD_MARK):
-            self.space.open(HOARD_MARK).close()
+            self.disk.open(HOARD_MARK, create=True).close()
             self.files.is_renamed = True
 
     def revert(self, inode: int, version: int) -> None:
@@ -313,9 +312,11 @@ class Containers:
         if is_local_only(container):
             self.index.unsynced[container] = None
         container.changed = container.kept = False
+        container.file.is_replaceable = 0 < version < LOCAL_VERSIONS
         self.index.by_size.add(container)
         if checksum is not None and container.is_named_by(checksum):
             container.checksum = checksum
+            container.file.expected = container.size, checksum
             if keeps_name:
                 # After a crash, the log on the disk would look for the data under the old name.
                 self.files.named_later[container] = None
@@ -361,6 +362,7 @@ class Containers:
         other data."""
         self.settle(container, version, None)
         container.checksum = checksum
+        container.file.expected = container.size, checksum
         self.index.unsent[container] = None
 
     def sent(self, container: Container) -> None:
@@ -393,7 +395,8 @@ class Containers:
     def abandon(self, container: Container, reason: str) -> None:
         """Give up publishing the changes of a container. Its data is quarantined at its last close,
         unless a later write gets it published."""
-        if container.kept or (container.changed and container.data.bytes):
+        is_set_aside = container.changed and container.file.damage
+        if container.kept or is_set_aside or (container.changed and container.data.bytes):
             self.index.abandoned[container] = reason
         # ``leave`` quarantines or deletes the container at once if no handle has it open.
         self.enter(container)
@@ -406,4 +409,6 @@ def new_containers(disk: Disk, capacity_bytes: int, offline: OfflineWork | None)
     index = ContainerIndex(NO_HOARD if offline is None else offline.hoard)
     files = ContainerFiles(disk)
     space = CacheSpace(disk, capacity_bytes, index, files, offline)
-    return Containers(disk, index, files, space, Quarantine(space, files, offline), offline)
+    cache = Containers(disk, index, files, space, Quarantine(space, files, offline), offline)
+    space.descriptors.on_damage = partial(on_damage, cache)
+    return cache

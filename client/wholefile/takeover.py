@@ -29,6 +29,8 @@ def obstacle(core: Core, contents: WholeFiles) -> str:
     """Why the state cannot be exported now; empty if it can."""
     if contents.recovery.is_busy:
         return "closed files wait to be published, for space or for the servers"
+    if contents.containers.space.descriptors.syncs:
+        return "a cached file is being synced"
     used = [
         opened.container for opened in open_containers_of(core).values()
     ] + contents.containers.index.all_changed()

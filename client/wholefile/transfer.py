@@ -34,15 +34,8 @@ from ..file_io.file import File
 from ..servers.future import Future
 from ..servers.inflight import UnansweredError
 from ..vfs.core import Core
-from .container import (
-    CHECKSUM_END,
-    Container,
-    checksum_of,
-    checksum_read,
-    exactly,
-    is_zeros,
-    pieces,
-)
+from .checksums import CHECKSUM_END, checksum_of, is_zeros, pieces
+from .container import Container, checksum_read, exactly
 from .delta.bases import Bases
 from .delta.matching import RemoteFile, find_version
 from .delta.receive import DeltaReceiver, without_holes

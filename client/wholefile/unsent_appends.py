@@ -9,7 +9,8 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from ...fs.limits import CONTAINER_PIECE_BYTES
-from .container import CHECKSUM_END, SPARSE, Container, checksum_read, sum_of
+from .checksums import CHECKSUM_END, SPARSE
+from .container import Container, checksum_read, sum_of
 from .container_files import is_named_whole
 
 

@@ -248,7 +248,9 @@ class WholeFiles:
         async with old.write_lock, newest.write_lock:
             old.resize(0)
             await copy_into(newest, old)
-            self._containers.settle(old, newest.version, newest.checksum)
+            await old.sync()  # nothing checks the reads of the kernel
+            checksum = newest.checksum if newest.file.expected else None
+            self._containers.settle(old, newest.version, checksum)
             self._containers.prefer(old)
             for opened in self._copies.movable(newest):
                 self._copies.move(opened, old)
@@ -267,12 +269,13 @@ class WholeFiles:
     # --- the mount
 
     def start(self, nursery: trio.Nursery) -> None:
-        """Renew leases, publish what an earlier mount has left, and name containers."""
+        """Renew leases, publish what an earlier mount has left, and name and sync containers."""
         self._leases.confirm_in(nursery)
         nursery.start_soon(self.appends.send_forever)
         self.publisher.start(nursery)
         self._recovery.start(nursery)
         nursery.start_soon(self._name_forever)
+        nursery.start_soon(self._containers.space.descriptors.sync_forever)
         self._pages.start(nursery)
 
     async def write_back(self) -> list[TideError]:

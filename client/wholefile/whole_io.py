@@ -77,9 +77,21 @@ class WholeIo:
         )
 
     def read(self, opened: OpenFile, offset: int, length: int) -> MaybeAwaitable[Buffer]:
-        if has_copy(opened):
-            return opened.container.read(offset, length)
-        return self._pages.io.read(opened, offset, length)
+        if not has_copy(opened):
+            return self._pages.io.read(opened, offset, length)
+        container = opened.container
+        length = min(length, container.size - offset)
+        found = container.file.read_nowait(offset, length) if length > 0 else b""
+        return self._read_later(opened, offset, length) if found is None else found
+
+    async def _read_later(self, opened: OpenContainer, offset: int, length: int) -> Buffer:
+        container = opened.container
+        try:
+            return await container.file.read(offset, length)
+        except TideError:
+            if not container.file.damage or not await self._copies.replace(opened, container):
+                raise
+        return await settled(opened.container.read(offset, length))
 
     def write(
         self, opened: OpenFile, offset: int, data: Buffer, *, append: bool

@@ -13,6 +13,11 @@ from ..errors import Code, TideError
 from ..limits import FREE_SPACE_RESERVE_BYTES, FREE_SPACE_RESERVE_PARTS
 
 
+class NoDescriptorError(TideError):
+    """A DEVICE_ERROR that says nothing about the disk: the process or the system has too many open
+    files."""
+
+
 class DiskSpace(NamedTuple):
     """The space of the file system that holds the directory."""
 

@@ -23,7 +23,7 @@ from ..codec import Buffer
 from ..errors import Code, TideError
 from ..limits import FREE_SPACE_RESERVE_PARTS, KIB
 from . import ballast
-from .disk import DiskSpace
+from .disk import DiskSpace, NoDescriptorError
 from .free_inodes import free_inodes_of
 
 T = TypeVar("T")
@@ -66,7 +66,8 @@ _CODES = {
 def translate(error: OSError, action: str, path: str) -> TideError:
     """Convert the error of a system call to a TideError that names the action, path and cause."""
     code = _CODES.get(error.errno or 0, Code.DEVICE_ERROR)
-    return TideError(code, f"{action} {path} ({error.strerror or error})")
+    kind = NoDescriptorError if error.errno in (errno.EMFILE, errno.ENFILE) else TideError
+    return kind(code, f"{action} {path} ({error.strerror or error})")
 
 
 def waited_for_cpu_ns() -> int:

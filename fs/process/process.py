@@ -168,6 +168,12 @@ def write_ready_file(path: str, addresses: list[str]) -> None:
         replace_file_blocking(Path(path), line.encode(), mode=0o666, durable=False)
 
 
+def file_limit() -> int:
+    """How many descriptors this process may have. Linux allows no infinite limit (``do_prlimit`` in
+    kernel/sys.c)."""
+    return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+
+
 def raise_file_limit() -> None:
     """Raise the limit of open files to the maximum. Each connection and each open file needs a
     descriptor, and the usual soft limit of 1,024 is low for the sake of programs that call

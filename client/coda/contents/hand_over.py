@@ -14,7 +14,8 @@ from ....fs.attributes import Attributes
 from ....fs.errors import TideError
 from ...modlog.log import Record
 from ...vfs.core import Core
-from ...wholefile.container import Container, checksum_of_all
+from ...wholefile.checksums import checksum_of_all
+from ...wholefile.container import Container
 from ...wholefile.store import Containers
 from ..disconnected.in_flight import last_writes
 from ..disconnected.servers import DisconnectableServers
@@ -79,11 +80,14 @@ class HandOver:
         return kept
 
     def _newest(self, record: Record, *, is_wanted: bool) -> Container | None:
-        """The container with the data of a change, or newer data. An evicted container is rebuilt
-        from the write-back log."""
+        """The container with the data of a change, or newer data. One that is evicted or in doubt
+        is rebuilt from the write-back log."""
         after = record.result
         container = self._containers.newest(after.inode)
-        if container is not None and (container.changed or container.version == after.data_version):
+        if container is not None and (
+            container.changed
+            or (container.version == after.data_version and container.file.is_sound())
+        ):
             self._containers.enter(container)
             return container
         if not is_wanted:

@@ -11,7 +11,8 @@ from ....fs.errors import TideError
 from ...file_io.file import File
 from ...vfs.core import Core
 from ...wholefile import durability
-from ...wholefile.container import Container, checksum_of_all
+from ...wholefile.checksums import checksum_of_all
+from ...wholefile.container import Container
 from ...wholefile.store import SMALL_BYTES, Containers
 from ..disconnected.journal import SYNC_MS
 from ..disconnected.servers import DisconnectableServers

@@ -242,6 +242,8 @@ class SwitchingPublisher:
                     await self.publish(opened.file, opened.container, is_paced=False)
         if self._servers.emulates:
             await self._log_writer.sync()
+            if has_copy(opened) and not opened.container.file.is_replaceable:
+                await opened.container.file.verify()  # the log is synced without damaged data
             await self._log_writer.delivered(opened.file.inode, sync=True)
         else:
             await settled(self.sync(opened, data_only=False))

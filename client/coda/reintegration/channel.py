@@ -140,13 +140,20 @@ class Ledger:
         container = original = self._containers.newest(inode)
         if container is None or original is None:
             return ""
-        if original.openings:  # open handles continue to use it
-            container = self._containers.make(inode, 0)
-            async with original.write_lock:
-                await copy_into(original, container)
-            if not original.changed:
-                self._containers.settle(original, 0, None)
-        await container.sync()
+        try:
+            if original.openings:  # open handles continue to use it
+                container = self._containers.make(inode, 0)
+                async with original.write_lock:
+                    await copy_into(original, container)
+                if not original.changed:
+                    self._containers.settle(original, 0, None)
+            await container.sync()
+        except TideError:
+            if container is not original:
+                self._containers.space.drop(container)
+            if original.file.damage:
+                return ""  # it is reported on its own (`client/wholefile/damage.py`)
+            raise
         return self._containers.quarantine.add(container)
 
     def renumber(self, new: Mapping[int, int]) -> None:

@@ -27,7 +27,8 @@ from ...cache.intervals import IntervalSet, Range
 from ...file_io.file import File
 from ...servers.interface import MetaServers
 from ...vfs.core import Core
-from ...wholefile.container import CHECKSUM_END, Container, exactly
+from ...wholefile.checksums import CHECKSUM_END
+from ...wholefile.container import Container, exactly
 from ...wholefile.delta.bases import lookalike
 from ...wholefile.delta.by_size import is_large, is_similar
 from ...wholefile.delta.send import SHORT_GROWTH_BYTES

@@ -18,7 +18,8 @@ from ....fs.messages.meta import Publish
 from ...file_io.file import File
 from ...servers.future import settled
 from ...vfs.core import Core
-from ...wholefile.container import Container, aligned, exactly, pieces
+from ...wholefile.checksums import aligned, pieces
+from ...wholefile.container import Container, exactly
 from ...wholefile.delta.matching import find_version, starts_alike
 from ...wholefile.frozen import Frozen
 from ...wholefile.store import Containers
@@ -65,17 +66,15 @@ class _PlanData:
         try:
             await self._add(*pair)
         except TideError as error:
-            if error.code in UNREACHABLE:
+            if error.code in UNREACHABLE or error.code is Code.TOO_MANY_FILES:
                 raise
             raise RefusedError(pair[0], error.code, error.detail) from error
 
     async def _add(self, step: Step, view: Frozen) -> None:
         request = step.request
         start = step.appended_from
-        original = view.original
         assert isinstance(request, Publish)
-        if not (view.changed or original.verified or await self.containers.verify(original)):
-            raise TideError(Code.CORRUPT, "the cached data")
+        await view.file.verify()
         length = view.data.end if start is None else request.size
         if length <= min(INLINE_MAX_BYTES, REINTEGRATED_BYTES_MAX - self._inline_bytes):
             self._inline_bytes += length

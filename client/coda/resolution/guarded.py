@@ -25,7 +25,8 @@ from ....fs.messages.mount import Located, NameChange
 from ....fs.ports.disk import Disk
 from ...servers.future import settled
 from ...vfs.vfs import Vfs
-from ...wholefile.container import Container, pieces
+from ...wholefile.checksums import pieces
+from ...wholefile.container import Container
 from ...wholefile.store import Containers
 from ...wholefile.whole_files import WholeFiles
 from ..disconnected.conflicts import Action, Redo
@@ -167,6 +168,7 @@ class Guarded:
         with closing(self._disk.open(source)) as file:
             for start, end in pieces([(0, file.size())]):
                 container.put(start, [await file.read(start, end - start)])
+            file.check_write_back()
 
     async def _publish(self, container: Container, target: Located, mtime_ns: int | None) -> None:
         now = (await self._servers.call(GetAttributes(target.inode))).attributes

@@ -37,7 +37,8 @@ from ....fs.messages.locations import ChunkLocation
 from ....fs.messages.meta import GetExtents
 from ...cache.intervals import IntervalSet, Range
 from ...file_io.backend import Backend, fetch_layout
-from ..container import Container, exactly, is_zeros, pieces
+from ..checksums import is_zeros, pieces
+from ..container import Container, exactly
 
 
 class RemoteFile:

@@ -13,7 +13,8 @@ from ....fs.limits import SPARSE_MIN_BYTES
 from ...cache.intervals import IntervalSet, Range
 from ...file_io.backend import Backend
 from ...file_io.file import File
-from ..container import Container, aligned
+from ..checksums import aligned
+from ..container import Container
 from .bases import Bases
 from .by_size import is_large
 from .matching import ContainerFile, RemoteFile, Sample, compare, find_remote

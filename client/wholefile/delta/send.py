@@ -28,7 +28,8 @@ from ...cache.intervals import IntervalSet, Range
 from ...file_io.clone import Cloner, Fill
 from ...file_io.file import File
 from ...vfs.core import Core
-from ..container import Container, exactly, pieces
+from ..checksums import pieces
+from ..container import Container, exactly
 from .bases import Bases
 from .by_size import is_large
 from .matching import ContainerFile, RemoteFile, compare, find_remote
@@ -121,11 +122,13 @@ class DeltaSender:
         if not candidates:
             return None
         seed = self._backend.clock.wall_ns() % SEED_END
-        with ContainerFile(container) as local:
+        await container.file.verify()
+        with container.file.held(), ContainerFile(container) as local:
             basis = await self._choose(local, candidates)
             if basis is None:
                 return None
             found, zeros = await compare(local, basis, seed)
+            container.file.check()  # no later read confirms the zeros
         return _Plan(basis, seed, await _by_chunk(found), zeros)
 
     async def _choose(self, local: ContainerFile, candidates: Iterable[int]) -> RemoteFile | None:

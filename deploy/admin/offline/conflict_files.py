@@ -203,7 +203,10 @@ def _in_cache(source: Path, directory: Path) -> Iterator[str]:
     directory.mkdir(mode=0o700, exist_ok=True)
     staged = directory / f"resolving.{os.getpid()}"
     try:
-        shutil.copyfile(source, staged)
+        with source.open("rb") as original, staged.open("wb") as copy:
+            shutil.copyfileobj(original, copy)
+            copy.flush()
+            os.fdatasync(copy.fileno())  # or a failed write-back could publish zeros
         yield staged.name
     finally:
         staged.unlink(missing_ok=True)

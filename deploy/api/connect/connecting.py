@@ -49,7 +49,7 @@ from ....fs.ports import reactor
 from ....fs.ports.disk_real import RealDisk
 from ....fs.ports.network_real import wait_resolved
 from ....fs.ports.real import real_ports
-from ....fs.process.process import locked
+from ....fs.process.process import file_limit, locked
 from ...admin.leader.opening import open_target
 from ...admin.leader.target import Target, readdressed
 from ...admin.library_errors import library_errors
@@ -369,7 +369,15 @@ class _Connector:
         self._disk_cache = disk_cache
         readdress = None if target.cluster is None else readdressed(target.cluster.directory)
         host = settings.host or socket.gethostname()
-        self._identity = Identity(addresses, host, os.getpid(), readdress, target.memory(), pinned)
+        self._identity = Identity(
+            addresses,
+            host,
+            os.getpid(),
+            readdress,
+            target.memory(),
+            pinned,
+            descriptors_max=file_limit(),
+        )
         self._credentials = target.connection_settings.identity
         self._network = client_network(ports, self._credentials)
         self._locate = partial(_cache_directory, ports.randomness.bytes(8).hex())

@@ -107,7 +107,7 @@ async def test_a_container_closed_during_a_sync_keeps_its_file_open(disk, monkey
         containers.settle(self, LOCAL_VERSIONS + 1, await checksum_read(self))
         containers.prefer(self)
         containers.leave(self)
-        found.append(self.file is not None)
+        found.append(self.file.descriptor is not None)
         await sync(self)
 
     monkeypatch.setattr(Container, "sync", closed_meanwhile)

@@ -49,7 +49,7 @@ async def test_writes_truncations_holes_and_deletion_do_not_show(seed):
 async def test_a_failure_to_preserve_old_data_fails_the_view_and_not_the_write(monkeypatch):
     containers, container = await sparse_container(random.Random(0))
     with frozen(containers, container) as view:
-        monkeypatch.setattr(type(view.file), "read_nowait", lambda *_: None)
+        monkeypatch.setattr(type(view.file.descriptor), "read_nowait", lambda *_: None)
         container.write(100, b"new", 1)
         assert await exactly(container, 100, 103) == b"new"
         with pytest.raises(TideError) as caught:

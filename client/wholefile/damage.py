@@ -1,0 +1,48 @@
+"""Takes a container out of service as soon as its file is found damaged (`checked_file.py`).
+
+| container                 | what happens                                                       |
+|---------------------------|--------------------------------------------------------------------|
+| the servers have its data | It is deleted at its last close, and the file is fetched again     |
+| changed                   | Every call fails with EIO. It is reported at its last close        |
+| local-only                | Every call fails with EIO. It is quarantined at its last close     |
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING
+
+from ...fs.errors import TideError
+from ..cache_format import QUARANTINE
+from .checked_file import CheckedFile
+from .container_files import is_local_only, parts_of
+
+if TYPE_CHECKING:
+    from .store import Containers
+
+log = logging.getLogger(__name__)
+
+
+def on_damage(cache: Containers, file: CheckedFile) -> None:
+    """React to the damage of a file. A download or a temporary copy fails by itself."""
+    if file.path.startswith(QUARANTINE):
+        cache.quarantine.report_damaged(file.path)
+    container = cache.index.with_file(file, next(iter(parts_of(file.path)), 0))
+    if container is None:
+        return
+    level = logging.WARNING if container.verified else logging.INFO  # a crash tears files
+    log.log(level, "the cached data of inode %d is lost: %s", container.inode, file.damage)
+    container.verified = False
+    cache.index.unsynced.pop(container, None)
+    try:
+        if container.changed:
+            # At once: Linux reports the error only once, and a restart would publish the file.
+            cache.files.quarantine(container)
+            return
+        if is_local_only(container):
+            cache.index.broken.add(container)
+        if not container.openings:
+            cache.enter(container)
+            cache.leave(container)
+    except TideError as error:
+        log.error("the damaged data of inode %d cannot be set aside: %s", container.inode, error)
