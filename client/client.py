@@ -17,6 +17,7 @@ from ..fs.imports import on_demand
 from ..fs.limits import CACHE_BYTES, FILE_CACHE_BYTES, MOUNT_CONNECT_TIMEOUT_MS
 from ..fs.messages.hello import ANY_CLUSTER
 from ..fs.ports import Ports
+from ..fs.ports.disk import NoDescriptorError
 from .feed.closes import FeedLink
 from .modes import Mode, mode_named
 from .options import OFFLINE_AFTER_MS, AccessTimes, AppendTime, MountOptions
@@ -244,10 +245,8 @@ async def open_client(
         local = None
         containers = None
         capacity_bytes = options.cache_bytes or FILE_CACHE_BYTES
-        if mode.disconnects:
-            local, containers = await persistent.open_cache(ports, cluster, capacity_bytes)
-        elif mode.session_semantics:
-            containers = await persistent.open_containers(ports.disk, cluster, capacity_bytes, None)
+        if mode.session_semantics:
+            local, containers = await _open_cache(ports, mode, cluster, capacity_bytes)
         # Last: if the new position were stored first, a crash would make the old cache look valid.
         if own_history is not None:
             await own_history.adopt_other()
@@ -490,6 +489,23 @@ class ReintegrationSessions:
         finally:
             self._running.remove(client)
             await client.close()
+
+
+async def _open_cache(
+    ports: Ports, mode: Mode, cluster: str, capacity_bytes: int
+) -> tuple[persistent.Local | None, persistent.Containers]:
+    try:
+        if mode.disconnects:
+            return await persistent.open_cache(ports, cluster, capacity_bytes)
+        return None, await persistent.open_containers(ports.disk, cluster, capacity_bytes, None)
+    except TideError as error:
+        if error.code is not Code.DEVICE_ERROR or isinstance(error, NoDescriptorError):
+            raise
+        raise TideError(
+            Code.CORRUPT,
+            f"the cache directory cannot be used ({error}). Mount with another one (-o"
+            " cache_dir=DIRECTORY), and rescue unsent work from this one with `tidefs salvage`",
+        ) from error
 
 
 async def _find_cluster(ports: Ports, meta: MetaClient, mode: Mode, timeout_ms: int) -> str:

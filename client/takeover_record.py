@@ -191,6 +191,7 @@ class StoreRecord(Struct):
     unsynced: list[str]
     named_later: list[str]
     broken: list[str]
+    """Unused. Releases up to 0.7 need the field."""
     abandoned: dict[str, str]
     replaced: list[str]
     unsynced_quarantined: list[str]

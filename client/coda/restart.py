@@ -28,6 +28,7 @@ from ..wholefile import adoption, durability
 from ..wholefile.ancestors import Ancestor, Ancestors
 from ..wholefile.container import Container, checksum_read
 from ..wholefile.container_files import DIRECTORY, is_local_only, quarantined_inode, was_synced
+from ..wholefile.directories import set_unreadable_aside
 from ..wholefile.idle import AllOrNone, Hoarded
 from ..wholefile.offline_work import NamedCopies
 from ..wholefile.opening import cluster_of, open_containers, versions_in
@@ -39,6 +40,7 @@ from .disconnected.emulator import Emulator
 from .disconnected.frames import Writes
 from .disconnected.hoarded_copies import HoardedCopies, copies_in
 from .disconnected.in_flight import InFlight
+from .disconnected.journal import Journal
 from .disconnected.local import (
     Local,
     hoard_entries,
@@ -146,7 +148,9 @@ async def open_cache(ports: Ports, cluster: str, capacity_bytes: int) -> tuple[L
     disk = ports.disk
     left = ""
     count = 0
-    if await cluster_of(disk) != cluster:
+    unreadable = set_unreadable_aside(disk)
+    is_used = await cluster_of(disk) == cluster
+    if not is_used:
         left, count = await quarantine_log(disk)
     contents: durability.LogContents | None = None
     local = await open_local(ports, lambda: contents, DataVerifier(disk).verifies)
@@ -160,6 +164,7 @@ async def open_cache(ports: Ports, cluster: str, capacity_bytes: int) -> tuple[L
     contents = durability.LogContents(containers)
     await _resume(ports, local, containers, work)
     work.ancestors.tidy(local.conflicts.bases())
+    _report_damage(work, local.journal if is_used else None, unreadable)
     if left:
         detail = (
             f"the cache directory belonged to another cluster, and {count} changes in it had not"
@@ -169,13 +174,23 @@ async def open_cache(ports: Ports, cluster: str, capacity_bytes: int) -> tuple[L
     return local, containers
 
 
+def _report_damage(work: LoggedWork, journal: Journal | None, unreadable: list[str]) -> None:
+    """Report the damage that leaves no file in the quarantine. ``journal``: None in a new cache."""
+    causes = [f"the directory {path} in the cache is unreadable" for path in unreadable]
+    if journal is not None and journal.flaw and not (journal.damage and journal.damage.kept):
+        causes.append(f"the offline log is damaged ({journal.flaw})")
+    if causes:
+        remedy = "Unsent changes may be lost: check your latest changes, and the local disk"
+        work.report(ROOT, "", f"{'; '.join(causes)}. {remedy}")
+
+
 async def inherit_cache(
     ports: Ports, capacity_bytes: int, record: StoreRecord
 ) -> tuple[Local, Containers]:
     """Read the cache directory of a paused predecessor. It needs no recovery, and is not
     changed."""
     local = await load_local(ports.disk, lambda: durability.LogContents(containers))
-    if local.journal.damage is not None:
+    if local.journal.damage is not None or local.journal.flaw:
         raise TideError(Code.CORRUPT, "the journal in the cache directory is damaged")
     _check_hoard(ports.disk, local)
     containers: Containers = new_containers(
@@ -210,7 +225,7 @@ async def _resume(ports: Ports, local: Local, containers: Containers, work: Logg
     left = Leftovers(
         emulator,
         containers,
-        keeps=bool(journal.damage and journal.damage.kept),
+        keeps=bool(journal.flaw or (journal.damage and journal.damage.kept)),
         is_same_boot=journal.is_same_boot,
     )
     kept = await left.settle()
@@ -284,7 +299,9 @@ class Leftovers:
             elif cause := self._cause_of_rollback(container):
                 ours = self._quarantine.add(container)
                 self.rolled_back.append((container.inode, ours, cause))
-            elif self._keeps and (container.changed or await self._is_intact(container)):
+            elif self._has_lost_record(container) and (
+                container.changed or await self._is_intact(container)
+            ):
                 kept.append(self._quarantine.add(container))
             else:
                 self._space.drop(container)
@@ -295,12 +312,14 @@ class Leftovers:
             self._index.discard_left(container)
             self._quarantine.add_damaged(container)
 
+    def _has_lost_record(self, container: Container) -> bool:
+        """Whether damage may have removed the file from the log. Without a reboot, nothing else
+        loses the record that has given out an inode number."""
+        return self._keeps or (self._is_same_boot and self._log.is_future_inode(container.inode))
+
     async def _is_intact(self, container: Container) -> bool:
-        container.openings += 1  # the caller disposes of it
-        try:
-            return await self._containers.verify(container)
-        finally:
-            container.openings -= 1
+        self._space.detach(container)  # or `damage.py` would report what a crash has torn
+        return await self._containers.verify(container)
 
     async def _is_usable(self, container: Container) -> bool:
         inode = self._tree.inode(container.inode)

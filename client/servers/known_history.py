@@ -13,7 +13,7 @@ import trio
 from ...fs.codec import decode, pack
 from ...fs.errors import Code, TideError
 from ...fs.messages.meta import CheckHistory, Position
-from ...fs.ports.disk import Disk
+from ...fs.ports.disk import Disk, NoDescriptorError
 from ...fs.ports.replace_file import replace_file
 from ...fs.rpc.peer import Peer
 
@@ -71,10 +71,11 @@ class KnownHistory:
     async def _load(self) -> Position:
         if not self._disk.exists(PATH):
             return Position()
-        with closing(self._disk.open(PATH)) as file:
-            content = await file.read(0, file.size())
         try:
-            return decode(Position, content)
+            with closing(self._disk.open(PATH)) as file:
+                return decode(Position, await file.read(0, file.size()))
+        except NoDescriptorError:
+            raise
         except TideError as error:
             log.warning("%s in the cache directory is damaged, and is replaced: %s", PATH, error)
             return Position()

@@ -64,7 +64,7 @@ def export(cache: Containers, in_use: Iterable[Container]) -> StoreRecord:
         paths(index.unsent),
         paths(index.unsynced),
         paths(cache.files.named_later),
-        paths(index.broken),
+        [],
         {
             container.path: reason
             for container, reason in index.abandoned.items()
@@ -94,7 +94,6 @@ def inherit(cache: Containers, record: StoreRecord) -> None:
     index.unsent = {listed[path]: None for path in record.unsent}
     index.unsynced = {listed[path]: None for path in record.unsynced}
     cache.files.named_later = {listed[path]: None for path in record.named_later}
-    index.broken = {listed[path] for path in record.broken}
     index.abandoned = {listed[path]: reason for path, reason in record.abandoned.items()}
     cache.files.replaced = record.replaced
     cache.files.unsynced_quarantined = record.unsynced_quarantined
@@ -120,7 +119,7 @@ def _inherit_file(container: Container, record: ContainerRecord, *, is_idle: boo
         file.watch()
     elif state != WATCHED:
         file.state = state
-        file.damage = "the previous process has found it" if state == DAMAGED else ""
+        file.damage = "the previous process has found that" if state == DAMAGED else ""
 
 
 def take_directory(cache: Containers) -> None:

@@ -5,7 +5,7 @@ A *sparse* checksum has the bit ``SPARSE`` set, and omits pieces of zeros: holes
 need not be at the same offsets after a restart. Caches of release 0.2 have only dense checksums.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from ...fs import codec
 from ...fs.codec import Buffer
@@ -50,3 +50,46 @@ def checksum_of_all(content: Buffer) -> int:
     view = memoryview(content)
     sums = [checksum_of(start, [view[start:end]]) for start, end in pieces([(0, len(view))])]
     return sum(sums) % CHECKSUM_END
+
+
+class StreamChecksum:
+    """The checksum of a file that is read from its start, as data and lengths of holes."""
+
+    def __init__(self, *, is_sparse: bool) -> None:
+        self._kind = SPARSE if is_sparse else 0
+        self._total = 0
+        self._offset = 0
+        self._piece = bytearray()
+
+    def passing(self, parts: Iterable[bytes | int]) -> Iterator[bytes | int]:
+        """Yield the parts, and include each."""
+        for part in parts:
+            if isinstance(part, int):
+                self._add_hole(part)
+            else:
+                self._add(part)
+            yield part
+
+    def value(self) -> int:
+        """The checksum, once all parts have passed."""
+        return (self._total + self._sum_of(self._piece)) % CHECKSUM_END | self._kind
+
+    def _add_hole(self, length: int) -> None:
+        while length:
+            if self._kind and not self._piece:
+                self._offset += length - length % CONTAINER_PIECE_BYTES
+                length %= CONTAINER_PIECE_BYTES
+            step = min(length, CONTAINER_PIECE_BYTES - len(self._piece))
+            self._add(bytes(step))
+            length -= step
+
+    def _add(self, data: bytes) -> None:
+        self._piece += data
+        while len(self._piece) >= CONTAINER_PIECE_BYTES:
+            self._total += self._sum_of(self._piece[:CONTAINER_PIECE_BYTES])
+            self._offset += CONTAINER_PIECE_BYTES
+            del self._piece[:CONTAINER_PIECE_BYTES]
+
+    def _sum_of(self, piece: bytearray) -> int:
+        is_omitted = not piece or (self._kind and is_zeros(piece))
+        return 0 if is_omitted else checksum_of(self._offset, [piece])

@@ -2,7 +2,8 @@
 
 The path of a container records its state. A cache directory has:
 
-identity   text: the cluster of the containers; written last when a directory is initialised
+identity   text: the cluster of the containers; written last when a directory is initialised,
+           and again as identity.copy
 c/         the containers, see `client/wholefile/container.py`
 aside/     the quarantine: changes that could not be published, for the user
 base/      the contents of files before offline changes, see `ancestors.py`

@@ -4,7 +4,7 @@
 |---------------------------|--------------------------------------------------------------------|
 | the servers have its data | It is deleted at its last close, and the file is fetched again     |
 | changed                   | Every call fails with EIO. It is reported at its last close        |
-| local-only                | Every call fails with EIO. It is quarantined at its last close     |
+| local-only                | Every call fails with EIO. It is quarantined and reported at once  |
 """
 
 from __future__ import annotations
@@ -38,11 +38,9 @@ def on_damage(cache: Containers, file: CheckedFile) -> None:
         if container.changed:
             # At once: Linux reports the error only once, and a restart would publish the file.
             cache.files.quarantine(container)
-            return
-        if is_local_only(container):
-            cache.index.broken.add(container)
-        if not container.openings:
-            cache.enter(container)
-            cache.leave(container)
+        elif is_local_only(container):
+            cache.quarantine.add_damaged(container)
+        elif not container.openings:
+            cache.space.evict(container)
     except TideError as error:
         log.error("the damaged data of inode %d cannot be set aside: %s", container.inode, error)

@@ -28,8 +28,8 @@ class ContainerIndex:
     - ``Containers.settle`` makes a container clean: it leaves ``dirty``, ``unsent`` and
       ``invalidated``, and enters ``by_size`` if it is large. It then enters ``unsent`` if only the
       write-back log has its version, and ``unsynced`` if the journal relies on its data.
-    - ``broken``, ``abandoned`` and ``invalidated`` say what the last close of a clean container
-      must do: quarantine it, or restore its version.
+    - ``abandoned`` and ``invalidated`` say what the last close of a clean container must do:
+      quarantine it, or restore its version.
     - A container in ``left`` is not in ``by_inode`` or ``dirty`` until ``Containers.resume``.
 
     The sets that are dictionaries retain their order, which a takeover and a seed rely on.
@@ -50,8 +50,6 @@ class ContainerIndex:
         """The open containers whose writes cannot be published, with the reason."""
         self.invalidated: dict[Container, int] = {}
         """The open containers whose version was raised without a change, with the earlier one."""
-        self.broken: set[Container] = set()
-        """The damaged containers that are still open."""
         self.earlier: dict[Container, None] = {}
         """The closed containers that are superseded, but that the hoard ``needs``."""
         self.left: list[Container] = []
@@ -129,7 +127,6 @@ class ContainerIndex:
     def remove(self, container: Container) -> None:
         """Remove a container from every set but ``left``, so that it cannot be opened."""
         self.unsynced.pop(container, None)
-        self.broken.discard(container)
         self.earlier.pop(container, None)
         self.abandoned.pop(container, None)
         self.by_size.discard(container)

@@ -1,22 +1,25 @@
 """Opens, initialises and inspects a cache directory."""
 
 import logging
+from contextlib import closing
 
-from ...fs.codec import Buffer
 from ...fs.errors import TideError
-from ...fs.ports.disk import Disk
+from ...fs.ports.disk import Disk, NoDescriptorError
 from ...fs.ports.replace_file import replace_file
 from ..cache_format import LOCAL_VERSIONS
 from .adoption import find_all
 from .cache_dir import IDENTITY
 from .container import Container
 from .container_files import DIRECTORY, KEPT, OPEN, Whole, free_quarantine_path, parts_of
+from .directories import set_unreadable_aside
 from .offline_work import OfflineWork
 from .store import Containers, new_containers
 
 log = logging.getLogger(__name__)
 
 FORMAT = "TideFS cache 1"
+IDENTITIES = (IDENTITY, f"{IDENTITY}.copy")
+"""Without the copy, one damaged file would keep all offline work from being sent."""
 
 
 async def open_containers(
@@ -25,8 +28,13 @@ async def open_containers(
     """Open the containers in the directory if they belong to this cluster; otherwise initialise the
     directory."""
     identity = f"{FORMAT}\n{cluster}\n".encode()
-    if await _read(disk, IDENTITY) != identity:
-        await _begin(disk, identity)
+    set_unreadable_aside(disk)
+    if await cluster_of(disk) != cluster:
+        await _begin(disk)
+    disk.make_directory(DIRECTORY)
+    for path in IDENTITIES:
+        if await _read(disk, path) != identity:
+            await replace_file(disk, path, [identity])
     containers = new_containers(disk, capacity_bytes, offline)
     find_all(containers)
     return containers
@@ -34,13 +42,16 @@ async def open_containers(
 
 async def cluster_of(disk: Disk) -> str:
     """The ID of the cluster whose files are in the directory; empty: none."""
-    lines = (await _read(disk, IDENTITY)).decode(errors="replace").splitlines()
-    return lines[1] if len(lines) == 2 and lines[0] == FORMAT else ""
+    for path in IDENTITIES:
+        lines = (await _read(disk, path)).decode(errors="replace").split("\n")
+        if len(lines) == 3 and lines[0] == FORMAT and not lines[2]:
+            return lines[1]
+    return ""
 
 
-async def _begin(disk: Disk, identity: Buffer) -> None:
-    """Initialise a directory that is new, damaged, or belongs to another cluster. Local-only data
-    in it is quarantined."""
+async def _begin(disk: Disk) -> None:
+    """Empty a directory whose cluster is unknown, or another. Local-only data in it is
+    quarantined."""
     for name in disk.names(DIRECTORY) if disk.exists(DIRECTORY) else ():
         path = f"{DIRECTORY}/{name}"
         parts = parts_of(path)
@@ -49,22 +60,20 @@ async def _begin(disk: Disk, identity: Buffer) -> None:
             aside = free_quarantine_path(disk, parts[0])
             disk.rename(path, aside)
             log.warning("unsent data of another cluster is kept as %s", aside)
-    for path in (IDENTITY, DIRECTORY):
+    for path in (*reversed(IDENTITIES), DIRECTORY):
         if disk.exists(path):
             disk.remove(path)
-    disk.make_directory(DIRECTORY)
-    await replace_file(disk, IDENTITY, [identity])
 
 
 async def _read(disk: Disk, path: str) -> bytes:
+    """Empty if the file is missing or unreadable."""
     try:
-        file = disk.open(path)
+        with closing(disk.open(path)) as file:
+            return await file.read(0, file.size())
+    except NoDescriptorError:
+        raise
     except TideError:
         return b""
-    try:
-        return await file.read(0, file.size())
-    finally:
-        file.close()
 
 
 def versions_in(disk: Disk) -> dict[tuple[int, int], Container]:

@@ -153,16 +153,15 @@ class Containers:
         if (before := self.index.invalidated.pop(container, 0)) and not self.space.is_offline():
             container.version = before
         container.file.release()
-        if container in self.index.broken:
-            self.index.broken.discard(container)
-            self.quarantine.add_damaged(container)
-            return
         if (reason := self.index.abandoned.get(container)) is not None:
             self.quarantine.add_refused(container, reason)
             return
-        is_usable = container.version > 0 and (container.verified or is_local_only(container))
-        if not is_usable:
-            (self.space.drop if container.verified else self.space.evict)(container)
+        if container.file.damage and is_local_only(container):
+            return  # `damage.py` has quarantined it
+        if container.file.damage:
+            self.space.evict(container)
+        elif not container.version:
+            self.space.drop(container)
         elif self.newest(container.inode) is not container:
             self.supersede(container, later=self.space.is_offline())
         elif not self.is_pinned(container.inode):

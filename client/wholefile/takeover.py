@@ -34,6 +34,8 @@ def obstacle(core: Core, contents: WholeFiles) -> str:
     used = [
         opened.container for opened in open_containers_of(core).values()
     ] + contents.containers.index.all_changed()
+    if any(container.file.damage for container in used):
+        return "a file is open whose cached data is damaged"
     return (
         "a file is being published"
         if any(container.write_lock.locked() for container in used)

@@ -35,6 +35,9 @@ ALLOCATED_BYTES = 4 * MIB
 Writes = Mapping[bytes, bytes | None]
 """Keys with their new values; None: deleted."""
 
+FAILURE: Writes = {}
+"""The frame that follows a failed sync. Earlier frames may exist only in the page cache."""
+
 
 class Mark(NamedTuple):
     """A sync marker: everything before ``end``, and all data that it refers to, is on stable

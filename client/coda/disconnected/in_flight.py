@@ -160,8 +160,13 @@ class InFlight:
         if packed is None or not self._disk.exists(BATCH):
             return None
         header = decode(_BatchHeader, packed)
-        with closing(self._disk.open(BATCH)) as file:
-            data = await file.read(0, header.changes_bytes + sum(size for _, size in header.sizes))
+        length = header.changes_bytes + sum(size for _, size in header.sizes)
+        try:
+            with closing(self._disk.open(BATCH)) as file:
+                data = await file.read(0, length)
+        except TideError as error:
+            log.warning("the changes that were in flight are not repeated: %s", error)
+            return None
         if checksum_of([data]) != header.checksum:
             return None
         offset = header.changes_bytes

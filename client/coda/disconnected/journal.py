@@ -6,6 +6,7 @@
 | machine crash | everything up to the last ``sync``, and a prefix of the later writes        |
 | file damage   | everything before the damage; the whole file is quarantined in ``aside/``   |
 |               | if logged changes follow the damage                                         |
+| failed write  | everything: the file is rewritten from memory                               |
 
 The store refers to external data (``ExternalContents``), which reaches stable storage before the
 writes that refer to it count as synced. After a machine crash, writes after the last ``Mark`` are
@@ -18,7 +19,7 @@ meanwhile.
 import logging
 import re
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import closing
+from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import NamedTuple, Protocol, cast
@@ -34,8 +35,8 @@ from ....metaserver.state.kv_memory import MemoryKeyValue
 from ...cache_format import QUARANTINE
 from ..tree import records
 from . import migration
-from .frames import START, FrameFile, Mark, Writes, chain
-from .salvage import KNOWN_LINES, quarantine_path, written_from
+from .frames import FAILURE, START, FrameFile, Mark, Writes, chain
+from .salvage import KNOWN_LINES, WRITE_BACK_FAILED, quarantine_path, read_remains, written_from
 
 log = logging.getLogger(__name__)
 
@@ -47,6 +48,7 @@ SPARE_BYTES = 2 * MIB
 accepted operations, such as the records of a few thousand files that are being written."""
 REWRITTEN_MIN_BYTES = 8 * MIB
 """A smaller file is not rewritten."""
+MARK_MAX_BYTES = 256
 PAIRS_AT_ONCE = 1_000
 SYNC_MS = 5_000
 """A machine crash loses the unsynced changes of at most this interval. ext4 has the same commit
@@ -100,6 +102,8 @@ class Journal:
     ) -> None:
         """``contents`` returns None until the data is opened, which needs the journal."""
         self.damage: Damage | None = None
+        self.flaw = ""
+        """Why the loaded file may lack committed writes, although no crash has lost them."""
         self.has_format_1 = False
         """Whether the file had that format when it was loaded: see `migration.py`."""
         self.recent: dict[bytes, bytes | None] = {}
@@ -126,7 +130,7 @@ class Journal:
         self._is_named = True
         """Whether the name of the file is on stable storage."""
         self._is_intact = True
-        """False after a failed sync, when the state on stable storage is unknown."""
+        """False after a failed write or sync, when the state on stable storage is unknown."""
         self._tried_end = 0
         """The size of the file at the last failed rewrite."""
         self._synced_end = 0
@@ -190,7 +194,11 @@ class Journal:
         ``reserve``; the next commit then includes the writes."""
         if not self._changed or self._file is None:
             return
-        self._with_space(partial(self._file.append, self._changed))
+        try:
+            self._with_space(partial(self._file.append, self._changed))
+        except TideError as error:
+            self._is_intact &= error.code is not Code.DEVICE_ERROR
+            raise
         if self._next is not None:
             try:
                 self._next.append(self._changed)
@@ -201,12 +209,24 @@ class Journal:
 
     async def sync(self) -> None:
         """Make all writes so far survive a machine crash."""
+        file = self._file
+        if self._is_intact:
+            try:
+                return await self._sync_current()
+            except TideError:
+                if self._is_intact and file is self._file:
+                    raise
         if not self._is_intact:
             await self.rewrite()
+        return await self._sync_current()
+
+    async def _sync_current(self) -> None:
         needed = self._begun + 1
         async with self._syncing:
             if self._done >= needed:
                 return  # covered by a sync that started after this call
+            if not self._is_intact:
+                raise TideError(Code.DEVICE_ERROR, f"syncing {self._path}")
             self._begun += 1
             begun = self._begun
             assert self._file is not None, "it has begun"
@@ -216,16 +236,23 @@ class Journal:
             synced()
 
     async def _sync(self, file: FrameFile) -> Callable[[], None]:
-        self.commit()
+        if self._is_intact or not self._changed:
+            self.commit()
+        else:  # the old file may accept no write
+            file.append(self._changed)
         end = file.end
         contents = self._contents()
         synced = _nothing if contents is None else await contents.sync()
-        file.append(Mark(self._boot if self.is_settled else "", end, self._mount))
-        self._synced_end = file.end
+        file.reserve(MARK_MAX_BYTES)  # a lack of space is no failure of the file
         try:
+            file.append(Mark(self._boot if self.is_settled else "", end, self._mount))
+            self._synced_end = file.end
             await file.sync()
         except TideError:
-            self._is_intact = self._is_intact and file is not self._file
+            if file is self._file:
+                self._is_intact = False
+                with suppress(TideError):  # Linux will not tell the next process
+                    file.append(FAILURE)
             raise
         return synced
 
@@ -236,8 +263,8 @@ class Journal:
 
     @property
     def is_syncing(self) -> bool:
-        """Whether a sync or a rewrite is in progress."""
-        return self._syncing.locked() or self._rewriting.locked()
+        """Whether a sync or a rewrite is in progress, or the file waits to be replaced."""
+        return self._syncing.locked() or self._rewriting.locked() or not self._is_intact
 
     async def run(self) -> None:
         """Sync commits and compact the file periodically, forever."""
@@ -318,11 +345,12 @@ class Journal:
 
     async def load(self, verifier: Verifier = always) -> None:
         """Read the file."""
-        if not self._disk.exists(self._path):
+        content, self.flaw = await read_remains(self._disk, self._path)
+        if content is None:
             return
-        with closing(self._disk.open(self._path)) as file:
-            content = await file.read(0, file.size())
         self._check_format(content)
+        if not content.startswith(KNOWN_LINES):
+            self.flaw = self.flaw or "its first line is damaged"
         self.has_format_1 = content.startswith(migration.FORMAT_1_LINE)
         frames = list(chain(content))
         mark = next((frame.mark() for frame in reversed(frames) if frame.is_mark), Mark("", START))
@@ -333,6 +361,8 @@ class Journal:
         last = 0
         for frame in frames:
             found = frame.writes()
+            if not found and not frame.is_mark:
+                self.flaw = self.flaw or WRITE_BACK_FAILED
             if frame.end > mark.end and found:
                 if not self.is_same_boot and not await verifier(found, pairs):
                     break
@@ -347,7 +377,7 @@ class Journal:
         self._pairs = MemoryKeyValue(pairs)
         self._live_bytes = sum(map(len, pairs)) + sum(map(len, pairs.values()))
         await self._inspect_rest(content, end)
-        if content.startswith(KNOWN_LINES) and not (self.damage and self.damage.kept):
+        if not self.flaw and not (self.damage and self.damage.kept):
             self._found = end, last  # otherwise it is rewritten
 
     def _check_format(self, content: bytes) -> None:

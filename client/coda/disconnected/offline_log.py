@@ -261,6 +261,10 @@ class OfflineLog:
         self._settings.update(next_inode=number + 1)
         return number
 
+    def is_future_inode(self, number: int) -> bool:
+        """Whether ``next_inode`` has yet to return a number."""
+        return number >= self._settings.value.next_inode
+
     def check_space(self, request: Change[Any] | None = None) -> None:
         """Raise NO_SPACE if the log is full; call this before changing anything. A ``request`` of
         None stands for file data that an application has already written."""

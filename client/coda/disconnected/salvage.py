@@ -15,7 +15,7 @@ from typing import Any
 from msgspec.structs import asdict
 
 from ....fs.errors import Code, TideError
-from ....fs.ports.disk import Disk
+from ....fs.ports.disk import Disk, File, NoDescriptorError
 from ....metaserver.state import keys
 from ....metaserver.state.kv_memory import MemoryKeyValue
 from ...cache_format import QUARANTINE
@@ -29,7 +29,42 @@ from .migration import FORMAT_1_LINE
 
 KNOWN_LINES = (FIRST_LINE, FORMAT_1_LINE)
 """The first lines of the formats that this release reads."""
+WRITE_BACK_FAILED = "the disk has failed to write it"
+PAGE_BYTES = 4096
+_LOST = (Code.NO_ENTRY, Code.DEVICE_ERROR)
 _NAME = re.compile(r"journal-damaged-at-(\d+)\.[0-9a-f]+")
+
+
+async def read_remains(disk: Disk, path: str) -> tuple[bytes | None, str]:
+    """The contents of a journal, with zeros for unreadable pages, or None. Also return why they may
+    be incomplete; empty if nothing suggests that."""
+    try:
+        file = disk.open(path)
+    except TideError as error:
+        if isinstance(error, NoDescriptorError) or error.code not in _LOST:
+            raise
+        return None, str(error)
+    with closing(file):
+        flaw = ""
+        try:
+            content = await file.read(0, file.size())
+        except TideError as error:
+            flaw = str(error)
+            size = file.size()
+            pages = [await _page(file, at, size) for at in range(0, size, PAGE_BYTES)]
+            content = b"".join(pages)
+        try:
+            file.check_write_back()
+        except TideError:
+            flaw = flaw or WRITE_BACK_FAILED
+    return content, flaw
+
+
+async def _page(file: File, offset: int, size: int) -> bytes:
+    try:
+        return await file.read(offset, PAGE_BYTES)
+    except TideError:
+        return bytes(min(PAGE_BYTES, size - offset))
 
 
 def backlog_of(changes: int, conflicts: Iterable[Conflict]) -> Backlog:

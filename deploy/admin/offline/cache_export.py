@@ -22,6 +22,8 @@ from ....client.coda.tree.tree import DEPTH_MAX
 from ....client.mount.cache_contents import CacheContents, UnsentFile, UnsentReason
 from ....client.mount.remembered import remembered_in
 from ....client.salvage.file_format import SavedChange
+from ....client.wholefile.checksums import SPARSE, StreamChecksum
+from ....client.wholefile.container_files import copy_named
 from ....fs.escapes import on_one_line
 from ....fs.ids import ROOT
 from ....fs.messages.meta import MakeDirectory
@@ -277,11 +279,17 @@ class Export:
                     raise OSError(0, "it is not a regular file")
             target, path = stack.enter_context(self._directory.new_file(names, mode))
             if source is not None:
+                named = copy_named(file.source)
+                checksum = StreamChecksum(is_sparse=named is None or named.checksum >= SPARSE)
                 with (
                     open(source, "rb", 0, closefd=False) as old,
                     open(target, "wb", closefd=False) as new,
                 ):
-                    write_pieces(new, sparse_pieces(old), lambda _: None)
+                    write_pieces(new, checksum.passing(sparse_pieces(old)), lambda _: None)
+                if named and checksum.value() != named.checksum:
+                    self.problems.append(
+                        f"{_shown(names)} has a wrong checksum: it is damaged, or is being written"
+                    )
                 is_logged = known is not None and file.origin is UnsentReason.CLOSED
                 mtime_ns = known.mtime_ns if known and is_logged else os.fstat(source).st_mtime_ns
                 if redo is not None and redo.mtime_ns is not None:

@@ -340,7 +340,7 @@ async def test_the_journal_recovers_from_a_failed_sync(disk):
     nothing."""
     one = await open_journal(disk, PATH)
     one.put(b"a", b"1")
-    disk.failing.add(PATH)
+    disk.failing |= {PATH, f"{PATH}.new"}
     with pytest.raises(TideError):
         await one.sync()
     disk.failing.clear()

@@ -350,9 +350,10 @@ async def test_synced_changes_are_quarantined_when_the_cache_is_reset(disk, capl
 async def test_a_damaged_cache_directory_is_reset(disk):
     containers = await opened(disk)
     await fetched(containers, 7, b"ours")
-    file = disk.open("identity")
-    file.truncate(5)
-    file.close()
+    for path in ("identity", "identity.copy"):
+        file = disk.open(path)
+        file.truncate(5)
+        file.close()
     assert (await opened(disk)).newest(7) is None
     disk.open("c/what is this", create=True).close()
     disk.open("c/1.2.3", create=True).close()
