@@ -288,9 +288,7 @@ class Leftovers:
                 if not sent_as and await self._is_usable(container):
                     continue
             except TideError as error:
-                if container.file.damage:
-                    self._set_damaged_aside(container)
-                else:
+                if not container.file.damage:  # otherwise it is quarantined
                     log.warning("inode %d cannot be logged yet: %s", container.inode, error)
                 continue
             self._index.discard_left(container)
@@ -306,11 +304,6 @@ class Leftovers:
             else:
                 self._space.drop(container)
         return kept
-
-    def _set_damaged_aside(self, container: Container) -> None:
-        if container.changed:  # `damage.py` has dealt with any other
-            self._index.discard_left(container)
-            self._quarantine.add_damaged(container)
 
     def _has_lost_record(self, container: Container) -> bool:
         """Whether damage may have removed the file from the log. Without a reboot, nothing else

@@ -135,7 +135,7 @@ class CheckedFile:
     def check(self) -> None:
         """Raise unless what another descriptor has read since the start of a hold is right."""
         if not self.is_sound():
-            raise self._error()
+            raise self.error()
 
     def size(self) -> int:
         return (self.descriptor if self.descriptor and not self.damage else self._open()).size()
@@ -152,7 +152,7 @@ class CheckedFile:
 
     def _for_change(self) -> File:
         if self.state > WATCHED and not self.is_sound():
-            raise self._error()
+            raise self.error()
         file = self.descriptor or self._open()
         self._descriptors.watched[self] = None
         self.state = WATCHED
@@ -183,7 +183,7 @@ class CheckedFile:
                 raise TideError(Code.DEVICE_ERROR, error.detail) from None
             if file is not self.descriptor or self.state > WATCHED:
                 await self.verify()
-                raise self._error()
+                raise self.error()
             if writes == self.writes:
                 self.state = CONFIRMED
                 self._descriptors.watched.pop(self, None)
@@ -209,7 +209,7 @@ class CheckedFile:
                 if self.state in (DOUBTFUL, FAILED):
                     await self._verify()
         if self.state > WATCHED:
-            raise self._error()
+            raise self.error()
 
     async def _verify(self) -> None:
         rewrites = self.state == FAILED
@@ -283,7 +283,8 @@ class CheckedFile:
             with suppress(TideError):
                 self.descriptor.drop_cached()
 
-    def _error(self) -> TideError:
+    def error(self) -> TideError:
+        """The error for a call that cannot use the file."""
         cause = self.damage or f"a write-back of {self.path} has failed"
         return TideError(Code.DEVICE_ERROR, f"the disk of the file cache has lost data ({cause})")
 
@@ -300,7 +301,7 @@ class CheckedFile:
 
     def _open(self) -> File:
         if self.damage:
-            raise self._error()
+            raise self.error()
         try:
             self.descriptor = self._descriptors.open(self)
         except TideError as error:
@@ -308,7 +309,7 @@ class CheckedFile:
             if error.code is Code.TOO_MANY_FILES or not is_lost:
                 raise
             self._lose(error)
-            raise self._error() from None
+            raise self.error() from None
         return self.descriptor
 
     def _replace_descriptor(self) -> None:

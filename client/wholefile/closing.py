@@ -34,6 +34,11 @@ class Closing:
         self._files = core.files
         self._metadata = core.metadata
         self._open_files = core.open_files
+        containers.loss_watchers.append(self._report_loss)
+
+    def _report_loss(self, inode: int, error: TideError) -> None:
+        if (file := self._files.peek(inode)) is not None:
+            file.report_loss(error)
 
     def flush(
         self, opened: OpenContainer, owner: int | None, *, inherited: bool

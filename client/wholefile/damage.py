@@ -3,8 +3,8 @@
 | container                 | what happens                                                       |
 |---------------------------|--------------------------------------------------------------------|
 | the servers have its data | It is deleted at its last close, and the file is fetched again     |
-| changed                   | Every call fails with EIO. It is reported at its last close        |
-| local-only                | Every call fails with EIO. It is quarantined and reported at once  |
+| changed                   | Its handles get EIO. It is abandoned, so an open finds the base    |
+| local-only                | Its handles get EIO. It is quarantined and reported at once        |
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from ...fs.errors import TideError
 from ..cache_format import QUARANTINE
 from .checked_file import CheckedFile
+from .container import Container
 from .container_files import is_local_only, parts_of
 
 if TYPE_CHECKING:
@@ -36,11 +37,22 @@ def on_damage(cache: Containers, file: CheckedFile) -> None:
     cache.index.unsynced.pop(container, None)
     try:
         if container.changed:
-            # At once: Linux reports the error only once, and a restart would publish the file.
-            cache.files.quarantine(container)
+            _give_up(cache, container)
         elif is_local_only(container):
             cache.quarantine.add_damaged(container)
         elif not container.openings:
             cache.space.evict(container)
     except TideError as error:
         log.error("the damaged data of inode %d cannot be set aside: %s", container.inode, error)
+
+
+def _give_up(cache: Containers, container: Container) -> None:
+    error = container.file.error()
+    for watcher in cache.loss_watchers:
+        watcher(container.inode, error)
+    cache.index.discard_left(container)
+    try:
+        # At once: Linux reports the error only once, and a restart would publish the file.
+        cache.files.quarantine(container)
+    finally:
+        cache.abandon(container, str(error))

@@ -101,7 +101,7 @@ class Recovery:
     async def _publish_all(self, inode: int) -> None:
         try:
             for container in [left for left in self._index.left if left.inode == inode]:
-                if not await self._publish(container):
+                if not await self._publish(container) and container.changed:
                     log.warning("inode %d will be published when there is space", inode)
                     self._containers.resume(container)
                     self.take(container)
@@ -113,7 +113,8 @@ class Recovery:
         if they lack space."""
         try:
             await self._publish_when_reachable(container)
-            log.info("inode %d: the synced writes are published", container.inode)
+            if not container.file.damage:
+                log.info("inode %d: the synced writes are published", container.inode)
         except TideError as error:
             if error.code in FULL:
                 return False

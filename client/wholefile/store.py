@@ -64,6 +64,8 @@ class Containers:
         self.unsent_appends = UnsentAppends()
         self.read_watchers: list[Callable[[int], None]] = []
         """Each gets the inode whenever a program is given the newest container of a file."""
+        self.loss_watchers: list[Callable[[int, TideError], None]] = []
+        """Each gets the inode and the error whenever the local disk loses unpublished writes."""
 
     # --- what the vfs asks through ``FileCache``
 

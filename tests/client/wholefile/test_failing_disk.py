@@ -70,11 +70,12 @@ async def test_lost_writes_give_an_error_and_are_never_published(
             )
             assert await is_refused(read(mount, handle))
             assert await is_refused(mount.write(handle, 0, b"more"))
+            assert await read_file(mount) == OLD  # through another descriptor
         await mount.release(handle)
         ((reported, path, cause),) = reports
         assert (reported, disk.exists(path)) == (inode, True)
         assert "has lost data" in cause
-        if way in ("fsync", "release"):  # no publication has reported the error
+        if way == "release":  # no call has received the error
             assert await is_refused(mount.vfs.close())
         assert await read_file(mount) == OLD
     assert cluster.content(inode) == OLD
