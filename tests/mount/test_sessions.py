@@ -141,11 +141,19 @@ def open_to_read(path):
     return open(path, "rb", 0)
 
 
+def is_passed_through(point, name):
+    """Whether the kernel reads a file by itself, which it does once the copy is synced."""
+    before = requests(point).get("read", 0)
+    (point / name).read_bytes()
+    return requests(point).get("read", 0) == before
+
+
 @pytest.mark.requires("mounts")
-def test_read_only_opens_cause_no_read_requests(mount):
+def test_read_only_opens_cause_no_read_requests(mount, wait_until):
     point = mount("one", "-oro")
     data = os.urandom(3_000_000)
     (mount("two") / "file").write_bytes(data)
+    wait_until(lambda: is_passed_through(point, "file"))
     before = requests(point).get("read", 0)
     assert (point / "file").read_bytes() == data
     with open_to_read(point / "file") as file:
@@ -158,20 +166,23 @@ def test_read_only_opens_cause_no_read_requests(mount):
 
 
 @pytest.mark.parametrize("access", [pytest.param("ro", marks=pytest.mark.requires("root")), "rw"])
-def test_each_version_keeps_its_data_and_its_passthrough(mount, access):
+def test_each_version_keeps_its_data_and_its_passthrough(mount, access, wait_until):
     one, two = mount("one", f"-o{access}"), mount("two")
     path, contents = one / "file", [b"%d" % n * (n + 1) * 1_000 for n in range(5)]
     readers = []
     for content in contents:
         (two / "file").write_bytes(content)
+        if access == "ro":
+            wait_until(lambda: is_passed_through(one, "file"))
+        before = requests(one).get("read", 0)
         readers.append(open_to_read(path))
         for reader, expected in zip(readers, contents, strict=False):
             reader.seek(0)
             assert reader.read(1 << 20) == expected
             mapping = mmap.mmap(reader.fileno(), len(expected), access=mmap.ACCESS_READ)
             assert mapping[:] == expected
+        assert (requests(one).get("read", 0) > before) == (access == "rw")
     assert len({os.stat(reader.fileno()).st_ino for reader in readers}) == 1
-    assert ("read" in requests(one)) == (access == "rw")
     with open_to_read(f"/proc/self/fd/{readers[0].fileno()}") as again:
         assert again.read() == contents[-1]
     for reader in readers:

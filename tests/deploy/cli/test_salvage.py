@@ -127,6 +127,16 @@ def test_without_a_journal_files_are_exported_by_number(cache, tmp_path):
     assert {*files_in(tmp_path / "out" / "unnamed").values()} >= {*FILES.values()} - {b""}
 
 
+def test_damaged_content_is_reported(cache, tmp_path):
+    (path,) = (path for path in (cache / "c").iterdir() if path.stat().st_size == SPARSE_BYTES + 3)
+    with path.open("r+b") as file:
+        file.seek(SPARSE_BYTES)
+        file.write(bytes(3))
+    done = salvage(cache, tmp_path / "out")
+    assert done.exit_code == Exit.PARTIAL
+    assert "files/d/sparse has a wrong checksum" in done.output
+
+
 def test_lost_content_is_reported(cache, tmp_path):
     shutil.rmtree(cache / "c")
     done = salvage(cache, tmp_path / "out")

@@ -1,0 +1,128 @@
+"""Each file and directory of a stopped mount's cache is damaged in turn. The mount starts, no read
+or upload is wrong, and unsent work is sent or reported."""
+
+import os
+from contextlib import suppress
+from itertools import count
+
+import pytest
+import trio
+from tidefs.client.coda.disconnected.connectivity import Order
+from tidefs.client.wholefile.container_files import KEPT
+from tidefs.fs.errors import TideError
+from tidefs.fs.limits import KIB
+
+from ..harness.checkers.disconnection import met_servers
+from ..harness.stage import play
+from .outage_scenes import LAPSE_S, contents, save, write
+
+OLD = {(name,): name * 10 * KIB for name in (b"clean", b"edited", b"open")}
+UNSENT = {
+    "afs": {(b"open",): b"OPEN" * 10 * KIB},
+    "coda": {
+        (b"edited",): b"EDITED" * 10 * KIB,
+        (b"open",): b"OPEN" * 10 * KIB,
+        (b"new",): b"NEW" * 10 * KIB,
+    },
+}
+HAVE_WORK = ("journal", "c")
+
+
+def missing(disk, path):
+    disk.lose(path)
+
+
+def unreadable(disk, path):
+    disk.spoil(path)
+
+
+def zeroed(disk, path):
+    if path in disk.directories():
+        disk.lose(path)
+        disk.make_directory(path)
+    else:
+        disk.overwrite(path, 0, bytes(len(disk.content(path))))
+
+
+def order(stage, value):
+    servers = stage.cluster.mounts["c0"].disconnection.servers
+    servers.connectivity.order = value
+    servers.connection.decide()
+
+
+async def work_and_die(stage, office, mode):
+    """Return the disk of a killed mount, with copies and unsent work."""
+    for path, data in OLD.items():
+        await save(office, path, data)
+    user = await stage.mount("c0", mode)
+    await user.entries(())
+    for path in OLD:
+        await contents(user, path)
+    unsent = dict(UNSENT[mode])
+    if mode == "coda":
+        order(stage, Order.DISCONNECT)
+        await save(user, (b"new",), unsent[b"new",])
+        await write(user, (b"edited",), unsent[b"edited",])
+    file = await user.open((b"open",), os.O_RDWR)
+    await file.write(0, unsent[b"open",])
+    await file.fsync()
+    stage.kill("c0")
+    disk = stage._left["c0"]
+    disk.make_directory("aside")
+    return disk
+
+
+def damage_one(mode, damage, number):
+    """Return the damaged path; empty if there are not so many."""
+    damaged = []
+
+    async def scene(stage):
+        office = await stage.mount("office", "strict")
+        disk = await work_and_die(stage, office, mode)
+        paths = [*disk.directories(), *disk.paths()]
+        if number >= len(paths):
+            return
+        damaged.append(path := paths[number])
+        is_work = path in disk.paths() and disk.content(path) in UNSENT[mode].values()
+        if damage is zeroed and path.startswith(KEPT):
+            return  # a file that was open for writing has no checksum (docs/spec/mounts.md)
+        damage(disk, path)
+        user = await stage.mount("c0", mode, keeps_disk=True)
+        await check_reads(user, mode, path)
+        if mode == "coda":
+            order(stage, Order.NONE)
+            await met_servers(stage.cluster, "c0")
+        await trio.sleep(LAPSE_S)  # the killed session ends
+        found = await check_reads(office, mode, path)
+        assert await check_reads(user, mode, path) == found, path
+        assert found.keys() >= OLD.keys(), path
+        lost = [name for name, data in UNSENT[mode].items() if found.get(name) != data]
+        assert len(lost) <= (len(UNSENT[mode]) if path in HAVE_WORK else is_work), path
+        if lost and mode == "coda":
+            assert list(stage.cluster.mounts["c0"].disconnection.local.conflicts.all()), path
+        if path == "journal":
+            assert {*map(disk.content, disk.paths())} >= {*map(UNSENT[mode].get, lost)}
+
+    play(scene)
+    return damaged[0] if damaged else ""
+
+
+async def check_reads(user, mode, damaged):
+    """Return what can be read."""
+    found = {}
+    for path in OLD | UNSENT[mode]:
+        with suppress(TideError):
+            found[path] = await contents(user, path)
+            assert found[path] in (OLD.get(path, b""), UNSENT[mode].get(path)), (damaged, path)
+    return found
+
+
+@pytest.mark.parametrize("damage", [missing, unreadable, zeroed])
+@pytest.mark.parametrize("mode", ["afs", "coda"])
+def test_a_mount_starts_with_any_damage_and_serves_no_wrong_byte(mode, damage):
+    damaged = []
+    for number in count():
+        if not (path := damage_one(mode, damage, number)):
+            break
+        damaged.append(path)
+    assert {"c", "aside", "identity", "history"} < {*damaged}
