@@ -10,6 +10,7 @@ client that dies during a close may replace the whole file, at any later time, o
 
 import os
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
 from tidefs.fs.errors import Code, TideError
@@ -105,11 +106,14 @@ class SessionWitness(Witness):
         flags = os.O_RDWR | os.O_TRUNC * empties
         file = await self._ask(f"open for {what}", lambda: self._open_anew(shared, flags))
         for unit in range(units):
-            await file.write(unit * shared.unit_bytes, shared.packed(what.tag, 1))
+            write = partial(file.write, unit * shared.unit_bytes, shared.packed(what.tag, 1))
+            await self._ask(f"write for {what}", write)
             if self._random.random() < 0.2:
                 await self._wait(PAUSE_MAX_S)
         if not empties:
-            await file.truncate(units * shared.unit_bytes)
+            await self._ask(
+                f"truncate for {what}", partial(file.truncate, units * shared.unit_bytes)
+            )
         self._files.clear()
         syncs = self._random.random() < 0.5
 
@@ -118,7 +122,11 @@ class SessionWitness(Witness):
             stops."""
             self.may_be_done_in_part = False
             if syncs:
-                await file.fsync()
+                try:
+                    await file.fsync()
+                except TideError:
+                    self._files[shared.path] = file  # it is closed with the others
+                    raise
                 await self._wait(PAUSE_MAX_S)
             try:
                 await file.close()

@@ -18,7 +18,7 @@ from tidefs.deploy.fstest.stress.model import Fault
 from tidefs.fs.errors import Code, TideError
 
 from ..calls import call_of
-from .excused import LACK_OF_SPACE
+from .excused import FAILED_CACHE, LACK_OF_SPACE
 from .expiries import Expiries, Loss, Session, Standing
 from .timeline import Timeline
 
@@ -81,6 +81,8 @@ class Conditions:
     isolations: Periods = field(default_factory=Periods)
     """Of clients, for longer than a session lease, until they have renewed a session and sent
     their buffered changes."""
+    failed_files: Periods = field(default_factory=Periods)
+    """Failed write-backs in file caches. The subject is the host and the inode."""
     flipped_bits: dict[tuple[str, int], float] = field(default_factory=dict)
     """When a replica was damaged, by its host and the handle of the chunk."""
 
@@ -88,7 +90,7 @@ class Conditions:
         """Whether a call may fail with this error, without effect. ``data``: the call accesses file
         data, any of which may then be missing."""
         call = call_of(error)
-        if data and self.reports_loss(error):
+        if data and (self.reports_loss(error) or self.failed_cache(error)):
             return True
         match error.code:
             case Code.NO_SPACE:
@@ -103,6 +105,12 @@ class Conditions:
             case Code.DEVICE_ERROR | Code.BAD_CHECKSUM if data:
                 return self._use(LATE_ERROR, error, self.power_losses.meet(call.unreported_s, inf))
         return False
+
+    def failed_cache(self, error: TideError) -> bool:
+        """Whether a descriptor gets EIO after a failed write-back of its file on its mount."""
+        call = call_of(error)
+        is_failed = self.failed_files.meet(0, inf, [f"{call.host} {call.inode}"])
+        return self._use(FAILED_CACHE, error, is_failed and error.code is Code.DEVICE_ERROR)
 
     def lost_session(self, error: TideError) -> bool:
         """Whether the session expired during the call or while its file was open, and that has

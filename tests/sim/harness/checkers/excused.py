@@ -13,6 +13,11 @@ DAMAGED_REPLICA = Excuse(
     "a direct read of the replica with a flipped bit fails",
     "spec/guarantees.md#file-data",
 )
+FAILED_CACHE = Excuse(
+    "failed-cache",
+    "a call on a file fails after the disk of the file cache has failed a write-back of that file",
+    "spec/mounts.md#a-failing-cache-disk",
+)
 INTERRUPTED_SAVE = Excuse(
     "interrupted-save",
     "a crash or a failed call leaves the files of a save as they were at that step",
