@@ -16,6 +16,8 @@ class MemoryCacheFiles:
 
     def __init__(self, seed: str) -> None:
         self.parts: dict[Part, bytearray] = {}
+        self._earlier: dict[Part, bytes] = {}
+        """Each part before its last write."""
         self.faults_in = 0.002
         self.delay_max_s = 0.02
         self._random = random.Random(seed)
@@ -39,9 +41,17 @@ class MemoryCacheFiles:
         if self._random.random() < 10 * self.faults_in:
             data = data[: self._random.randrange(len(data))]
         content = self.parts.setdefault(part, bytearray())
+        self._earlier[part] = bytes(content)
         content.extend(bytes(max(0, offset - len(content))))
         content[offset : offset + len(data)] = data
         return Stored(is_done=True, needs_eviction=False)
 
     async def evict(self) -> None:
         self.parts.clear()
+        self._earlier.clear()
+
+    def lose_writes(self) -> None:
+        """The write-back of each part's last write has failed, and its pages are evicted."""
+        for part, earlier in self._earlier.items():
+            self.parts[part] = bytearray(earlier.ljust(len(self.parts.get(part, b"")), b"\0"))
+        self._earlier.clear()

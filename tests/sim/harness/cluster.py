@@ -15,6 +15,7 @@ import trio
 from tidefs.chunkserver.storage.chunk_format import unpack_header
 from tidefs.chunkserver.storage.scrub import SCRUB
 from tidefs.client.modlog.log import WriteBackLog
+from tidefs.client.wholefile.store import Containers
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CLOCK_DRIFT_PARTS
 from tidefs.fs.messages.locations import ServerAddress
@@ -76,6 +77,7 @@ class Cluster:
         self.nursery = nursery
         self.random = random.Random(f"{seed} cluster")
         self.cache_files = MemoryCacheFiles(f"{seed} disk cache")
+        self.file_caches: dict[str, Containers] = {}
         self.postman = Postman()
         self.network = SimulatedNetwork(self.postman, f"{seed} network", trace, split, frames)
         self.network.weather = Weather(scatter=0.1)

@@ -22,6 +22,7 @@ from tidefs.client.vfs.interface import FileSystem
 from tidefs.client.vfs.open_files import OpenFile
 from tidefs.client.vfs.paged_files import PagedIo
 from tidefs.client.vfs.vfs import Vfs
+from tidefs.client.wholefile.whole_files import WholeFiles
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CHECKSUM_BLOCK_BYTES
 from tidefs.fs.messages.hello import METASERVER
@@ -190,6 +191,8 @@ def mount(cluster: Cluster, options: "Options", lies: Lies) -> MountLife:
                 **stored,
             )
             cluster.logs[host] = client.vfs.core.changes
+            if isinstance(contents := client.vfs.contents, WholeFiles):
+                cluster.file_caches[host] = contents.containers
             if client.disconnection is not None:
                 cluster.mounts[host] = client
                 note_states(cluster, host, client.disconnection)

@@ -27,6 +27,7 @@ from ..harness.options import Timeout
 from ..harness.watched_disk import NEVER, Lie
 from ..workloads.taste import Taste
 from . import writes
+from .cache_disks import BROKEN_CACHE_DISKS
 from .disconnection import BROKEN_DISCONNECTION
 from .fault_scripts import restart_after_lost_replies, scripted, two_leaders_replicate_nothing
 from .locks import BROKEN_LOCKS, TWO
@@ -212,6 +213,7 @@ MUTATIONS: dict[str, Mutation] = {
         options=CALLING | {"callers": 6, "checkpoint_entries": 3, "kept_state": False},
         set_up=all_of(FULL_CHECKPOINTS, scripted(restart_after_lost_replies)),
     ),
+    **BROKEN_CACHE_DISKS,
     **BROKEN_DISCONNECTION,
     **BROKEN_LOCKS,
     **BROKEN_MOUNTS,

@@ -96,6 +96,19 @@ def test_an_overwrite_costs_one_block(mode):
 
 
 @PAGED
+def test_an_old_block_that_returns_after_a_failed_write_back_is_a_miss(mode):
+    async def scene(stage, user, other):
+        await write(other, 0, b"new")
+        for _ in range(2):
+            assert await read(user) == b"new" + DATA[3:]
+            await cache_of(user).flush()
+            stage.cluster.cache_files.lose_writes()
+        assert cache_of(user).counters.miss_bytes == 2 * BLOCK_BYTES
+
+    play_warm(scene, mode)
+
+
+@PAGED
 @pytest.mark.parametrize("seed", range(deep(2)))
 def test_reads_follow_the_writes_truncations_and_holes_of_both_mounts(mode, seed):
     async def scene(stage, user, other):
