@@ -22,7 +22,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 import trio
 
@@ -33,9 +33,6 @@ from ...fs.ports.disk import File
 from ..cache.intervals import Range
 from .checksums import CHECKSUM_END, SPARSE, aligned, checksum_of, is_zeros
 
-if TYPE_CHECKING:
-    from .descriptors import Descriptors
-
 CONFIRMED: Final = 0
 WATCHED: Final = 1
 DOUBTFUL: Final = 2
@@ -45,6 +42,24 @@ DAMAGED: Final = 4
 
 VERIFIED_AT_ONCE_BYTES = 256 * KIB
 """A larger file is verified in a task, because that would block the event loop."""
+
+
+class DescriptorTable(Protocol):
+    """What a file tells the table of its cache."""
+
+    watched: dict[CheckedFile, None]
+
+    def open(self, file: CheckedFile) -> File: ...
+
+    def in_use(self, file: CheckedFile) -> None:
+        """The last hold of a file that is not released has ended."""
+
+    def released(self, file: CheckedFile) -> None:
+        """A watched file stays open without a user."""
+
+    def closed(self, file: CheckedFile) -> None: ...
+
+    def damaged(self, file: CheckedFile) -> None: ...
 
 
 class CheckedFile:
@@ -65,7 +80,7 @@ class CheckedFile:
         "writes",
     )
 
-    def __init__(self, descriptors: Descriptors, path: str) -> None:
+    def __init__(self, descriptors: DescriptorTable, path: str) -> None:
         self._descriptors = descriptors
         self.path = path
         """Empty after ``discard``."""

@@ -34,7 +34,7 @@ class Closing:
         self._files = core.files
         self._metadata = core.metadata
         self._open_files = core.open_files
-        containers.loss_watchers.append(self._report_loss)
+        containers.damage.watchers.append(self._report_loss)
 
     def _report_loss(self, inode: int, error: TideError) -> None:
         if (file := self._files.peek(inode)) is not None:

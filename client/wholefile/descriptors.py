@@ -30,9 +30,10 @@ SYNCED_AT_ONCE = 8
 class Descriptors:
     """The open files of one cache."""
 
-    def __init__(self, disk: Disk, created_prefix: str) -> None:
+    def __init__(
+        self, disk: Disk, created_prefix: str, on_damage: Callable[[CheckedFile], None]
+    ) -> None:
         """``created_prefix``: a file whose path begins so is created when it is first opened."""
-        self.on_damage: Callable[[CheckedFile], None] | None = None
         self.watched: dict[CheckedFile, None] = {}
         """The open files that may have unsynced writes."""
         self.is_full = False
@@ -40,6 +41,7 @@ class Descriptors:
         self.syncs = 0
         """The number of syncs in progress."""
         self._disk = disk
+        self._on_damage = on_damage
         self._created_prefix = created_prefix
         self._open: dict[CheckedFile, None] = {}
         self._open_max = self._usual_max = CACHE_DESCRIPTORS_MAX
@@ -62,7 +64,7 @@ class Descriptors:
         self._released_max = min(CACHE_UNSYNCED_FILES_MAX, open_max // PARTS_OF_PROCESS)
         self.is_full = len(self._open) >= self._open_max
 
-    # --- for ``CheckedFile``
+    # --- ``DescriptorTable``
 
     def open(self, file: CheckedFile) -> File:
         """Raises TOO_MANY_FILES if the process has no descriptor, and no file can be closed."""
@@ -113,8 +115,7 @@ class Descriptors:
 
     def damaged(self, file: CheckedFile) -> None:
         self.watched.pop(file, None)
-        if self.on_damage is not None:
-            self.on_damage(file)
+        self._on_damage(file)
 
     # --- closing
 

@@ -12,7 +12,6 @@ from ...fs.ports.disk import Disk
 from .ancestors import Ancestor
 from .container import Container
 from .container_files import (
-    NEW,
     ContainerFiles,
     copy_named,
     is_local_only,
@@ -41,11 +40,12 @@ class CacheSpace:
         capacity_bytes: int,
         index: ContainerIndex,
         files: ContainerFiles,
+        descriptors: Descriptors,
         offline: OfflineWork | None,
     ) -> None:
         self.capacity_bytes = capacity_bytes
         self.bytes = 0
-        self.descriptors = Descriptors(disk, NEW)
+        self.descriptors = descriptors
         self._disk = disk
         self._index = index
         self._files = files

@@ -8,7 +8,6 @@ process.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from functools import partial
 
 from ...fs.attributes import Attributes
 from ...fs.codec import Buffer
@@ -16,6 +15,7 @@ from ...fs.errors import TideError
 from ...fs.limits import KIB
 from ...fs.ports.disk import Disk
 from ..cache_format import LOCAL_VERSIONS, CopyId
+from .checked_file import CheckedFile
 from .checksums import checksum_of
 from .container import Container
 from .container_files import (
@@ -26,7 +26,8 @@ from .container_files import (
     is_named_whole,
     was_synced,
 )
-from .damage import on_damage
+from .damage import DamagedFiles
+from .descriptors import Descriptors
 from .idle import NO_HOARD
 from .index import ContainerIndex
 from .offline_work import OfflineWork
@@ -62,10 +63,9 @@ class Containers:
         self.offline = offline
         self.ancestors = None if offline is None else offline.ancestors
         self.unsent_appends = UnsentAppends()
+        self.damage = DamagedFiles(index, files, space, quarantine, self.abandon)
         self.read_watchers: list[Callable[[int], None]] = []
         """Each gets the inode whenever a program is given the newest container of a file."""
-        self.loss_watchers: list[Callable[[int, TideError], None]] = []
-        """Each gets the inode and the error whenever the local disk loses unpublished writes."""
 
     # --- what the vfs asks through ``FileCache``
 
@@ -409,7 +409,13 @@ def new_containers(disk: Disk, capacity_bytes: int, offline: OfflineWork | None)
     """An empty file cache, which `adoption.py` can fill."""
     index = ContainerIndex(NO_HOARD if offline is None else offline.hoard)
     files = ContainerFiles(disk)
-    space = CacheSpace(disk, capacity_bytes, index, files, offline)
-    cache = Containers(disk, index, files, space, Quarantine(space, files, offline), offline)
-    space.descriptors.on_damage = partial(on_damage, cache)
+
+    def on_damage(file: CheckedFile) -> None:
+        cache.damage.found(file)
+
+    descriptors = Descriptors(disk, NEW, on_damage)
+    space = CacheSpace(disk, capacity_bytes, index, files, descriptors, offline)
+    cache: Containers = Containers(
+        disk, index, files, space, Quarantine(space, files, offline), offline
+    )
     return cache
