@@ -29,7 +29,7 @@ def content_of(size):
 
 
 @pytest.fixture
-def disk(autojump_clock):
+def disk():
     return CrashDisk(SimulatedRandomness("failing"))
 
 
@@ -53,7 +53,7 @@ async def is_refused(call):
 @pytest.mark.parametrize("flags", [RW | os.O_TRUNC, RW, RW | os.O_APPEND])
 @pytest.mark.parametrize("way", ["fsync", "fsync=publish", "close", "write-back log", "release"])
 async def test_lost_writes_give_an_error_and_are_never_published(
-    disk, cluster, on, size, flags, way
+    autojump_clock, disk, cluster, on, size, flags, way
 ):
     options = {"fsync_publishes": way == "fsync=publish", "write_back": way == "write-back log"}
     async with on("afs", disk=disk, **options) as mount:
@@ -109,7 +109,7 @@ async def test_a_frozen_view_is_checked(disk):
 @pytest.mark.parametrize("size", SIZES)
 @pytest.mark.parametrize("evicts", [False, True])
 @pytest.mark.parametrize("moment", ["open", "closed", "descriptor closed"])
-async def test_a_lost_copy_is_fetched_again(disk, on, size, moment, evicts):
+async def test_a_lost_copy_is_fetched_again(autojump_clock, disk, on, size, moment, evicts):
     async with on("nfs") as writer, on("afs", disk=disk) as mount:
         await put(writer, content_of(size))
         if moment == "descriptor closed":
@@ -126,14 +126,14 @@ async def test_a_lost_copy_is_fetched_again(disk, on, size, moment, evicts):
         assert len(disk.names("c")) == 1
 
 
-async def test_a_copy_with_a_bad_sector_is_fetched_again(disk, on):
+async def test_a_copy_with_a_bad_sector_is_fetched_again(autojump_clock, disk, on):
     async with on("afs", disk=disk) as mount:
         await put(mount, content_of(40 * KIB))
         disk.spoil(f"c/{disk.names('c')[0]}", 5000)
         assert await read_file(mount) == content_of(40 * KIB)
 
 
-async def test_a_lost_copy_is_no_base_for_a_write(disk, cluster, on):
+async def test_a_lost_copy_is_no_base_for_a_write(autojump_clock, disk, cluster, on):
     async with on("afs", disk=disk) as mount:
         mount.containers.space.descriptors.limit(8)
         inode = await put(mount, content_of(40 * KIB))
@@ -144,7 +144,7 @@ async def test_a_lost_copy_is_no_base_for_a_write(disk, cluster, on):
     assert cluster.content(inode) == b"new" + content_of(40 * KIB)[3:]
 
 
-async def test_a_reader_never_gets_a_later_version_for_its_lost_copy(disk, on):
+async def test_a_reader_never_gets_a_later_version_for_its_lost_copy(autojump_clock, disk, on):
     async with on("nfs") as writer, on("afs", disk=disk) as mount:
         await put(writer, OLD)
         handle = await open_file(mount, flags=os.O_RDONLY)
@@ -205,7 +205,7 @@ async def test_a_successor_watches_what_its_predecessor_has(disk, is_from_earlie
     assert await is_refused(settled(successor.newest(7).read(0, 3)))
 
 
-async def test_the_kernel_reads_only_synced_files(disk, nursery):
+async def test_the_kernel_reads_only_synced_files(autojump_clock, disk, nursery):
     cache, container = await cached(disk)
     nursery.start_soon(cache.space.descriptors.sync_forever)
     cache.enter(container)
@@ -214,7 +214,7 @@ async def test_the_kernel_reads_only_synced_files(disk, nursery):
     assert disk.unsynced_paths() == []
 
 
-async def test_a_closed_file_is_synced_late_and_then_closed(disk, nursery):
+async def test_a_closed_file_is_synced_late_and_then_closed(autojump_clock, disk, nursery):
     cache, container = await cached(disk)
     nursery.start_soon(cache.space.descriptors.sync_forever)
     await trio.sleep(CACHE_SYNC_DELAY_MS / 1000 - 1)
@@ -223,7 +223,7 @@ async def test_a_closed_file_is_synced_late_and_then_closed(disk, nursery):
     assert (disk.unsynced_paths(), container.file.descriptor) == ([], None)
 
 
-async def test_the_loss_of_quarantined_data_is_reported(disk, nursery):
+async def test_the_loss_of_quarantined_data_is_reported(autojump_clock, disk, nursery):
     cache, container = await cached(disk)
     reports = []
     cache.quarantine.watchers.append(lambda *report: reports.append(report[:2]))
