@@ -59,6 +59,9 @@ Loss = Callable[[set[int], set[int]], None]
 """Called with the files whose locks are lost: those on which applications held locks, and all,
 including those with unreported releases."""
 
+OnChange = Callable[[int, Holder | None], None]
+"""Called with a file whose locks have changed, and with their holder if there is only one."""
+
 _OF_APPLICATIONS = (LockKind.RANGE, LockKind.WHOLE)
 
 
@@ -269,11 +272,11 @@ class Holdings:
         meta: MetaServers,
         nursery: trio.Nursery,
         write_lease: WriteLease,
-        on_change: Callable[[int], None],
+        on_change: OnChange,
         timeout_ms: int | None,
     ) -> None:
-        """``write_lease``: see ``CachedLocks``. ``on_change``: called with a file whose locks have
-        changed. ``timeout_ms``: of a soft mount, None on a hard one."""
+        """``write_lease``: see ``CachedLocks``. ``timeout_ms``: of a soft mount, None on a hard
+        one."""
         self.held = LockTable()
         self.cached = CachedLocks(self.held, write_lease)
         self.known = self.cached.known
@@ -326,20 +329,20 @@ class Holdings:
 
     # --- local releases
 
-    def changed_locally(self, inode: int) -> None:
+    def changed_locally(self, inode: int, holder: Holder | None) -> None:
         """Schedule the report of a local release or downgrade."""
-        self._on_change(inode)
+        self._on_change(inode, holder)
         if not self.released:
             self._nursery.start_soon(self._report_soon)
         self.released[inode] = trio.current_time()
 
     async def report_released(self, inode: int, but: Holder | None = None) -> None:
         """Report the released locks of a file, except those of ``but``."""
-        for holder in self.known.holders(inode):
-            if holder != but and self.cached.unreported(holder):
+        for holder in self.cached.with_unreported(inode):
+            if holder != but:
                 async with self.serialised(holder):
                     await self._report(holder)
-                self._on_change(inode)
+                self._on_change(inode, holder)
 
     async def _report(self, holder: Holder) -> None:
         for start, end, exclusive in self.cached.unreported(holder):
@@ -400,7 +403,7 @@ class Holdings:
         """Record that the servers have ended a holder's locks in a range by themselves."""
         self.held.unlocked(holder, start, end)
         self.cached.unlocked(holder, start, end)
-        self._on_change(holder.inode)
+        self._on_change(holder.inode, holder)
 
     async def downgrade_remotely(self, holder: Holder, start: int, end: int) -> int:
         """Convert a lock to shared mode on the servers. Return its token."""
@@ -408,6 +411,7 @@ class Holdings:
         request = SetLock(*holder, False, start, end, wait=False, pid=pid)
         answer = await self._call_while_held(holder, request)
         self.known.granted(holder, LockedRange(start, end, False), answer.token, 0)
+        self.cached.compare(holder, start, end)
         return answer.token
 
     async def unlock(self, holder: Holder, start: int, end: int) -> None:
@@ -415,7 +419,7 @@ class Holdings:
         await self._unlock_remotely(holder, start, end)
         self.held.unlocked(holder, start, end)
         self.cached.expect_waiters(holder.inode)
-        self._on_change(holder.inode)
+        self._on_change(holder.inode, holder)
 
     async def _unlock_remotely(self, holder: Holder, start: int, end: int) -> None:
         """Release a lock on the servers. Retry while their disks are full: otherwise the lock would
@@ -474,7 +478,7 @@ class LockManager:
         nursery: trio.Nursery,
         holdings: Holdings,
         write_lease: WriteLease,
-        on_change: Callable[[int], None],
+        on_change: OnChange,
         on_loss: Loss,
         timeout_ms: int | None,
     ) -> None:
@@ -508,7 +512,7 @@ class LockManager:
         if is_busy or not self._cached.lock(wanted.holder, piece, wanted.handle):
             return False
         _record("lock acquired locally", wanted.holder, wanted.start)
-        self._holdings.changed_locally(wanted.holder.inode)  # it may be a downgrade
+        self._holdings.changed_locally(wanted.holder.inode, wanted.holder)  # a downgrade, perhaps
         return True
 
     def unlock_locally(self, holder: Holder, start: int, end: int) -> bool:
@@ -523,7 +527,7 @@ class LockManager:
         if not self._cached.unlock(holder, start, end):
             return False
         _record("lock released locally", holder, start)
-        self._holdings.changed_locally(inode)
+        self._holdings.changed_locally(inode, holder)
         return True
 
     # --- for applications
@@ -591,7 +595,7 @@ class LockManager:
             self._cached.drop(inode)
         self._lose(known - locked)
         for inode in sorted(known):
-            self._on_change(inode)
+            self._on_change(inode, None)
 
     def expired(self, session: int) -> None:
         """Drop the locks and attempts of an expired session."""
@@ -608,7 +612,7 @@ class LockManager:
         """Give up the locks on these files as lost, because a change under them is."""
         self._lose(inodes)
         for inode in sorted(inodes):
-            self._holdings.changed_locally(inode)
+            self._holdings.changed_locally(inode, None)
 
     def _lose(self, inodes: set[int]) -> None:
         held = inodes & self._held.inodes(*_OF_APPLICATIONS)
@@ -618,7 +622,7 @@ class LockManager:
                 attempt.lose()
         for holder in (holder for inode in held for holder in self._held.holders(inode)):
             if holder.kind is not LockKind.APPEND:
-                self._held.unlocked(holder, 0, LOCK_END)
+                self._cached.forfeit(holder)
         if inodes:
             self._on_loss(held, inodes)
 
@@ -642,10 +646,12 @@ class LockManager:
                     table.unlocked(holder, 0, LOCK_END)
                 elif answer is not None:
                     table.granted(holder, piece, answer.token, 0)
+            changed = (0, LOCK_END) if request.inode in lost else piece[:2]
+            self._cached.compare(holder, *changed)
         if lost:
             self._on_loss(lost, lost)
         for inode in {request.inode for request, _ in answers} | self._held.inodes(*LockKind):
-            self._on_change(inode)
+            self._on_change(inode, None)
 
     # --- takeover
 
@@ -683,6 +689,7 @@ class LockManager:
         self._known.inherit(record.known)
         for known, pid in zip(record.known, record.pids, strict=True):
             self._cached.set_pid(holder_of(known), pid)
+            self._cached.compare(holder_of(known), 0, LOCK_END)
         for wait in record.waits:
             request = wait.request
             holder = Holder(request.inode, request.kind, request.owner)
@@ -820,7 +827,7 @@ class LockManager:
             write_lease = 0
         self._cached.granted(wanted.holder, piece, answer.token, wanted.handle, write_lease)
         self._cached.set_pid(wanted.holder, wanted.pid)
-        self._on_change(wanted.holder.inode)
+        self._on_change(wanted.holder.inode, wanted.holder)
 
     def _release_for_conversion(self, wanted: LockRequest) -> None:
         """Drop a flock(2) lock whose conversion was not granted: flock converts by releasing
@@ -844,7 +851,8 @@ class LockManager:
                         self._held.granted(
                             wanted.holder, LockedRange(start, end, False), token, wanted.handle
                         )
-                self._on_change(wanted.holder.inode)
+                        self._cached.compare(wanted.holder, start, end)
+                self._on_change(wanted.holder.inode, wanted.holder)
 
 
 async def _wait_in_time(event: trio.Event, timeout_ms: int | None) -> None:

@@ -11,6 +11,7 @@ process *lingers* until these are sent: its further changes are bound too, and n
 
 from collections import Counter
 from collections.abc import Callable, Container, Iterable
+from itertools import chain
 from typing import NamedTuple, TypeVar
 from weakref import WeakSet
 
@@ -58,7 +59,7 @@ class LockingProcesses:
 
     | index        | key    | has                                               |
     |--------------|--------|---------------------------------------------------|
-    | ``_held``    | inode  | each lock in a ``Process.held``                   |
+    | ``_held``    | inode  | each lock in a ``Process.held``, by holder        |
     | ``_lost``    | handle | each lock in a ``Process.lost``                   |
     | ``flocks``   | handle | the locks of flock(2) in either                   |
     | ``_writers`` | inode  | each process that has the inode in its ``files``  |
@@ -95,7 +96,7 @@ class LockingProcesses:
         self.discard = discard
         self.check_use = check_use
         self._is_open = is_open
-        self._held: dict[int, set[Acquired]] = {}
+        self._held: dict[int, dict[Holder, set[Acquired]]] = {}
         self._lost: dict[int, set[Acquired]] = {}
         self._writers: dict[int, set[Process]] = {}
 
@@ -112,21 +113,24 @@ class LockingProcesses:
             if lock.holder.inode not in self._owners:
                 self._owners[lock.holder.inode] = WeakSet()
             self._owners[lock.holder.inode].add(process)
-            self._held.setdefault(lock.holder.inode, set()).add(lock)
+            self._held.setdefault(lock.holder.inode, {}).setdefault(lock.holder, set()).add(lock)
             self._changed(lock)
 
-    def unlocked(self, inode: int, holds: Callable[[Holder], bool]) -> None:
-        """Remove the locks on a file that have ended."""
-        for lock in self._held.pop(inode, ()):
-            if holds(lock.holder):
-                self._held.setdefault(inode, set()).add(lock)
-            else:
-                self.by_pid[lock.pid].held.remove(lock)
-                self._changed(lock)
+    def unlocked(self, inode: int, only: Holder | None, holds: Callable[[Holder], bool]) -> None:
+        """Remove the locks on a file that have ended: those of all holders, or of ``only``."""
+        holders = self._held.get(inode, {})
+        for holder in list(holders) if only is None else (only,):
+            if holder in holders and not holds(holder):
+                ended = holders.pop(holder)
+                if not holders:
+                    del self._held[inode]
+                for lock in ended:
+                    self.by_pid[lock.pid].held.remove(lock)
+                    self._changed(lock)
 
     def holders(self, inode: int) -> list[int]:
         """The ids of the processes that hold locks on a file."""
-        return sorted({lock.pid for lock in self._held.get(inode, ())})
+        return sorted({lock.pid for locks in self._held.get(inode, {}).values() for lock in locks})
 
     def ended(self, inode: int) -> set[Process]:
         """Record that the servers have no locks of this mount on a file. Returns the processes that
@@ -135,7 +139,8 @@ class LockingProcesses:
 
     def lose(self, inodes: Iterable[int], open_handles: Container[int]) -> None:
         """Fence the holders of locks on these files: fail their calls, and drop their data."""
-        for lock in sorted(lock for inode in inodes for lock in self._held.pop(inode, ())):
+        lost = (locks for inode in inodes for locks in self._held.pop(inode, {}).values())
+        for lock in sorted(chain.from_iterable(lost)):
             process = self.by_pid[lock.pid]
             process.held.remove(lock)
             if lock.handle in open_handles:
@@ -202,7 +207,7 @@ class LockingProcesses:
 
     def changed_under(self, holder: Holder) -> list[int]:
         """The open files that were changed by the processes with the locks of ``holder``."""
-        pids = {lock.pid for lock in self._held.get(holder.inode, ()) if lock.holder == holder}
+        pids = {lock.pid for lock in self._held.get(holder.inode, {}).get(holder, ())}
         return sorted({inode for pid in pids for inode in self.by_pid[pid].files})
 
     def file_closed(self, inode: int) -> None:

@@ -5,11 +5,12 @@ servers have the same table for all sessions. The mount's tables determine which
 close, which requests are unnecessary, and which fencing token the writes to a file carry.
 """
 
+from bisect import bisect_left, insort
 from collections.abc import Container
 from typing import NamedTuple
 
 from ...fs.messages.locks import LockKind
-from ..cache.intervals import IntervalSet
+from ..cache.intervals import IntervalSet, Range
 from ..takeover_record import HolderRecord
 
 
@@ -35,10 +36,10 @@ class _HolderLocks:
 
     __slots__ = ("exclusive", "handles", "shared", "token")
 
-    def __init__(self) -> None:
+    def __init__(self, token: int) -> None:
         self.exclusive = IntervalSet()
         self.shared = IntervalSet()
-        self.token = 0
+        self.token = token
         self.handles: set[int] = set()
 
 
@@ -49,6 +50,10 @@ class LockTable:
         self._files: dict[int, dict[Holder, _HolderLocks]] = {}
         self.files: Container[int] = self._files.keys()
         """The files with locks."""
+        self._tokens: dict[int, list[tuple[int, Holder]]] = {}
+        """By file, the sorted tokens of its holders."""
+        self._through: dict[tuple[int, int], dict[Holder, None]] = {}
+        """By file and handle, the holders that have the handle."""
 
     def __bool__(self) -> bool:
         return bool(self._files)
@@ -94,18 +99,26 @@ class LockTable:
     def token(self, inode: int, *kinds: LockKind) -> int:
         """The highest token of the locks on a file, or of those of some kinds; 0: there are
         none."""
-        token = 0
-        for holder, locks in self._files.get(inode, {}).items():
-            if locks.token > token and (not kinds or holder.kind in kinds):
-                token = locks.token
-        return token
+        for token, holder in reversed(self._tokens.get(inode, ())):
+            if not kinds or holder.kind in kinds:
+                return token
+        return 0
 
     def through(self, inode: int, handle: int) -> list[Holder]:
         """The holders that acquired locks through this open file and still have some."""
-        holders = self._files.get(inode)
-        return (
-            [holder for holder in holders if handle in holders[holder].handles] if holders else []
-        )
+        return list(self._through.get((inode, handle), ()))
+
+    def locked(self, holder: Holder, start: int, end: int) -> list[Range]:
+        """The parts of a range that a holder has locked, in no order."""
+        locks = self._find(holder)
+        if locks is None:
+            return []
+        return locks.exclusive.within(start, end) + locks.shared.within(start, end)
+
+    def exclusive(self, holder: Holder, start: int, end: int) -> list[Range]:
+        """The parts of a range that a holder has locked exclusively."""
+        locks = self._find(holder)
+        return [] if locks is None else locks.exclusive.within(start, end)
 
     def pieces(self, holder: Holder, start: int, end: int) -> list[LockedRange]:
         """A range in parts, each with the mode in which the holder has locked it."""
@@ -122,17 +135,23 @@ class LockTable:
         """Record a lock, replacing the holder's locks in that range. ``handle`` 0: no open file."""
         holders = self._files.setdefault(holder.inode, {})
         locks = holders.get(holder)
+        tokens = self._tokens.setdefault(holder.inode, [])
         if locks is None:
-            locks = holders[holder] = _HolderLocks()
+            locks = holders[holder] = _HolderLocks(token)
+            insort(tokens, (token, holder))
+        elif token > locks.token:
+            del tokens[bisect_left(tokens, (locks.token, holder))]
+            insort(tokens, (token, holder))
+            locks.token = token
         into = locks.shared
         other = locks.exclusive
         if piece.exclusive:
             into, other = other, into
         other.remove(piece.start, piece.end)
         into.add(piece.start, piece.end)
-        locks.token = max(locks.token, token)
         if handle:
             locks.handles.add(handle)
+            self._through.setdefault((holder.inode, handle), {})[holder] = None
 
     def unlocked(self, holder: Holder, start: int, end: int) -> None:
         """Remove a holder's locks in a range."""
@@ -141,14 +160,23 @@ class LockTable:
             return
         locks.exclusive.remove(start, end)
         locks.shared.remove(start, end)
-        if not (locks.exclusive.bytes or locks.shared.bytes):
-            del self._files[holder.inode][holder]
-            if not self._files[holder.inode]:
-                del self._files[holder.inode]
+        if locks.exclusive.bytes or locks.shared.bytes:
+            return
+        inode = holder.inode
+        tokens = self._tokens[inode]
+        del self._files[inode][holder], tokens[bisect_left(tokens, (locks.token, holder))]
+        if not tokens:
+            del self._files[inode], self._tokens[inode]
+        for handle in locks.handles:
+            del self._through[inode, handle][holder]
+            if not self._through[inode, handle]:
+                del self._through[inode, handle]
 
     def clear(self) -> None:
         """Drop all locks, because the session has expired."""
         self._files.clear()
+        self._tokens.clear()
+        self._through.clear()
 
     def export(self) -> list[HolderRecord]:
         """All locks, for a successor."""
@@ -163,13 +191,16 @@ class LockTable:
     def inherit(self, records: list[HolderRecord]) -> None:
         """Add the locks of a predecessor."""
         for record in records:
-            locks = self._files.setdefault(record.inode, {})[holder_of(record)] = _HolderLocks()
+            holder = holder_of(record)
+            locks = self._files.setdefault(record.inode, {})[holder] = _HolderLocks(record.token)
             locks.exclusive, locks.shared = (
                 IntervalSet(record.exclusive),
                 IntervalSet(record.shared),
             )
-            locks.token = record.token
             locks.handles = set(record.handles)
+            insort(self._tokens.setdefault(record.inode, []), (record.token, holder))
+            for handle in record.handles:
+                self._through.setdefault((record.inode, handle), {})[holder] = None
 
     def _find(self, holder: Holder) -> _HolderLocks | None:
         return self._files.get(holder.inode, {}).get(holder)

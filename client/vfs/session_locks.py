@@ -21,6 +21,7 @@ from ..file_io.file import File
 from ..file_io.file_table import FileTable
 from ..file_io.writer import Writer
 from ..locks.manager import Holdings, LockManager
+from ..locks.table import Holder
 from ..modes import Mode
 from ..servers.interface import LockOwner
 from ..servers.session import fenced
@@ -110,8 +111,8 @@ class SessionLocks:
             # The previous holder may still be alive: fence it off from these chunks.
             await self._writer.pusher.renew_grants(file)
 
-    def _changed(self, inode: int) -> None:
-        self._processes.unlocked(inode, self.holdings.held.holds)
+    def _changed(self, inode: int, holder: Holder | None) -> None:
+        self._processes.unlocked(inode, holder, self.holdings.held.holds)
         if inode not in self.holdings.known.files:
             self._processes.ended(inode)
         file = self._files.peek(inode)

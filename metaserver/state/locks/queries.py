@@ -9,7 +9,7 @@ from ....fs.messages.locks import Lock, LockKind, LockList, SessionLocks, TestLo
 from ..keys import NUMBER_MAX
 from ..operations.checks import check_lock
 from ..tables.catalog import Tables
-from .ranges import LockRecord, by_start, extent
+from .ranges import LockRecord, extent
 from .session_end import can_be_protected, silent_blockers
 from .wait_queue import LockArbiter, resource_of
 
@@ -58,17 +58,19 @@ def blocking_lock(tables: Tables, request: TestLock) -> LockList:
     (``unixLockSharedMemory`` in os_unix.c). After "shared" it would trust an index that lacks the
     silent holder's commits. After "exclusive" it leaves the index alone, and asks again.
     """
-    blockers = [*LockArbiter(tables.locks).blockers(_tested(tables, request))]
-    first = min(blockers, key=by_start, default=None)
+    arbiter = LockArbiter(tables.locks)
+    wanted = _tested(tables, request)
+    first = arbiter.first_blocker(wanted)
     if first is None:
         return LockList([], end=True)
-    own = [
-        lock for lock in tables.locks.held(*resource_of(first)) if lock.owner_key == first.owner_key
-    ]
-    found = _described(tables, extent(own, first), {})
+    following = tables.locks.by_owner(*resource_of(first)).following
+    found = _described(tables, extent(first, following), {})
     silent = tables.sessions.silent
-    holders = {blocker.session for blocker in blockers}
-    if all(holder in silent for holder in holders) and any(map(silent.is_protected, holders)):
+    if (
+        first.session in silent
+        and all(blocker.session in silent for blocker in arbiter.blockers(wanted))
+        and any(silent.is_protected(blocker.session) for blocker in arbiter.blockers(wanted))
+    ):
         found = replace(found, exclusive=True)
     return LockList([found], end=True)
 

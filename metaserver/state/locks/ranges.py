@@ -4,7 +4,7 @@ Two locks of one owner and kind never overlap, as in fcntl(2): "a process can ho
 lock on a file region". ``own`` is always a list of such locks, sorted by start.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from ....fs.messages.locks import LockKind, SetLock, Unlock
@@ -132,13 +132,11 @@ def cover(own: Iterable[LockRecord], lock: LockRecord) -> LockRecord | None:
     return found if found and found.start <= lock.start and lock.end <= found.end else None
 
 
-def extent(own: Iterable[LockRecord], lock: LockRecord) -> LockRecord:
+def extent(lock: LockRecord, following: Callable[[LockRecord], LockRecord | None]) -> LockRecord:
     """``lock`` with its neighbours of the same mode, as fcntl(2) shows it."""
-    found = lock
-    for part in own:
-        if part.start > found.start and _are_mergeable(found, part):
-            found = _merged(found, part)
-    return found
+    while (part := following(lock)) is not None and _are_mergeable(lock, part):
+        lock = _merged(lock, part)
+    return lock
 
 
 def _are_mergeable(left: LockRecord, right: LockRecord) -> bool:

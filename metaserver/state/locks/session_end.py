@@ -53,10 +53,10 @@ def can_be_protected(lock: LockRecord) -> bool:
 def needs_protection(locks: Locks, session: int) -> bool:
     """Whether a session has a lock that can be protected."""
     return any(
-        lock.session == session and can_be_protected(lock)
+        can_be_protected(lock)
         for inode in locks.inodes_of(session)
         for kind in _OF_APPLICATIONS
-        for lock in locks.held(inode, kind)
+        for lock in locks.by_owner(inode, kind).of_session(session)
     )
 
 
@@ -84,12 +84,14 @@ def silent_blockers(
         return []
     spares = is_test or _is_of_reader(locks, wanted, waits=waits)
     yielding = set[int]()
-    staying = set[int]()
     for blocker in LockArbiter(locks).blockers(wanted):
         is_spared = spares and can_be_protected(blocker) and silent.is_protected(blocker.session)
-        (yielding if blocker.session in silent and not is_spared else staying).add(blocker.session)
+        if blocker.session in silent and not is_spared:
+            yielding.add(blocker.session)
+        elif not waits:
+            return []
     if not waits:
-        return [] if staying else sorted(yielding)
+        return sorted(yielding)
     if yielding and wanted.kind is LockKind.RANGE and LockArbiter(locks).would_deadlock(wanted):
         return []
     return sorted(yielding)

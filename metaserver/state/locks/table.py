@@ -24,9 +24,12 @@ from ....fs.messages.locks import LockKind
 from .. import keys
 from ..kv import KeyValue
 from ..records import Totals
+from .by_owner import LocksByOwner
 from .ranges import LockRecord, Owner, by_start
 
 _KINDS = {int(kind): kind for kind in LockKind}
+INDEXED_MIN = 4
+"""Fewer locks are read again for each request, so that most locked files take no memory."""
 
 
 class Locks:
@@ -35,6 +38,7 @@ class Locks:
     def __init__(self, kv: KeyValue, totals: Totals) -> None:
         self._kv = kv
         self._totals = totals
+        self._by_owner: dict[tuple[int, LockKind], LocksByOwner] = {}
 
     # --- by inode
 
@@ -43,25 +47,36 @@ class Locks:
         found = self._kv.scan(keys.lock_prefix(inode, kind))
         return sorted((_held(*pair) for pair in found), key=by_start)
 
+    def by_owner(self, inode: int, kind: LockKind) -> LocksByOwner:
+        """The held locks, valid until the next change."""
+        found = self._by_owner.get((inode, kind))
+        if found is None:
+            found = LocksByOwner(self.held(inode, kind))
+            if found.count >= INDEXED_MIN:
+                self._by_owner[inode, kind] = found
+        return found
+
     def is_appended_by_another(self, inode: int, session: int) -> bool:
         """Whether another session holds the append lock of a file."""
         return any(lock.session != session for lock in self.held(inode, LockKind.APPEND))
 
     def overlapping(
         self, inode: int, kind: LockKind, start: int, end: int, modes: Iterable[bool]
-    ) -> Iterator[LockRecord]:
+    ) -> Iterator[Iterator[LockRecord]]:
         """The locks held in one of these modes that overlap the range from ``start`` to ``end -
-        1``."""
+        1``: for each mode and size, a run that is sorted by start."""
         for mode in modes:
             for size in self._sizes(inode, kind, mode):
-                prefix = keys.lock_prefix(inode, kind, mode, size)
-                first = max(0, start + 1 - (1 << size))  # earlier locks end before the range
-                for key, packed in self._kv.scan(prefix, prefix + first.to_bytes(8, "big")):
-                    lock = _held(key, packed)
-                    if lock.start >= end:
-                        break
-                    if lock.end > start:
-                        yield lock
+                yield self._run(keys.lock_prefix(inode, kind, mode, size), size, start, end)
+
+    def _run(self, prefix: bytes, size: int, start: int, end: int) -> Iterator[LockRecord]:
+        first = max(0, start + 1 - (1 << size))  # earlier locks end before the range
+        for key, packed in self._kv.scan(prefix, prefix + first.to_bytes(8, "big")):
+            lock = _held(key, packed)
+            if lock.start >= end:
+                return
+            if lock.end > start:
+                yield lock
 
     def _sizes(self, inode: int, kind: LockKind, mode: bool) -> Iterator[int]:
         prefix = keys.lock_prefix(inode, kind, mode)
@@ -160,8 +175,17 @@ class Locks:
                 pack((lock.end, lock.pid, lock.token, lock.ticket, lock.after_loss)),
             )
         any_lock = next(iter(old or new), None)
-        if any_lock is not None and len(old) != len(new):
+        if any_lock is None:
+            return
+        if len(old) != len(new):
             self._count_held(any_lock, len(new) - len(old))
+        if (index := self._by_owner.get((any_lock.inode, any_lock.kind))) is not None:
+            for lock in old - new:
+                index.remove(lock)
+            for lock in new - old:
+                index.add(lock)
+            if index.count < INDEXED_MIN:
+                del self._by_owner[any_lock.inode, any_lock.kind]
 
     def add_wait(self, lock: LockRecord) -> None:
         """Add a waiting lock, under ``lock.ticket``."""

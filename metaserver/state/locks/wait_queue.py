@@ -56,17 +56,26 @@ class LockArbiter:
         """The locks that the owner of ``lock`` holds in or adjacent to its range, by start."""
         if not self._locks.count_of(lock.owner_key, lock.inode):
             return []
-        found = self._locks.overlapping(
-            *resource_of(lock), max(0, lock.start - 1), lock.end + 1, (True, False)
-        )
-        return sorted((held for held in found if held.owner_key == lock.owner_key), key=by_start)
+        return self._locks.by_owner(lock.inode, lock.kind).touching(lock)
 
     def blockers(self, lock: LockRecord) -> Iterator[LockRecord]:
         """The held locks that conflict with ``lock``."""
+        for run in self._overlapping(lock):
+            for held in run:
+                if held.owner_key != lock.owner_key:
+                    yield held
+
+    def first_blocker(self, lock: LockRecord) -> LockRecord | None:
+        """The conflicting lock with the lowest start."""
+        firsts = (
+            next((held for held in run if held.owner_key != lock.owner_key), None)
+            for run in self._overlapping(lock)
+        )
+        return min(filter(None, firsts), key=by_start, default=None)
+
+    def _overlapping(self, lock: LockRecord) -> Iterator[Iterator[LockRecord]]:
         modes = (True, False) if lock.exclusive else (True,)
-        for held in self._locks.overlapping(*resource_of(lock), lock.start, lock.end, modes):
-            if held.owner_key != lock.owner_key:
-                yield held
+        return self._locks.overlapping(lock.inode, lock.kind, lock.start, lock.end, modes)
 
     def ahead(self, lock: LockRecord) -> Iterator[LockRecord]:
         """The earlier waiting locks that conflict with ``lock``, by ticket."""
@@ -201,7 +210,7 @@ class LockArbiter:
 
     def release_all(self, resource: Resource, session: int) -> list[LockRecord]:
         """Release and return all locks of a session on a resource."""
-        held = [lock for lock in self._locks.held(*resource) if lock.session == session]
+        held = self._locks.by_owner(*resource).of_session(session)
         for lock in held:
             self._locks.change([lock], [])
         self._clear_caches()

@@ -52,8 +52,8 @@ def _within_file_limit(tables: Tables, lock: LockRecord, decide: Callable[[], Pe
     try:
         return decide()
     except _FileLimitError:
-        holders = {held.session for held in tables.locks.held(*resource_of(lock))}
-        silent = sorted(holder for holder in holders if holder in tables.sessions.silent)
+        holders = tables.locks.by_owner(*resource_of(lock)).sessions()
+        silent = [holder for holder in holders if holder in tables.sessions.silent]
         if not silent:
             raise
     return _after_revoking(tables, silent, lock, decide)
@@ -193,9 +193,9 @@ def _convert(
 def _granted_under(tables: Tables, request: Withdraw, session: int) -> LockRecord | None:
     """The lock that was granted under this ticket, if it is still held, or what is left of it."""
     for kind in LockKind:
-        for lock in tables.locks.held(request.inode, kind):
-            if lock.session == session and lock.ticket == request.ticket > 0:
-                return lock
+        lock = tables.locks.by_owner(request.inode, kind).granted_under(request.ticket)
+        if lock is not None and lock.session == session:
+            return lock
     return None
 
 
