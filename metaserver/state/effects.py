@@ -159,5 +159,6 @@ class Context(NamedTuple):
     """The cluster's wall-clock time. In a batch, ``time_ns`` is the client's."""
     session: int = 0
     """The session that has sent the entry; 0: the leader."""
-    ancestors: Mapping[int, Ancestor] = {}
-    """In a batch, the directories as its client saw them at a deletion, by inode."""
+    ancestors: Mapping[int, Ancestor] | None = None
+    """In a batch, the directories as its client saw them at a deletion, by inode. None: the entry
+    is no batch."""

@@ -55,6 +55,7 @@ def correct_records(tables: Tables, request: CorrectRecords, payload: Buffer) ->
                 tables.kv.delete(change.key)
             elif change.after != change.before:
                 tables.kv.put(change.key, change.after)
+        tables.inodes.paths.clear()
         return Done()
 
     return perform

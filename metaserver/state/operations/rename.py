@@ -190,13 +190,22 @@ def _check_parent_link_limit(old: _Entry, new: _Entry, moved: Inode, leaving: In
 
 
 def _refuse_own_descendant(tables: Tables, moved: Inode, new_directory: Inode) -> None:
-    """Raise INVALID when ``new_directory``, of the same volume, is ``moved`` or lies below it."""
+    """Raise INVALID when ``new_directory``, of the same volume, is ``moved`` or lies below it.
+
+    The walks up from the old and the new parent alternate, and end where they meet. So the cost
+    depends on the distance of the move, and not on the depth.
+    """
     if moved.kind is not Kind.DIRECTORY:
         return
-    number = new_directory.number
-    while number != moved.volume:
-        if number == moved.number:
+    old, new = moved.parent, new_directory.number
+    above_old, above_new = {old, moved.volume}, {new}
+    while new not in above_old:
+        if new == moved.number:
             raise TideError(
                 Code.INVALID, f"directory {moved.number} cannot move into itself or below"
             )
-        number = tables.inodes.require(number).parent
+        if old in above_new:
+            return
+        above_new.add(new := tables.inodes.require(new).parent)
+        if old != moved.volume and (ancestor := tables.inodes.get(old)) is not None:
+            above_old.add(old := ancestor.parent)

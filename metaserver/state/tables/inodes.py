@@ -15,6 +15,7 @@ from ..effects import Context, Orphaned
 from ..kv import KeyValue
 from ..records import Totals
 from .inode import Inode, decoded
+from .known_paths import KnownPaths
 from .usage_counting import UsageCounting
 from .volumes import Volumes
 
@@ -31,6 +32,7 @@ class Inodes:
         self._totals = totals
         self._volumes = volumes
         self._usage = usage
+        self.paths = KnownPaths()
 
     def get(self, number: int) -> Inode | None:
         """The inode, or None when it does not exist."""
@@ -110,6 +112,8 @@ class Inodes:
                 change=inode.change,
                 links=inode.links,
             )
+        if inode.number in self.paths.directories:
+            self.paths.stored(inode)
         self._usage.inode_changes(inode.number, inode)
         self._kv.put(keys.numbered(keys.INODE, inode.number), inode.packed())
 
@@ -187,6 +191,8 @@ class Inodes:
         self._totals.inodes -= 1
         self._volumes.count(inode.volume, inodes=-1)
         self._kv.delete(keys.numbered(keys.ORPHAN, inode.number))
+        if inode.number in self.paths.directories:
+            self.paths.drop(inode.number)
         self._usage.inode_changes(inode.number, None)
         self._kv.delete(keys.numbered(keys.INODE, inode.number))
 

@@ -7,6 +7,9 @@ path in the trash allow exactly what they allowed at the moment of the deletion.
 
 The latest deletion has the plain name. An earlier entry with the same name becomes ``NAME.~1~``,
 the next one ``NAME.~2~``, like the numbered backups of cp(1).
+
+The record of a deep directory is a fact in ``KnownPaths``, so that a deletion need not walk its
+path. The fact is dropped when the record loses its name or its permissions.
 """
 
 from collections.abc import Iterator
@@ -50,6 +53,7 @@ class TrashTree:
         self._kv = kv
         self._totals = totals
         self._inodes = inodes
+        self._paths = inodes.paths
         self._back_references = back_references
         self._xattrs = xattrs
         self._recorded: dict[int, int] = {}
@@ -150,7 +154,7 @@ class TrashTree:
         """Permissions that allow no more than an inode allows now, nor than it allowed when the
         client buffered the deletion. The two differ only if the client has held no lease."""
         permissions = self._permissions_of(source)
-        then = context.ancestors.get(source.number)
+        then = context.ancestors.get(source.number) if context.ancestors else None
         if then is None:
             return permissions
         has_parent = source.kind is Kind.DIRECTORY and source.number != source.volume
@@ -210,21 +214,32 @@ class TrashTree:
             self._recorded_in = context.log_index
             self._deletions = 0
             self.forget_paths()
+        hour = hour_name(context.wall_ns) if context.ancestors is None else None
         path: dict[int, tuple[bytes, Inode]] = {}
-        while (current := self._known(directory)) is None and directory.number != directory.volume:
+        while (
+            current := self._known(directory, hour)
+        ) is None and directory.number != directory.volume:
             link = next(self._back_references.of(directory.number), None)
             parent = None if link is None else self._inodes.get(link.directory)
             if link is None or parent is None or directory.number in path:
                 return None
+            if parent.number != directory.parent:  # damage
+                hour = None
             path[directory.number] = link.name, directory
             directory = parent
         if current is None:
-            path[directory.number] = hour_name(context.wall_ns), directory
+            path[directory.number] = hour or hour_name(context.wall_ns), directory
             current = self.top(directory.volume) or self._new_top(directory.volume)
+        walked: list[tuple[Inode, int]] = []
         for name, source in reversed(path.values()):
             current = self._directory_for(current, name, source, context)
             self._report_clone(current, name, source, context)
             self._recorded[source.number] = current.number
+            walked.append((source, current.number))
+            if name.startswith(UNFINISHED):  # each deletion below it must report it
+                hour = None
+        if hour is not None:
+            self._paths.learn(hour, walked)
         return current
 
     def _report_clone(
@@ -234,9 +249,21 @@ class TrashTree:
         if name.startswith(UNFINISHED) and self._xattrs.of_name(source, MARK_XATTR) is not None:
             context.effects.append(UnfinishedCloneTrashed(record.number))
 
-    def _known(self, directory: Inode) -> TrashDirectory | None:
+    def _known(self, directory: Inode, hour: bytes | None) -> TrashDirectory | None:
+        """``hour`` None: ignore earlier entries, because a batch states permissions of its own."""
         number = self._recorded.get(directory.number)
-        return None if number is None else self._stored(number)
+        if number is None and hour is not None and directory.number in self._paths.directories:
+            number = self._paths.fact(directory.number, hour)
+        return self._stored(number) if number else None
+
+    def _forget(self, entry: TrashEntry) -> None:
+        """Drop the facts about an entry that loses its name."""
+        if entry.is_directory and self._paths.directories:
+            directory = self._stored(entry.target)
+            if directory is None:
+                self._paths.clear()
+            else:
+                self._paths.drop(directory.source)
 
     def _new_top(self, volume: int) -> TrashDirectory:
         top = TrashDirectory(self._next_number(), records.TOP, 0, volume, volume)
@@ -284,6 +311,8 @@ class TrashTree:
         new = dict(self._xattrs.of(source.number)) if source.xattrs else {}
         if ACCESS in new and self._permissions_at_deletion(source, context) is _ROOT_ONLY:
             del new[ACCESS]
+        if old.get(ACCESS) != new.get(ACCESS):
+            self._paths.drop(directory.source)
         for name in old.keys() - new.keys():
             self._kv.delete(records.key_in(directory, records.XATTR, name))
         for name, value in new.items() - old.items():
@@ -299,6 +328,7 @@ class TrashTree:
         """Add an entry, and return its cookie. The caller stores the directory."""
         earlier = self.find(directory, name)
         if earlier is not None:
+            self._forget(earlier)
             original = earlier.original or name
             renamed = self._version_name(directory, original)
             self._put_entry(directory, renamed, earlier._replace(original=original))
@@ -345,6 +375,7 @@ class TrashTree:
     ) -> None:
         """Remove a file or an empty directory; an hourly directory is purged, whatever it contains.
         The caller stores the directory."""
+        self._forget(entry)
         self._kv.delete(records.key_in(directory, records.NAME, name))
         self._kv.delete(records.cookie_key(directory, entry.cookie))
         directory.entries -= 1
@@ -377,6 +408,7 @@ class TrashTree:
         top = self.top(volume)
         if top is None:
             return
+        self._paths.drop(volume)
         for hour in [*self.hours(volume)]:
             self._kv.delete(records.hour_key(volume, hour.number))
             self._kv.put(records.hour_key(records.PURGED, hour.number), b"")
