@@ -63,16 +63,17 @@ from .read_write_sets import (
     Inodes,
     Names,
     changed_names,
+    deletes_in,
     read_set,
     reply_set,
     resolves_names,
     snapshot_inodes,
-    trash_path,
     write_set,
 )
 from .recalls import Recalls
 from .stuck_leases import StuckLeases
 from .tail_gate import TailGate
+from .trash_paths import TrashPaths
 
 RECALLED_AHEAD = 256
 """The number of inodes that are recalled ahead of the removal of their directory entries."""
@@ -152,6 +153,7 @@ class Coherence:
         self._recalls = recalls
         self._stuck = StuckLeases(state.tables, leases)
         self._appends = AppendHolders(state, leases)
+        self._trash_paths = TrashPaths(state, leases)
         self._changing_names = CountedMarks[tuple[int, bytes]]()
         """The directory entries that are affected by logged changes that are not applied yet."""
         self._write_lease_queues: dict[int, list[object]] = {}
@@ -235,9 +237,10 @@ class Coherence:
         after that session has answered the recall."""
         if self.is_state_current:
             return True
-        has_area = isinstance(change, WITH_AREA)
-        read = self._read_set(change) if has_area else read_set(self._state, change)
-        inodes = (*self._write_set(change), *read)
+        inodes = (*self._write_set(change), *read_set(self._state, change))
+        if isinstance(change, WITH_AREA):
+            in_area = partial(is_in_area, self._state.tables, change)
+            inodes += tuple(filter(in_area, self._leases.exclusive))
         if self._leases.stuck and self._stuck.of_change(session, change, inodes):
             return False
         of_all = isinstance(change, _OF_VOLUMES)
@@ -259,7 +262,7 @@ class Coherence:
         if self._leases.stuck and self._stuck_files_of(pending):
             return Obstacle.STUCK
         reads_matter = self._leases.has_exclusive or self._grace_period.is_active
-        read = self._read_set(change) if reads_matter else ()
+        read = self._read_set(pending) if reads_matter else ()
         of_all = isinstance(change, _OF_VOLUMES)  # a write-back needs the quota and the mode
         obstacle = self._arbiter.for_change(pending.session, pending.inodes, read, of_all=of_all)
         # The recall comes first, because a live writer then closes its tail without a fence.
@@ -321,7 +324,7 @@ class Coherence:
                 self._tails.check_not_stuck(tails, with_path=with_paths)
                 await self._recover(tails)
             else:
-                read = self._read_set(pending.change)
+                read = self._read_set(pending)
                 ahead = self._removed_next(pending) if obstacle is Obstacle.LEASES else ()
                 await self._wait(obstacle, pending.session, pending.inodes, read, ahead)
 
@@ -345,9 +348,8 @@ class Coherence:
         self._tails.check_not_stuck(self._tails_of(pending), with_path=with_paths)
 
     def _unanswered(self, pending: PendingChange) -> list[PendingRecall]:
-        change = pending.change
-        written = self._leases.pending(pending.session, self._write_set(change))
-        return written + self._leases.pending_exclusive(pending.session, self._read_set(change))
+        written = self._leases.pending(pending.session, self._write_set(pending.change))
+        return written + self._leases.pending_exclusive(pending.session, self._read_set(pending))
 
     def _lift_barrier(self, pending: PendingChange) -> None:
         if pending.area in self._arbiter.barriers:
@@ -449,17 +451,19 @@ class Coherence:
         elsewhere = self._leases.is_exclusive_elsewhere
         return [inode for inode in following if not elsewhere(pending.session, (inode,))]
 
-    def _read_set(self, change: Change[Any]) -> Inodes:
+    def _read_set(self, pending: PendingChange) -> Inodes:
         """The read set of a change, with the ancestors of a deletion. A session that deletes under
         a write lease reads these itself: it may delay a recall until its change is answered.
 
         A change with an area reads all inodes there that may have buffered changes."""
-        if isinstance(change, WITH_AREA):
-            in_area = partial(is_in_area, self._state.tables, change)
-            return (*read_set(self._state, change), *filter(in_area, self._leases.exclusive))
-        path = trash_path(self._state, change)
-        is_leased = self._leases.is_exclusive_elsewhere(NO_SESSION, path[:1])
-        return (*read_set(self._state, change), *(() if is_leased else path))
+        read = read_set(self._state, pending.change)
+        if pending.area is not None:
+            return (*read, *filter(pending.area, self._leases.exclusive))
+        directory = deletes_in(self._state, pending.change)
+        if not directory or self._leases.is_exclusive_elsewhere(NO_SESSION, (directory,)):
+            return read
+        in_full = self._grace_period.is_active
+        return (*read, *self._trash_paths.to_read(pending.session, directory, in_full=in_full))
 
     def _write_set(self, change: Change[Any]) -> Inodes:
         """The write set of a change, with the leased inodes of a snapshot that it removes."""

@@ -13,6 +13,7 @@ from typing import Generic, TypeVar
 
 from ...fs.flight_recorder import recorder
 from ...fs.limits import LEASES_MAX, LEASES_RECALLED_AT_ONCE
+from ..state.tables.known_paths import KnownPaths
 from ..state.tables.tails import TailRecord
 
 K = TypeVar("K", int, tuple[int, bytes])
@@ -114,10 +115,14 @@ class Leases:
     """
 
     def __init__(
-        self, most: int = LEASES_MAX, tails: Mapping[int, TailRecord] | None = None
+        self,
+        most: int = LEASES_MAX,
+        tails: Mapping[int, TailRecord] | None = None,
+        paths: KnownPaths | None = None,
     ) -> None:
-        """``tails``: the open tails of the state, by inode."""
+        """``tails``: the open tails of the state, by inode. ``paths``: see `trash_paths.py`."""
         self.most = most
+        self._paths = paths or KnownPaths()
         self._tails = {} if tails is None else tails
         self.lost_tails: set[int] = set()
         """The tokens of those that do not prevent shared leases: see `tail_gate.py`."""
@@ -189,6 +194,8 @@ class Leases:
         self._hold(session, (inode,))
         recorder.record(inode, "write lease granted", session=session)
         self._exclusive[inode] = session
+        if inode in self._paths.directories:
+            self._paths.drop(inode)
 
     def reclaim(self, session: int, inode: int) -> bool:
         """Restore a write lease that the session has held continuously; return False if it has not.
@@ -198,6 +205,8 @@ class Leases:
         self._hold(session, (inode,))
         recorder.record(inode, "write lease reclaimed or implied", session=session)
         self._exclusive[inode] = session
+        if inode in self._paths.directories:
+            self._paths.drop(inode)
         return True
 
     def count_of(self, session: int) -> int:

@@ -32,7 +32,6 @@ from ...fs.messages.prefetch import Listings
 from ...fs.messages.replace import Replace
 from ...fs.snapshot_inodes import DIRECTORY, inode_in
 from ..state import entries, keys
-from ..state.ancestry import DEPTH_MAX
 from ..state.machine import State
 from ..state.move_protocol import is_committed
 from ..state.operations.correct import LOST_FOUND
@@ -73,22 +72,13 @@ def read_set(state: State, request: Request[Any]) -> Inodes:
     return NONE if find is None else find(state, request)
 
 
-def trash_path(state: State, change: Request[Any]) -> Inodes:
-    """The directory in which ``change`` deletes a name, followed by the ancestors whose names and
-    permissions the trash records."""
+def deletes_in(state: State, change: Request[Any]) -> int:
+    """The directory in which ``change`` deletes a name; 0: it deletes none."""
     if isinstance(change, meta.Unlink | meta.RemoveDirectory | Replace):
-        number = change.parent
-    elif isinstance(change, meta.Rename) and _named(state, change.new_parent, change.new_name):
-        number = change.new_parent
-    else:
-        return NONE
-    path: dict[int, None] = {}
-    while number not in path and (inode := state.tables.inodes.get(number)) is not None:
-        if not state.tables.trash.retention_s(inode.volume) or len(path) == DEPTH_MAX:
-            break
-        path[number] = None
-        number = number if number == inode.volume else inode.parent
-    return tuple(path)
+        return change.parent
+    if isinstance(change, meta.Rename) and _named(state, change.new_parent, change.new_name):
+        return change.new_parent
+    return 0
 
 
 def reply_set(reply: Message) -> Inodes:

@@ -53,7 +53,7 @@ class SessionManager:
         self._driver = driver
         self._clock = clock
         self._began_ns = clock.now_ns()
-        self.leases = Leases(tails=state.tables.tails.open)
+        self.leases = Leases(tails=state.tables.tails.open, paths=state.tables.inodes.paths)
         self.grace_period = GracePeriod(
             state.sessions(), state.sessions_with_logs(), self.leases, state.totals.next_inode
         )

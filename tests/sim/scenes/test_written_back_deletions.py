@@ -14,6 +14,7 @@ from tidefs.fs.acl import ACCESS
 from tidefs.fs.errors import TideError
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.snapshots import SetTrash
+from tidefs.metaserver.state.tables.known_paths import WALK_MIN
 
 from ..harness.stage import Stage, play
 from ..harness.user import settled
@@ -195,5 +196,29 @@ def test_a_late_deletion_leaves_a_file_that_was_opened_up_meanwhile(deletion):
             assert copy.attributes.inode == new.inode
         found = await there.look(KEYS)
         assert (found.inode, found.mode) == (keys.inode, 0o666)
+
+    play(scene)
+
+
+def test_a_deep_deletion_waits_for_a_buffered_change_of_a_known_ancestor():
+    async def scene(stage: Stage) -> None:
+        here, there = await stage.mount("c0"), await stage.mount("c1", "nfs")
+        await there.vfs.core.meta.call(SetTrash(ROOT, 3_600))
+        deep = (*PRIVATE, *WALK_MIN * (b"d",))
+        for depth in range(len(deep)):
+            await there.mkdir(deep[: depth + 1], 0o755)
+        for name in (b"1", b"2"):
+            await there.symlink((*deep, name), b"target")
+        top, bottom = (await there.look(PRIVATE)).inode, (await there.look(deep)).inode
+        await here.mkdir((b"other",), 0o755)
+        await here.vfs.core.leases.request_write_lease((await here.look((b"other",))).inode)
+        await settled(there.vfs.unlink(bottom, b"1"))  # the leader finds no write lease above it
+        await here.vfs.core.leases.request_write_lease(top)
+        await trio.sleep(0.1)
+        await here.change(PRIVATE, NewAttributes(mode=0o700))
+        assert here.vfs.core.write_back.is_any, "the change is written back"
+        await settled(there.vfs.unlink(bottom, b"2"))
+        await in_trash(there, (*deep, b"2"))
+        assert (await in_trash(there, PRIVATE)).mode == 0o700
 
     play(scene)
