@@ -5,6 +5,8 @@ directory's attributes are (the caller checks the attributes cache). If the attr
 version that this client's changes do not explain, all entries of the directory are dropped. One
 request for the attributes of a directory therefore revalidates all its entries. A directory that
 this client created, or listed fully at one version, is *complete*: an uncached name does not exist.
+A directory that exceeds the cache by itself stays complete except for its evicted names, so that a
+creation in it still needs no request.
 
 No call blocks.
 """
@@ -16,6 +18,7 @@ from itertools import chain, islice
 from typing import NamedTuple
 
 from ...fs.limits import NAMES_CACHED_MAX
+from .evicted_names import EvictedNames
 
 OUTDATED_PARTS = 16
 """Dropped entries are retained up to one part in this many of the capacity."""
@@ -57,12 +60,14 @@ class CachedNames(NamedTuple):
 class _Directory:
     """The entries of one directory. ``collection`` changes whenever entries are evicted."""
 
-    __slots__ = ("collection", "complete", "names", "version")
+    __slots__ = ("collection", "complete", "evicted", "names", "version")
 
     def __init__(self, version: int, collection: int) -> None:
         self.version = version
         self.collection = collection
         self.complete = False
+        self.evicted: EvictedNames | None = None
+        """The names that ``complete`` does not cover."""
         self.names: dict[bytes, int | Absence] = {}
 
 
@@ -106,7 +111,7 @@ class DentryCache:
         self._directories.move_to_end(inode)
         found = directory.names.get(name)
         if found is None and directory.complete:
-            return ABSENT
+            return None if directory.evicted and name in directory.evicted else ABSENT
         return found
 
     def copy_of(self, inode: int) -> CachedNames:
@@ -114,7 +119,7 @@ class DentryCache:
         directory = self._directories.get(inode)
         if directory is None:
             return CachedNames({}, is_complete=False)
-        return CachedNames(dict(directory.names), directory.complete)
+        return CachedNames(dict(directory.names), directory.complete and not directory.evicted)
 
     def has_no_entries(self, inode: int) -> bool:
         """Whether no entry of a directory is cached, except for ``..``."""
@@ -130,7 +135,9 @@ class DentryCache:
     def children(self, inode: int, version: int) -> list[int] | None:
         """The inodes of all entries of a directory at a version. None: some are not cached."""
         directory = self._directories.get(inode)
-        if directory is None or not directory.complete or directory.version != version:
+        if directory is None or directory.evicted:
+            return None
+        if not directory.complete or directory.version != version:
             return None
         return [
             found
@@ -187,7 +194,8 @@ class DentryCache:
             return
         if directory.names.pop(name, None) is not None:
             self._count -= 1
-        directory.complete = False
+        if not (directory.evicted and name in directory.evicted):
+            directory.complete = False
 
     def collection(self, inode: int) -> int:
         """A number that is constant while no entry of the directory is evicted; 0: none is
@@ -229,6 +237,7 @@ class DentryCache:
             self._outdated_count += len(directory.names)
         self._count -= len(directory.names)
         directory.names = {}
+        directory.evicted = None
         directory.complete = False
 
     def _make_space(self, keep: int) -> None:
@@ -240,11 +249,16 @@ class DentryCache:
                 if len(self._directories) > 1:
                     self._directories.move_to_end(keep)
                     continue
-                directory = self._directories[keep]
-                names = directory.names
-                directory.names = dict(islice(names.items(), (len(names) + 1) // 2, None))
-                directory.complete = False
-                directory.collection = self._new_collection()
-                self._count -= len(names) - len(directory.names)
+                self._halve(self._directories[keep])
             else:
                 self._count -= len(self._directories.pop(oldest).names)
+
+    def _halve(self, directory: _Directory) -> None:
+        entries = iter(directory.names.items())
+        older = dict(islice(entries, (len(directory.names) + 1) // 2))
+        directory.names = dict(entries)
+        directory.collection = self._new_collection()
+        self._count -= len(older)
+        if directory.complete:
+            directory.evicted = directory.evicted or EvictedNames()
+            directory.evicted.update(name for name, found in older.items() if found is not ABSENT)
