@@ -54,8 +54,11 @@ def _check_limits(tables: Tables, file: Inode, session: int) -> None:
     before = tables.tails.open.get(file.number)
     if before is not None and before.session != session:
         raise _refused(file, "another session has its tail")
-    others = [tail.session for tail in tables.tails.open.values() if tail is not before]
-    if len(others) >= OPEN_TAILS_MAX or others.count(session) >= OPEN_TAILS_PER_SESSION_MAX:
+    replaced = before is not None
+    if (
+        len(tables.tails.open) - replaced >= OPEN_TAILS_MAX
+        or tables.tails.counts[session] - replaced >= OPEN_TAILS_PER_SESSION_MAX
+    ):
         raise _refused(file, "too many tails are open")
 
 

@@ -4,6 +4,7 @@ A record outlives its session and its file: only the entry that closes the tail,
 deletes it.
 """
 
+from collections import Counter
 from functools import cached_property
 from itertools import islice
 from typing import NamedTuple
@@ -39,18 +40,35 @@ class TailTable:
         )
         return {tail.inode: tail for tail in records}
 
+    @cached_property
+    def counts(self) -> Counter[int]:
+        """The number of open tails by session. Read only."""
+        return Counter(tail.session for tail in self.open.values())
+
     def named(self, inode: int, token: int) -> TailRecord | None:
         """The tail, unless it is closed."""
         tail = self.open.get(inode)
         return tail if tail is not None and tail.token == token else None
 
     def put(self, tail: TailRecord) -> None:
+        self._forget(tail.inode)
+        self.counts[tail.session] += 1
         self.open[tail.inode] = tail
         self._kv.put(keys.numbered(keys.OPEN_TAIL, tail.inode), pack(tuple(tail)))
 
     def drop(self, inode: int) -> None:
-        if self.open.pop(inode, None) is not None:
+        if self._forget(inode):
             self._kv.delete(keys.numbered(keys.OPEN_TAIL, inode))
+
+    def _forget(self, inode: int) -> bool:
+        """Remove a tail from memory, and return whether there was one."""
+        tail = self.open.get(inode)
+        if tail is not None:
+            self.counts[tail.session] -= 1
+            if not self.counts[tail.session]:
+                del self.counts[tail.session]
+            del self.open[inode]
+        return tail is not None
 
     def kept(self, inode: int, token: int) -> KeptTail:
         """See ``GetKeptTail``."""
