@@ -27,11 +27,29 @@ def counted_calls():
         if (_is_product(frame) or _is_product(frame.f_back)) and code.co_name not in INLINED:
             calls[HOST.get(), code.co_qualname] += 1
 
+    with _traced(count):
+        yield calls
+
+
+@contextmanager
+def counted_lines():
+    """Yields the lines that the product runs, by function. Unlike calls, they show every loop."""
+    lines = Counter()
+
+    def count(frame, _event, _argument):
+        lines[frame.f_code.co_qualname] += 1
+
+    with _traced(lambda frame, _event, _argument: count if _is_product(frame) else None):
+        yield lines
+
+
+@contextmanager
+def _traced(trace):
     earlier = sys.gettrace()
     gc.disable()  # a collection would run the finalizers of other tests
-    sys.settrace(count)
+    sys.settrace(trace)
     try:
-        yield calls
+        yield
     finally:
         sys.settrace(earlier)
         gc.enable()

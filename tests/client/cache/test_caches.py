@@ -166,6 +166,9 @@ class TestNames:
             names.put(9, b"%d" % at, at, 1)
         assert names.get(9, b"0") is None, "not ABSENT: it was forgotten"
         assert names.get(9, b"19") == 19
+        assert names.get(9, b"other") is ABSENT
+        assert names.children(9, 1) is None
+        assert names.copy_of(9).get(b"0") is None
         names.forget(9)
         assert names.get(9, b"19") is None
         assert names.places()[19] == (9, b"19"), "for the path of a lost change"
