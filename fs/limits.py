@@ -798,8 +798,6 @@ task."""
 API_CLOSE_UNREACHABLE_MS = 5_000
 """How long a closing connection of the Python API, or an exiting process, waits for unreachable
 servers to accept the data of files that are still open."""
-PATH_MAX_BYTES = 4_095
-"""The maximum length of a path in the Python API, as in Linux."""
 SYMLINKS_FOLLOWED_MAX = 40
 """The maximum number of symbolic links that the Python API follows in one path, as in Linux."""
 

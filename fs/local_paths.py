@@ -10,7 +10,7 @@ import os
 import stat
 from collections.abc import Callable
 
-AnyPath = str | bytes | os.PathLike[str]
+from .long_paths import AnyPath, call
 
 _NO_SUCH_FILE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 
@@ -43,7 +43,7 @@ def _is(
     path: AnyPath, has_type: Callable[[int], bool], follow_symlinks: bool, if_unknown: bool | None
 ) -> bool:
     try:
-        return has_type(os.stat(path, follow_symlinks=follow_symlinks).st_mode)
+        return has_type(call(os.stat, path, follow_symlinks=follow_symlinks).st_mode)
     except ValueError:  # no name contains NUL
         return False
     except OSError as error:

@@ -8,6 +8,7 @@ from ...fs.attributes import Attributes, Kind
 from ...fs.errors import Code, ErrorData, TideError
 from ...fs.messages.meta import RenameFlags
 from ...fs.permissions import WRITE
+from ...fs.replicated_limits import SYMLINK_MAX_BYTES
 from ..servers.future import settled
 from .clusters import ConnectedCluster
 from .paths import AnyPath, Follow, ResolvedPath, encoded
@@ -65,6 +66,8 @@ async def makedirs(
 async def symlink(tree: ConnectedTree, target: AnyPath, path: AnyPath) -> None:
     """Create the symbolic link ``path``, which points to ``target``."""
     text = encoded(target)
+    if len(text) > SYMLINK_MAX_BYTES:
+        raise TideError(Code.NAME_TOO_LONG)
     place = await _free_place(tree, path)
     await place.cluster.permissions.check_create(place.directory)
     await settled(

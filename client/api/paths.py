@@ -18,7 +18,7 @@ from typing import Any, NamedTuple, TypeAlias
 from ...fs.attributes import Attributes, Kind
 from ...fs.codec import convert
 from ...fs.errors import Code, TideError
-from ...fs.limits import COMPOUND_STEPS_MAX, NAME_MAX_BYTES, PATH_MAX_BYTES, SYMLINKS_FOLLOWED_MAX
+from ...fs.limits import COMPOUND_STEPS_MAX, NAME_MAX_BYTES, SYMLINKS_FOLLOWED_MAX
 from ...fs.messages.base import Request, to_wire
 from ...fs.messages.meta import CURRENT, Compound, EntryReply, GetAttributes, Lookup, Node, Step
 from ...fs.permissions import SEARCH
@@ -33,6 +33,9 @@ _Run: TypeAlias = deque[Attributes | None]
 """The inodes of the next names of a path. None stands for a missing name."""
 
 PREFIXES_MAX = 4_096
+ANCHOR_NAMES = 16
+"""The distance between the anchors of a ``Walker``."""
+ANCHORS_MAX = 256
 LEASING_MODE = "strict"
 _URL = b"tidefs://"
 MISSING = (Code.NO_ENTRY, Code.NOT_A_DIRECTORY, Code.SYMLINK_LOOP)
@@ -46,8 +49,6 @@ def encoded(path: AnyPath) -> bytes:
         raise ValueError("embedded null byte")
     if not raw:
         raise TideError(Code.NO_ENTRY)
-    if len(raw) > PATH_MAX_BYTES:
-        raise TideError(Code.NAME_TOO_LONG)
     return raw
 
 
@@ -153,9 +154,18 @@ class Walker:
         self._leased: _Leased | None = None
         self._prefixes: set[tuple[bytes, ...]] = set()
         """The beginnings of paths that have led to a referral. They only select the client."""
+        self.anchors: dict[bytes, list[PathDirectory]] | None = None
+        """For a program that walks trees, and removes and renames no directory: some deep paths,
+        each with its directories. Later paths begin there, so their cost is that of their last
+        names. None: each path is resolved in full."""
 
     async def walk(self, root: PathRoot, path: AnyPath, follow: Follow) -> ResolvedPath:
         """Resolve a path. Only its last name may be missing."""
+        if self.anchors is not None and encoded(path).count(b"/") > ANCHOR_NAMES:
+            try:
+                return await self._walk_from_anchor(root, encoded(path), follow, self.anchors)
+            except StaleRootError:
+                self.anchors.clear()
         if self._prefixes and (place := await self._walk_leased(root, path, follow)):
             return place
         walk = _Walk(self._clusters, path, None, follows=self._follows)
@@ -167,6 +177,27 @@ class Walker:
                     self._prefixes.pop()
                 self._prefixes.add(walk.prefix)
         return (await self._walk_leased(root, path, follow) if walk.prefix else None) or place
+
+    async def _walk_from_anchor(
+        self, root: PathRoot, path: bytes, follow: Follow, anchors: dict[bytes, list[PathDirectory]]
+    ) -> ResolvedPath:
+        async def walk(start: bytes, end: bytes, follow: Follow) -> ResolvedPath:
+            rest = _Walk(self._clusters, end[len(start) :], None, follows=self._follows)
+            if start not in anchors:
+                return await rest.run(root, follow)
+            *above, (cluster, directory) = anchors[start]
+            return await rest.run(PathRoot(cluster, directory.inode), follow, above)
+
+        stem = path.rstrip(b"/")
+        anchor = stem.rsplit(b"/", stem.count(b"/") % ANCHOR_NAMES + 1)[0]
+        if anchor not in anchors and anchor.strip(b"/"):
+            above = anchor.rsplit(b"/", ANCHOR_NAMES)[0]
+            place = await walk(above if above in anchors else b"", anchor, Follow.ALWAYS)
+            found = PathDirectory(place.cluster, place.existing_directory())
+            if len(anchors) >= ANCHORS_MAX:
+                del anchors[next(iter(anchors))]
+            anchors[anchor] = [*place.directories, found] if place.is_entry else place.directories
+        return await walk(anchor if anchor in anchors else b"", path, follow)
 
     async def walk_once(self, root: PathRoot, path: AnyPath) -> ResolvedPath:
         """Resolve a path that is not worth a lease."""
@@ -220,9 +251,12 @@ class _Walk:
         self._links = 0
         self._needs_size = False
 
-    async def run(self, root: PathRoot, follow: Follow) -> ResolvedPath:
+    async def run(
+        self, root: PathRoot, follow: Follow, above: Iterable[PathDirectory] = ()
+    ) -> ResolvedPath:
+        """``above``: the directories that lead to ``root``, if the path is the end of another."""
         self._needs_size = follow is not Follow.NEVER  # unlike a removal or a rename
-        names, directories = self._names, [await self._start(root)]
+        names, directories = self._names, [*above, await self._start(root)]
         while names:
             name = names.popleft()
             (cluster, directory) = directories[-1]

@@ -6,10 +6,13 @@ import stat
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import BinaryIO, NamedTuple, TypeAlias
 
 from ...fs.acl import ACCESS
 from ...fs.escapes import on_one_line
+from ...fs.local_paths import is_symlink
+from ...fs.long_paths import call, shortened
 from ...fs.ports.randomness import RealRandomness
 from .file_system import FileSystem
 from .permissions import inherited_mode
@@ -23,22 +26,31 @@ class LocalStore:
     """The files of this machine, with the methods of ``FileSystem`` that a copy needs."""
 
     cluster_id = None
-    stat = staticmethod(os.stat)
-    lstat = staticmethod(os.lstat)
-    listdir = staticmethod(os.listdir)
-    mkdir = staticmethod(os.mkdir)
-    chmod = staticmethod(os.chmod)
-    readlink = staticmethod(os.readlink)
-    symlink = staticmethod(os.symlink)
-    replace = staticmethod(os.replace)
-    remove = staticmethod(os.remove)
+    stat = staticmethod(partial(call, os.stat))
+    lstat = staticmethod(partial(call, os.lstat))
+    listdir = staticmethod(partial(call, os.listdir))
+    mkdir = staticmethod(partial(call, os.mkdir))
+    chmod = staticmethod(partial(call, os.chmod))
+    readlink = staticmethod(partial(call, os.readlink))
+    remove = staticmethod(partial(call, os.remove))
+
+    @staticmethod
+    def symlink(text: str, path: str) -> None:
+        with shortened(path) as (link,):
+            os.symlink(text, link)
+
+    @staticmethod
+    def replace(source: str, target: str) -> None:
+        with shortened(source, target) as (old, new):
+            os.replace(old, new)
 
     @staticmethod
     def open(path: str, mode: str, buffering: int) -> BinaryIO:
         """Open a file for reading."""
         if path == STANDARD_INPUT:
             return open(sys.stdin.fileno(), "rb", buffering, closefd=False)
-        return open(path, "rb", buffering)
+        with shortened(path) as (short,):
+            return open(short, "rb", buffering)
 
     @contextmanager
     def stage(self, path: str, *, permissions: int | None) -> Iterator[BinaryIO]:
@@ -46,16 +58,18 @@ class LocalStore:
         or pipe, such as /dev/null, is written in place."""
         old = StorePath(self, path).status()
         if old is not None and not stat.S_ISREG(old.st_mode):
-            with open(path, "wb") as device:
+            with call(open, path, "wb") as device:
                 yield device
             return
-        if old is not None and not os.access(path, os.W_OK):
+        if old is not None and not call(os.access, path, os.W_OK):
             raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), path)
+        while is_symlink(path):
+            path = os.path.join(os.path.dirname(path), self.readlink(path))
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
         with (
-            replacing(StorePath(self, os.path.realpath(path))) as temporary,
+            replacing(StorePath(self, path)) as temporary,
             open(
-                os.open(temporary, flags, 0o600 if permissions is None else permissions), "wb"
+                call(os.open, temporary, flags, 0o600 if permissions is None else permissions), "wb"
             ) as file,
         ):
             yield file
@@ -70,7 +84,7 @@ def _inherit(descriptor: int, path: str, old: Status) -> None:
     for owner in (-1, old.st_uid):
         with suppress(OSError):
             os.fchown(descriptor, owner, old.st_gid)
-    if (acl := _acl_of(path)) is not None:
+    if (acl := call(_acl_of, path)) is not None:
         os.setxattr(descriptor, ACCESS, acl)
     elif _acl_of(descriptor) is not None:  # from the directory's default ACL
         os.removexattr(descriptor, ACCESS)
@@ -84,6 +98,12 @@ def _acl_of(file: str | int) -> bytes | None:
         if error.errno not in (errno.ENODATA, errno.EOPNOTSUPP):
             raise
         return None
+
+
+def prepare_for_trees(fs: FileSystem) -> None:
+    """Let a connection begin deep paths at directories that it has resolved before. It must then
+    remove and rename no directory."""
+    fs._connected().fs._tree.retain_anchors()
 
 
 def move_between_volumes(fs: FileSystem, old: str, new: str, found: Stat) -> None:

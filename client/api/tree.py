@@ -55,6 +55,10 @@ class ConnectedTree:
         self._root_mode = CLOSE_TO_OPEN.name
         self._find_root: Callable[[], Awaitable[ResolvedPath]] | None = None
 
+    def retain_anchors(self) -> None:
+        """See ``Walker.anchors``."""
+        self._walker.anchors = {}
+
     async def change_root(
         self, top: int, path: AnyPath, find_top: Callable[[], Awaitable[int]]
     ) -> None:

@@ -24,6 +24,7 @@ from .app import application
 from .context import Context
 from .feeds import Feeds
 from .guard import DashboardSecret
+from .web import BODY_BYTES_MAX
 
 HOST = "127.0.0.1"
 LEADER_TIMEOUT_S = 5
@@ -54,6 +55,7 @@ async def run(
     config = Config()
     config.errorlog = logging.getLogger(__name__)
     config.include_server_header = False
+    config.h11_max_incomplete_size = BODY_BYTES_MAX  # a query may have the path of a deep file
     under_nohup = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
     ending = [number for number in SIGNALS if number != signal.SIGHUP or not under_nohup]
     async with open_connection(source, timeout=LEADER_TIMEOUT_S) as connection:

@@ -11,6 +11,7 @@ from typing import TypeVar, cast
 
 import trio
 
+from ....fs import long_paths
 from ....fs.codec import convert, decode, pack
 from ....fs.errors import Code, TideError
 from ....fs.limits import XATTR_VALUE_MAX_BYTES
@@ -31,7 +32,7 @@ _OTHERWISE = "ask root to clone it, or copy the files with `cp -a`"
 def place_of(directory: SnapshotDirectory) -> Place:
     """Where the servers have a directory."""
     with _explained(directory.path):
-        return decode(Place, os.getxattr(directory.path, PLACE_XATTR))
+        return decode(Place, long_paths.call(os.getxattr, directory.path, PLACE_XATTR))
 
 
 @contextmanager
@@ -61,7 +62,9 @@ class RelayedSession:
         packed = pack((session, request.steps if isinstance(request, Compound) else own))
         with _explained(self._top):
             for at in range(0, len(packed), XATTR_VALUE_MAX_BYTES):
-                os.setxattr(self._top, self._name, packed[at : at + XATTR_VALUE_MAX_BYTES])
+                long_paths.call(
+                    os.setxattr, self._top, self._name, packed[at : at + XATTR_VALUE_MAX_BYTES]
+                )
         self._number = self._number + 1
         self._is_pending = True
         reply = await self.reply()
@@ -84,7 +87,9 @@ class RelayedSession:
         while has_more:
             await trio.lowlevel.checkpoint()  # each getxattr(2) blocks only briefly
             with _explained(self._top):
-                part = os.getxattr(self._top, b"%s.%d.%d" % (self._name, self._number, len(value)))
+                part = long_paths.call(
+                    os.getxattr, self._top, b"%s.%d.%d" % (self._name, self._number, len(value))
+                )
             value = value + part[1:]
             has_more = not part or bool(part[0])
         self._is_pending = False
@@ -104,7 +109,7 @@ class RelayedSession:
     def close(self) -> None:
         """End the session, which otherwise ends after a session lease."""
         with suppress(OSError):
-            os.getxattr(self._top, self._name)
+            long_paths.call(os.getxattr, self._top, self._name)
 
 
 @asynccontextmanager

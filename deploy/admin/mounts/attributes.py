@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Any
 
 from ....client.mount.probe import read_xattr
-from ....fs import local_paths
+from ....fs import local_paths, long_paths
 from ....fs.escapes import on_one_line
 from ....fs.messages.own_snapshots import OMITTED_XATTR
 from ...terminal.exits import Exit, Failure
@@ -31,7 +31,7 @@ def read_json(path: str, name: str) -> dict[str, Any]:
 def warn_of_omitted_volumes(directory: str, say: Callable[[str], None]) -> None:
     """Name the volumes that snapshots of a directory omit, if its mount can tell."""
     with suppress(OSError):
-        if warning := os.getxattr(directory, OMITTED_XATTR):
+        if warning := long_paths.call(os.getxattr, directory, OMITTED_XATTR):
             say(f"warning: {on_one_line(os.fsdecode(warning))}")
 
 

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from ....client.fuse import mountinfo
+from ....fs import long_paths
 from ....fs.errors import Code, TideError
 from ....fs.limits import CALL_TIMEOUT_MS
 from ....fs.messages.base import Message, Request
@@ -123,7 +124,7 @@ def _exchange(stream: socket.socket, connection: Connection, reader: FrameReader
 
 def sync(directory: Path) -> None:
     """Wait until the changes of a directory have reached the servers."""
-    opened = os.open(directory, os.O_DIRECTORY)
+    opened = long_paths.call(os.open, directory, os.O_DIRECTORY)
     try:
         os.fsync(opened)
     finally:

@@ -3,6 +3,7 @@
 import os
 from pathlib import Path
 
+from ....fs import long_paths
 from ....fs.codec import decode
 from ....fs.messages.referrals import MEMBER_XATTR, InMember
 
@@ -11,7 +12,7 @@ def member_at(path: Path) -> InMember | None:
     """None in the mounted cluster, and if the mount cannot tell. It is safe to continue in the
     mounted cluster then: that refuses a referral, and ``inode_of`` every inode below one."""
     try:
-        return decode(InMember, os.getxattr(path, MEMBER_XATTR))
+        return decode(InMember, long_paths.call(os.getxattr, path, MEMBER_XATTR))
     except OSError:
         return None
 

@@ -15,6 +15,7 @@ from typing import BinaryIO
 from ....fs import linux
 from ....fs.attributes import OWN_MODE_XATTR, QUOTA_XATTR, SHARING_XATTR
 from ....fs.limits import CHUNK_BYTES, SHARED_CHUNKS_MAX
+from ....fs.long_paths import call, forget, shortened
 from ....fs.permissions import User
 from ....fs.ports.free_inodes import free_inodes_of
 from ....fs.snapshot_inodes import NAME, TRASH_NAME
@@ -46,43 +47,52 @@ class MountFiles:
             job()
 
     def lstat(self, path: Path) -> Status:
-        return path.lstat()
+        return call(os.lstat, path)
 
     def listdir(self, directory: Path) -> list[str]:
-        return os.listdir(directory)
+        return call(os.listdir, directory)
 
     def entries(self, directory: Path) -> dict[str, Status]:
-        return {name: (directory / name).lstat() for name in os.listdir(directory)}
+        opened = call(os.open, directory, os.O_DIRECTORY)
+        try:
+            return {name: _status_in(opened, directory, name) for name in os.listdir(opened)}
+        finally:
+            os.close(opened)
 
     def readlink(self, path: Path) -> bytes:
-        return os.readlink(os.fsencode(path))
+        return os.fsencode(call(os.readlink, path))
 
     def listxattr(self, path: Path) -> list[bytes]:
         try:
-            return [os.fsencode(name) for name in os.listxattr(path, follow_symlinks=False)]
+            return [os.fsencode(name) for name in call(os.listxattr, path, follow_symlinks=False)]
         except OSError as error:
             if error.errno != errno.ENOTSUP:  # the target may be in another file system
                 raise
             return []
 
     def getxattr(self, path: Path, name: bytes) -> bytes:
-        return os.getxattr(path, name, follow_symlinks=False)
+        return call(os.getxattr, path, name, follow_symlinks=False)
 
     def own_mode(self, directory: Path) -> bytes:
         return self.getxattr(directory, OWN_MODE_XATTR)
 
     def allows(self, path: Path, wanted: int) -> bool:
-        return os.access(path, wanted)
+        try:
+            return call(os.access, path, wanted)
+        except OSError:  # about an ancestor
+            return False
 
     def has_same_data(self, path: Path, other: Path) -> bool:
-        return filecmp.cmp(path, other, shallow=False)
+        with shortened(path, other) as (first, second):
+            filecmp.clear_cache()  # it is by path, and shortened paths repeat
+            return filecmp.cmp(first, second, shallow=False)
 
     def can_share(self, source: Path, directory: Path) -> bool:
         mode = _stated(directory, SHARING_XATTR)
         return mode is not None and mode == _stated(source, SHARING_XATTR)
 
     def free_space(self, directory: Path) -> FreeSpace:
-        space = os.statvfs(directory)
+        space = call(os.statvfs, directory)
         free_bytes = space.f_bavail * space.f_frsize
         if (quota := _stated(directory, QUOTA_XATTR)) is None:
             return FreeSpace(free_bytes, free_inodes_of(space), by_quota=False)
@@ -96,60 +106,68 @@ class MountFiles:
             found = mounted.listed(mounted.directory_at(directory)).snapshots
             return [shown(snapshot.name) for snapshot in found]
         try:
-            return os.listdir(hidden)
+            return call(os.listdir, hidden)
         except FileNotFoundError:
             return []
 
     def setxattr(self, path: Path, name: bytes, value: bytes) -> None:
-        os.setxattr(path, name, value, follow_symlinks=False)
+        call(os.setxattr, path, name, value, follow_symlinks=False)
 
     def removexattr(self, path: Path, name: bytes) -> None:
-        os.removexattr(path, name, follow_symlinks=False)
+        call(os.removexattr, path, name, follow_symlinks=False)
 
     def chown(self, path: Path, uid: int, gid: int) -> None:
-        os.chown(path, uid, gid, follow_symlinks=False)
+        call(os.chown, path, uid, gid, follow_symlinks=False)
 
     def change(self, path: Path, *, mode: int | None = None, times: Status | None = None) -> None:
         if mode is not None:
-            path.chmod(mode)
+            call(os.chmod, path, mode)
         if times is not None:
-            os.utime(path, ns=(times.st_atime_ns, times.st_mtime_ns), follow_symlinks=False)
+            call(os.utime, path, ns=(times.st_atime_ns, times.st_mtime_ns), follow_symlinks=False)
 
     def mkdir(self, path: Path, like: Status) -> None:
         try:
-            path.mkdir(mode=0o700)
+            call(os.mkdir, path, 0o700)
         except FileExistsError:
             if os.fsencode(path.name) != TRASH_NAME or status_of(self, path) is not None:
                 raise
-            path.chmod(0o700)  # creates the real directory (docs/spec/trash.md)
+            call(os.chmod, path, 0o700)  # creates the real directory (docs/spec/trash.md)
+        forget(path)
 
     def create_copy(self, path: Path, source: Path, like: Status, *, durable: bool) -> None:
         if stat.S_ISLNK(like.st_mode):
-            path.symlink_to(os.readlink(source))
+            text = self.readlink(source)
+            with shortened(path) as (link,):
+                os.symlink(text, link)
         elif not stat.S_ISREG(like.st_mode):
-            os.mknod(path, like.st_mode, like.st_rdev)
+            call(os.mknod, path, like.st_mode, like.st_rdev)
         else:
-            path.touch(mode=0o600, exist_ok=False)
-            with source.open("rb") as old, path.open("r+b") as new:
+            os.close(call(os.open, path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
+            with call(open, source, "rb") as old, call(open, path, "r+b") as new:
                 _copy_data(old, new)
                 if durable:
                     os.fsync(new.fileno())
 
     def link(self, path: Path, source: Path) -> None:
-        os.link(source, path, follow_symlinks=False)
+        with shortened(source, path) as (old, new):
+            os.link(old, new, follow_symlinks=False)
 
     def rename(self, source: Path, target: Path, *, replace: bool = False) -> None:
-        (os.replace if replace else linux.rename_noreplace)(source, target)
+        with shortened(source, target) as (old, new):
+            (os.replace if replace else linux.rename_noreplace)(Path(old), Path(new))
+        forget(source)
+        forget(target)
 
     def unlink(self, path: Path) -> None:
-        path.unlink()
+        call(os.unlink, path)
 
     def discard(self, path: Path) -> None:
         with suppress(OSError):
-            path.unlink()
+            call(os.unlink, path)
 
     def rmdir(self, directory: Path) -> None:
-        directory.rmdir()
+        call(os.rmdir, directory)
+        forget(directory)
 
     def sync(self, directory: Path) -> None:
         sync_directory(directory)
@@ -164,10 +182,18 @@ def sync_directory(directory: Path) -> None:
         sync(directory)
 
 
+def _status_in(opened: int, directory: Path, name: str) -> Status:
+    try:
+        return os.lstat(name, dir_fd=opened)
+    except OSError as error:
+        error.filename = str(directory / name)
+        raise
+
+
 def _stated(path: Path, name: bytes) -> bytes | None:
     """A virtual attribute; None if the mount does not state it."""
     try:
-        return os.getxattr(path, name, follow_symlinks=False)
+        return call(os.getxattr, path, name, follow_symlinks=False)
     except OSError as error:
         if error.errno not in (errno.ENODATA, errno.ENOTSUP):
             raise

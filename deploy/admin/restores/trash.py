@@ -9,7 +9,7 @@ from itertools import count
 from pathlib import Path
 from typing import NamedTuple
 
-from ....fs import local_paths
+from ....fs import local_paths, long_paths
 from ....fs.codec import decode
 from ....fs.errors import TideError
 from ....fs.messages.trash import INDEX_XATTR, IndexEntry, TrashIndex
@@ -105,7 +105,7 @@ def purge(found: FoundDeletions, progress: Callable[[int], None]) -> tuple[int, 
     kept = 0
     for item in reversed(found.items):
         try:
-            (os.rmdir if item.entry.is_directory else os.unlink)(item.path)
+            (MOUNT.rmdir if item.entry.is_directory else MOUNT.unlink)(item.path)
         except OSError:
             if item.entry.is_deleted and local_paths.exists(
                 item.path, follow_symlinks=False, if_unknown=True
@@ -118,6 +118,7 @@ def purge(found: FoundDeletions, progress: Callable[[int], None]) -> tuple[int, 
     return purged, kept
 
 
+@long_paths.walking()
 def purge_below(path: Path, progress: Callable[[int], None] = lambda count: None) -> bool:
     """Purge what a command has deleted at and below a resolved path, in any file system. Returns
     False if entries may remain in the trash of TideFS."""

@@ -8,8 +8,9 @@ before stay in the trash, because an old journal would roll a database back.
 
 import errno
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from itertools import chain, takewhile
 from pathlib import Path
 from typing import NamedTuple
 
@@ -111,13 +112,17 @@ def _select(files: Files, items: Sequence[Item], path: Path, within_s: float | N
     series = _last_series(deleted) if within_s is None else _within(deleted, within_s)
     latest = {item.original: item for item in series}
     superseded = {item.path for item in series if latest[item.original] is not item}
+    hidden: set[Path] = set()
+    """The items whose entries are not restored."""
+    for item in _with_ancestors(latest.values()):
+        if (
+            (item.parent is not None and item.parent.path in hidden)
+            or item.path in superseded
+            or not latest.get(item.original, item).entry.is_directory
+        ):
+            hidden.add(item.path)
     chosen = [
-        item
-        for item in latest.values()
-        if not any(
-            above.path in superseded or not latest.get(above.original, above).entry.is_directory
-            for above in _above(item)
-        )
+        item for item in latest.values() if item.parent is None or item.parent.path not in hidden
     ]
     return sorted(chosen, key=lambda item: item.original)
 
@@ -151,6 +156,15 @@ def _above(item: Item) -> Iterator[Item]:
         yield item
 
 
+def _with_ancestors(items: Iterable[Item]) -> Iterator[Item]:
+    """Yield the items and their ancestors once, each directory before its entries."""
+    seen: set[Path] = set()
+    for item in items:
+        new = [*takewhile(lambda above: above.path not in seen, chain([item], _above(item)))]
+        seen.update(above.path for above in new)
+        yield from reversed(new)
+
+
 def _is_directory(files: Files, path: Path) -> bool:
     return is_directory(files, path) and not _is_virtual(files, path)
 
@@ -163,7 +177,7 @@ def _create_real_trash(files: Files, chosen: Sequence[Item]) -> bool:
     """Create a real ``.trash`` directory if one is to be restored where the virtual trash has that
     name. Returns True if so: the trash then appears under its alias, and the paths of all items are
     stale."""
-    for item in (above for selected in chosen for above in (selected, *_above(selected))):
+    for item in _with_ancestors(chosen):
         if item.entry.is_directory and _is_virtual(files, item.original):
             status = files.lstat(item.path)
             alias = os.fsdecode(TRASH_ALIAS)
@@ -217,10 +231,9 @@ class TreeRestore:
         self._entries: dict[Path, list[Item]] = {}
         for item in items:
             self._entries.setdefault(item.path.parent, []).append(item)
-        used = {above.path: above for item in chosen for above in _above(item)}
-        used |= {item.path: item for item in chosen if item.entry.is_directory}
+        used = [item for item in _with_ancestors(chosen) if item.entry.is_directory]
         order = {item.path: at for at, item in enumerate(items)}
-        self._sources = sorted(used.values(), key=lambda item: order.get(item.path, -1))
+        self._sources = sorted(used, key=lambda item: order.get(item.path, -1))
         self._created: set[Path] = set()
         self._moved: set[Path] = set()
 

@@ -13,7 +13,7 @@ from ....client.fuse import mountinfo
 from ....client.fuse.st_ino import inode_of, member_inode_of
 from ....client.mount import status_file
 from ....client.mount.snapshot_xattr import snapshot_shown
-from ....fs import local_paths
+from ....fs import local_paths, long_paths
 from ....fs.errors import Code, TideError
 from ....fs.messages.referrals import InMember
 from ....fs.messages.snapshots import Schedule, Snapshots
@@ -80,7 +80,7 @@ class SnapshotDirectory(NamedTuple):
         if name in ("", ".", "..") or "/" in name or not local_paths.is_directory(path):
             message = f"{self.path} has no snapshot {name}: `tidefs snapshot list` shows them"
             raise Failure(Exit.FAILURE, message)
-        st_ino = path.stat().st_ino
+        st_ino = long_paths.call(os.stat, path).st_ino
         if not is_in_snapshot(inode_of(st_ino) or member_inode_of(st_ino) or FIRST):
             message = f"the entry {path.parent} hides the snapshots of {self.path}: rename it"
             raise Failure(Exit.FAILURE, message)
@@ -92,7 +92,7 @@ def directory_at(path: Path) -> SnapshotDirectory:
     point, _ = mount_of(str(path))
     mount = mountinfo.mount_at(point)
     try:
-        status = path.stat()
+        status = long_paths.call(os.stat, path)
     except OSError as error:
         raise Failure(Exit.FAILURE, f"{path}: {error.strerror}") from None
     if mount is None or not local_paths.is_directory(path):
@@ -193,7 +193,7 @@ def other_volumes(subject: SnapshotDirectory) -> set[int]:
     if (member := subject.member) is None:
         return {*roots} - {subject.inode}
     shown = {*(member.first_st_ino + root for root in roots), *member.referrals}
-    return shown - {subject.path.stat().st_ino}
+    return shown - {long_paths.call(os.stat, subject.path).st_ino}
 
 
 def keep(subject: SnapshotDirectory, hourly: int | None, daily: int | None) -> ScheduleChange:
@@ -211,7 +211,7 @@ def remove(subject: SnapshotDirectory, names: list[str]) -> None:
 def check_owner(subject: SnapshotDirectory) -> None:
     """Raise Failure if the leader would refuse changes by this user. Lets long commands fail
     early."""
-    if subject.is_relayed and subject.path.stat().st_uid != os.geteuid():
+    if subject.is_relayed and long_paths.call(os.stat, subject.path).st_uid != os.geteuid():
         raise requests.not_owner(subject.path)
 
 

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Self, TypeVar, cast
 
+from ....fs import long_paths
 from ....fs.codec import decode, pack
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message, Request, reply_type, to_wire
@@ -58,7 +59,7 @@ def change(directory: Path, request: Request[R]) -> R:
     """Relay a mutation and return the leader's reply. The mount fills in the inode and the user."""
     name = REQUEST_XATTR + RealRandomness().bytes(16).hex().encode()
     with _explained(directory):
-        os.setxattr(directory, name, pack((request.METHOD, to_wire(request))))
+        long_paths.call(os.setxattr, directory, name, pack((request.METHOD, to_wire(request))))
     reply: R = _get(directory, name, reply_type(type(request)))
     return reply
 
@@ -70,7 +71,7 @@ def volume_roots(directory: Path) -> list[int]:
 
 def _get(directory: Path, name: bytes, kind: type[R]) -> R:
     with _explained(directory):
-        return reply_in(os.getxattr(directory, name), kind)
+        return reply_in(long_paths.call(os.getxattr, directory, name), kind)
 
 
 def reply_in(value: bytes, kind: type[R]) -> R:

@@ -2,6 +2,7 @@
 
 import os
 
+from ....fs import long_paths
 from ....fs.coverage import UNCOVERED_XATTR, NotCovered, Uncovered, not_covered
 from ....fs.errors import TideError
 from ....fs.escapes import on_one_line
@@ -30,7 +31,7 @@ def _read(directory: str) -> Uncovered:
     pages: list[Uncovered] = []
     while not (pages and pages[-1].end):
         after = pages[-1].referrals[-1].root if pages else 0
-        value = os.getxattr(directory, b"%s%d" % (UNCOVERED_XATTR, after))
+        value = long_paths.call(os.getxattr, directory, b"%s%d" % (UNCOVERED_XATTR, after))
         pages.append(reply_in(value, Uncovered))
     return Uncovered(
         [referral for page in pages for referral in page.referrals], True, pages[0].warning

@@ -233,7 +233,8 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
         on_error: Any = "omit",
         **options: Any,
     ) -> Any:
-        """Omit only missing and unreadable directories: an outage is no empty directory."""
+        """Omit only missing and unreadable directories: an outage is no empty directory. Unlike
+        fsspec's own walk, it does not recurse."""
 
         def omit(error: OSError) -> None:
             if error.errno not in (*MISSING, errno.EACCES) or self._connection is None:
@@ -242,8 +243,25 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
                 message = f"tidefs: {error.filename} is omitted, because {error.strerror}"
                 warnings.warn(message, RuntimeWarning, stacklevel=2)
 
+        if maxdepth is not None and maxdepth < 1:
+            raise ValueError("maxdepth must be at least 1")
         handler = omit if on_error == "omit" else on_error
-        return super().walk(path, maxdepth, topdown, handler, **options)
+        pending: list[tuple[str, int, Any]] = [(path, 1, None)]  # the last: a finished listing
+        while pending:
+            directory, depth, listed = pending.pop()
+            if listed is not None:
+                yield listed
+                continue
+            for listed in super().walk(directory, 1, True, handler, **options):
+                if topdown:
+                    yield listed  # the caller may prune the subdirectories
+                else:
+                    pending.append((directory, depth, listed))
+                names = [] if depth == maxdepth else [*listed[1]]
+                pending += [
+                    (os.path.join(listed[0], name), depth + 1, None) for name in names[::-1]
+                ]
+            handler = omit
 
     def expand_path(
         self, path: Any, recursive: bool = False, maxdepth: int | None = None, **options: Any

@@ -11,7 +11,7 @@ import trio
 from ....client.api.permissions import current_user
 from ....client.fuse.mountinfo import Mount
 from ....client.servers.interface import SessionCalls
-from ....fs import local_paths
+from ....fs import local_paths, long_paths
 from ....fs.access.keyring import limits_in
 from ....fs.escapes import on_one_line
 from ....fs.log import set_up
@@ -125,7 +125,7 @@ def _parent(order: CloneOrder, source: SnapshotDirectory) -> SnapshotDirectory:
             f" {parent.source}. A clone shares data only within one cluster, and crosses no"
             " referral: choose another target, or copy the files with `cp -a`",
         )
-    if not os.access(parent.path, os.W_OK | os.X_OK):
+    if not long_paths.call(os.access, parent.path, os.W_OK | os.X_OK):
         raise Failure(
             Exit.MISSING_PREREQUISITE,
             f"you may not create {order.target}: choose a directory that you may write, in a"

@@ -5,6 +5,7 @@ import re
 import click
 
 from ....client.api.stores import STANDARD_INPUT, LocalStore, StorePath
+from ....fs import long_paths
 from ....fs.process.quantities import format_size
 from ...api.connect.urls import is_url
 from ...terminal.console import count, echo
@@ -33,6 +34,7 @@ _LIKE_A_URL = re.compile(r"tidefs:|\w+://", re.IGNORECASE)
 @click.option("-n", "--no-clobber", is_flag=True, help="Skip the files that exist at TO.")
 @click.option("-q", "--quiet", is_flag=True, help="Show no progress and no summary.")
 @cluster_options
+@long_paths.walking()
 def cp(
     sources: tuple[str, ...],
     destination: str,

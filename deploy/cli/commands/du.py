@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 import click
 
+from ....fs import long_paths
 from ....fs.attributes import SECTOR_BYTES
 from ....fs.coverage import NotCovered, json_keys
 from ....fs.escapes import on_one_line
@@ -51,6 +52,7 @@ class PathUsage(NamedTuple):
     help="Print sizes in bytes, not in units such as MiB.",
 )
 @json_option
+@long_paths.walking()
 def du(paths: tuple[str, ...], depth: int, in_bytes: bool, as_json: bool) -> None:
     """Show the space usage and the numbers of files and directories below each PATH.
 
@@ -83,12 +85,15 @@ def _measure(path: str, depth: int) -> Iterator[PathUsage | NotCovered | Failure
     """Yield the usage of a path, then of its subdirectories in name order. The referrals
     below the path are named once."""
     top = path
+    devices: set[int] = set()
     pending = [(path, depth)]
     while pending:
         path, depth = pending.pop()
         try:
-            status = os.stat(path)
-            mount_of(os.path.realpath(path))
+            status = long_paths.call(os.stat, path)
+            if status.st_dev not in devices:
+                mount_of(os.path.realpath(path))
+                devices.add(status.st_dev)
             if not stat.S_ISDIR(status.st_mode):
                 yield PathUsage(path, status.st_blocks * SECTOR_BYTES, status.st_size, 1, 0, True)
                 continue
@@ -108,7 +113,7 @@ def _measure(path: str, depth: int) -> Iterator[PathUsage | NotCovered | Failure
 
 
 def _usage_of_directory(path: str) -> tuple[PathUsage, bool]:
-    values = json.loads(os.getxattr(path, SUMMARY))
+    values = json.loads(long_paths.call(os.getxattr, path, SUMMARY))
     if "error" in values:
         raise Failure(Exit.FAILURE, f"{path}: {values['error']}")
     return PathUsage(path, *(values[field] for field in PathUsage._fields[1:])), bool(
@@ -117,8 +122,12 @@ def _usage_of_directory(path: str) -> tuple[PathUsage, bool]:
 
 
 def _subdirectories(path: str) -> list[str]:
-    with os.scandir(path) as entries:
-        return [entry.path for entry in entries if entry.is_dir(follow_symlinks=False)]
+    with long_paths.shortened(path) as (short,), os.scandir(short) as entries:
+        return [
+            os.path.join(path, entry.name)
+            for entry in entries
+            if entry.is_dir(follow_symlinks=False)
+        ]
 
 
 def _row(usage: PathUsage, in_bytes: bool) -> list[str]:

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import click
 
+from ....fs import long_paths
 from ....fs.escapes import on_one_line
 from ....fs.process.quantities import format_size
 from ....fs.replicated_limits import SCHEDULED_MAX
@@ -202,6 +203,7 @@ def keep(path: Path, hourly: int | None, daily: int | None) -> None:
 @snapshot.command()
 @_path
 @click.argument("name", metavar="NAME")
+@long_paths.walking()
 def restore(path: Path, name: str) -> None:
     """Restore a directory tree to the state of a snapshot.
 

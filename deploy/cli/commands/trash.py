@@ -8,6 +8,7 @@ from pathlib import Path
 
 import click
 
+from ....fs import long_paths
 from ....fs.escapes import on_one_line
 from ....fs.process.quantities import format_size
 from ...admin.leader.paths import shown
@@ -35,6 +36,7 @@ def trash() -> None:
 @trash.command("list")
 @_path
 @click.option("--json", "as_json", is_flag=True, help="Print the list as JSON.")
+@long_paths.walking()
 def list_(path: Path, as_json: bool) -> None:
     """List the files that were deleted or replaced at or below PATH, oldest first.
 
@@ -75,6 +77,7 @@ def list_(path: Path, as_json: bool) -> None:
     help="Restore the latest version of every deleted file and directory at or below PATH."
     " Cannot be combined with --within.",
 )
+@long_paths.walking()
 def restore(path: Path, target: Path | None, within_ms: int | None, everything: bool) -> None:
     """Undo the last deletion at PATH: restore the file or tree that one process removed.
 
@@ -108,6 +111,7 @@ def restore(path: Path, target: Path | None, within_ms: int | None, everything: 
 
 @trash.command()
 @_path
+@long_paths.walking()
 def empty(path: Path) -> None:
     """Permanently purge everything that was deleted at or below PATH.
 

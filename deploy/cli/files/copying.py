@@ -10,7 +10,7 @@ from ....client.api.file_system import FileSystem
 from ....client.api.permissions import current_caller
 from ....client.api.pieces import read_pieces, sparse_pieces, write_pieces
 from ....client.api.results import Stat, identity_of
-from ....client.api.stores import STANDARD_INPUT, Status, StorePath, replacing
+from ....client.api.stores import STANDARD_INPUT, Status, StorePath, prepare_for_trees, replacing
 from ....client.fuse.st_ino import member_inode_of, st_ino_of
 from ...terminal.exits import Exit, Failure
 from .file_command import FileCommand
@@ -34,6 +34,9 @@ class Copier:
 
     def copy_all(self, sources: list[StorePath], destination: StorePath) -> None:
         """Copy one source to a new name, or any number into a directory."""
+        for place in (*sources, destination):
+            if isinstance(place.store, FileSystem):
+                prepare_for_trees(place.store)
         with self._command.about(destination):
             found = destination.status()
         is_into = found is not None and stat.S_ISDIR(found.st_mode)
