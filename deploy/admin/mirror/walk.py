@@ -27,6 +27,7 @@ SOURCE = Path("source")
 """The top of the source among the paths of the copier. That of the target is TOP."""
 LISTED_PER_LOOKUP = 8
 """A lookup costs about as much as this many entries of a listing."""
+ANCESTORS_MAX = 16_384
 
 _FIELDS = {
     "mode": "permissions",
@@ -80,6 +81,10 @@ class Walk:
         self.source_volumes: dict[int, str] = {}
         self.target_volumes: dict[int, str] = {}
         self._meter = meter
+        self._ancestors: dict[tuple[Path, bytes], Attributes] = {}
+        """The directories above the entries of this stage, so that a batch need not look up its
+        whole path. Only their inode numbers are current. A stage removes a directory only after
+        all entries below it."""
 
     def add(self, path: bytes, is_deep: bool) -> None:
         """Include a path, or a whole tree."""
@@ -100,7 +105,10 @@ class Walk:
         if stage is TreePass.VISIT:
             self.source_volumes = await self.source.other_volumes()
             self.target_volumes = await self.target.other_volumes()
+        self._ancestors.clear()
         while batch := self.worklist.take(stage):
+            if len(self._ancestors) > ANCESTORS_MAX:
+                self._ancestors.clear()
             self.paths = self._new_paths()
             await self.paths.add_top(SOURCE, self.source.inode(self.source.root))
             await self.paths.add_top(TOP, self.target.inode(self.target.root))
@@ -131,13 +139,22 @@ class Walk:
         )
         return found
 
-    async def _find(self, at: Path, path: bytes, volumes: dict[int, str]) -> Attributes | None:
+    async def _find(self, top: Path, path: bytes, volumes: dict[int, str]) -> Attributes | None:
+        above = path.rpartition(b"/")[0]
+        while above and (top, above) not in self._ancestors:
+            above = above.rpartition(b"/")[0]
+        at = top / relative(above)
+        if above and self.paths.peek(at) is None:
+            self.paths.remember(at, self._ancestors[top, above])
         found = await self.paths.known(at)
-        for name in relative(path).parts:
+        for name in path[len(above) :].split(b"/")[1:]:
             if found.inode in volumes:
                 return None
+            if is_directory(found):
+                self._ancestors[top, above] = found
+            above += b"/" + name
             try:
-                found = await self.paths.known(at := at / name)
+                found = await self.paths.known(at := at / os.fsdecode(name))
             except TideError as error:
                 if error.code not in NO_SUCH_PATH:
                     raise
