@@ -58,7 +58,7 @@ class LocalStore:
         or pipe, such as /dev/null, is written in place."""
         old = StorePath(self, path).status()
         if old is not None and not stat.S_ISREG(old.st_mode):
-            with call(open, path, "wb") as device:
+            with shortened(path) as (short,), open(short, "wb") as device:
                 yield device
             return
         if old is not None and not call(os.access, path, os.W_OK):

@@ -19,6 +19,7 @@ from ....client.feed.reader import check_cursor, open_feed
 from ....client.fuse import mountinfo
 from ....client.fuse.st_ino import inode_of
 from ....client.mount.snapshot_xattr import snapshot_shown
+from ....fs import long_paths
 from ....fs.attributes import Kind, referral_epoch
 from ....fs.coverage import NotCovered, has_files, not_covered, referrals_in
 from ....fs.errors import Code, TideError
@@ -89,7 +90,7 @@ def watch_source(source: str, wanted: Wanted, follow: Follow) -> None:
 def watch_mounted(wanted: Wanted, follow: Follow) -> None:
     """Run ``follow`` on a path in a mount."""
     try:
-        is_directory = stat.S_ISDIR(os.stat(wanted.path).st_mode)
+        is_directory = stat.S_ISDIR(long_paths.call(os.stat, wanted.path).st_mode)
         real = os.path.realpath(wanted.path)
         point, inside = mount_of(real)
         root = inode_of(os.stat(point).st_ino)
@@ -231,7 +232,7 @@ class _RelayedReader:
 
 async def _watch_relayed(directory: str, name: bytes, wanted: Wanted, follow: Follow) -> None:
     try:
-        descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+        descriptor = long_paths.call(os.open, directory, os.O_RDONLY | os.O_DIRECTORY)
     except OSError as error:
         raise Failure(Exit.MISSING_PREREQUISITE, f"{directory}: {error.strerror}") from None
     recursive = wanted.recursive and not name

@@ -143,7 +143,11 @@ class MountFiles:
             call(os.mknod, path, like.st_mode, like.st_rdev)
         else:
             os.close(call(os.open, path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
-            with call(open, source, "rb") as old, call(open, path, "r+b") as new:
+            with (
+                shortened(source, path) as (read, written),
+                open(read, "rb") as old,
+                open(written, "r+b") as new,
+            ):
                 _copy_data(old, new)
                 if durable:
                     os.fsync(new.fileno())

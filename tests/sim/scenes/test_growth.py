@@ -11,6 +11,7 @@ from itertools import pairwise
 import pytest
 import trio
 from tidefs.client.cache.dentries import DentryCache
+from tidefs.client.modlog import tails
 from tidefs.client.vfs import metadata
 from tidefs.client.vfs.interface import LockRange
 from tidefs.fs.errors import TideError
@@ -19,6 +20,7 @@ from tidefs.fs.limits import BUFFERED_DELETION_DEPTH_MAX, INLINE_MAX_BYTES, LOCK
 from tidefs.fs.messages.quotas import OwnerKind, SetQuota
 from tidefs.fs.messages.snapshots import CreateSnapshot, SetTrash
 from tidefs.fs.messages.trash import INDEX_XATTR
+from tidefs.fs.rpc.frames import FrameReader
 from tidefs.metaserver.service import size_propagation
 from tidefs.metaserver.state.locks.table import Locks
 from tidefs.metaserver.state.snapshots import reach
@@ -30,6 +32,8 @@ from tidefs.tests.sim.scenes.synced_files import PATH, synced_file
 
 GROWTH_MAX = 20
 """Linear growth is 10, and quadratic growth 100."""
+SPLIT_FRAMES = FrameReader._frames.__qualname__
+"""It runs only if frames happen to arrive together."""
 
 
 def lines_of(scene, size, **arguments):
@@ -56,6 +60,7 @@ def check_linear(scene, size, **arguments):
             (step, function): (few[step][function], count)
             for function, count in lines.items()
             if count > max(GROWTH_MAX * few[step][function], negligible)
+            and function != SPLIT_FRAMES
         }
     assert not excessive, "\n".join(map(str, excessive.items()))
 
@@ -290,6 +295,7 @@ async def appenders(stage, size, counted, mode, syncs, is_one_file, at_once):
         ("nfs", True, True, True),
     ],
 )
-def test_appenders(mode, syncs, is_one_file, at_once):
+def test_appenders(monkeypatch, mode, syncs, is_one_file, at_once):
     """The files have chunks. A small file costs less, and its move to a chunk more."""
+    monkeypatch.setattr(tails, "OPEN_TAILS_PER_SESSION_MAX", 4)  # an fsync examines each tail
     check_linear(appenders, 10, mode=mode, syncs=syncs, is_one_file=is_one_file, at_once=at_once)
