@@ -32,6 +32,7 @@ from tidefs.tests.sim.scenes.synced_files import PATH, synced_file
 
 GROWTH_MAX = 20
 """Linear growth is 10, and quadratic growth 100."""
+TOTAL_GROWTH_MAX = 14
 SPLIT_FRAMES = FrameReader._frames.__qualname__
 """It runs only if frames happen to arrive together."""
 
@@ -50,12 +51,14 @@ def lines_of(scene, size, **arguments):
 
 
 def check_linear(scene, size, **arguments):
-    """Each function is checked alone: in the total, a small quadratic term would go unnoticed."""
+    """Each function is also checked alone: in the total, a small quadratic term would go unnoticed."""
     few, many = lines_of(scene, size, **arguments), lines_of(scene, 10 * size, **arguments)
     negligible = (10 * size) ** 2 / 4  # half of a loop over all earlier elements
     excessive = {}
     for step, lines in many.items():
         print(f"{step}: {few[step].total():,} and {lines.total():,} lines")  # noqa: T201
+        if lines.total() > TOTAL_GROWTH_MAX * few[step].total():
+            excessive[step, "total"] = few[step].total(), lines.total()
         excessive |= {
             (step, function): (few[step][function], count)
             for function, count in lines.items()
