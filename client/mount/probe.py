@@ -21,8 +21,12 @@ KILLED_WAIT_S = 0.2
 _PROBED_XATTR = "user.tidefs.mode"
 _READ_XATTR = """
 import os, sys
+path = os.fsencode(sys.argv[1])
 try:
-    sys.stdout.buffer.write(b"0 " + os.getxattr(*sys.argv[1:]))
+    while len(path) > 4_000 and (cut := path.rfind(b"/", 0, 4_000)) > 2:  # near PATH_MAX
+        os.chdir(path[:cut])
+        path = b"." + path[cut:]
+    sys.stdout.buffer.write(b"0 " + os.getxattr(path, sys.argv[2]))
 except OSError as error:
     sys.stdout.buffer.write(b"%d " % error.errno)
 """

@@ -3,11 +3,11 @@ are longer than PATH_MAX and not UTF-8."""
 
 import json
 import os
-import shlex
 import subprocess
 import sys
 from contextlib import contextmanager
 from itertools import count
+from pathlib import Path
 from urllib.parse import quote
 
 import pytest
@@ -71,7 +71,6 @@ class Site:
             os.symlink("file", "link")
             write("file", "old")
             os.setxattr("file", "user.colour", b"blue")
-            os.utime("file", (0, 0))
         admin.create_snapshot(self.source, self.path, "then")
 
     def call(self, *arguments):
@@ -226,7 +225,7 @@ def dashboard(site):
 def second_cluster(site):
     other = LiveCluster(site.source.with_name(f"second-{site.volume}")).start()
     yield other
-    check(other.mount(f"mnt-{site.volume}") / site.volume / "top")
+    check(other.mount(f"mnt-{site.volume}", "--volume", site.volume) / "top")
 
 
 def mirror(site):
@@ -236,15 +235,13 @@ def mirror(site):
 
 
 def backup(site):
-    copy = *TIDEFS, "cp", "-r"
+    copy = sys.executable, Path(__file__).with_name("copy_deep_tree.py")
     saved = site.scratch / "{part}"
     site.call("backup", "run", site.source, "--", *copy, ".", saved)
     check(site.scratch / f"volume-{site.volume}" / "top")
-    # ``tidefs cp`` does not retain mtimes, and cp(1) fails on such a tree.
-    dated = f"{shlex.join(copy)} {saved}/. . && find . -type f -execdir touch -d @0 {{}} +"
     manifest = site.scratch / "manifest" / "manifest.json"
     with second_cluster(site) as other:
-        site.call("backup", "restore-files", manifest, other.directory, "--", "sh", "-c", dated)
+        site.call("backup", "restore-files", manifest, other.directory, "--", *copy, saved, ".")
 
 
 @pytest.fixture(scope="module")
