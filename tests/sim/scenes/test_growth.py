@@ -51,7 +51,7 @@ def lines_of(scene, size, **arguments):
 
 
 def check_linear(scene, size, **arguments):
-    """Each function is also checked alone: in the total, a small quadratic term would go unnoticed."""
+    """Each function is also checked alone: the total would hide a small quadratic term."""
     few, many = lines_of(scene, size, **arguments), lines_of(scene, 10 * size, **arguments)
     negligible = (10 * size) ** 2 / 4  # half of a loop over all earlier elements
     excessive = {}
