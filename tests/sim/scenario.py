@@ -110,6 +110,8 @@ class Scenario:
         self._history = History()
         self._ledger = Ledger(clocks_jump="jump_clock" in options.faults)
         self.excuses = ExcuseLedger()
+        self.damaged: dict[tuple[str, int], float] = {}
+        """See ``Conditions``."""
         self.ended_s = 0.0
         self.explains = True
         """Whether to search for a minimal counterexample, which can cost more than the run."""
@@ -129,6 +131,7 @@ class Scenario:
         )
         mode = mode_named(self._options.mode)
         cluster.conditions.excuses = self.excuses
+        cluster.conditions.damaged = self.damaged
         cluster.conditions.has_sessions = mode.session_semantics
         cluster.conditions.works_without_servers = mode.disconnects
         for server in cluster.servers():

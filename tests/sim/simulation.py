@@ -124,8 +124,15 @@ def simulate(seed: int, how: How, copy_to: IO[str] | None = None) -> Outcome:
         violation = _in_words(error)
     finally:
         root.removeHandler(log)
-    if not violation and log.errors:
-        violation = "the log has an error: " + log.errors[0]
+    # A server logs an error when it gives up a chunk file that the nemesis has damaged.
+    expected = tuple(
+        f"chunk {handle:016x}{what}"
+        for _, handle in scenario.damaged
+        for what in (" is lost: its file", ": the header of its file is damaged")
+    )
+    errors = [error for error in log.errors if not error.startswith(expected)]
+    if not violation and errors:
+        violation = "the log has an error: " + errors[0]
     return Outcome(
         seed=seed,
         digest=trace.digest(),

@@ -266,7 +266,7 @@ class Nemesis(OutageFaults, ChunkDiskFaults, MetaDiskFaults, CacheDiskFaults):
         offset, bit = self._random.randrange(len(data)), self._random.randrange(8)
         self._note(f"flip {server.host} {path} {offset}.{bit}")
         self._rotten.add(path)
-        self._cluster.conditions.flipped_bits[server.host, handle_of(path)] = trio.current_time()
+        self._cluster.conditions.damaged[server.host, handle_of(path)] = trio.current_time()
         assert server.data_start is not None
         server.disk.flip_bit(path, server.data_start + offset, bit)
 

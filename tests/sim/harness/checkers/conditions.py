@@ -83,7 +83,7 @@ class Conditions:
     their buffered changes."""
     failed_files: Periods = field(default_factory=Periods)
     """Failed write-backs in file caches. The subject is the host and the inode."""
-    flipped_bits: dict[tuple[str, int], float] = field(default_factory=dict)
+    damaged: dict[tuple[str, int], float] = field(default_factory=dict)
     """When a replica was damaged, by its host and the handle of the chunk."""
 
     def excuse(self, error: TideError, *, data: bool) -> bool:

@@ -10,7 +10,7 @@ LACK_OF_SPACE = Excuse(
 )
 DAMAGED_REPLICA = Excuse(
     "damaged-replica",
-    "a direct read of the replica with a flipped bit fails",
+    "a direct read of a replica fails whose file was damaged",
     "spec/guarantees.md#file-data",
 )
 FAILED_CACHE = Excuse(

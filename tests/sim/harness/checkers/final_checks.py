@@ -183,10 +183,10 @@ class Inspector:
                 _, payload = await peer.exchange(asked)
             except TideError as error:
                 conditions = self._cluster.conditions
-                flipped_s = conditions.flipped_bits.get((replica.host, place.handle))
-                if error.code is not Code.BAD_CHECKSUM or flipped_s is None:
+                damaged_s = conditions.damaged.get((replica.host, place.handle))
+                if error.code is not Code.BAD_CHECKSUM or damaged_s is None:
                     raise
-                scope = Scope(name, replica.host, flipped_s, trio.current_time())
+                scope = Scope(name, replica.host, damaged_s, trio.current_time())
                 conditions.excuses.use(DAMAGED_REPLICA, scope)
                 self._rot_was_met = True
                 continue
