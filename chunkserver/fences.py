@@ -86,9 +86,8 @@ async def load_term_fence(files: ServerFiles) -> TermFence:
     try:
         return TermFence(files, await files.read_highest(TERM) or 0)
     except TideError as error:
-        if error.code is not Code.CORRUPT:
-            raise
-        log.warning("%s: leaders of any term are accepted", error.detail)
+        # A member answers a registration only while it knows that no other leads.
+        log.warning("%s: the term is taken from the next registration", error.detail)
         return TermFence(files)
 
 
@@ -96,7 +95,7 @@ class WriteFloor:
     """The write floor of one chunkserver."""
 
     def __init__(self, files: ServerFiles, version: int | None = None) -> None:
-        """``version`` is None if the chunkserver has never registered with a leader."""
+        """``version`` is None if no floor is stored."""
         self._files = files
         self._version = version
         self._last_contact_s = float("-inf")
@@ -158,5 +157,10 @@ def in_snapshot(handle: int, version: int) -> TideError:
 
 
 async def load_write_floor(files: ServerFiles) -> WriteFloor:
-    """Return the highest stored floor. Raises CORRUPT if it cannot be read."""
-    return WriteFloor(files, await files.read_highest(FLOOR))
+    """Return the highest stored floor. A lost one is harmless: a server with replicas serves no
+    client before its registration, which sets the floor."""
+    try:
+        return WriteFloor(files, await files.read_highest(FLOOR))
+    except TideError as error:
+        log.warning("%s: the write floor is taken from the next registration", error.detail)
+        return WriteFloor(files)

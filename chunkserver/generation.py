@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 import trio
 
-from ..fs.errors import Code, TideError
+from ..fs.errors import TideError
 from ..fs.limits import GENERATION_MS
 from ..fs.messages.chunk import EndVerification, ReplicaDigest, VerifyReplicas
 from ..fs.rpc.peer import Peer
@@ -28,9 +28,9 @@ log = logging.getLogger(__name__)
 class Generation:
     """The generation of one chunkserver. ``number`` may be reported to the leader."""
 
-    def __init__(self, files: ServerFiles, number: int) -> None:
+    def __init__(self, files: ServerFiles, number: int, *, is_empty: bool) -> None:
         self.number = number
-        self.is_confirmed = not number
+        self.is_confirmed = is_empty and not number
         """Whether the replicas may be served."""
         self._files = files
         self._written = trio.Event()
@@ -94,12 +94,11 @@ async def _digest(stores: Stores, handle: int, version: int) -> ReplicaDigest:
         return ReplicaDigest(handle, version, None)
 
 
-async def load_generation(files: ServerFiles) -> Generation:
+async def load_generation(files: ServerFiles, stores: Stores) -> Generation:
     """Return the highest stored generation. A missing or damaged one counts as the oldest."""
     try:
-        return Generation(files, await files.read_highest(GENERATION) or 0)
+        number = await files.read_highest(GENERATION) or 0
     except TideError as error:
-        if error.code is not Code.CORRUPT:
-            raise
-        log.warning("%s", error.detail)
-        return Generation(files, 0)
+        log.warning("%s: the replicas will be verified", error.detail)
+        number = 0
+    return Generation(files, number, is_empty=not any(disk.chunks for disk in stores.disks))

@@ -95,7 +95,7 @@ async def _serve(
     identity = disks.setup.identity
     fence = await load_term_fence(disks.files)
     floor = await load_write_floor(disks.files)
-    generation = await load_generation(disks.files)
+    generation = await load_generation(disks.files, disks.stores)
     administration = DiskAdministration(disks, lambda: fence.term, floor.set)
     store = disks.stores
     await administration.add_configured()

@@ -236,8 +236,8 @@ class Reporter:
             while (answer := await peer.call(request(self._generation.number))).later_generation:
                 await self._generation.catch_up(peer, self._store, answer.later_generation)
             await self._fence.accept(peer, answer.term)
-            self._generation.is_confirmed = True
             await self._floor.set(answer.floor)
+            self._generation.is_confirmed = True
             self._floor.confirm_leader()
         if self._capabilities is not None:
             self._capabilities.set_keys(answer.keys, answer.retired)
@@ -262,6 +262,8 @@ class Reporter:
                 listed = await self._report_all(peer, listed, pause_s)
                 next_listing_s = trio.current_time() + pause_s
                 self._reported_to = peer if listed is None else None
+                if listed is None:
+                    self._report_known_damage()
             await self._report_changes(peer)
             with trio.move_on_after(pause_s):
                 await self._pending.due.wait()
@@ -287,6 +289,12 @@ class Reporter:
                 await self._send_heartbeat(peer)
                 next_beat = trio.current_time() + pause_s
         return None if complete else listed.union(handles)
+
+    def _report_known_damage(self) -> None:
+        """The leader forgets damage at each registration, and ignores that of unlisted replicas."""
+        for disk in self._store.disks:
+            for damage in disk.store.table.damaged.values():
+                self._pending.requeue(ReportBad(damage.handle, damage.version, damage.offset))
 
     async def _report_disks(self, peer: Peer) -> None:
         if not self._disks.has_table:

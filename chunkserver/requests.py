@@ -215,7 +215,7 @@ class Service:
                 Code.INVALID,
                 f"{request.length} bytes at {request.offset} are not within a chunk",
             )
-        version = self._store.recent_version(request.handle, request.version)
+        version = self._store.served_version(request.handle, request.version)
         self._write_order.check_readable(request.handle, request.offset, request.length)
         data = self._store.read_nowait(request.handle, request.offset, request.length)
         if data is None:
@@ -226,11 +226,11 @@ class Service:
     async def _read_slowly(self, incoming: Incoming, request: ReadChunk) -> None:
         data = await self._store.read(request.handle, request.offset, request.length)
         self._write_order.check_readable(request.handle, request.offset, request.length)
-        version = self._store.recent_version(request.handle, request.version)
+        version = self._store.served_version(request.handle, request.version)
         incoming.reply(ChunkData(version, self._store.lost(request.handle)), [data])
 
     async def _locate(self, incoming: Incoming, request: LocateChunk) -> None:
-        self._store.recent_version(request.handle, request.version)
+        self._store.served_version(request.handle, request.version)
         async with self._store.loaded(request.handle) as chunk:
             path = f"{self._store.of(request.handle).path}/{chunk.path}"
             found = ChunkFile(path, DATA_START, chunk.length)
@@ -297,13 +297,13 @@ class Service:
         incoming.reply(Done())
 
     async def _get_fingerprints(self, incoming: Incoming, request: GetFingerprints) -> None:
-        self._store.recent_version(request.handle, request.version)
+        self._store.served_version(request.handle, request.version)
         async with self._fingerprintings:
             segments = await fingerprints(self._store, request)
         incoming.reply(Done(), [pack_segments(segments)])
 
     async def _get_chunk_ranges(self, incoming: Incoming, request: GetChunkRanges) -> None:
-        self._store.recent_version(request.handle, request.version)
+        self._store.served_version(request.handle, request.version)
         incoming.reply(ChunkRanges(await stored_ranges(self._store, request.handle)))
 
     # --- chunks --------------------------------------------------------------------------------
@@ -325,7 +325,7 @@ class Service:
             self._on_chunk_changed(request.handle)
 
     async def _get_block_sums(self, incoming: Incoming, request: GetBlockSums) -> None:
-        version = self._store.recent_version(request.handle, request.version)
+        version = self._store.served_version(request.handle, request.version)
         if version != request.version:
             raise stale_version(request.handle, version, f"{request.version:x}")
         # Once the lock is held, all writes at older versions are complete.
@@ -347,7 +347,7 @@ class Service:
             return ChunkDigest(digest_of(chunk.sums), newest)
 
     async def _get_synced_end(self, request: GetSyncedEnd) -> ChunkEnd:
-        self._store.recent_version(request.handle, request.version)
+        self._store.served_version(request.handle, request.version)
         async with self._store.using(request.handle) as store:
             return ChunkEnd(await store.synced_end(request.handle))
 

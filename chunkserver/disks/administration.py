@@ -33,6 +33,7 @@ from ..storage.journal_format import JOURNAL
 from ..storage.receipts import RECEIPTS
 from ..storage.recovery import BOOT
 from ..storage.scrub import SCRUB
+from ..storage.watermark import WATERMARK
 from .disk_set import DiskSet
 from .open_disk import OpenDisk
 from .server_files import FLOOR, GENERATION, TERM, read_number
@@ -366,8 +367,8 @@ class DiskAdministration:
         """Empty the directory of a removed disk. After an interruption, it can be added again."""
         disk = self._disks.disk_at(record.path)
         try:
-            files = BALLAST, TABLE, TERM, FLOOR, GENERATION, BOOT, RECEIPTS, INDEX, SCRUB, IDENTITY
-            for name in (*files, JOURNAL, INCOMING, CHUNKS, LOCK):
+            files = BALLAST, TABLE, TERM, FLOOR, GENERATION, BOOT, RECEIPTS, INDEX, SCRUB, WATERMARK
+            for name in (*files, IDENTITY, JOURNAL, INCOMING, CHUNKS, LOCK):
                 if disk.exists(name):
                     await disk.remove_large(name)
                     await disk.sync_directory("")

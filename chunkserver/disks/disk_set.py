@@ -22,11 +22,16 @@ from ...fs.ports import Ports
 from ...fs.ports.directories import Directories, DirectoryLock
 from ...fs.ports.disk import Disk
 from ...fs.ports.replace_file import replace_file
-from ...fs.process.identity import read_identity
 from ...fs.rpc.handshake import Identity
 from ..storage.chunk import DamagedError
 from ..storage.chunk_table import IndexedChunk
-from ..storage.format import is_blank, missing_disk_message, open_directory
+from ..storage.format import (
+    beyond_repair,
+    check_identity,
+    is_blank,
+    missing_disk_message,
+    open_directory,
+)
 from ..storage.recovery import BOOT
 from ..storage.store import RunBlocking, Settings, Store
 from .mover import Mover
@@ -151,7 +156,8 @@ class DiskSet:
         if self.stores.disks:
             return
         if not self.has_table and self._last_error is not None:
-            raise self._last_error
+            error = self._last_error
+            raise beyond_repair(error, self.setup.data) if error.code is Code.CORRUPT else error
         causes = "; ".join(
             f"{self.path_of(record)}: {record.failure}" for record in self.table.disks
         )
@@ -210,7 +216,8 @@ class DiskSet:
         if self._has_run and is_blank(self.ports.disk):
             command = "tidefs chunkserver --config FILE --format"
             raise TideError(Code.FOREIGN_FOLDER, missing_disk_message(setup.data, command))
-        await read_identity(self.ports.disk, setup.identity, setup.data)  # an adopter may lock it
+        # Before the claim, because an adopter may have locked the directory.
+        await check_identity(self.ports.disk, setup.identity, setup.data)
         claim = None if setup.directories is None else setup.directories.claim(setup.data)
         try:
             await open_directory(self.ports.disk, setup.identity, setup.settings, setup.data)
@@ -284,8 +291,11 @@ class DiskSet:
         self, record: DiskRecord, label: Label, disk: Disk, claim: DirectoryLock | None
     ) -> OpenDisk:
         """Begin the recovery of a store; ``admit`` must follow."""
-        on_damage = self._observer.block_damaged
         settings = self.setup.settings._replace(server=label.creator)
+
+        def on_damage(damage: DamagedError) -> None:
+            if not opened.has_failed:  # the report of a failed disk covers all its replicas
+                self._observer.block_damaged(damage)
 
         def store_on(port: Disk) -> Store:
             clock = self.ports.clock
@@ -448,5 +458,5 @@ async def _keep_best(stores: Stores, handle: int) -> None:
             await stores.discard(disk, [(handle, entry.version)])
 
 
-def _rank(entry: IndexedChunk) -> tuple[int, bool]:
-    return entry.version, not entry.suspect
+def _rank(entry: IndexedChunk) -> tuple[int, bool, bool]:
+    return entry.version, not entry.suspect, entry.all_synced

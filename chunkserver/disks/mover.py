@@ -169,6 +169,7 @@ class Mover:
                 staged.replace(block, memoryview(data))
             staged.lost = chunk.lost
             staged.suspect = chunk.suspect
+            staged.all_synced = chunk.all_synced
             version = chunk.version
             staged.end = chunk.end
         try:

@@ -119,6 +119,18 @@ class Stores:
             raise stale_version(handle, entry.version, f"at least {version_min:x}")
         return entry.version
 
+    def served_version(self, handle: int, version_min: int) -> ChunkVersion:
+        """Like ``recent_version``, for whoever is about to give out data or checksums. Raises
+        UNAVAILABLE for a suspect replica: only the leader can tell that no other has newer data,
+        and it then gives this one a new version."""
+        entry = self.entry(handle)
+        if entry is None or entry.version < version_min:
+            return self.recent_version(handle, version_min)
+        if entry.suspect:
+            detail = f"chunk {handle:016x} may have lost writes, and waits for the leader"
+            raise TideError(Code.UNAVAILABLE, detail)
+        return entry.version
+
     def lost(self, handle: int) -> int:
         """Return the newest version at which a crash may have lost data of a chunk, or 0."""
         entry = self.entry(handle)
@@ -136,7 +148,7 @@ class Stores:
     def reports(self, handles: Iterable[int]) -> list[ChunkReport]:
         """Return reports for the leader on the existing chunks among ``handles``."""
         return [
-            ChunkReport(handle, entry.version, not entry.suspect)
+            ChunkReport(handle, entry.version, not entry.suspect, entry.all_synced)
             for handle in sorted(handles)
             if (entry := self.entry(handle)) is not None
         ]

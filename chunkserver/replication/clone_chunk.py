@@ -96,8 +96,8 @@ def readers(
     version: int,
     locations: list[ServerAddress],
 ) -> list[Read]:
-    """Return a reader for each listed replica, the local one first. An unlisted replica may have
-    lost data in a crash."""
+    """Return a reader for each listed replica, the local one first. An unlisted replica may be
+    stale."""
     return [
         partial(_read, store, handle, version)
         if location.server == server
@@ -107,7 +107,7 @@ def readers(
 
 
 async def _read(store: Stores, handle: int, version_min: int, offset: int, length: int) -> Buffer:
-    store.recent_version(handle, version_min)
+    store.served_version(handle, version_min)
     return await store.read(handle, offset, length)
 
 

@@ -166,9 +166,9 @@ async def _read_own(
 ) -> Piece:
     """Read from the local replica."""
     data = await store.read(handle, offset, length)
-    found = store.version(handle)
+    found = store.served_version(handle, version)
     if found != version:
-        raise stale_version(handle, found or 0, f"{version:x}")
+        raise stale_version(handle, found, f"{version:x}")
     return Piece(data, store.lost(handle))
 
 

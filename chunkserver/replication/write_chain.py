@@ -315,7 +315,12 @@ class WriteChain:
         version = request.version
         while write.done < len(write.extents):
             count, needed = store.write_nowait(
-                handle, version, write.extents, write.done, journal_first=journal_first
+                handle,
+                version,
+                write.extents,
+                write.done,
+                journal_first=journal_first,
+                is_synced=request.sync,
             )
             if not count:
                 return False

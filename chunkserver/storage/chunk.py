@@ -30,9 +30,13 @@ from ...fs.ids import ChunkHandle, ChunkVersion
 from ...fs.messages.chunk import SyncedEnd
 from ...fs.ports.disk import File
 from .chunk_format import DATA_START, Header, chunk_path, spans
+from .journal_format import Placed
 
 PARTIAL_BLOCKS_MAX = 2
 """A write covers at most two blocks partly."""
+
+NO_CONTENT_SUM = (1 << 64) - 1
+"""The checksum of a block whose content is unknown. Any content has it with a chance of 2**-64."""
 
 Extent: TypeAlias = tuple[int, memoryview]
 """An offset in the chunk, and the data to write there."""
@@ -41,7 +45,8 @@ PatchPlan: TypeAlias = tuple[int, memoryview, list[int]]
 
 
 class DamagedError(TideError):
-    """The block at ``offset`` does not match its checksum."""
+    """The block at ``offset`` is unreadable, or does not match its checksum. At HEADER_OFFSET, the
+    file is missing or its header is damaged."""
 
     def __init__(self, handle: int, version: int, offset: int) -> None:
         super().__init__(
@@ -120,6 +125,9 @@ class Chunk:
         self.dirty_mark: int | None = None
         """The journal record from which recovery learns that the chunk may have unsynced data."""
         self.create_record = 0  # the CREATE record: no write is acknowledged before it is synced
+        self.all_synced = False
+        """Whether the journal or the header states that all acknowledged writes are durable."""
+        self.unsynced_record = 0  # the record that ended ``all_synced``: like ``create_record``
         self._partial_blocks: dict[int, memoryview] = {}
         """The content of the most recent partially written blocks, oldest first."""
 
@@ -168,6 +176,7 @@ class Chunk:
             suspect=self.suspect,
             sums=sums,
             end=self.end,
+            all_synced=self.all_synced,
         )
 
     def check_not_lost(self, since: int) -> None:
@@ -225,7 +234,10 @@ class Chunk:
         first = offset // BLOCK_BYTES
         stop = blocks_below(end)
         start, want = self.extent(first, stop)
-        raw = file.read_nowait(DATA_START + start, want) if want else b""
+        try:
+            raw = file.read_nowait(DATA_START + start, want) if want else b""
+        except TideError:
+            return None  # ``read`` finds the unreadable block
         if raw is None or len(raw) < want:
             return None
         return self.verified(raw, first, stop)[offset - start : end - start]
@@ -240,10 +252,22 @@ class Chunk:
             stop = blocks_below(offset + length)
             start, want = self.extent(first, stop)
             generation = self.generation
-            raw = await file.read(DATA_START + start, want)
+            raw = await self._read_blocks(file, start, want)
             if generation == self.generation:
                 end = min(offset + length, self.length)
                 return self.verified(raw, first, blocks_below(end))[offset - start : end - start]
+
+    async def _read_blocks(self, file: File, start: int, length: int) -> bytes:
+        try:
+            return await file.read(DATA_START + start, length)
+        except TideError as error:
+            if length <= BLOCK_BYTES:
+                raise DamagedError(self.handle, self.version, start) from error
+        blocks = [
+            await self._read_blocks(file, span.block * BLOCK_BYTES, span.stop)
+            for span in spans(start, length)
+        ]
+        return b"".join(blocks)
 
     def extent(self, first: int, stop: int) -> tuple[int, int]:
         """Return the offset of blocks ``first`` to ``stop - 1``, and their length in the file."""
@@ -324,6 +348,16 @@ class Chunk:
         in_place = [(a, b) for a, b in ((offset, start), (stop, end)) if a < b]
         return WritePlan(offset, data, first, sums, (start, stop), recorded, in_place)
 
+    def placed(self, plan: WritePlan) -> Placed:
+        """The note for a planned write whose checksums no other journal record has."""
+        blocks = range(plan.first, plan.first + len(plan.sums))
+        overwrites = (
+            plan.offset % BLOCK_BYTES < self.unsynced.get(plan.first, 0)
+            or not self.unsynced.keys().isdisjoint(blocks[1:])
+            or not self.syncing.isdisjoint(blocks)
+        )
+        return Placed(plan.offset, len(plan.data), overwrites, plan.sums)
+
     def plan_patches(self, file: File, extents: Sequence[Extent]) -> list[PatchPlan]:
         """Plan the leading extents that ascend, are shorter than a block, and lie in *synced*
         blocks that are in memory. Databases write so. Each needs only a journal record, and then
@@ -390,8 +424,12 @@ class Chunk:
             expected = self.sums[block] if block < len(self.sums) else 0
             stored = min(self.length, self.file_length, base + BLOCK_BYTES) - base
             stored = max(stored, 0) if expected else 0
-            if stored and not file.read_into_nowait(content[:stored], DATA_START + base, following):
-                return 0
+            try:
+                at = DATA_START + base
+                if stored and not file.read_into_nowait(content[:stored], at, following):
+                    return 0
+            except TideError:
+                return 0  # ``preload`` finds out whether the block is unreadable
             content[stored:] = ZEROS[stored:]
             for patch in self.overlay.get(block, ()):
                 content[patch.start : patch.start + len(patch.data)] = patch.data
@@ -448,6 +486,12 @@ class Chunk:
         self.sums[block] = found
         if found:
             self.unsynced[block] = end
+
+    def add_lost_block(self, block: int) -> None:
+        """Add a block that recovery could not read or write. Every read of it finds it damaged."""
+        self.add_unsynced_block(block, self.sum_at(block) or NO_CONTENT_SUM, 0)
+        del self.unsynced[block]
+        self.length = max(self.length, block * BLOCK_BYTES + 1)
 
     def _forget_replaced(self, plan: WritePlan) -> None:
         """Forget the old content of blocks that were overwritten as a whole."""

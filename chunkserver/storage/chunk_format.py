@@ -38,6 +38,7 @@ HEADER_OFFSET = -DATA_START
 _CLEAN = 1
 _SUSPECT = 2
 _HAS_END = 4
+_ALL_SYNCED = 8
 
 
 def chunk_directory(handle: int) -> str:
@@ -104,6 +105,7 @@ class Header(NamedTuple):
     only. All records up to ``floor`` were applied to the file and durable. ``clean``: no block was
     unsynced. ``suspect``: the machine crashed while blocks were unsynced, and no new version has
     been granted since. ``lost``: the newest earlier version with such a crash, or 0.
+    ``all_synced``: no unsynced write was acknowledged; if ``suspect``, at the time of the crash.
 
     ``end`` has a slot apart from the other fields, which the files of release 0.5 lack. Its
     checksum covers those fields, so that a header is invalid unless both parts were written.
@@ -118,6 +120,7 @@ class Header(NamedTuple):
     suspect: bool
     sums: "array[int]"  # by block; 0 marks a hole
     end: SyncedEnd | None = None
+    all_synced: bool = False
 
     def pack(self) -> bytes:
         """Encode the header for a journal record."""
@@ -126,7 +129,7 @@ class Header(NamedTuple):
     def parts(self) -> dict[int, bytes]:
         """Encode the header for the chunk file: the bytes to write, by offset."""
         flags = (_CLEAN if self.clean else 0) | (_SUSPECT if self.suspect else 0)
-        flags |= 0 if self.end is None else _HAS_END
+        flags |= (0 if self.end is None else _HAS_END) | (_ALL_SYNCED if self.all_synced else 0)
         fields = (_MAGIC, self.handle, self.version, self.sequence, self.floor, self.lost)
         table = struct.pack(f"<{len(self.sums)}Q", *self.sums)
         unsealed = _HEADER.pack(*fields, flags, len(self.sums), 0)
@@ -166,4 +169,5 @@ def unpack_header(data: Buffer) -> Header | None:
         suspect=bool(flags & _SUSPECT),
         sums=array("Q", struct.unpack(f"<{count}Q", table)),
         end=synced_end,
+        all_synced=bool(flags & _ALL_SYNCED),
     )

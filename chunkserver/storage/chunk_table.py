@@ -4,6 +4,7 @@ An active chunk may be evicted, and its file closed, once the file is up to date
 records in the journal stays active until its next checkpoint.
 """
 
+import logging
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -13,13 +14,16 @@ import msgspec
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion
 from ...fs.ports.disk import Disk, File
-from .chunk import Chunk
-from .chunk_format import HEADER_MAX_BYTES, Header, chunk_path, unpack_header
+from .chunk import Chunk, DamagedError
+from .chunk_format import HEADER_MAX_BYTES, HEADER_OFFSET, Header, chunk_path, unpack_header
+from .directories import is_reachable
 
 FILES_MAX = 256
 ACTIVE_CHUNKS_MAX = 512
 EVICTION_CANDIDATES = 8
 """The most candidates that one eviction examines, which bounds its cost if none is evictable."""
+
+log = logging.getLogger(__name__)
 
 
 class IndexedChunk(msgspec.Struct, frozen=True, gc=False):
@@ -30,10 +34,12 @@ class IndexedChunk(msgspec.Struct, frozen=True, gc=False):
     lost: int
     """Like ``Header.lost``, but the current version if the chunk is suspect."""
     stored_bytes: int
+    all_synced: bool = False
+    """Like ``Header.all_synced``, but False unless the chunk is suspect."""
 
     def agrees_with(self, other: "IndexedChunk") -> bool:
         """Whether the leader would get the same report. The size is only an estimate."""
-        return (self.version, self.suspect, self.lost) == (other.version, other.suspect, other.lost)
+        return msgspec.structs.replace(self, stored_bytes=other.stored_bytes) == other
 
 
 class OpenFiles:
@@ -42,16 +48,22 @@ class OpenFiles:
     A file with unsynced data stays open, because only a process that has the file open is certain
     to learn of a write-back error (Linux, Documentation/filesystems/vfs.rst, "Handling errors
     during writeback"). ``is_settled`` returns whether a chunk is entirely on stable storage. With
-    more than ``count_max`` files, the process may run out of descriptors.
+    more than ``count_max`` files, the process may run out of descriptors. ``on_missing`` returns
+    the error for a file that has disappeared.
     """
 
     def __init__(
-        self, disk: Disk, is_settled: Callable[[ChunkHandle], bool], count_max: int
+        self,
+        disk: Disk,
+        is_settled: Callable[[ChunkHandle], bool],
+        on_missing: Callable[[ChunkHandle], TideError],
+        count_max: int,
     ) -> None:
         self.limit(count_max)
         self.are_too_many = False
         self._disk = disk
         self._is_settled = is_settled
+        self._on_missing = on_missing
         self._files: OrderedDict[ChunkHandle, File] = OrderedDict()
         self._used: dict[ChunkHandle, int] = {}
 
@@ -67,15 +79,20 @@ class OpenFiles:
 
     def is_missing(self, handle: ChunkHandle) -> bool:
         """Whether the directory lacks the file of a chunk. An open file remains readable."""
-        return not self._disk.exists(chunk_path(handle))
+        return not is_reachable(self._disk, chunk_path(handle))
 
     def get(self, handle: ChunkHandle, *, create: bool = False) -> File:
-        """Return the file of a chunk, valid until the next await. Raises NO_ENTRY if it is
-        missing."""
+        """Return the file of a chunk, valid until the next await. Raises the error of
+        ``on_missing``."""
         file = self._files.get(handle)
         if file is None:
             self.close_some(EVICTION_CANDIDATES)
-            file = self._files[handle] = self._disk.open(chunk_path(handle), create=create)
+            try:
+                file = self._files[handle] = self._disk.open(chunk_path(handle), create=create)
+            except TideError:
+                if create or not self.is_missing(handle):
+                    raise
+                raise self._on_missing(handle) from None
             self.are_too_many = len(self._files) > self.count_max
         else:
             self._files.move_to_end(handle)
@@ -127,8 +144,13 @@ class ChunkTable:
     into ``unsaved``. A save empties that table, except for chunks that are installing or not idle.
     """
 
-    def __init__(self, disk: Disk, files_max: int) -> None:
-        self.files = OpenFiles(disk, self.is_settled, files_max)
+    def __init__(
+        self, disk: Disk, files_max: int, on_damage: Callable[[DamagedError], None]
+    ) -> None:
+        self.files = OpenFiles(disk, self.is_settled, self.lose_file, files_max)
+        self.damaged: dict[int, DamagedError] = {}
+        """The first damage of each replica, until the replica is replaced or deleted."""
+        self._on_damage = on_damage
         self.index: dict[int, IndexedChunk] = {}
         self.unindexed: set[ChunkHandle] = set()
         """Chunks that may have a file, but whose header was not read yet."""
@@ -181,7 +203,8 @@ class ChunkTable:
 
     def update(self, chunk: Chunk) -> None:
         """Write the current state of an active chunk to the index."""
-        entry = IndexedChunk(chunk.version, chunk.suspect, chunk.lost_until_now, chunk.stored_bytes)
+        lost, all_synced = chunk.lost_until_now, chunk.suspect and chunk.all_synced
+        entry = IndexedChunk(chunk.version, chunk.suspect, lost, chunk.stored_bytes, all_synced)
         self.add(chunk.handle, entry)
 
     def remove(self, handle: ChunkHandle) -> None:
@@ -190,7 +213,34 @@ class ChunkTable:
         self.unverified.discard(handle)
         self.unsaved[handle] = None
         self._active.pop(handle, None)
+        self.damaged.pop(handle, None)
         self.files.close(handle)
+
+    # --- damage --------------------------------------------------------------------------------
+
+    def report(self, error: TideError) -> None:
+        """Have the replica replaced if ``error`` shows damage. All damage is reported here."""
+        if isinstance(error, DamagedError) and error.handle in self.index:
+            self.damaged.setdefault(
+                error.handle, DamagedError(error.handle, error.version, error.offset)
+            )
+            self._on_damage(error)
+
+    def lose_file(self, handle: ChunkHandle) -> TideError:
+        """Report that a file is missing or has no valid header. Return the error to raise."""
+        entry = self.index.get(handle)
+        if entry is None:
+            return TideError(Code.NO_CHUNK, f"chunk {handle:016x}")
+        damage = DamagedError(handle, entry.version, HEADER_OFFSET)
+        self.report(damage)
+        return damage
+
+    def fail(self, chunk: Chunk, error: TideError, offset: int = 0) -> None:
+        """Report that a change of a chunk's file has failed, which leaves its content unknown. The
+        chunk accepts no further change, and its records stay in the journal until it is replaced.
+        """
+        chunk.failure = error
+        self.report(DamagedError(chunk.handle, chunk.version, offset))
 
     # --- active chunks -------------------------------------------------------------------------
 
@@ -216,21 +266,21 @@ class ChunkTable:
     async def load(self, handle: int) -> Chunk:
         """Return the state of a chunk, reading it from the file if the chunk is not active.
 
-        Raises NO_CHUNK, or CORRUPT if the header was damaged or the file deleted since startup.
+        Raises NO_CHUNK, or DamagedError if the file is missing or has no valid header.
         """
         chunk = self.get(handle)
         if chunk is not None:
             return chunk
         known = ChunkHandle(handle)
         self._check_indexed(known)
-        if known not in self.files and self.files.is_missing(known):
-            raise TideError(Code.CORRUPT, f"chunk {handle:016x}: its file is missing")
         with self.files.using(known) as file:
-            data = await file.read(0, HEADER_MAX_BYTES)
+            header = await header_in(file, known)
             chunk = self.get(handle)
             if chunk is None:
                 self._check_indexed(known)
-                chunk = _from_header(known, file, unpack_header(data))
+                if header is None:
+                    raise self.lose_file(known)
+                chunk = _from_header(file, header)
                 self.activate(chunk)
         return chunk
 
@@ -253,10 +303,24 @@ class ChunkTable:
                 return
 
 
-def _from_header(handle: ChunkHandle, file: File, header: Header | None) -> Chunk:
-    if header is None or header.handle != handle:
-        raise TideError(Code.CORRUPT, f"chunk {handle:016x}: the header of its file is damaged")
-    chunk = Chunk(handle, header.version, header.sums)
+async def header_in(file: File, handle: ChunkHandle) -> Header | None:
+    """Return the header of a chunk file, or None if it is damaged or unreadable."""
+    header = unpack_header(await read_beginning(file) or b"")
+    return header if header is not None and header.handle == handle else None
+
+
+async def read_beginning(file: File) -> bytes | None:
+    """Return the part of a chunk file that has the header, or None if it is unreadable."""
+    try:
+        return await file.read(0, HEADER_MAX_BYTES)
+    except TideError as error:
+        log.warning("%s", error)
+        return None
+
+
+def _from_header(file: File, header: Header) -> Chunk:
+    chunk = Chunk(header.handle, header.version, header.sums)
+    chunk.all_synced = header.all_synced
     chunk.end = header.end
     chunk.lost = header.lost
     chunk.suspect = header.suspect

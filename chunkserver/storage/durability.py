@@ -12,7 +12,8 @@ effect of a kill.
 
 import logging
 from collections import defaultdict
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Generic, TypeVar
 
@@ -26,12 +27,21 @@ from ...fs.ports.clock import Clock
 from ...fs.ports.disk import Disk
 from ...fs.quick_lock import QuickLock
 from ...fs.rpc.wakeups import WakeupEvent
-from .chunk import Chunk, DamagedError
-from .chunk_format import DATA_START, Header, chunk_directory
+from .chunk import Chunk
+from .chunk_format import DATA_START, HEADER_OFFSET, Header, chunk_directory
 from .chunk_table import ChunkTable
 from .index_file import IndexFile
 from .journal import Journal
-from .journal_format import Kind, sync_body, write_body
+from .journal_format import (
+    ALL_SYNCED,
+    NOT_ALL_SYNCED,
+    NOTE,
+    Kind,
+    Placed,
+    placed_body,
+    sync_body,
+    write_body,
+)
 
 FLUSH_S = 5.0
 APPLY_AFTER_S = 0.5
@@ -56,7 +66,7 @@ log = logging.getLogger(__name__)
 
 
 class Checkpointer:
-    """Makes written data durable. ``on_damage`` is called if a chunk file cannot be synced."""
+    """Makes written data durable."""
 
     def __init__(
         self,
@@ -65,7 +75,6 @@ class Checkpointer:
         table: ChunkTable,
         journal: Journal,
         index_file: IndexFile,
-        on_damage: Callable[[DamagedError], None],
     ) -> None:
         self.overlay_bytes = 0
         self.jobs = Jobs()
@@ -79,7 +88,6 @@ class Checkpointer:
         self._table = table
         self._index_file = index_file
         self._trimming = trio.Lock()
-        self._on_damage = on_damage
         self._with_overlay: dict[int, Chunk] = {}
         self._unsynced_names = defaultdict[str, set[Chunk]](set)
         self._overlay_begun = WakeupEvent()
@@ -161,6 +169,8 @@ class Checkpointer:
         try:
             chunk.apply_overlay(self._table.files.get(chunk.handle), self.journal.synced)
         except TideError as error:
+            if error.code is not Code.NO_SPACE and chunk.failure is None:
+                self._table.fail(chunk, error, next(iter(chunk.overlay)) * BLOCK_BYTES)
             self._warn(chunk, error)
         count = before - chunk.overlay_bytes
         self.overlay_bytes -= count
@@ -182,6 +192,21 @@ class Checkpointer:
         """Wait until all earlier writes to the chunk are on stable storage."""
         await self.prepare_sync(chunk)
         await self.journal.wait_synced(chunk.newest_record)
+
+    def note_all_synced(self, chunk: Chunk) -> None:
+        """After a client's sync was prepared, state that a power loss cannot take any write that
+        was acknowledged. The leader then need not wait for the other replicas."""
+        is_current = chunk.all_synced or chunk.dirty_mark is None
+        if not (is_current or chunk.unsynced or chunk.syncing or chunk.suspect or chunk.deleted):
+            with suppress(TideError):  # the disk is full: the note is not needed for safety
+                chunk.record_appended(self.journal.append(NOTE, chunk.handle, [ALL_SYNCED]))
+                chunk.all_synced = True
+
+    def end_all_synced(self, chunk: Chunk) -> None:
+        """Withdraw that statement, before a write that will be acknowledged without a sync."""
+        chunk.unsynced_record = self.journal.append(NOTE, chunk.handle, [NOT_ALL_SYNCED])
+        chunk.record_appended(chunk.unsynced_record)
+        chunk.all_synced = False
 
     def sync_if_long(self, chunk: Chunk) -> None:
         """Sync a chunk in the background if it has much unsynced data."""
@@ -250,11 +275,11 @@ class Checkpointer:
             with self._table.files.using(chunk.handle) as file:
                 await file.sync()
                 await self._sync_name(chunk)
+            if self._table.files.is_missing(chunk.handle):  # an open file can still be synced
+                raise self._table.lose_file(chunk.handle)
         except TideError as error:
-            # The content of the file is unknown now, and a second sync would not report the error
-            # again. The records of the chunk stay in the journal until the chunk is replaced.
-            chunk.failure = error
-            self._on_damage(DamagedError(chunk.handle, chunk.version, 0))
+            # A second sync would not report the error again.
+            self._table.fail(chunk, error, HEADER_OFFSET if error.is_damaged else 0)
             raise
 
     def created(self, chunk: Chunk) -> None:
@@ -289,11 +314,22 @@ class Checkpointer:
         """
         await self.journal.wait_synced(chunk.newest_record)
         with self._table.files.using(chunk.handle) as file:
-            file.truncate(DATA_START + chunk.length)
+            with self._changing_file(chunk):
+                file.truncate(DATA_START + chunk.length)
             await self.sync_file(chunk)
         chunk.floor = chunk.newest_record
         await self._write_header(chunk, await self._journal_header(chunk))
         chunk.truncate_pending = False
+
+    @contextmanager
+    def _changing_file(self, chunk: Chunk) -> Iterator[None]:
+        """Report a file that cannot be changed although there is space, as with a bad sector."""
+        try:
+            yield
+        except TideError as error:
+            if error.code is not Code.NO_SPACE:
+                self._table.fail(chunk, error)
+            raise
 
     # --- checkpoint ----------------------------------------------------------------------------
 
@@ -320,8 +356,17 @@ class Checkpointer:
         chunk.oldest_after_header = 0
         if header.clean:
             chunk.dirty_mark = None
+        else:
+            self._place_again(chunk)
         await self.journal.wait_synced(sequence)
         return header
+
+    def _place_again(self, chunk: Chunk) -> None:
+        """Repeat the checksums of the unsynced blocks, whose notes a header makes obsolete."""
+        for block, end in chunk.unsynced.items():
+            note = Placed(block * BLOCK_BYTES, end, False, chunk.sums[block : block + 1])
+            chunk.record_appended(self.journal.append(NOTE, chunk.handle, placed_body(note)))
+            self.journal.watermark.set(self.journal.last)
 
     async def _write_header(self, chunk: Chunk, header: Header) -> None:
         """Write a journaled header in place, and sync the file. Requires the lock."""
@@ -329,8 +374,9 @@ class Checkpointer:
             self._apply(chunk)
             if any(patches[0].sequence < header.sequence for patches in chunk.overlay.values()):
                 return  # the patches did not fit in the file, so their records are still needed
-            for offset, part in header.parts().items():
-                file.write(offset, [part])
+            with self._changing_file(chunk):
+                for offset, part in header.parts().items():
+                    file.write(offset, [part])
             await self.sync_file(chunk)
         chunk.metadata_unsynced = False
         chunk.floor = header.sequence
@@ -493,6 +539,12 @@ class Jobs:
     @property
     def is_aborted(self) -> bool:
         return self._failure is not None
+
+    def start(self, work: Callable[[], Awaitable[object]]) -> None:
+        """Like ``run``, but ignore the outcome, and do not wait for it."""
+        assert self.nursery is not None, "the store is running"
+        with suppress(RuntimeError):  # the nursery has closed
+            self.nursery.start_soon(_Job(work).run)
 
     async def run(self, work: Callable[[], Awaitable[T]]) -> T:
         """Run ``work`` to completion, and return its result or raise its TideError."""

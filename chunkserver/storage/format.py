@@ -4,10 +4,17 @@ from collections.abc import Mapping
 
 from ...fs.errors import Code, TideError
 from ...fs.ports.disk import Disk
-from ...fs.process.identity import is_formatted, not_vacant, unexpected_names, write_identity_file
+from ...fs.process.identity import (
+    IDENTITY,
+    is_formatted,
+    not_vacant,
+    unexpected_names,
+    write_identity_file,
+)
 from ...fs.rpc.handshake import Identity
 from .chunk_format import CHUNKS, INCOMING, handle_of
 from .journal_format import JOURNAL
+from .recovery import BOOT
 from .store import Settings, make_directories
 
 
@@ -38,6 +45,28 @@ def missing_disk_message(directory: str, command: str) -> str:
         f"the chunkserver's data is missing from {directory}: mount its disk, and start the server"
         f" again. Only if the disk was replaced, run `{command}`"
     )
+
+
+def beyond_repair(error: TideError, directory: str) -> TideError:
+    """The error and remedy for a data directory whose journal or identity file is damaged."""
+    return TideError(
+        Code.CORRUPT,
+        f"{error.detail}. Restore {directory} from a backup. Or move its contents away, and run"
+        " `tidefs up DIR --format NAME` (without a cluster directory: `tidefs chunkserver --config"
+        " FILE --format`): the cluster then copies the chunks again from their other replicas",
+    )
+
+
+async def check_identity(disk: Disk, identity: Identity, directory: str) -> None:
+    """Like ``read_identity``, with a remedy if a store that was in use has lost the file."""
+    try:
+        was_used = disk.exists(JOURNAL) and disk.exists(BOOT)
+        if not await is_formatted(disk, identity, directory) and was_used:
+            raise TideError(Code.CORRUPT, f"{directory}/{IDENTITY} is missing")
+    except TideError as error:
+        if error.code in (Code.CORRUPT, Code.DEVICE_ERROR):
+            raise beyond_repair(error, directory) from None
+        raise
 
 
 def check_vacant(disk: Disk, directory: str) -> None:

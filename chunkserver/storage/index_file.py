@@ -179,6 +179,8 @@ class IndexFile:
             table.unsaved[handle] = None  # its final state is still to be saved
             return _ENTRY.pack(handle, 0, 0, 0, _Kind.UNINDEXED)
         entry = table.index.get(handle)
+        if entry is not None and entry.all_synced:  # only the header has that flag
+            return _ENTRY.pack(handle, 0, 0, 0, _Kind.UNINDEXED)
         if entry is None:
             kind = _Kind.UNINDEXED if handle in table.unindexed else _Kind.ABSENT
             return _ENTRY.pack(handle, 0, 0, 0, kind)

@@ -18,9 +18,10 @@ from ...fs.errors import TideError
 from ...fs.ids import ChunkHandle
 from ...fs.ports.disk import Disk
 from .chunk_format import DATA_START, DIRECTORIES, chunk_directory, chunk_path, handle_of
-from .chunk_table import ChunkTable, IndexedChunk
+from .chunk_table import ChunkTable, IndexedChunk, header_in
+from .directories import names_or_replace
 from .durability import Checkpointer
-from .recovery import Start, header_in, rebuild_chunk, save_page_cache_id
+from .recovery import Start, rebuild_chunk, save_page_cache_id
 
 READERS = 8
 START_WAIT_S = 1.0
@@ -55,7 +56,7 @@ class Inventory:
 
     async def start(self, nursery: trio.Nursery, found: Start) -> None:
         """Run in ``nursery``. Return when the inventory has ended, or after START_WAIT_S."""
-        self._crashed, ended = found.crashed, trio.Event()
+        self._crashed, ended = found.watermark is None, trio.Event()
 
         async def run() -> None:
             await self._index_all()
@@ -94,8 +95,7 @@ class Inventory:
             expected[handle % DIRECTORIES].add(handle)
         for number in range(DIRECTORIES):
             await trio.sleep(self._pause_s)
-            directory = chunk_directory(number)
-            names = self._disk.names(directory) if self._disk.exists(directory) else []
+            names = await names_or_replace(self._disk, chunk_directory(number))
             listed = {handle for handle in map(handle_of, names) if handle is not None}
             differing = listed.symmetric_difference(expected.pop(number, ()))
             for handle in sorted(differing):
@@ -149,7 +149,8 @@ class Inventory:
             return
         async with self._rebuilding:
             if handle in self._table.unindexed:
-                changed = await rebuild_chunk(self._disk, self._table, handle, [], crashed)
+                watermark = None if crashed else 0
+                changed = await rebuild_chunk(self._disk, self._table, handle, [], watermark)
                 for directory in sorted(changed):
                     await self._disk.sync_directory(directory)
                 self._rebuilt += 1
@@ -171,4 +172,5 @@ class Inventory:
         blocks = sum(1 for found in header.sums if found)
         stored_bytes = min(blocks * BLOCK_BYTES, max(file_bytes - DATA_START, 0))
         lost = header.version if header.suspect else header.lost
-        return IndexedChunk(header.version, header.suspect, lost, stored_bytes)
+        all_synced = header.suspect and header.all_synced
+        return IndexedChunk(header.version, header.suspect, lost, stored_bytes, all_synced)

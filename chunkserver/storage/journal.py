@@ -7,6 +7,8 @@ writes that arrive meanwhile share the next sync. Obsolete segments are removed.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import closing, suppress
+from itertools import pairwise
 
 import trio
 
@@ -18,15 +20,18 @@ from ...fs.ports.rounds import at_end_of_round
 from .journal_format import (
     JOURNAL,
     SEGMENT_START,
+    SUCCESSOR_OFFSET,
     Kind,
     SegmentHead,
     number_body,
     owner_of,
     pack_record,
     pack_segment_head,
+    pack_successor,
     segment_path,
 )
 from .journal_replay import JournalContents, Segment, read_journal
+from .watermark import Watermark
 
 Done = Callable[[TideError | None], None]
 """A completion callback. It is called once, with None on success or with the error."""
@@ -35,12 +40,13 @@ Done = Callable[[TideError | None], None]
 class _OpenSegment:
     """An open segment file. Records are appended to the last segment."""
 
-    __slots__ = ("end", "file", "first", "zeros")
+    __slots__ = ("end", "file", "first", "names_successor", "zeros")
 
     def __init__(self, first: int, file: File, end: int) -> None:
         self.first = first
         self.file = file
         self.end = end
+        self.names_successor = False
         self.zeros = ZerosAhead(file)
 
 
@@ -56,6 +62,7 @@ class Journal:
         self.last = 0
         self.synced = 0
         self.size_bytes = 0
+        self.watermark = Watermark(disk)
         self._disk = disk
         self._owner = owner_of(server)
         self._segment_bytes = segment_bytes
@@ -79,11 +86,12 @@ class Journal:
 
     async def read(self) -> JournalContents:
         """Read the journal, and prepare to append after its last valid record. Raises CORRUPT."""
-        found: list[Segment] = []
-        for name in self._disk.names(JOURNAL):
-            file = self._disk.open(f"{JOURNAL}/{name}")
-            found.append(Segment(int(name, 16), memoryview(await file.read(0, file.size()))))
-            file.close()
+        try:
+            found = [await self._read_segment(name) for name in self._disk.names(JOURNAL)]
+        except TideError as error:
+            if error.code is Code.ACCESS_DENIED:
+                raise
+            raise TideError(Code.CORRUPT, f"the journal cannot be read: {error.detail}") from None
         history = read_journal(found, self._owner)
         for first in history.unused:
             self._disk.remove(segment_path(first))
@@ -98,6 +106,14 @@ class Journal:
         self._rewrite_unsynced(history, kept)
         await self._sync_recovered()
         return history
+
+    async def _read_segment(self, name: str) -> Segment:
+        with closing(self._disk.open(f"{JOURNAL}/{name}")) as file:
+            # An error that the last process has left would fail the first sync. It is harmless:
+            # the unsynced records are written again, and the watermark shows if any are missing.
+            with suppress(TideError):
+                file.check_write_back()
+            return Segment(int(name, 16), memoryview(await file.read(0, file.size())))
 
     def _rewrite_unsynced(self, history: JournalContents, found: list[Segment]) -> None:
         """Rewrite the records that no later record declares synced.
@@ -269,6 +285,7 @@ class Journal:
         target = self.last
         segments = self._unsynced
         names = self._directory_unsynced
+        continued = list(pairwise(self._segments)) if names else []
         self._directory_unsynced = False
         self._unsynced = []
         self._unsynced_bytes = 0
@@ -279,6 +296,8 @@ class Journal:
                     await segment.file.sync()
             if names:
                 await self._disk.sync_directory(JOURNAL)
+            for segment, successor in continued:
+                await _name_successor(segment, successor)
         except TideError as error:
             self._failed(error)
             raise
@@ -301,6 +320,7 @@ class Journal:
 
     async def trim(self, dead: int) -> None:
         """Remove the segments whose records are all below ``dead``."""
+        self.watermark.set(self.last)  # the next start reads it as at least ``dead - 1``
         await self.wait_synced(self.append(Kind.TRIM, 0, [number_body(dead)]))
         self.dead = max(self.dead, dead)
         while self.trimmable(dead):
@@ -316,5 +336,15 @@ class Journal:
 
     def close(self) -> None:
         """Close the files."""
+        self.watermark.close()
         for segment in self._segments:
             segment.file.close()
+
+
+async def _name_successor(segment: _OpenSegment, successor: _OpenSegment) -> None:
+    """State that a durable segment follows. Without that, the loss of the newest segment file would
+    look like the end of the journal, and synced writes would be undone silently."""
+    if not segment.names_successor:
+        segment.file.write(SUCCESSOR_OFFSET, [pack_successor(successor.first)])
+        await segment.file.sync()
+        segment.names_successor = True

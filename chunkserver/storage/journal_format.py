@@ -34,7 +34,10 @@ _WRITE = struct.Struct("<QII")
 _ENTRY = struct.Struct("<IQ")
 _VERSION = struct.Struct("<QqQ")
 _NUMBER = struct.Struct("<Q")
-assert _SEGMENT.size <= SEGMENT_START
+_PLACED = struct.Struct("<II?7x")
+_SUCCESSOR = struct.Struct("<2Q")
+SUCCESSOR_OFFSET = _SEGMENT.size
+assert SUCCESSOR_OFFSET + _SUCCESSOR.size <= SEGMENT_START
 
 
 class Kind(IntEnum):
@@ -50,6 +53,17 @@ class Kind(IntEnum):
     END = 1 << 16 | HEADER
     """Releases up to 0.5 read only the low 16 bits, and skip a HEADER record without a header. They
     would mistake an unknown kind for a torn end, and drop the synced records behind it."""
+
+
+NOTE = Kind.HEADER
+"""The kind of a *note*, whose body begins with one of the following magic numbers. Earlier releases
+skip it, since it has no header."""
+ALL_SYNCED = b"TFsynced"
+"""All earlier writes to the chunk are durable, and no later one is acknowledged before it is."""
+NOT_ALL_SYNCED = b"TFunsync"
+"""Ends the effect of ALL_SYNCED."""
+PLACED = b"TFplaced"
+"""See ``Placed``."""
 
 
 class Record(NamedTuple):
@@ -92,6 +106,17 @@ def unpack_segment_head(data: Buffer) -> SegmentHead | None:
     if magic != _SEGMENT_MAGIC or checksum(_SEGMENT.pack(magic, first, dead, 0)) != seal:
         return None
     return SegmentHead(first, dead)
+
+
+def pack_successor(first: int) -> bytes:
+    """Encode the field of a segment header which states that segment ``first`` is durable."""
+    return _SUCCESSOR.pack(first, checksum(_NUMBER.pack(first)))
+
+
+def unpack_successor(data: Buffer) -> int:
+    """Decode that field in a segment with a valid header. Return 0 if it is not set."""
+    first, seal = _SUCCESSOR.unpack_from(data, SUCCESSOR_OFFSET)
+    return int(first) if seal == checksum(_NUMBER.pack(first)) else 0
 
 
 # --- records -----------------------------------------------------------------------------------
@@ -172,6 +197,34 @@ def read_write(body: memoryview) -> Write:
     count = blocks_below(offset + length) - offset // BLOCK_BYTES
     sums = array("Q", struct.unpack_from(f"<{count}Q", body, _WRITE.size))
     return Write(version, offset, sums, body[_WRITE.size + 8 * count :])
+
+
+class Placed(NamedTuple):
+    """A note that precedes a write to blocks whose data is not in the journal: its offset and
+    length, and the checksums of its blocks afterwards. ``overwrites``: it replaces unsynced
+    data."""
+
+    offset: int
+    length: int
+    overwrites: bool
+    sums: "array[int]"
+
+
+def placed_body(note: Placed) -> list[Buffer]:
+    """The body of a ``Placed`` note."""
+    offset, length, overwrites, sums = note
+    return [
+        PLACED + struct.pack(f"{_PLACED.format}{len(sums)}Q", offset, length, overwrites, *sums)
+    ]
+
+
+def read_placed(body: memoryview) -> Placed:
+    """The content of a ``Placed`` note."""
+    offset, length, overwrites = _PLACED.unpack_from(body, len(PLACED))
+    table = body[len(PLACED) + _PLACED.size :]
+    return Placed(
+        offset, length, overwrites, array("Q", struct.unpack(f"<{len(table) // 8}Q", table))
+    )
 
 
 def sync_body(entries: Sequence[tuple[int, int]]) -> bytes:

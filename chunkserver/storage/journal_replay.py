@@ -14,13 +14,19 @@ from ...fs.chunk_blocks import BLOCK_BYTES, blocks_below
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion
 from ...fs.messages.chunk import SyncedEnd
-from .chunk_format import Header, unpack_header
+from .chunk_format import Header, spans, unpack_header
 from .journal_format import (
+    ALL_SYNCED,
+    NOT_ALL_SYNCED,
+    NOTE,
+    PLACED,
     SEGMENT_START,
     Kind,
+    Placed,
     Record,
     read_end,
     read_number,
+    read_placed,
     read_sync,
     read_version,
     read_write,
@@ -28,6 +34,7 @@ from .journal_format import (
     records_anywhere,
     segment_path,
     unpack_segment_head,
+    unpack_successor,
 )
 
 # --- the journal as a whole --------------------------------------------------------------------
@@ -95,6 +102,8 @@ def read_journal(segments: Sequence[Segment], owner: int) -> JournalContents:
     unused = [segment for segment in segments if segment.first not in used]
     if not last.first <= expected <= last.next:
         _raise_corrupt(last.first, dead)
+    if successor := unpack_successor(last.segment.data):
+        _raise_corrupt(last.first if expected < successor else successor, expected)
     rest = last.segment.data[last.end :]
     _check_never_synced([rest, *(segment.data for segment in unused)], expected, last.first, owner)
     torn = bool(unused) or bytes(rest).rstrip(b"\0") != b""
@@ -132,8 +141,7 @@ def _raise_corrupt(segment: int, missing: int) -> None:
     raise TideError(
         Code.CORRUPT,
         f"{segment_path(segment)}: record {missing} is damaged or missing, though it was on"
-        " stable storage. Restore the data directory from a backup, or move it away and start with"
-        " an empty one: the cluster then copies the chunks again from their other replicas",
+        " stable storage",
     )
 
 
@@ -153,11 +161,24 @@ class Truncate(NamedTuple):
     offset: int
 
 
+class Expected(NamedTuple):
+    """The checksum that an unsynced block got from its last complete write.
+
+    If a further write was under way, the block has that checksum only for its first ``length``
+    bytes, or else has the checksum ``later``.
+    """
+
+    sum: int
+    length: int = BLOCK_BYTES
+    later: int = 0
+
+
 class Rebuilt(NamedTuple):
     """The state of a chunk after ``actions`` were applied to its file in order.
 
     ``unverified``: blocks that were never synced completely, and whose content is accepted as it
-    is. ``dirty``: blocks without a checksum may also hold such data.
+    is. ``dirty``: blocks without a checksum may also hold such data. ``expected``: what the blocks
+    of both kinds hold unless a write was lost.
     """
 
     version: ChunkVersion
@@ -169,6 +190,8 @@ class Rebuilt(NamedTuple):
     dirty: bool
     floor: int
     end: SyncedEnd | None
+    all_synced: bool
+    expected: dict[int, Expected]
 
 
 class Deleted(NamedTuple):
@@ -180,9 +203,10 @@ class Damaged(NamedTuple):
 
 
 def rebuild(
-    handle: ChunkHandle, stored: Header | None, records: Sequence[Record]
+    handle: ChunkHandle, stored: Header | None, records: Sequence[Record], watermark: int
 ) -> Rebuilt | Deleted | Damaged:
-    """Compute the effect of a chunk's ``records`` on its file, whose header is ``stored``."""
+    """Compute the effect of a chunk's ``records`` on its file, whose header is ``stored``. A
+    write whose record is above ``watermark`` may be incomplete in the file."""
     floor = stored.floor if stored else 0
     records = [record for record in records if record.sequence > floor]
     deletions = [at for at, record in enumerate(records) if record.kind is Kind.DELETE]
@@ -194,7 +218,7 @@ def rebuild(
     base = _newest_header(handle, stored, records)
     if base is None:
         return Damaged()
-    rebuilding = _Replay(base)
+    rebuilding = _Replay(base, watermark)
     for record in records:
         if record.sequence > base.floor:
             rebuilding.apply(record)
@@ -221,8 +245,11 @@ def _newest_header(
 class _Replay:
     """Applies the records that follow a header, one after the other."""
 
-    def __init__(self, base: Header) -> None:
+    def __init__(self, base: Header, watermark: int) -> None:
         self._base = base
+        self._watermark = watermark
+        self._all_synced = base.all_synced
+        self._expected: dict[int, Expected] = {}
         self._version = base.version
         self._lost = base.lost
         self._suspect = base.suspect
@@ -245,6 +272,18 @@ class _Replay:
             self._new_version(record, is_new)
         elif record.kind is Kind.END and is_new:
             self._end = read_end(record.body)
+        elif record.kind is NOTE and record.body[: len(PLACED)] == PLACED:
+            self._placed(read_placed(record.body), record.sequence <= self._watermark)
+        elif record.kind is NOTE and is_new and record.body in (ALL_SYNCED, NOT_ALL_SYNCED):
+            self._all_synced = record.body == ALL_SYNCED
+
+    def _placed(self, note: Placed, is_complete: bool) -> None:
+        for span, found in zip(spans(note.offset, note.length), note.sums, strict=True):
+            before = self._expected.pop(span.block, None)
+            if is_complete:
+                self._expected[span.block] = Expected(found)
+            elif before is not None and not note.overwrites:  # a torn block has no checksum
+                self._expected[span.block] = Expected(before.sum, span.start, found)
 
     def _write(self, record: Record, is_new: bool) -> None:
         content = read_write(record.body)
@@ -258,6 +297,7 @@ class _Replay:
         version, truncate_at, found = read_version(record.body)
         if truncate_at >= 0:
             self._actions.append(Truncate(truncate_at))
+            self._expected.clear()  # a chunk is synced before it is truncated
         if is_new:
             if self._suspect:
                 self._lost = self._version
@@ -281,6 +321,11 @@ class _Replay:
             self._unsure.add(block)
 
     def outcome(self) -> Rebuilt:
+        expected = {
+            block: found
+            for block, found in self._expected.items()
+            if self._dirty and not (block < len(self._sums) and self._sums[block])
+        }
         return Rebuilt(
             self._version,
             self._lost,
@@ -291,4 +336,6 @@ class _Replay:
             self._dirty,
             self._base.floor,
             self._end,
+            self._all_synced,
+            expected,
         )

@@ -6,6 +6,7 @@ written to the page cache, so both survive a kill of the process. The two cannot
 atomically, so a receipt that is *in doubt* precedes the data.
 """
 
+import logging
 from collections import OrderedDict
 from contextlib import closing, suppress
 from struct import Struct
@@ -23,6 +24,8 @@ _FIELDS = Struct("<5Q?7x")
 _SLOT = Struct(f"<{_FIELDS.size}sQ")
 """The fields and their checksum."""
 
+log = logging.getLogger(__name__)
+
 
 class Receipts:
     """The receipts on one disk. A new receipt replaces the oldest if the file is full."""
@@ -35,11 +38,18 @@ class Receipts:
         self._free: list[int] = []
 
     async def load(self) -> None:
-        """Read the file, if there is one. A damaged slot is free."""
+        """Read the file, if there is one. A damaged slot is free, and an unreadable file is
+        removed."""
         if not self._disk.exists(RECEIPTS):
             return
         with closing(self._disk.open(RECEIPTS)) as file:
-            content = await file.read(0, min(file.size() // _SLOT.size, RECEIPTS_MAX) * _SLOT.size)
+            try:
+                slots = min(file.size() // _SLOT.size, RECEIPTS_MAX)
+                content = await file.read(0, slots * _SLOT.size)
+            except TideError as error:
+                log.warning("the receipts are lost: %s", error)
+                self._disk.remove(RECEIPTS)
+                return
         found = [
             (_FIELDS.unpack(packed), slot)
             for slot, (packed, stored) in enumerate(_SLOT.iter_unpack(content))

@@ -3,6 +3,9 @@
 A chunk is rebuilt if it has journal records, or if its header shows that it may have had unsynced
 data. The data of the records is rewritten. Blocks without a valid checksum get a new checksum for
 their current content. The chunk then gets an ordinary checkpoint.
+
+A rebuilt chunk is *suspect* unless all its unsynced data is proved to be there. After a kill, the
+watermark proves that for the journal, and the checksums in the journal prove it for the chunk file.
 """
 
 import logging
@@ -16,21 +19,20 @@ from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle
 from ...fs.ports.disk import Disk, File, page_cache_id
 from ...fs.ports.replace_file import replace_file
-from .chunk import Chunk
+from .chunk import Chunk, DamagedError
 from .chunk_format import (
-    CHUNKS,
     DAMAGED,
     DATA_START,
-    HEADER_MAX_BYTES,
-    INCOMING,
+    DIRECTORIES,
     Header,
     chunk_directory,
     chunk_path,
     handle_of,
     is_zero,
-    unpack_header,
+    spans,
 )
-from .chunk_table import ChunkTable
+from .chunk_table import ChunkTable, header_in, read_beginning
+from .directories import names_or_replace, prepare, set_aside
 from .durability import Checkpointer
 from .index_file import IndexFile
 from .journal import Journal
@@ -47,13 +49,15 @@ class Start(NamedTuple):
     """The state that recovery finds at startup."""
 
     records: dict[int, list[Record]]  # the records of the journal by chunk
-    crashed: bool  # unsynced writes of the last run may be lost
+    watermark: int | None  # None: unsynced writes of the last run may be lost, as in a crash
     has_index: bool  # the chunks are known from the index file, and not from the directories
 
 
 async def load(disk: Disk, table: ChunkTable, journal: Journal, index_file: IndexFile) -> Start:
     """Read the journal, and the index file or else the names of all chunk files."""
     history = await journal.read()
+    watermark = await _intact_up_to(disk, journal)
+    await prepare(disk)
     if history.torn:
         log.info("the end of the journal was never synced, and was truncated")
     records: dict[int, list[Record]] = {}
@@ -65,20 +69,26 @@ async def load(disk: Disk, table: ChunkTable, journal: Journal, index_file: Inde
             table.unindex(ChunkHandle(handle))
     else:
         await _list_chunks(disk, table)
-    _clear_staged(disk)
-    return Start(records, await _machine_crashed(disk), has_index)
+    return Start(records, watermark, has_index)
 
 
 async def _list_chunks(disk: Disk, table: ChunkTable) -> None:
-    for directory in disk.names(CHUNKS):
-        handles = map(handle_of, disk.names(f"{CHUNKS}/{directory}"))
+    for number in range(DIRECTORIES):
+        handles = map(handle_of, await names_or_replace(disk, chunk_directory(number)))
         table.unindexed.update(handle for handle in handles if handle is not None)
         await trio.lowlevel.checkpoint()
 
 
-def _clear_staged(disk: Disk) -> None:
-    for name in disk.names(INCOMING):
-        disk.remove(f"{INCOMING}/{name}")
+async def _intact_up_to(disk: Disk, journal: Journal) -> int | None:
+    """Return the watermark, or None if the journal may have lost unsynced records."""
+    watermark = journal.watermark.open(journal.dead - 1)
+    if not await _machine_crashed(disk):
+        if watermark is not None and watermark <= journal.last:
+            return watermark
+        log.warning("the end of the journal may be lost, which counts as a power loss")
+        disk.remove(BOOT)  # if this recovery is interrupted, the next must know that too
+    journal.watermark.set(journal.last)
+    return None
 
 
 async def _machine_crashed(disk: Disk) -> bool:
@@ -86,10 +96,12 @@ async def _machine_crashed(disk: Disk) -> bool:
     True if that is unknown."""
     if not page_cache_id(disk) or not disk.exists(BOOT):
         return True
-    file = disk.open(BOOT)
-    found = await file.read(0, file.size())
-    file.close()
-    return found != page_cache_id(disk).encode()
+    try:
+        with closing(disk.open(BOOT)) as file:
+            return await file.read(0, file.size()) != page_cache_id(disk).encode()
+    except TideError as error:
+        log.warning("`%s` cannot be read, which counts as a power loss: %s", BOOT, error)
+        return True
 
 
 async def save_page_cache_id(disk: Disk) -> None:
@@ -111,7 +123,9 @@ async def rebuild_journaled(
     directories: set[str] = set()
     for number, handle in enumerate(sorted(found.records), 1):
         records = found.records[handle]
-        directories |= await rebuild_chunk(disk, table, ChunkHandle(handle), records, found.crashed)
+        directories |= await rebuild_chunk(
+            disk, table, ChunkHandle(handle), records, found.watermark
+        )
         if number % REBUILT_AT_ONCE == 0:
             await checkpointer.flush(idle_ns=0)
     for directory in sorted(directories):
@@ -121,49 +135,36 @@ async def rebuild_journaled(
     if found.records:
         log.info(
             "chunks that were in use when the %s: %d",
-            "machine crashed" if found.crashed else "server ended",
+            "machine crashed" if found.watermark is None else "server ended",
             len(found.records),
         )
 
 
 async def rebuild_chunk(
-    disk: Disk, table: ChunkTable, handle: ChunkHandle, records: list[Record], crashed: bool
+    disk: Disk, table: ChunkTable, handle: ChunkHandle, records: list[Record], watermark: int | None
 ) -> set[str]:
-    """Rebuild a chunk from its file and its ``records``; a checkpoint must follow.
-
-    Returns the directories that must be synced.
-    """
-    outcome = rebuild(handle, await _read_header(disk, handle), records)
+    """Rebuild a chunk from its file and its ``records``; a checkpoint must follow. ``watermark``:
+    as in ``Start``. Returns the directories that must be synced."""
+    is_missing = table.files.is_missing(handle)
+    stored = None if is_missing else await _read_header(disk, handle)
+    outcome = rebuild(handle, stored, records, watermark or 0)
+    if is_missing and records:
+        await names_or_replace(disk, chunk_directory(handle))
     if isinstance(outcome, Rebuilt):
-        await _apply(table, handle, outcome, records, crashed)
+        await _apply(table, handle, outcome, records, crashed=watermark is None, is_new=is_missing)
         return set()
-    if records and isinstance(outcome, Damaged) and table.files.is_missing(handle):
+    if records and is_missing and isinstance(outcome, Damaged):
         log.error("chunk %016x is lost: its file %s is missing", handle, chunk_path(handle))
-    directories = await _remove_or_quarantine(disk, handle, outcome)
+    if not is_missing:
+        await _remove_or_quarantine(disk, handle, outcome)
     table.unindexed.discard(handle)
     table.unsaved[handle] = None
-    return directories
+    return {chunk_directory(handle)} if records or not is_missing else set()
 
 
 async def _read_header(disk: Disk, handle: ChunkHandle) -> Header | None:
-    if not disk.exists(chunk_path(handle)):
-        return None
     with closing(disk.open(chunk_path(handle))) as file:
         return await header_in(file, handle)
-
-
-async def header_in(file: File, handle: ChunkHandle) -> Header | None:
-    """Return the header of a chunk file, or None if it is damaged or unreadable."""
-    header = unpack_header(await _read_beginning(file) or b"")
-    return header if header is not None and header.handle == handle else None
-
-
-async def _read_beginning(file: File) -> bytes | None:
-    try:
-        return await file.read(0, HEADER_MAX_BYTES)
-    except TideError as error:
-        log.error("%s", error)
-        return None
 
 
 async def _apply(
@@ -171,63 +172,115 @@ async def _apply(
     handle: ChunkHandle,
     rebuilt: Rebuilt,
     records: list[Record],
+    *,
     crashed: bool,
+    is_new: bool,
 ) -> None:
+    """``is_new``: the file is missing, so only the data in the journal remains."""
     chunk = Chunk(handle, rebuilt.version, rebuilt.sums)
     with table.files.using(handle, create=True) as file:
-        for action in rebuilt.actions:
-            if not isinstance(action, Truncate):
-                file.write(DATA_START + action.offset, [action.data])
-            elif file.size() > DATA_START + action.offset:
-                file.truncate(DATA_START + action.offset)
+        damaged = _replay(file, rebuilt)
         chunk.measure(file)
-        await _checksum_unverified(chunk, file, rebuilt)
+        is_verified = await _checksum_unverified(chunk, file, rebuilt, damaged)
+        for block in sorted(damaged):
+            chunk.add_lost_block(block)
+        if is_new:
+            damaged |= await _blocks_without_data(chunk, file)
         chunk.end = rebuilt.end
         chunk.lost = rebuilt.lost
-        chunk.suspect = rebuilt.suspect or (crashed and rebuilt.dirty)
+        chunk.suspect = rebuilt.suspect or (rebuilt.dirty and (crashed or not is_verified))
+        chunk.all_synced = rebuilt.all_synced
         chunk.metadata_unsynced = True
         chunk.dirty_mark = 0
         chunk.floor = rebuilt.floor
         for record in records:
             chunk.record_appended(record.sequence)
         table.activate(chunk)
+    if not (crashed or is_verified):
+        log.warning(
+            "chunk %016x has lost unsynced data, though the machine has not crashed", handle
+        )
+    for block in sorted(damaged):
+        table.report(DamagedError(handle, chunk.version, block * BLOCK_BYTES))
 
 
-async def _checksum_unverified(chunk: Chunk, file: File, rebuilt: Rebuilt) -> None:
-    """Give new checksums to the blocks without a valid one, and write the blocks again.
+def _replay(file: File, rebuilt: Rebuilt) -> set[int]:
+    """Perform the actions. Return the blocks that cannot be written, as with a bad sector."""
+    failed: set[int] = set()
+    for action in rebuilt.actions:
+        if isinstance(action, Truncate):
+            failed = {block for block in failed if block * BLOCK_BYTES < action.offset}
+            if file.size() > DATA_START + action.offset:
+                file.truncate(DATA_START + action.offset)
+            continue
+        for block, start, stop in spans(action.offset, len(action.data)):
+            base = block * BLOCK_BYTES
+            part = action.data[base + start - action.offset : base + stop - action.offset]
+            try:
+                file.write(DATA_START + base + start, [part])
+            except TideError as error:
+                if error.code is not Code.DEVICE_ERROR:
+                    raise
+                failed.add(block)
+    return failed
 
-    After a failed sync they may exist in the page cache only, marked clean.
+
+async def _checksum_unverified(
+    chunk: Chunk, file: File, rebuilt: Rebuilt, damaged: set[int]
+) -> bool:
+    """Give new checksums to the blocks without a valid one, and write the blocks again: after a
+    failed sync they may exist in the page cache only, marked clean.
+
+    Unreadable blocks are added to ``damaged``. Returns whether the others are as expected.
     """
-    doubtful = set(rebuilt.unverified)
+    doubtful = {*rebuilt.unverified, *rebuilt.expected}
     if rebuilt.dirty:
         doubtful.update(
             block for block in range(blocks_below(chunk.length)) if not chunk.sum_at(block)
         )
-    for block in sorted(doubtful):
-        content = await file.read(DATA_START + block * BLOCK_BYTES, BLOCK_BYTES)
+    is_verified = True
+    for block in sorted(doubtful - damaged):
+        try:
+            content = await file.read(DATA_START + block * BLOCK_BYTES, BLOCK_BYTES)
+        except TideError:
+            damaged.add(block)
+            continue
+        found = block_sum(content)
+        if (expected := rebuilt.expected.get(block)) and found not in (
+            expected.sum,
+            expected.later,
+        ):
+            is_verified &= block_sum(content[: expected.length]) == expected.sum
         if not is_zero(content):
             file.write(DATA_START + block * BLOCK_BYTES, [content])
-        chunk.add_unsynced_block(block, 0 if is_zero(content) else block_sum(content), len(content))
+        chunk.add_unsynced_block(block, 0 if is_zero(content) else found, len(content))
+    return is_verified
+
+
+async def _blocks_without_data(chunk: Chunk, file: File) -> set[int]:
+    found: set[int] = set()
+    for block in filter(chunk.sum_at, range(len(chunk.sums))):
+        try:
+            await chunk.read(file, block * BLOCK_BYTES, BLOCK_BYTES)
+        except DamagedError:
+            found.add(block)
+    return found
 
 
 async def _remove_or_quarantine(
     disk: Disk, handle: ChunkHandle, outcome: Deleted | Damaged
-) -> set[str]:
+) -> None:
     """Remove the file of a deleted chunk; move a damaged one to the directory ``damaged``.
 
-    Returns the directories that have changed. A file that never had a header and has no records was
-    created just before a crash: no write to it was acknowledged.
+    A file that never had a header and has no records was created just before a crash: no write to
+    it was acknowledged.
     """
     path = chunk_path(handle)
-    if not disk.exists(path):
-        return {chunk_directory(handle)}
     with closing(disk.open(path)) as file:
-        beginning = await _read_beginning(file)
+        beginning = await read_beginning(file)
         begun = file.size() <= DATA_START or (beginning is not None and not any(beginning))
     if isinstance(outcome, Deleted) or begun:
         disk.remove(path)
-        return {chunk_directory(handle)}
-    disk.make_directory(DAMAGED)
-    disk.rename(path, f"{DAMAGED}/{handle:016x}")
+        return
+    await set_aside(disk, path)
     log.error("chunk %016x: the header of its file is damaged; moved it to %s", handle, DAMAGED)
-    return {chunk_directory(handle), DAMAGED}

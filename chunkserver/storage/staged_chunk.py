@@ -2,6 +2,7 @@
 
 from array import array
 from collections.abc import Callable
+from functools import partial
 
 from ...fs.chunk_blocks import BLOCK_BYTES, block_sum, blocks_below
 from ...fs.errors import Code, TideError
@@ -9,7 +10,7 @@ from ...fs.ids import ChunkHandle, ChunkVersion
 from ...fs.limits import SMALL_COPY_MAX_BYTES
 from ...fs.messages.chunk import SyncedEnd
 from ...fs.ports.disk import Disk
-from .chunk import Chunk
+from .chunk import Chunk, DamagedError
 from .chunk_format import (
     DATA_START,
     INCOMING,
@@ -20,6 +21,7 @@ from .chunk_format import (
     is_zero,
 )
 from .chunk_table import ChunkTable
+from .directories import is_reachable, names_or_replace
 from .durability import Checkpointer
 
 
@@ -44,9 +46,15 @@ class StagedChunk:
         self._handle = handle
         self._version = version
         self._path = f"{INCOMING}/{handle:016x}"
-        if disk.exists(self._path):
+        if is_reachable(disk, self._path):
             raise TideError(Code.BUSY, f"chunk {handle:016x} is already being copied")
-        self._file = disk.open(self._path, create=True)
+        try:
+            self._file = disk.open(self._path, create=True)
+        except TideError:
+            checkpointer.jobs.start(
+                partial(names_or_replace, disk, INCOMING)
+            )  # for the next attempt
+            raise
         self._sums = array("Q")
         self._length = 0
         self._committing = False
@@ -54,6 +62,8 @@ class StagedChunk:
         """The newest version at which a crash may have lost data of the source."""
         self.suspect = False
         """Whether the replica is to be reported as not clean."""
+        self.all_synced = False
+        """See ``Header``."""
         self.end: SyncedEnd | None = None
         """The synced end of the source, if this is a copy."""
         self._on_end: Callable[[], None] | None = on_end
@@ -148,12 +158,10 @@ class StagedChunk:
             return None
         try:
             return await self._table.load(self._handle)
-        except TideError as error:
-            if error.code is not Code.CORRUPT:
-                raise
-        # The header is damaged. The chunk has no journal records, or its state would be in memory.
-        self._table.remove(self._handle)
-        return None
+        except DamagedError:
+            # The chunk has no journal records, or its state would be in memory.
+            self._table.remove(self._handle)
+            return None
 
     async def _put_in_place(self) -> None:
         """Write the header and rename the file. The chunk has no journal records after
@@ -169,6 +177,7 @@ class StagedChunk:
             suspect=self.suspect,
             sums=self._sums,
             end=self.end,
+            all_synced=self.all_synced,
         )
         for offset, part in header.parts().items():
             self._file.write(offset, [part])
@@ -179,7 +188,13 @@ class StagedChunk:
         # the pending removal would delete the new file
         if self._handle in self._checkpointer.removing:
             raise TideError(Code.BUSY, f"chunk {self._handle:016x} is being removed", delay_ms=100)
-        self._disk.rename(self._path, chunk_path(self._handle))
+        try:
+            self._disk.rename(self._path, chunk_path(self._handle))
+        except TideError:
+            await names_or_replace(
+                self._disk, chunk_directory(self._handle)
+            )  # for the next attempt
+            raise
         await self._disk.sync_directory(chunk_directory(self._handle))
         chunk = Chunk(self._handle, self._version, self._sums)
         chunk.length = chunk.file_length = self._length
@@ -187,6 +202,7 @@ class StagedChunk:
         chunk.end = self.end
         chunk.lost = self.lost
         chunk.suspect = self.suspect
+        chunk.all_synced = self.all_synced
         self._table.activate(chunk)
 
     def close(self) -> None:
@@ -200,5 +216,5 @@ class StagedChunk:
         if on_end is not None:
             on_end()
         self._file.close()
-        if not self._checkpointer.jobs.is_aborted and self._disk.exists(self._path):
+        if not self._checkpointer.jobs.is_aborted and is_reachable(self._disk, self._path):
             self._disk.remove(self._path)

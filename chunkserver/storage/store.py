@@ -1,10 +1,12 @@
 """The store: all chunks on one disk, and the operations on them.
 
-- A kill of the process loses no written data.
+- A kill of the process loses no written data. If a failed write-back has lost some meanwhile, the
+  chunk is reported as not clean.
 - A machine crash loses no synced data. Unsynced data may be old, new or torn; the chunk is then
   reported as not clean.
 - A synced end is as durable as synced data, and is never durable before its data.
-- Every read verifies checksums, and damaged data is never returned.
+- Every read verifies checksums, and damaged data is never returned. The checksums of unsynced data
+  are in memory, so that also holds for a page that was evicted after its write-back had failed.
 - A write that does not fit on the disk changes nothing.
 
 Start ``run`` first; the other methods may be used as soon as it has called ``started``.
@@ -32,25 +34,26 @@ from .chunk_format import (
     DATA_START,
     DIRECTORIES,
     HEADER_MAX_BYTES,
-    HEADER_OFFSET,
     INCOMING,
     chunk_directory,
     chunk_path,
     spans,
-    unpack_header,
 )
-from .chunk_table import ChunkTable, IndexedChunk
+from .chunk_table import ChunkTable, IndexedChunk, header_in
+from .directories import names_or_replace
 from .durability import Checkpointer
 from .index_file import IndexFile
 from .inventory import Inventory
 from .journal import Journal
 from .journal_format import (
     JOURNAL,
+    NOTE,
     RECORD_MAX_BYTES,
     Kind,
     Version,
     end_body,
     number_body,
+    placed_body,
     version_body,
     write_body,
 )
@@ -123,19 +126,16 @@ class Store:
         run_blocking: RunBlocking = run_inline,
     ) -> None:
         assert settings.segment_bytes > RECORD_MAX_BYTES, settings.segment_bytes
-        self.table = ChunkTable(disk, settings.files_max)
+        self.table = ChunkTable(disk, settings.files_max, on_damage)
         self.journal = Journal(disk, settings.server, settings.segment_bytes)
         self._index_file = IndexFile(disk, self.table, self.journal)
-        self.checkpointer = Checkpointer(
-            disk, clock, self.table, self.journal, self._index_file, on_damage
-        )
+        self.checkpointer = Checkpointer(disk, clock, self.table, self.journal, self._index_file)
         self.inventory = Inventory(disk, self.table, self.checkpointer, on_corrected)
         self.accesses = 0
         self.receipts = Receipts(disk)
         self._disk = disk
         self._clock = clock
         self._settings = settings
-        self._on_damage = on_damage
         self._run_blocking = run_blocking
         self._stopping = trio.Event()
         self._space_checked_ns = 0
@@ -216,7 +216,14 @@ class Store:
         if handle in self.checkpointer.pinned:
             raise TideError(Code.BUSY, f"chunk {handle:016x} is being removed", delay_ms=100)
         low = self.check_space(0)
-        file = self.table.files.get(handle, create=True)
+        try:
+            file = self.table.files.get(handle, create=True)
+        except TideError:
+            # For the next attempt, in case the directory is the cause.
+            self.checkpointer.jobs.start(
+                partial(names_or_replace, self._disk, chunk_directory(handle))
+            )
+            raise
         try:
             if low:
                 file.allocate(0, HEADER_MAX_BYTES)
@@ -238,10 +245,12 @@ class Store:
         first: int = 0,
         *,
         journal_first: bool = False,
+        is_synced: bool = False,
     ) -> tuple[int, int]:
         """Write one or more extents, from number ``first`` on, to the page cache, at exactly this
         version. Their data must not change afterwards. ``journal_first``: the write is small and a
         sync follows, which would otherwise read new data back from the file to journal it.
+        ``is_synced``: the write is acknowledged only after a sync.
 
         Returns how many extents were written, and the journal record that must be synced before
         they are acknowledged, or 0. None is written if a block must first be read with ``preload``.
@@ -263,16 +272,20 @@ class Store:
         if not data:
             return 1, 0
         try:
+            if chunk.all_synced and not is_synced:
+                self.checkpointer.end_all_synced(chunk)
             count = self._patch(chunk, extents[first : first + PATCHES_PER_CALL])
             count = count or int(self._write_as_planned(chunk, offset, data, journal_first))
             if not count:
                 chunk.forget_partial_blocks()
                 return 0, 0
+            if chunk.unsynced or chunk.syncing or not is_synced:
+                self.journal.watermark.set(self.journal.last)
         except TideError as error:
             chunk.forget_partial_blocks()
-            self._report_damage(error)
+            self.table.report(error)
             raise
-        needed = max(chunk.create_record, chunk.dirty_mark or 0)
+        needed = max(chunk.create_record, chunk.unsynced_record, chunk.dirty_mark or 0)
         return count, needed if needed > self.journal.synced else 0
 
     def _patch(self, chunk: Chunk, extents: Sequence[Extent]) -> int:
@@ -312,6 +325,9 @@ class Store:
         return True
 
     def _execute(self, chunk: Chunk, plan: WritePlan) -> None:
+        if plan.in_place or 0 in plan.recorded:  # so that the next process can verify the blocks
+            note = placed_body(chunk.placed(plan))
+            chunk.record_appended(self.journal.append(NOTE, chunk.handle, note))
         sequence = 0
         if plan.journaled is not None:
             start, stop = plan.journaled
@@ -323,8 +339,7 @@ class Store:
                 file.write(DATA_START + start, [plan.part(start, stop)])
         except TideError as error:
             # The file may now contain data that its checksums do not cover.
-            chunk.failure = error
-            self._on_damage(DamagedError(chunk.handle, chunk.version, start))
+            self.table.fail(chunk, error, start)
             raise
         overlay_bytes = chunk.overlay_bytes if sequence else 0
         chunk.write_done(plan, sequence, self._clock.monotonic_ns())
@@ -343,7 +358,7 @@ class Store:
                         with self.table.files.using(chunk.handle) as file:
                             await chunk.preload(file, span.block)
                     except DamagedError as error:
-                        self._report_damage(error)
+                        self.table.report(error)
                         raise
 
     # --- reading -------------------------------------------------------------------------------
@@ -360,7 +375,7 @@ class Store:
         try:
             return chunk.read_nowait(self.table.files.get(chunk.handle), offset, length)
         except DamagedError as error:
-            self._report_damage(error)
+            self.table.report(error)
             raise
 
     async def read(self, handle: int, offset: int, length: int) -> Buffer:
@@ -370,38 +385,26 @@ class Store:
                 with self.table.files.using(chunk.handle) as file:
                     return await chunk.read(file, offset, length)
             except DamagedError as error:
-                self._report_damage(error)
+                self.table.report(error)
                 raise
 
     async def check_header(self, handle: int) -> None:
         """Reread the header of a chunk file, which the next start depends on. Raises BAD_CHECKSUM
         if the header is damaged or the file is missing."""
-        entry = self.table.entry(handle)
-        try:
-            with await self.table.load(handle) as chunk:
-                async with chunk.lock:
-                    # Journal records supersede the header, and the next checkpoint replaces it.
-                    is_good = not self.table.files.is_missing(chunk.handle) and (
-                        bool(chunk.oldest_record) or await self._has_header(chunk.handle)
-                    )
-                    if chunk.deleted:
-                        raise TideError(Code.NO_CHUNK, f"chunk {handle:016x}")
-        except TideError as error:
-            if error.code is not Code.CORRUPT:
-                raise
-            is_good = False
-        if not is_good and entry is not None:
-            damage = DamagedError(handle, entry.version, HEADER_OFFSET)
-            self._on_damage(damage)
-            raise damage
+        with await self.table.load(handle) as chunk:
+            async with chunk.lock:
+                # Journal records supersede the header, and the next checkpoint replaces it.
+                is_good = not self.table.files.is_missing(chunk.handle) and (
+                    bool(chunk.oldest_record) or await self._has_header(chunk.handle)
+                )
+                if chunk.deleted:
+                    raise TideError(Code.NO_CHUNK, f"chunk {handle:016x}")
+                if not is_good:
+                    raise self.table.lose_file(chunk.handle)
 
     async def _has_header(self, handle: ChunkHandle) -> bool:
         with self.table.files.using(handle) as file:
-            return unpack_header(await file.read(0, HEADER_MAX_BYTES)) is not None
-
-    def _report_damage(self, error: TideError) -> None:
-        if isinstance(error, DamagedError):
-            self._on_damage(error)
+            return await header_in(file, handle) is not None
 
     # --- durability ----------------------------------------------------------------------------
 
@@ -416,10 +419,13 @@ class Store:
         try:
             if end is not None:
                 _check_end(chunk, since, end)
-            needed = self.checkpointer.sync_by_journal(chunk)
-            return needed if end is None or needed is None else self._append_end(chunk, end)
+            if self.checkpointer.sync_by_journal(chunk) is None:
+                return None
+            if not chunk.all_synced:
+                self.checkpointer.note_all_synced(chunk)
+            return chunk.newest_record if end is None else self._append_end(chunk, end)
         except TideError as error:
-            self._report_damage(error)
+            self.table.report(error)
             raise
 
     async def sync(self, handle: int, since: int = 0, end: SyncedEnd | None = None) -> None:
@@ -436,11 +442,12 @@ class Store:
                 if end is not None:
                     _check_end(chunk, since, end)
                 await self.checkpointer.prepare_sync(chunk)
+                self.checkpointer.note_all_synced(chunk)
                 if end is not None:
                     _check_end(chunk, since, end)  # a fence may have arrived during the write
                     self._append_end(chunk, end)
             except TideError as error:
-                self._report_damage(error)
+                self.table.report(error)
                 raise
             await self.journal.wait_synced(chunk.newest_record)
 
@@ -516,9 +523,9 @@ class Store:
         await self.checkpointer.drain(chunk)
         within = truncate_at % BLOCK_BYTES
         found = 0
-        with self.table.files.using(chunk.handle) as file:
+        with self.table.files.using(chunk.handle):
             if within and chunk.sum_at(truncate_at // BLOCK_BYTES):
-                kept = await chunk.read(file, truncate_at - within, within)
+                kept = await self.read(chunk.handle, truncate_at - within, within)
                 found = block_sum(kept)
             self._append_version(chunk, Version(version, truncate_at, found))
             chunk.truncate(truncate_at, found)

@@ -37,6 +37,7 @@ class ReadChunk(Request[ChunkData]):
 
     STALE_VERSION: the replica is older than ``version`` (a newer replica may answer). NO_CHUNK: the
     server has no replica. BAD_CHECKSUM: the stored data is damaged; read another replica.
+    UNAVAILABLE: the replica is not clean (``ChunkReport``); request a new layout.
     """
 
     handle: int
@@ -475,11 +476,14 @@ class Register(Request[Registered]):
 
 
 class ChunkReport(Message):
-    """One replica. Not ``clean``: the machine crashed while it had unsynced writes."""
+    """One replica. Not ``clean``: it may have lost unsynced writes, as in a power loss, and serves
+    nothing until it gets a new version."""
 
     handle: int
     version: int
     clean: bool
+    all_synced: bool = False
+    """Of a replica that is not clean: none of the writes that it may have lost was acknowledged."""
 
 
 @method(0x0241)

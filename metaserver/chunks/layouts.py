@@ -193,9 +193,10 @@ class Layouts:
                 locations.append(self._with_prefix(location, chunk) if is_settled else location)
                 continue
             good = self._servers.good(chunk.handle, chunk.version)
-            if not good and (
-                self._servers.is_lost(chunk.handle) or not self._chunks.is_located(chunk.handle)
-            ):
+            if good:
+                if not good[0].replicas[chunk.handle].clean:  # they serve nothing until settled
+                    unready.append(chunk.handle)
+            elif self._servers.is_lost(chunk.handle) or not self._chunks.is_located(chunk.handle):
                 unready.append(chunk.handle)
             servers = [server.address for server in good]
             locations.append(_location(chunk, chunk.version, servers))

@@ -20,7 +20,8 @@ from .replica_table import Replica, ReplicaTable, ServerReplicas
 __all__ = ["Chunkserver", "Chunkservers", "ClusterFacts", "Damage", "Replica"]
 
 
-INTACT, UNCLEAN, DAMAGED = range(3)
+INTACT, ALL_SYNCED, MAY_LACK_WRITES, DAMAGED = range(4)
+"""The flaws of a replica. DAMAGED is added to one of the others."""
 
 
 class Damage(NamedTuple):
@@ -134,9 +135,9 @@ class Chunkserver:
 
     def flaw(self, handle: int) -> int:
         """The state of its replica. A greater number is worse."""
-        if handle in self.damaged:
-            return DAMAGED
-        return INTACT if self.replicas[handle].clean else UNCLEAN
+        _, clean, all_synced = self.replicas[handle]
+        flaw = INTACT if clean else ALL_SYNCED if all_synced else MAY_LACK_WRITES
+        return flaw + DAMAGED if handle in self.damaged else flaw
 
     def begin_report(self) -> None:
         self._reported = HandleSet()
@@ -249,7 +250,8 @@ class Chunkservers:
         stored.handles.update(usual)
         found.mark_all_reported(usual)
         for report in others:
-            self.holds(server, report.handle, Replica(report.version, report.clean))
+            replica = Replica(report.version, report.clean, report.all_synced and not report.clean)
+            self.holds(server, report.handle, replica)
         if last:
             if not found.has_reported_disks:
                 found.disks = ()
@@ -292,7 +294,7 @@ class Chunkservers:
             for other in others:
                 other.unusual.setdefault(handle, Replica(version, clean=True))
             version = replica.version
-        if replica == (version, True):
+        if replica.clean and replica.version == version:
             stored.unusual.pop(handle, None)
         else:
             stored.unusual[handle] = replica
@@ -425,18 +427,17 @@ class Chunkservers:
 
     def good(self, handle: int, version_min: int) -> list[Chunkserver]:
         """The servers whose replicas may be read, copied and given a new version: ``best``, unless
-        those replicas have lost power and a better one is ``awaited``. A new version would make
+        those replicas may lack writes and a better one is ``awaited``. A new version would make
         them clean, and then the better replica stale."""
         best = self.best(handle, version_min)
-        is_unclean = bool(best) and best[0].flaw(handle) == UNCLEAN
-        return [] if is_unclean and self.awaited(handle, version_min) else best
+        may_lack_writes = bool(best) and best[0].flaw(handle) % DAMAGED == MAY_LACK_WRITES
+        return [] if may_lack_writes and self.awaited(handle, version_min) else best
 
     def is_unclean(self, handle: int, version_min: int) -> bool:
-        """Whether the ``good`` replicas have lost power, and so may lack unsynced writes."""
+        """Whether the ``good`` replicas have lost power, and so serve nothing until they are given
+        a new version."""
         good = self.good(handle, version_min)
-        return any(
-            not holder.replicas[handle].clean and handle not in holder.damaged for holder in good
-        )
+        return bool(good) and not good[0].replicas[handle].clean
 
     def best(self, handle: int, version_min: int) -> list[Chunkserver]:
         """The servers that are up and have a replica of at least that version, sorted by id.
@@ -449,15 +450,16 @@ class Chunkservers:
             for server in self.holders(handle)
             if server.connected and server.replicas[handle].version >= version_min
         ]
-        undamaged = [server for server in current if handle not in server.damaged]
-        clean = [server for server in undamaged if server.replicas[handle].clean]
-        return clean or undamaged or current
+        flaws = [server.flaw(handle) for server in current]
+        if not any(flaws):
+            return current
+        return [server for server, flaw in zip(current, flaws, strict=True) if flaw == min(flaws)]
 
     def awaited(self, handle: int, version_min: int) -> list[int]:
         """The servers that may return with a better replica than all that are up. They are awaited
         until they return or are removed, because only they may have the committed data."""
         best = self.best(handle, version_min)
-        if not best or (flaw := best[0].flaw(handle)) == INTACT:
+        if not best or (flaw := best[0].flaw(handle)) <= ALL_SYNCED:
             return []
         current = [
             server

@@ -27,6 +27,7 @@ class Replica(NamedTuple):
 
     version: int
     clean: bool  # False if the machine crashed with unsynced writes
+    all_synced: bool = False  # not clean, but it has all acknowledged writes
 
 
 class _Page:

@@ -183,7 +183,9 @@ class Replicas:
     def _record_accepted(self, server: int, request: SetVersion) -> None:
         found = self._servers.get(server)
         before = found.replicas.get(request.handle) if found else None
-        clean = before.clean if before else True
+        # The version has made the replica clean, as its server is about to report. Only one that
+        # may lack writes stays marked until then.
+        clean = before is None or before.clean or before.all_synced
         self._servers.holds(server, request.handle, Replica(request.version, clean))
 
     def verify(self, handle: int, version: int, servers: Iterable[int]) -> None:

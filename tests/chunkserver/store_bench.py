@@ -24,6 +24,7 @@ class OnlyStore(Store):
     """A store that also stands for the ``Stores`` of a server with one disk."""
 
     version, recent_version, lost = Stores.version, Stores.recent_version, Stores.lost
+    served_version = Stores.served_version
 
     def reports(self):
         return Stores.reports(self, self.table.index)

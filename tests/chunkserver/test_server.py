@@ -104,19 +104,24 @@ async def test_the_signals_at_the_end_of_a_login_stop_the_server_cleanly(chunkse
     assert (code, "everything is on stable storage" in told) == (Exit.OK, True)
 
 
-async def test_written_data_survives_a_kill(chunkserver):
+async def test_written_data_survives_a_kill(chunkserver, tools, nursery):
+    house = tools.House(chunkserver.directory, nursery)
+    await house.open(0)
+    leader, chunkserver.values["metaservers"] = house.metaserver, house.metaservers
     await chunkserver.start()
+    await leader.until(lambda: leader.complete)
     data = os.urandom(300_000)
     await exchange(chunkserver, WriteChunk(7, 1, 5, True, 0, []), [data])
     chunkserver.end(signal.SIGKILL)
-    # The write may have raised the generation, which only a leader could confirm.
-    await trio.Path(chunkserver.values["data"], "generation").unlink(missing_ok=True)
+    leader.complete.clear()
     await chunkserver.start()
+    await leader.until(lambda: leader.complete)
     _, found = await exchange(chunkserver, ReadChunk(7, 1, 0, 400_000))
     assert bytes(found) == bytes(5) + data
     code, told = chunkserver.end(signal.SIGTERM)
     assert code == Exit.OK
     assert "chunks that were in use when the server ended: 1" in told
+    house.listeners.pop().close()
 
 
 async def test_a_second_server_on_the_same_directory_is_refused(chunkserver, tmp_path):

@@ -55,8 +55,10 @@ def test_writes_are_refused_after_a_session_lease_without_the_leader():
     trio.run(wait, clock=MockClock(autojump_threshold=0))
 
 
-async def test_a_damaged_floor_file_prevents_start_up():
+async def test_a_damaged_floor_is_taken_from_the_registration():
     disk = GatedDisk()
     disk.open(FLOOR, create=True).write(0, [b"five"])
-    with pytest.raises(TideError, match="holds b'five', not a number"):
-        await load_write_floor(disk)
+    floor = await load_write_floor(disk)
+    await floor.set(5)
+    assert refused(floor, 5) is Code.STALE_VERSION
+    assert (await load_write_floor(disk)).version == 5

@@ -9,7 +9,7 @@ from tidefs.chunkserver.storage.journal_format import JOURNAL, Kind, number_body
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import MIB
 from tidefs.fs.ports.rounds import run_round
-from tidefs.tests.chunkserver.store_bench import nothing_soon
+from tidefs.tests.chunkserver.store_bench import SETTINGS, Bench, nothing_soon, write
 from tidefs.tests.sim.harness import determinism
 from tidefs.tests.sim.harness.crash_disk import CrashDisk, CrashFile
 from tidefs.tests.sim.harness.ports import SimulatedRandomness
@@ -188,3 +188,21 @@ def test_dead_segments_are_removed_and_the_rest_is_read():
         assert [record.sequence for record in history.records] == [9, 10, 11, 12, 13]
 
     determinism.run(main, 0)
+
+
+@pytest.mark.parametrize("is_zeroed", [False, True], ids=["missing", "zeroed"])
+async def test_the_loss_of_the_newest_segment_is_not_taken_for_the_end(is_zeroed):
+    bench = Bench()
+    await bench.format()
+    async with bench.store("crash") as store:
+        store.create(5, 1)
+        while len(bench.disk.names(JOURNAL)) < 2:
+            write(store, 5, 0, b"x" * MIB, journal_first=True)
+        await store.sync(5)
+    path = f"{JOURNAL}/{bench.disk.names(JOURNAL)[-1]}"
+    if is_zeroed:
+        bench.disk.overwrite(path, 0, bytes(len(bench.disk.content(path))))
+    else:
+        bench.disk.lose(path)
+    with pytest.raises(TideError, match="though it was on stable storage"):
+        await Journal(bench.disk, SETTINGS.server, SETTINGS.segment_bytes).read()

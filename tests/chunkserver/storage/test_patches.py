@@ -1,5 +1,7 @@
 """Small writes to synced blocks are buffered in the overlay, and reach the chunk file together."""
 
+from functools import partial
+
 import pytest
 import trio
 from tidefs.chunkserver.storage.durability import APPLY_AFTER_S
@@ -112,7 +114,7 @@ async def test_scattered_extents_share_one_write_to_the_journal(monkeypatch):
         with monkeypatch.context() as patch:
             original = CrashFile.write
             patch.setattr(CrashFile, "write", lambda *given: writes.append(original(*given)))
-            assert store.write_nowait(1, 1, SCATTERED)[0] == len(SCATTERED)
+            assert store.write_nowait(1, 1, SCATTERED, is_synced=True)[0] == len(SCATTERED)
         assert len(writes) == 1
     async with bench.store() as store:
         assert await content(store, 1) == applied(OLD, SCATTERED)
@@ -173,7 +175,8 @@ async def test_a_journal_stops_after_a_partial_write_of_several_records(monkeypa
             await begin(store, OLD)
             with monkeypatch.context() as patch:
                 patch.setattr(CrashFile, "write", half)
-                assert refused(lambda: store.write_nowait(1, 1, SCATTERED)) is Code.DEVICE_ERROR
+                write_all = partial(store.write_nowait, 1, 1, SCATTERED, is_synced=True)
+                assert refused(write_all) is Code.DEVICE_ERROR
             await trio.sleep_forever()
 
     await bench.format()

@@ -33,6 +33,8 @@ async def _with_end(user, synced, flags):
     await file.close()
     file = await user.open(PATH)
     await file.fsync()
+    if not flags & os.O_APPEND:  # the first write after a sync becomes durable too
+        await put(user, flags, len(OLD), synced[len(OLD) :])
     await put(user, flags, len(OLD), TAIL)
     return file
 
