@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 import trio
 from tidefs.chunkserver.storage.chunk_format import unpack_header
 from tidefs.chunkserver.storage.scrub import SCRUB
+from tidefs.chunkserver.storage.watermark import WATERMARK
 from tidefs.client.modlog.log import WriteBackLog
 from tidefs.client.wholefile.store import Containers
 from tidefs.fs.errors import Code, TideError
@@ -242,9 +243,24 @@ class Server(Process):
         self.disk = self._new_disk()
         self._watched: WatchedDisk | None = None
         self._serving = False
+        self.stopping = trio.Event()
+        """Stops a chunkserver cleanly."""
+        self._refusals: list[TideError] | None = None
+        """During ``try_start``, where a failure to start is recorded."""
+
+    async def try_start(self) -> TideError | None:
+        """Like ``start``, for a server that may refuse to. Return its error."""
+        self._refusals = refusals = []
+        self._serving = False
+        self.start()
+        while not (self._serving or refusals):  # noqa: ASYNC110
+            await trio.sleep(DISK_LATENCY_S)
+        self._refusals = None
+        return next(iter(refusals), None)
 
     def start(self) -> None:
         """Start the process on the same disk."""
+        self.stopping = trio.Event()
         self._watched = self.watched()
         ports, scope = self.begin(self._watched)
         self.cluster.nursery.start_soon(self._live, ports, scope)
@@ -278,7 +294,7 @@ class Server(Process):
         """The path and data of each stored chunk, provided that no chunk has unsynced writes.
         Chunks whose checksums are only in the server's memory are omitted."""
         files = self.disk._files.items()
-        if any(inode.dirty for path, inode in files if path != SCRUB):  # that is never synced
+        if any(inode.dirty for path, inode in files if path not in (SCRUB, WATERMARK)):  # unsynced
             return []
         found = []
         for path, inode in sorted(self.disk._files.items()):
@@ -296,6 +312,9 @@ class Server(Process):
             error = first(group)
             if self.retired or (self.lost and not self._serving):
                 self.cluster.trace.note("fault", f"{self.host} ends: {error}")
+                self.stop(machine=False)
+            elif self._refusals is not None:
+                self._refusals.append(error)
                 self.stop(machine=False)
             elif self._serving or error.code is not Code.NO_SPACE:
                 raise
@@ -336,10 +355,13 @@ class Server(Process):
         else:
             self.disk.kill()
         if machine and self.data_start is not None:
-            conditions = self.cluster.conditions
-            conditions.power_losses.begin(self.host)
-            for notice in self.cluster.on_power_loss:
-                notice()
+            self.lost_power()
+
+    def lost_power(self) -> None:
+        """Tell the checkers that this stopped chunkserver may have lost its unsynced data."""
+        self.cluster.conditions.power_losses.begin(self.host)
+        for notice in self.cluster.on_power_loss:
+            notice()
 
 
 def handle_of(path: str) -> int:

@@ -118,7 +118,7 @@ def _chunkserver(cluster: Cluster, number: int, options: "Options", lies: Lies) 
             journal_segment=Size(RECORD_MAX_BYTES + CHECKSUM_BLOCK_BYTES),
             scrub=Size(CHECKSUM_BLOCK_BYTES),
         )
-        await run_chunkserver(config, ports, pid=1, task_status=server)
+        await run_chunkserver(config, ports, pid=1, stopping=server.stopping, task_status=server)
 
     return Server(
         cluster, f"s{number}", run, server=100 + number, lie=lies.chunkserver, data_start=DATA_START

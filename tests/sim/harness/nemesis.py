@@ -124,7 +124,6 @@ class Nemesis(OutageFaults, ChunkDiskFaults, MetaDiskFaults, CacheDiskFaults):
         super().__init__(cluster, seed)
         self._faults = faults
         self._pause_max_s = pause_max_s
-        self._rotten: set[str] = set()
 
     async def run_forever(self) -> None:
         """Inject one fault after another; several may be active at once."""
@@ -255,7 +254,9 @@ class Nemesis(OutageFaults, ChunkDiskFaults, MetaDiskFaults, CacheDiskFaults):
         places = [
             path
             for path, held in sorted(copies.items())
-            if path not in self._rotten and len(held) > 1 and len({data for _, data in held}) == 1
+            if not self._was_damaged(path)
+            and len(held) > 1
+            and len({data for _, data in held}) == 1
         ]
         if not places:
             return
@@ -265,7 +266,6 @@ class Nemesis(OutageFaults, ChunkDiskFaults, MetaDiskFaults, CacheDiskFaults):
             return
         offset, bit = self._random.randrange(len(data)), self._random.randrange(8)
         self._note(f"flip {server.host} {path} {offset}.{bit}")
-        self._rotten.add(path)
         self._cluster.conditions.damaged[server.host, handle_of(path)] = trio.current_time()
         assert server.data_start is not None
         server.disk.flip_bit(path, server.data_start + offset, bit)

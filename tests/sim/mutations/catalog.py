@@ -28,6 +28,7 @@ from ..harness.watched_disk import NEVER, Lie
 from ..workloads.taste import Taste
 from . import writes
 from .cache_disks import BROKEN_CACHE_DISKS
+from .chunk_disks import BROKEN_CHUNK_DISKS
 from .disconnection import BROKEN_DISCONNECTION
 from .fault_scripts import restart_after_lost_replies, scripted, two_leaders_replicate_nothing
 from .locks import BROKEN_LOCKS, TWO
@@ -214,6 +215,7 @@ MUTATIONS: dict[str, Mutation] = {
         set_up=all_of(FULL_CHECKPOINTS, scripted(restart_after_lost_replies)),
     ),
     **BROKEN_CACHE_DISKS,
+    **BROKEN_CHUNK_DISKS,
     **BROKEN_DISCONNECTION,
     **BROKEN_LOCKS,
     **BROKEN_MOUNTS,

@@ -1,0 +1,231 @@
+"""Damage to a chunkserver's files costs only what is damaged, and is repaired."""
+
+import os
+from unittest import mock
+
+import pytest
+import trio
+from tidefs.chunkserver.storage.chunk_format import CHUNKS, DATA_START, chunk_path
+from tidefs.chunkserver.storage.chunk_table import ChunkTable
+from tidefs.chunkserver.storage.index_file import INDEX
+from tidefs.chunkserver.storage.journal_format import JOURNAL
+from tidefs.fs.errors import TideError
+from tidefs.fs.limits import KIB
+from tidefs.fs.messages.meta import GetStatus
+from tidefs.fs.process.identity import IDENTITY
+
+from ..harness import compose
+from ..harness.stage import play
+from .open_tails import LOG, mounted
+from .outage_scenes import contents, save, write
+from .scene_steps import administer, until
+
+DATA = b"d" * 100 * KIB
+
+
+@pytest.fixture(autouse=True)
+def _no_scrub(monkeypatch):
+    """The scrub would find all damage, however it was met before."""
+    config = compose.ChunkserverConfig
+    monkeypatch.setattr(compose, "ChunkserverConfig", lambda **more: config(**more | {"scrub": 0}))
+
+
+# --- under a running server
+
+
+def lose_file(disk, path):
+    disk.lose(path)
+
+
+def lose_directory(disk, path):
+    disk.lose(path.rpartition("/")[0])
+
+
+def spoil_directory(disk, path):
+    disk.spoil(path.rpartition("/")[0])
+
+
+def spoil_header(disk, path):
+    disk.spoil(path, 0)
+
+
+def spoil_block(disk, path):
+    disk.spoil(path, DATA_START + 70 * KIB)
+
+
+async def reads(stage, user):
+    other = stage.cluster.chunkservers[1]
+    with stage.kept_back("c1", other.host):
+        stage.nursery.start_soon(contents, await stage.mount("c1"), LOG)
+        await trio.sleep(3)
+
+
+async def writes(stage, user):
+    await write(user, LOG, b"d", offset=70 * KIB)
+
+
+def is_replaced(damage, meets):
+    """Whether the damaged replica becomes equal to the other."""
+    found = []
+
+    async def scene(stage):
+        user = await mounted(stage)
+        await save(user, LOG, DATA)
+        await trio.sleep(15)
+        server, other = stage.cluster.chunkservers
+        for _ in range(2):  # the second start reads the header, and leaves the file closed
+            server.disk.lose(INDEX)
+            stage.restart(server)
+            await trio.sleep(3)
+        ((path, _),) = server.chunk_files()
+        before = server.disk._files[path]
+        damage(server.disk, path)
+        await meets(stage, user)
+        await trio.sleep(30)
+        is_new = server.disk._files.get(path, before) is not before
+        found.append(is_new and (path, DATA) in server.chunk_files())
+        assert other.chunk_files() == [(path, DATA)]
+
+    play(scene, chunkservers=2, replicas=2)
+    return found[0]
+
+
+@pytest.mark.parametrize("meets", [reads, writes])
+@pytest.mark.parametrize(
+    "damage", [lose_file, lose_directory, spoil_directory, spoil_header, spoil_block]
+)
+def test_whoever_meets_a_damaged_replica_has_it_replaced(damage, meets):
+    assert is_replaced(damage, meets)
+
+
+def test_without_the_report_it_stays():
+    with mock.patch.object(ChunkTable, "report"):
+        assert not is_replaced(lose_file, reads)
+
+
+def test_a_file_that_vanishes_while_it_is_open_is_replaced():
+    async def scene(stage):
+        user = await mounted(stage)
+        await save(user, LOG, DATA)
+        await user.sync_directory(())
+        server = stage.cluster.chunkservers[0]
+        server.disk.lose(chunk_path(*server.chunks()))
+        await until(server.chunk_files)
+
+    play(scene, chunkservers=2, replicas=2)
+
+
+def test_a_new_leader_learns_of_damage_that_is_not_repaired():
+    async def scene(stage):
+        user = await mounted(stage)
+        await save(user, LOG, DATA)
+        await trio.sleep(15)
+        (server,) = stage.cluster.chunkservers
+        spoil_block(server.disk, chunk_path(*server.chunks()))
+        with pytest.raises(TideError):
+            await contents(await stage.mount("c1"), LOG)
+        stage.restart(stage.leader())
+        await trio.sleep(20)
+        alerts = (await administer(stage, GetStatus())).alerts
+        assert [alert for alert in alerts if "no good replica yet" in alert.cause]
+
+    play(scene)
+
+
+# --- each file and directory of a stopped server
+
+SYNCED, OVERWRITTEN, GROWN, LATER = (b"synced",), (b"overwritten",), (b"grown",), (b"later",)
+FILES = {SYNCED: DATA, OVERWRITTEN: b"n" * 10 + DATA[10:], GROWN: DATA + b"g" * 300 * KIB}
+REMEDY = "move its contents away, and run `tidefs up DIR --format NAME`"
+
+
+async def stop_in_use(stage, server, end):
+    """Stop a server with a checkpointed chunk, journaled data, and data that is only in place."""
+    user = await mounted(stage)
+    for path, data in FILES.items():
+        await save(user, path, DATA)
+        if path == GROWN:
+            await (await user.open(path, os.O_WRONLY)).truncate(len(data))
+    await trio.sleep(15)
+    stage.restart(server)  # which saves the index
+    await trio.sleep(3)
+    writer = await stage.mount("c1", "uncached")  # which leaves receipts
+    for letter in b"p", b"n":
+        await write(writer, OVERWRITTEN, letter * 10)
+    for offset in range(len(DATA), len(FILES[GROWN]), 100 * KIB):
+        await write(writer, GROWN, b"g" * 100 * KIB, offset=offset)
+    if end == "clean":
+        server.stopping.set()
+        server.retired = True
+        await until(lambda: not server.up)
+        server.retired = False
+    else:
+        server.stop(machine=end == "power loss")
+
+
+def damageable(disk):
+    """All files, and all directories except the empty ones for chunks, of which one stands in."""
+    paths = disk.paths()
+    used = {path.rpartition("/")[0] for path in paths}
+    directories = [one for one in disk.directories() if one in used or "/" not in one]
+    return [*paths, *directories, f"{CHUNKS}/ff"]
+
+
+def damage(disk, path, way):
+    if way == "missing":
+        disk.lose(path)
+    elif way == "unreadable":
+        disk.spoil(path)
+    else:
+        for file in disk.paths():
+            if f"{file}/".startswith(f"{path}/"):
+                disk.overwrite(file, 0, bytes(len(disk.content(file))))
+
+
+def check_damage(end, way, number):
+    """Damage the file or directory with this number. Return whether there is one."""
+    exists = []
+
+    async def scene(stage):
+        server, other = stage.cluster.chunkservers
+        await stop_in_use(stage, server, end)
+        exists.extend(damageable(server.disk)[number : number + 1])
+        if not exists:
+            return
+        (path,) = exists
+        damage(server.disk, path, way)
+        refusal = await server.try_start()
+        needs_remedy = path == IDENTITY or path.startswith(JOURNAL)
+        assert bool(refusal) == needs_remedy, (path, refusal)
+        if refusal:
+            assert REMEDY in refusal.detail, (path, refusal)
+            for name in server.disk.names(""):
+                server.disk.lose(name)
+            assert not await server.try_start()
+        await trio.sleep(0.5)
+        # The damaged server is asked first. Afterwards it must have everything by itself.
+        reader = await stage.mount("c2")
+        with stage.kept_back("c2", other.host):
+            for file, data in FILES.items():
+                with trio.move_on_after(2):
+                    assert await contents(reader, file) == data, path
+        await save(reader, LATER, DATA)
+        await trio.sleep(30)
+        other.stop(machine=True)
+        reader = await stage.mount("c3")
+        for file, data in (FILES | {LATER: DATA}).items():
+            assert await contents(reader, file) == data, path
+
+    play(scene, chunkservers=2, replicas=2)
+    return bool(exists)
+
+
+@pytest.mark.outside_ci
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("way", ["missing", "unreadable", "zeroed"])
+@pytest.mark.parametrize("end", ["clean", "kill", "power loss"])
+def test_a_server_starts_with_any_one_file_damaged_or_names_a_remedy(end, way):
+    number = 0
+    while check_damage(end, way, number):
+        number += 1
+    assert number >= 15
