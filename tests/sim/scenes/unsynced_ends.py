@@ -35,6 +35,7 @@ async def _with_end(user, synced, flags):
     await file.fsync()
     if not flags & os.O_APPEND:  # the first write after a sync becomes durable too
         await put(user, flags, len(OLD), synced[len(OLD) :])
+        await user.sync_directory(())
     await put(user, flags, len(OLD), TAIL)
     return file
 
