@@ -220,10 +220,14 @@ def check_damage(end, way, number):
     return bool(exists)
 
 
-@pytest.mark.outside_ci
+def rare(value):
+    return pytest.param(value, marks=pytest.mark.outside_ci)
+
+
+@pytest.mark.full
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("way", ["missing", "unreadable", "zeroed"])
-@pytest.mark.parametrize("end", ["clean", "kill", "power loss"])
+@pytest.mark.parametrize("way", [rare("missing"), "unreadable", rare("zeroed")])
+@pytest.mark.parametrize("end", [rare("clean"), "kill", rare("power loss")])
 def test_a_server_starts_with_any_one_file_damaged_or_names_a_remedy(end, way):
     number = 0
     while check_damage(end, way, number):

@@ -18,10 +18,10 @@ from tidefs.fs.messages.meta import GetStatus
 from tidefs.metaserver.chunks import replicas
 from tidefs.metaserver.chunks.locations import Chunkservers
 
-from ..harness.crash_disk import Inode
 from ..harness.stage import play
 from .open_tails import HEAD, LOG, OTHER, mounted, open_log
 from .outage_scenes import APPEND, LAPSE_S, contents, save, write
+from .power_losses import lose_unsynced_pages, result_of
 from .scene_steps import administer, tables, until
 
 MODES = ["strict", "nfs", "afs", "coda", "uncached"]
@@ -30,22 +30,7 @@ NEW = b"n" * len(HEAD)
 
 @pytest.fixture(autouse=True)
 def _unsynced_pages_are_lost(monkeypatch):
-    """A crash retains the new length of a file, and none of its unsynced data."""
-
-    def survivor(inode, randomness):
-        return bytearray(inode.stable[: len(inode.cache)].ljust(len(inode.cache), b"\0"))
-
-    monkeypatch.setattr(Inode, "_survivor", survivor)
-
-
-def result_of(scene, **options):
-    results = []
-
-    async def main(stage):
-        results.append(await scene(stage))
-
-    play(main, **options)
-    return results[0]
+    lose_unsynced_pages(monkeypatch)
 
 
 def cut_power(stage):

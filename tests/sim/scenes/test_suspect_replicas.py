@@ -13,11 +13,16 @@ from tidefs.fs.messages.meta import GetStatus
 
 from .open_tails import LOG, mounted
 from .outage_scenes import contents, save
+from .power_losses import lose_unsynced_pages, result_of
 from .scene_steps import administer
-from .test_power_losses import _unsynced_pages_are_lost, result_of  # noqa: F401 - a fixture
 
 SIZE = 2 * MIB
 LAST = SIZE - 4 * KIB
+
+
+@pytest.fixture(autouse=True)
+def _unsynced_pages_are_lost(monkeypatch):
+    lose_unsynced_pages(monkeypatch)
 
 
 async def checkpointed_file(stage):
