@@ -10,6 +10,7 @@ from unittest import mock
 import pytest
 import trio
 from tidefs.chunkserver.storage import recovery
+from tidefs.chunkserver.storage.watermark import Watermark
 from tidefs.client.file_io import commit, push, writer
 from tidefs.client.file_io.file import File
 from tidefs.fs.limits import KIB, MIB
@@ -285,5 +286,9 @@ def test_a_disk_that_is_mounted_again_counts_as_a_power_loss():
 
 
 def test_with_the_boot_id_alone_the_worse_replica_prevails():
-    with mock.patch.object(recovery, "page_cache_id", lambda disk: disk.boot_id()):
+    """The watermark is disabled too, since it reveals some of these losses by chance."""
+    with (
+        mock.patch.object(recovery, "page_cache_id", lambda disk: disk.boot_id()),
+        mock.patch.object(Watermark, "open", lambda _, lowest: lowest),
+    ):
         assert after_the_worse_return_first(3, reboots=False) != NEW
