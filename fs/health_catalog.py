@@ -66,6 +66,14 @@ GROUPS = (
                 "Free space on the leader's disk, or repair the disk",
             ),
             Check(
+                "METADATA_DISK_FAILING",
+                WARNING,
+                "In the last 24 hours, the disk of a metaserver has lost or damaged a part of the"
+                " working copy. The server has rebuilt it, and no change is lost",
+                "Check the disk and the kernel's log, and replace a failing disk. A restart of the"
+                " metaserver clears the warning",
+            ),
+            Check(
                 "METADATA_DISK_LOW",
                 WARNING,
                 "The free space on the leader's disk is below twice the reserve. The reserve is"

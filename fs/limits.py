@@ -343,6 +343,18 @@ CHECKPOINT_ENTRIES = 100_000
 CHECKPOINT_REPLAY_MS = 5_000
 """A checkpoint is due earlier if replaying the log since the last one would take this long: one
 entry can carry hundreds of changes. The other members of a group wait up to twice as long."""
+WORKING_COPY_QUIET_MS = 1_000
+"""A metaserver syncs its working copy after this time without a change. If it is killed before, the
+next start rebuilds the copy."""
+WORKING_COPY_SYNC_MS = 5_000
+"""The interval at which a busy metaserver syncs its working copy."""
+REBUILD_DELAY_MS = 100
+"""The delay before a metaserver rebuilds a working copy that its disk has damaged. It doubles with
+each further failure."""
+REBUILD_DELAY_MAX_MS = 10_000
+"""The maximum delay before a metaserver rebuilds its working copy."""
+REBUILD_SHOWN_MS = 24 * 3_600_000
+"""How long `tidefs status` reports that a metaserver has rebuilt its working copy."""
 FREE_SPACE_RESERVE_BYTES = 32 * MIB
 """The reserve: the space that a server leaves free on each disk, so that files can still be
 deleted. A disk below 640 MiB reserves a twentieth of its size."""

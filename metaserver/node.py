@@ -6,6 +6,7 @@ leads a term with tables that are rebuilt from the state.
 
 import logging
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 
 import trio
@@ -22,7 +23,9 @@ from ..fs.rpc.handshake import Identity
 from ..fs.rpc.peer import Handler, Peer, serve
 from .config import MetaserverConfig
 from .raft.contract import Envelope
+from .rebuilds import Rebuilds
 from .replication.checkpointer import Checkpointer
+from .replication.copy_syncs import keep_syncing
 from .replication.driver import Driver
 from .replication.handover import SpaceHandover
 from .replication.peers.addresses import MemberAddresses
@@ -36,11 +39,13 @@ from .service.member_status import MemberView
 from .service.monitoring.monitor import Monitor
 from .service.router import Router
 from .service.term import Term
+from .storage.damage import naming_the_remedy
 from .storage.data_directory import open_directory
 from .storage.fence_mark import check_not_fenced, mark_fenced
 from .storage.recovery import Recovered, recover
 from .storage.recovery_timer import NS_PER_S, RecoveryTimer
 from .storage.store import Stores
+from .storage.write_watch import WorkingCopyLostError
 
 SOLE_VOTER_TIMEOUT_MS = 3_000
 
@@ -65,8 +70,72 @@ async def run_node(
     Raises TideError: FOREIGN_FOLDER or CORRUPT for the contents of the data directory, INVALID for
     an address that cannot be listened on, DEVICE_ERROR if the disk of the log fails.
     """
-    identity = Identity(config.cluster, METASERVER, config.server)
+    ports = ports._replace(may_send=stores.watch.is_intact)
+    stopping = trio.Event() if stopping is None else stopping
+    rebuilds = Rebuilds(ports, stores.watch, task_status)
+    member = partial(_run_member, config, ports, stores, access, pid, stopping, rebuilds)
+    await rebuilds.run(member, stopping)
+
+
+async def _run_member(
+    config: MetaserverConfig,
+    ports: Ports,
+    stores: Stores,
+    access: AuthorityFiles | None,
+    pid: int,
+    stopping: trio.Event,
+    rebuilds: Rebuilds,
+) -> None:
+    """Recover, and serve until ``stopping`` is set or the working copy fails."""
     timer = RecoveryTimer(ports.clock)
+    with naming_the_remedy():
+        recovered, driver = await _open(config, ports, stores, timer)
+    receiver = SnapshotReceiver(ports.disk, recovered.checkpoints, driver)
+    listeners: list[Listener] = []
+    try:
+        _check_cluster(config, driver)
+        for address in rebuilds.addresses or config.listen:
+            listeners.append(await ports.network.listen(address))
+        async with trio.open_nursery() as nursery:
+            node = _Node(
+                config,
+                ports,
+                recovered,
+                driver,
+                receiver,
+                listeners,
+                access,
+                pid,
+                rebuilds,
+                nursery,
+            )
+            nursery.start_soon(stores.watch.raise_when_lost)
+            await node.start(listeners)
+            timer.ended("starting the services")
+            nursery.start_soon(_time_replay, driver, timer)
+            await node.wait_if_sole_voter()
+            log.info("listening on %s", ", ".join(node.addresses))
+            rebuilds.listening(node.addresses)
+            await stopping.wait()
+            await node.hand_over()
+            nursery.cancel_scope.cancel()
+        driver.commit()
+        await driver.store.sync()  # so that the next process can use the working copy
+    except Exception:
+        with suppress(WorkingCopyLostError):
+            await driver.store.sync()  # a lost write may be the cause: ``Rebuilds`` asks the watch
+        raise
+    finally:
+        for listener in listeners:
+            listener.close()
+        receiver.close()
+        driver.close()
+
+
+async def _open(
+    config: MetaserverConfig, ports: Ports, stores: Stores, timer: RecoveryTimer
+) -> tuple[Recovered, Driver]:
+    identity = Identity(config.cluster, METASERVER, config.server)
     founders = await open_directory(ports.disk, identity, config.data, config.own_address)
     await check_not_fenced(ports.disk)
     timer.ended("opening the data directory")
@@ -77,32 +146,7 @@ async def run_node(
         segment_bytes=config.log_segment,
         phase_ended=timer.ended,
     )
-    driver = await start_driver(config, ports, recovered, founders)
-    receiver = SnapshotReceiver(ports.disk, recovered.checkpoints, driver)
-    listeners: list[Listener] = []
-    try:
-        _check_cluster(config, driver)
-        for address in config.listen:
-            listeners.append(await ports.network.listen(address))
-        async with trio.open_nursery() as nursery:
-            node = _Node(
-                config, ports, recovered, driver, receiver, listeners, access, pid, nursery
-            )
-            await node.start(listeners)
-            timer.ended("starting the services")
-            nursery.start_soon(_time_replay, driver, timer)
-            await node.wait_if_sole_voter()
-            log.info("listening on %s", ", ".join(node.addresses))
-            task_status.started(node.addresses)
-            if stopping is not None:
-                await stopping.wait()
-                await node.hand_over()
-                nursery.cancel_scope.cancel()
-    finally:
-        for listener in listeners:
-            listener.close()
-        receiver.close()
-        driver.close()
+    return recovered, await start_driver(config, ports, recovered, founders)
 
 
 async def _time_replay(driver: Driver, timer: RecoveryTimer) -> None:
@@ -141,6 +185,7 @@ class _Node:
         listeners: Sequence[Listener],
         access: AuthorityFiles | None,
         pid: int,
+        rebuilds: Rebuilds,
         nursery: trio.Nursery,
     ) -> None:
         self.addresses = [listener.address for listener in listeners]
@@ -183,6 +228,7 @@ class _Node:
             self.addresses,
             pid,
             duplicates=self._transport.duplicates,
+            copy_failure=rebuilds.recent_failure,
         )
         self._admission = None
         self._guard = None
@@ -204,6 +250,7 @@ class _Node:
         """Start the tasks that run for the lifetime of the process."""
         await self._receiver.discard_obsolete()
         self._nursery.start_soon(self._driver.run, self._send)
+        self._nursery.start_soon(keep_syncing, self._driver)
         for task in (
             self._checkpointer.run,
             self._handover.run,

@@ -225,6 +225,7 @@ class MemberStatus(Message):
     has_lost_records: bool = False  # its log lacks records that it has acknowledged
     lacks_inodes: bool = False  # on its disk
     release: str = ""  # see fs/releases.py
+    copy_failure: str = ""  # why its working copy was recently rebuilt
 
 
 @method(0x0420)

@@ -9,6 +9,7 @@ Begin with the contracts in `disk.py` and `network.py`. `real.py` builds the por
 runs outside the simulator.
 """
 
+from collections.abc import Callable
 from typing import NamedTuple
 
 from .clock import Clock
@@ -24,3 +25,6 @@ class Ports(NamedTuple):
     randomness: Randomness
     disk: Disk
     network: Network
+    may_send: Callable[[], bool] | None = None
+    """Called before frames go to the network. False: they may contain wrong data, and their
+    connection is closed instead."""

@@ -121,8 +121,10 @@ class Peer:
         nursery: trio.Nursery,
         on_open: "Callable[[Peer], None] | None" = None,
         once: WarningLimiter | None = None,
+        may_send: Callable[[], bool] | None = None,
     ) -> None:
-        """``once`` deduplicates warnings across several connections."""
+        """``once`` deduplicates warnings across several connections. ``may_send``: see
+        ``Ports``."""
         self.closed = False
         self.has_hung_up = False
         """Whether the other machine has closed or reset the connection."""
@@ -135,6 +137,7 @@ class Peer:
         self._handler = handler
         self._nursery = nursery  # for awaitables of handlers
         self._on_open = on_open
+        self._may_send = may_send
         self._reader = FrameReader()
         self._opened = trio.Event()
         self._closed = trio.Event()
@@ -324,7 +327,8 @@ class Peer:
                 self._drop_notice(what, error)
             incoming.fail(error)
             return
-        log.error("%s from %s failed", what, self.name, exc_info=error)
+        if self._may_send is None or self._may_send():  # otherwise wrong data explains the error
+            log.error("%s from %s failed", what, self.name, exc_info=error)
         incoming.fail(TideError(Code.INTERNAL, f"{what}: {type(error).__name__}: {error}"))
 
     def _drop_notice(self, what: str, error: TideError) -> None:
@@ -356,6 +360,10 @@ class Peer:
         """Send as much as the network accepts; the sending task sends the rest."""
         connection = self._connection
         if not connection.out or self._broken:
+            return
+        if self._may_send is not None and not self._may_send():
+            self._broken = "this side has lost its data"
+            self._send_wakeup.trigger()
             return
         try:
             connection.sent(self._stream.send_nowait(connection.out))
@@ -604,7 +612,7 @@ async def connect(
     if stream is None:
         raise TideError(Code.DISCONNECTED, f"no connection to {address} within {timeout_ms} ms")
     connection = Connection(address, hello=hello, expected_role=expected_role)
-    peer = Peer(ports.clock, stream, connection, handler, nursery)
+    peer = Peer(ports.clock, stream, connection, handler, nursery, may_send=ports.may_send)
     peer.round_trip = round_trip
     try:
         peer._send()
@@ -654,7 +662,9 @@ async def serve(
 
     async def handle(stream: Stream) -> None:
         connection = Connection(stream.remote, identity=identity)
-        peer = Peer(ports.clock, stream, connection, handler, nursery, on_open, once)
+        peer = Peer(
+            ports.clock, stream, connection, handler, nursery, on_open, once, ports.may_send
+        )
         await peer._run()
 
     await listener.accept_forever(handle)

@@ -130,8 +130,7 @@ class Checkpointer:
             self._plan()
 
     async def run(self) -> None:
-        """Run until cancelled. Raises CORRUPT if the working copy has lost data; the process must
-        then exit."""
+        """Run until cancelled. Raises ``WorkingCopyLostError``."""
         self._plan()
         while True:
             with trio.move_on_after(SPACE_CHECK_MS / 1000):

@@ -67,6 +67,7 @@ class ReadyLoop:
         self._core = core
         self._log = recovered.oplog
         self._checkpoints = recovered.checkpoints
+        self._watch = recovered.stores.watch
         self._hard_state = hard_state
         self._clock = clock
         self._group_clock = group_clock
@@ -169,7 +170,8 @@ class ReadyLoop:
         for earlier_passes in itertools.count():
             self._process_inputs(elapsed_ns(self._clock))
             if self._snapshots:
-                await self._install(*self._snapshots.pop(0))
+                await self._install(*self._snapshots[0])
+                del self._snapshots[0]
             ready = self._core.ready()
             self._note_leading()
             if ready is None and not self.applier.is_behind:
@@ -313,6 +315,7 @@ class ReadyLoop:
             await self._apply()
 
     async def _append(self, records: Sequence[Record]) -> None:
+        self._watch.check()  # proposals are derived from the state
         if records[0].index <= self._log.last_index:
             await self._log.truncate_suffix(records[0].index)
         await self._log.append(records)
@@ -329,6 +332,7 @@ class ReadyLoop:
 
     async def _apply(self) -> None:
         """Apply a slice of the committed entries, and yield to other tasks if more remain."""
+        self._watch.check()  # LMDB can crash if it changes a tree with old pages
         recorder.set_paused(self._core.role is not Role.LEADER)  # it would repeat the leader
         await self.applier.apply_slice()
         recorder.set_paused(False)
@@ -385,6 +389,8 @@ class ReadyLoop:
         """Release all resources, after ``run`` has ended."""
         self.applier.commit()
         self.applier.store.close()
+        for _, store, _ in self._snapshots:
+            store.close()
         self._log.close()
         self._hard_state.close()
 

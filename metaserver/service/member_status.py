@@ -34,8 +34,11 @@ class MemberView:
         addresses: list[str],
         pid: int,
         duplicates: Callable[[], list[str]],
+        copy_failure: Callable[[], str],
     ) -> None:
-        """``duplicates`` returns a sentence for each member whose id a second process claims."""
+        """``duplicates`` returns a sentence for each member whose id a second process claims.
+        ``copy_failure`` returns why the working copy was recently rebuilt, or nothing."""
+        self._copy_failure = copy_failure
         self.duplicates = duplicates
         self.server = config.server
         self.recalls = RecallStatistics()
@@ -86,6 +89,7 @@ class MemberView:
             has_lost_records=driver.has_lost_records,
             lacks_inodes=driver.space is not None and driver.space.lacks_inodes(),
             release=THIS_RELEASE,
+            copy_failure=self._copy_failure(),
         )
 
     async def obstacle(self) -> str:

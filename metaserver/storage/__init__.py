@@ -1,7 +1,7 @@
 """Keeps the data of one metaserver across crashes: its log, term and vote, and checkpoints.
 
-The log is authoritative. The working copy of the state is never synced, and only avoids a replay;
-after a reboot, recovery begins with the newest valid checkpoint. A torn record that was never
+The log is authoritative. The working copy of the state only avoids a replay; if it may have lost a
+write, recovery begins with the newest valid checkpoint. A torn record that was never
 acknowledged is truncated, but an acknowledged one never silently. A metaserver does not start on an
 unformatted directory, because a member that has lost its disk could vote twice.
 

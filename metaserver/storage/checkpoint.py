@@ -160,7 +160,7 @@ class Checkpoints:
             store.changed.take()
             store.changed.large_bytes = 0
             await store.copy_to(f"{_NEW}/{STATE}")
-            length, digest = await self._sync_copy(_NEW)
+            length, digest = await self._measure_copy(_NEW)
             manifest = Manifest(_FORMAT, self._cluster, index, term, length, digest)
             await self._write_manifest(_NEW, manifest)
             directory = _directory_of(index)
@@ -174,11 +174,10 @@ class Checkpoints:
         found = await self.found()
         return await self._retain(found[:RETAINED])
 
-    async def _sync_copy(self, directory: str) -> tuple[int, int]:
-        """Sync the copy of a state in a directory; returns its length and checksum."""
+    async def _measure_copy(self, directory: str) -> tuple[int, int]:
+        """The length and checksum of the synced copy of a state in a directory."""
         file = self._disk.open(f"{directory}/{STATE}")
         try:
-            await file.sync()
             return await _digest(file)
         finally:
             file.close()
@@ -200,7 +199,7 @@ class Checkpoints:
         path = f"{baseline.directory}/{_INCREMENT}{index:020d}"
         # No await before this: the values are at ``index``.
         with store.pairs(changes.in_order()) as pairs:
-            await store.check()
+            await store.sync()
             try:
                 await write_increment(self._disk, path, header, pairs, changes.sources, oplog)
             except TideError as error:
@@ -281,7 +280,7 @@ class Checkpoints:
 
     async def adopt_copy(self, directory: str, index: int, term: int) -> Checkpoint:
         """As ``adopt``, for a `state` that ``Store.copy_to`` has just written."""
-        length, digest = await self._sync_copy(directory)
+        length, digest = await self._measure_copy(directory)
         return await self.adopt(directory, index=index, term=term, length=length, checksum=digest)
 
     async def update_manifest(

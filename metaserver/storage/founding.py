@@ -64,6 +64,7 @@ async def load_survivor(scratch: Store, survivor: Recovered) -> State:
             yield block
 
     state = await load(scratch, pieces())
+    await survivor.store.sync()
     oplog = survivor.oplog
     while state.totals.applied_index < oplog.last_index:
         for record in await oplog.read(state.totals.applied_index + 1, oplog.last_index):

@@ -21,6 +21,7 @@ from ...fs.limits import MIB
 from ..state.kv import digest_of
 from .changed_keys import LARGE_BYTES, ChangedKeys
 from .scan_view import ScanView
+from .write_watch import WriteWatch
 
 T = TypeVar("T")
 
@@ -42,16 +43,20 @@ PAIRS_AT_ONCE = 128
 """The number of pairs that the digest hashes between pauses: about 0.3 ms."""
 FULL_BELOW_BYTES = MIB
 """With less free space, a short write is attributed to a full disk."""
+DAMAGE = (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.PanicError, lmdb.CursorFullError)
+"""The errors for a page that is not what its parent refers to, and for a failed write of a root
+(the return codes in lmdb.h)."""
 
 
 class LmdbKeyValue:
-    """A KeyValue in its own directory. Nothing is ever synced: see ``store.py``."""
+    """A KeyValue in its own directory. Only ``sync`` syncs: see ``store.py``."""
 
-    def __init__(self, directory: str) -> None:
+    def __init__(self, directory: str, watch: WriteWatch | None = None) -> None:
         """Open the database. CORRUPT, naming the directory, if LMDB does not recognise the files.
         NOT_SUPPORTED: this machine, or this build of LMDB, cannot open any database. NO_SPACE: the
-        files cannot be created."""
+        files cannot be created. ``watch`` is told of damaged pages that are found later."""
         self._env = _open(directory)
+        self._watch = watch
         self._directory = directory
         self._copy: LmdbCopy | None = None
         self._changes: dict[bytes, bytes | None] = {}
@@ -62,7 +67,10 @@ class LmdbKeyValue:
         self._transaction: Any = self._env.begin(write=True)
 
     def get(self, key: bytes) -> bytes | None:
-        value: bytes | None = self._transaction.get(key)
+        try:
+            value: bytes | None = self._transaction.get(key)
+        except DAMAGE as error:
+            raise self.damaged(error) from None
         return value
 
     def put(self, key: bytes, value: bytes) -> None:
@@ -79,7 +87,7 @@ class LmdbKeyValue:
             found = bool(self._transaction.delete(key))
         except lmdb.Error as error:
             self._begin_again(error)
-            found = self._transaction.get(key) is not None
+            found = self.get(key) is not None
             self._changes[key] = None
             self._begin_again(error)
         if found:
@@ -87,7 +95,17 @@ class LmdbKeyValue:
         return found
 
     def scan(self, prefix: bytes, after: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        return _scan(self._transaction, prefix, after)
+        return _scan(self._transaction, prefix, after, self.damaged)
+
+    def damaged(self, error: lmdb.Error) -> TideError:
+        """Report an error after which reads may be wrong, and return the error for the caller."""
+        cause = f"reading {self._directory} ({error})"
+        return TideError(Code.CORRUPT, cause) if self._watch is None else self._watch.lose(cause)
+
+    @property
+    def has_changes(self) -> bool:
+        """Whether ``commit`` has something to write."""
+        return bool(self._changes)
 
     def commit(self) -> None:
         """Write everything to the page cache. NO_SPACE or DEVICE_ERROR: try again later.
@@ -129,9 +147,13 @@ class LmdbKeyValue:
         with self._env.begin() as reading, reading.cursor() as cursor:
             yield cursor.iternext()
 
-    def check(self) -> None:
-        """Sync all that was committed. CORRUPT: see ``_sync``."""
-        _sync(self._env, self._directory)
+    def sync(self) -> None:
+        """Sync all that was committed; any thread may call this. DEVICE_ERROR: some pages could not
+        be written since the last sync (``File.sync``)."""
+        try:
+            self._env.sync(True)
+        except lmdb.Error as error:
+            raise TideError(Code.DEVICE_ERROR, f"syncing {self._directory} ({error})") from None
 
     def used_bytes(self) -> int:
         """The size of the committed data, without the free pages in its file."""
@@ -193,6 +215,8 @@ class LmdbKeyValue:
 
     def _begin_again(self, cause: lmdb.Error) -> None:
         """Begin a new transaction with the changes of the failed one."""
+        if isinstance(cause, DAMAGE):
+            raise self.damaged(cause) from None
         self._transaction.abort()
         self._begin()
         try:
@@ -202,6 +226,7 @@ class LmdbKeyValue:
                 else:
                     self._transaction.put(key, value)
         except lmdb.Error:
+            self.damaged(cause)  # the transaction lacks some of the changes
             raise _failure(self._directory, cause) from None
 
 
@@ -213,7 +238,7 @@ class _Reading:
         self.get: Callable[[bytes], bytes | None] = transaction.get
 
     def scan(self, prefix: bytes, after: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        return _scan(self._transaction, prefix, after)
+        return _scan(self._transaction, prefix, after, lambda error: error)
 
     def put(self, key: bytes, value: bytes) -> None:
         raise AssertionError("this transaction is read-only")
@@ -222,18 +247,23 @@ class _Reading:
         raise AssertionError("this transaction is read-only")
 
 
-def _scan(transaction: Any, prefix: bytes, after: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """See ``KeyValue``."""
-    with transaction.cursor() as cursor:
-        found = cursor.set_range(max(prefix, after)) if prefix or after else cursor.first()
-        if found and after >= prefix and cursor.key() == after and after:
-            found = cursor.next()
-        while found:
-            key, value = cursor.item()
-            if not key.startswith(prefix):
-                return
-            yield key, value
-            found = cursor.next()
+def _scan(
+    transaction: Any, prefix: bytes, after: bytes, damaged: Callable[[lmdb.Error], Exception]
+) -> Iterator[tuple[bytes, bytes]]:
+    """See ``KeyValue``. ``damaged`` converts the errors in DAMAGE."""
+    try:
+        with transaction.cursor() as cursor:
+            found = cursor.set_range(max(prefix, after)) if prefix or after else cursor.first()
+            if found and after >= prefix and cursor.key() == after and after:
+                found = cursor.next()
+            while found:
+                key, value = cursor.item()
+                if not key.startswith(prefix):
+                    return
+                yield key, value
+                found = cursor.next()
+    except DAMAGE as error:
+        raise damaged(error) from None
 
 
 class LmdbCopy:
@@ -245,14 +275,6 @@ class LmdbCopy:
         self._transaction = env.begin()
         self.forbids_commits = not COPIES_TRANSACTIONS
 
-    def check(self) -> None:
-        """Sync all that was committed. CORRUPT: see ``_sync``."""
-        try:
-            _sync(self._env, self._directory)
-        except TideError:
-            self._end()
-            raise
-
     def write_to(self, descriptor: int) -> None:
         """Write the copy into an open file. NO_SPACE or DEVICE_ERROR: the copy is incomplete."""
         which = {"txn": self._transaction} if COPIES_TRANSACTIONS else {}
@@ -260,32 +282,17 @@ class LmdbCopy:
             # A compacting copy uses a read transaction; a plain copy would wait for the open write
             # transaction.
             self._env.copyfd(descriptor, compact=True, **which)
+        except DAMAGE:
+            raise
         except lmdb.Error as error:
             raise _failure(self._directory, error) from None
         finally:
-            self._end()
+            self.end()
 
-    def _end(self) -> None:
+    def end(self) -> None:
+        """Release the committed data. This can be repeated."""
         self._transaction.abort()
         self.forbids_commits = False
-
-
-def _sync(env: lmdb.Environment, directory: str) -> None:
-    """Sync the database, so that its pages can be dropped from memory and read again. CORRUPT: some
-    pages could not be written since the last sync.
-
-    With MDB_NOSYNC the kernel writes pages in the background, and reports a failure only here. It
-    then treats the pages as clean, and reads return the earlier contents of the disk
-    (``File.sync``).
-    """
-    try:
-        env.sync(True)
-    except lmdb.Error as error:
-        raise TideError(
-            Code.CORRUPT,
-            f"the disk has lost a part of the working copy in {directory} ({error}): start this"
-            " server again; it then recovers from its last checkpoint and the log",
-        ) from None
 
 
 def _with_pauses(

@@ -1,6 +1,6 @@
 """Recovery: opens the log and a state that matches it, and determines what has to be replayed.
 
-The working copy of the state is used if nothing can have dropped its unsynced pages, and no start
+The working copy of the state is used if a sync has confirmed it (``trust.py``), and no start
 has failed with it. Otherwise the newest valid checkpoint is used. The log is authoritative, with
 one exception: a checkpoint that was received from the leader and is not installed yet replaces a
 log that was too far behind, or differed from the leader's.
@@ -49,6 +49,7 @@ async def recover(
     checkpoints = Checkpoints(disk, cluster)
     found = await checkpoints.found()
     store, applied_index = await _open_working_copy(stores)
+    oplog: Log | None = None
     try:
         phase_ended("opening the working copy")
         oplog = await _open_log(
@@ -71,8 +72,11 @@ async def recover(
             store = await _restore(stores, checkpoints, found, oplog)
             phase_ended("restoring the state")
         state = open_state(store.kv)
+        stores.watch.check()
         _check_reach(state, oplog)
     except BaseException as error:
+        if oplog is not None:
+            oplog.close()
         if store is not None:
             # The copy may be the only proof that the log lacks records, so the next start must not
             # rebuild it. A commit makes it trusted.
@@ -101,6 +105,7 @@ async def _open_working_copy(stores: Stores) -> tuple[Store | None, int]:
             raise
         log.warning("the working copy is rebuilt, because it cannot be read: %s", error)
         store.close()
+        stores.watch.reset()
         return None, 0
 
 

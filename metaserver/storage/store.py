@@ -1,7 +1,8 @@
 """The working copy of the state: two Protocols, implemented on LMDB and in memory (simulator).
 
 The log is authoritative. A working copy only avoids replaying it: it is committed at intervals,
-never synced, and valid only until the machine reboots.
+synced later, and valid only until the machine reboots. ``write_watch.py`` and ``trust.py`` keep a
+copy that has lost a write from being used.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -12,6 +13,7 @@ from ..state.kv import KeyValue
 from .changed_keys import ChangedKeys
 from .increment import Increment, Pair
 from .scan_view import ScanView
+from .write_watch import WriteWatch
 
 T = TypeVar("T")
 
@@ -35,8 +37,8 @@ class Store(Protocol):
         ...
 
     def commit(self) -> None:
-        """Make all writes survive the death of this process. TideError: they are not committed, but
-        this process still has them, and the next commit may succeed."""
+        """Pass all writes to the kernel. TideError: they are not committed, but this process still
+        has them, and the next commit may succeed."""
         ...
 
     def copy_bytes(self) -> int:
@@ -49,10 +51,7 @@ class Store(Protocol):
 
     async def copy_to(self, path: str) -> None:
         """Write a copy of the data that is committed at the time of the call into a new file. The
-        store can be used meanwhile. The file is not synced.
-
-        CORRUPT: the store itself has lost data. It must not be used any more, and the next process
-        rebuilds it.
+        store can be used meanwhile. The file is synced, but not its name. Raises as ``sync`` does.
         """
         ...
 
@@ -64,8 +63,9 @@ class Store(Protocol):
         """All committed pairs, in key order, unaffected by later commits."""
         ...
 
-    async def check(self) -> None:
-        """Check that all committed data can be read. CORRUPT as for ``copy_to``."""
+    async def sync(self) -> None:
+        """Confirm the committed data, so that the next process may use it.
+        ``WorkingCopyLostError``: a write was lost, and the store must not be used any more."""
         ...
 
     async def digest(self) -> StateDigest:
@@ -86,6 +86,11 @@ class Store(Protocol):
 class Stores(Protocol):
     """Opens a server's working copy at its start."""
 
+    @property
+    def watch(self) -> WriteWatch:
+        """The watch over all open copies."""
+        ...
+
     async def open_trusted(self) -> Store | None:
         """Open the existing working copy; None if there is no valid one."""
         ...
@@ -101,5 +106,5 @@ class Stores(Protocol):
 
     async def compact(self, store: Store) -> None:
         """Free the unused disk space of a store, which remains in use. Nothing is done while it has
-        readers. TideError: it is unchanged; CORRUPT as for ``copy_to``."""
+        readers. TideError: it is unchanged, or lost as in ``Store.sync``."""
         ...

@@ -7,32 +7,29 @@ import logging
 import os
 import shutil
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
+from functools import partial
 from typing import TypeVar
 
 import trio
 
-from ...fs.codec import pack
 from ...fs.errors import Code, TideError
-from ...fs.messages.base import Message
-from ...fs.ports.disk import Disk, page_cache_id
+from ...fs.ports.disk import Disk, File
 from ...fs.ports.disk_real import translate
 from ..state.keys import TOTALS
 from ..state.tables.catalog import applied_index_in
 from .changed_keys import ChangedKeys
+from .damage import discard
 from .increment import Increment, Pair
-from .kv_lmdb import LmdbCopy, LmdbKeyValue
+from .kv_lmdb import DAMAGE, LmdbCopy, LmdbKeyValue
 from .scan_view import ScanView
 from .store import StateDigest, Store
+from .trust import DIRECTORY, Trust, is_trusted, write_marker
+from .write_watch import WriteWatch
 
-DIRECTORY = "working"
 _NEW = "working.new"
 _DATABASE = "database"
 _DATA = f"{_DATABASE}/data.mdb"
-_MARKER = "opened"
-MARKER_PATH = f"{DIRECTORY}/{_MARKER}"
-_DOUBTED = "in-doubt"
-_FORMAT = 1
 KEYS_AT_ONCE = 4_096
 """A compaction copies this many changed keys at once: more than a slice of entries writes."""
 
@@ -41,74 +38,19 @@ T = TypeVar("T")
 log = logging.getLogger(__name__)
 
 
-class _Marker(Message):
-    """Written when a working copy is complete: it is valid for this cluster, and only while the
-    page cache retains it. Nothing is synced, and LMDB promises integrity without syncs only if the
-    writes keep their order (MDB_NOSYNC in lmdb.h)."""
-
-    format: int
-    cluster: str
-    page_cache: str
-
-
-class _Trust:
-    """Tracks whether the next process may use the working copy if this process is killed. The
-    marker is renamed while the copy is suspect.
-
-    LMDB reads through a memory map, where a page that the disk cannot read ends the process with
-    SIGBUS (mmap(2)). So the copy is suspect while much of it is read: at start-up, and for a
-    checkpoint.
-    """
-
-    def __init__(self, directory: str) -> None:
-        self._trusted = os.path.join(directory, DIRECTORY, _MARKER)
-        self._doubted = os.path.join(directory, DIRECTORY, _DOUBTED)
-        self._doubts = 0
-
-    def doubt(self) -> None:
-        """Add a reason to treat the copy as suspect."""
-        self._doubts += 1
-        if self._doubts == 1:
-            _rename(self._trusted, self._doubted)
-
-    def settle(self) -> None:
-        """Remove one reason that ``doubt`` has added."""
-        self._doubts -= 1
-        if not self._doubts:
-            _rename(self._doubted, self._trusted)
-
-    @contextmanager
-    def in_doubt(self) -> Iterator[None]:
-        """Treat the copy as suspect during the block, and permanently after CORRUPT."""
-        self.doubt()
-        is_lost = False
-        try:
-            yield
-        except TideError as error:
-            is_lost = error.code is Code.CORRUPT
-            raise
-        finally:
-            if not is_lost:
-                self.settle()
-
-
-def _rename(path: str, new_path: str) -> None:
-    with suppress(FileNotFoundError):  # another working copy has replaced this one
-        os.rename(path, new_path)
-
-
 class LmdbStore:
     """A Store in the page cache of this machine."""
 
-    def __init__(self, directory: str, kv: LmdbKeyValue, *, is_new: bool = True) -> None:
+    def __init__(
+        self, directory: str, kv: LmdbKeyValue, watch: WriteWatch, watched: File, trust: Trust
+    ) -> None:
+        """``watched``: the file of ``kv`` in ``watch``."""
         self._directory = directory
         self._kv = kv
-        self._trust = _Trust(directory)
-        self._starting = not is_new
-        """True until the first commit: then the process has read the pages that it needs to
-        work."""
-        if self._starting:
-            self._trust.doubt()
+        self._watch = watch
+        self._watched = watched
+        self.trust = trust
+        self.syncing = trio.Lock()
         self._readers = 0
         """The number of active readers. LMDB must not be closed while there are any."""
         self._closing = False
@@ -122,10 +64,10 @@ class LmdbStore:
         return self._kv.changed
 
     def commit(self) -> None:
-        self._kv.commit()
-        if self._starting:
-            self._starting = False
-            self._trust.settle()
+        if self._kv.has_changes:
+            self.trust.before_write()
+            self._kv.commit()
+        self.trust.started()
 
     def copy_bytes(self) -> int:
         return self._kv.used_bytes()
@@ -139,38 +81,61 @@ class LmdbStore:
         return not (self._readers or self._closing)
 
     async def copy_to(self, path: str) -> None:
-        copy = self._kv.begin_copy()
-        with self._reading(), self._trust.in_doubt():
-            await trio.to_thread.run_sync(_copy_to, copy, os.path.join(self._directory, path))
+        with self._reading():
+            copy = self._kv.begin_copy()
+            try:
+                await self.sync()
+                with self.trust.in_doubt(), self._noting_damage():
+                    os_path = os.path.join(self._directory, path)
+                    await trio.to_thread.run_sync(_copy_to, copy, os_path)
+            finally:
+                copy.end()
 
     @contextmanager
     def pairs(self, keys: Iterable[bytes]) -> Iterator[Iterator[Pair]]:
         with self._reading(), self._kv.pairs(keys) as pairs:
-            yield pairs
+            yield self._noting_damage_in(pairs)
 
     @contextmanager
     def all_pairs(self) -> Iterator[Iterator[tuple[bytes, bytes]]]:
         with self._reading(), self._kv.all_pairs() as pairs:
-            yield pairs
+            yield self._noting_damage_in(pairs)
 
-    async def check(self) -> None:
-        with self._reading(), self._trust.in_doubt():
-            await trio.to_thread.run_sync(self._kv.check)
+    async def sync(self) -> None:
+        async with self.syncing:
+            if self._closing and not self._readers:
+                return self._watch.check()  # a received checkpoint has replaced it meanwhile
+            with self._reading():
+                return await self.trust.confirm(partial(trio.to_thread.run_sync, self._kv.sync))
 
     async def digest(self) -> StateDigest:
-        with self._reading():
+        with self._reading(), self._noting_damage():
             totals, digest = await trio.to_thread.run_sync(self._kv.digest, TOTALS, _yield_to_loop)
         return StateDigest(applied_index_in(totals), digest)
 
     async def examine(self, reader: Callable[[ScanView], T]) -> T:
-        with self._reading():
+        with self._reading(), self._noting_damage():
             return await trio.to_thread.run_sync(self._kv.examine, reader, _yield_or_cancel)
+
+    def exchange(self, other: LmdbKeyValue, watched: File, trust: Trust) -> File:
+        """Continue with the files of ``other``, which gets the present ones. Returns the file that
+        was watched so far."""
+        self._kv.exchange(other)
+        self._watched, watched = watched, self._watched
+        self.trust = trust
+        return watched
 
     def close(self) -> None:
         # Without a commit, the copy stays suspect: it may have made the start fail.
-        self._closing = True
-        if not self._readers:
+        if not self._closing:
+            self._closing = True
+            self._close_if_unused()
+
+    def _close_if_unused(self) -> None:
+        if self._closing and not self._readers:
             self._kv.close()
+            self._watch.remove(self._watched)
+            self.trust.release()
 
     @contextmanager
     def _reading(self) -> Iterator[None]:
@@ -179,8 +144,18 @@ class LmdbStore:
             yield
         finally:
             self._readers -= 1
-            if self._closing:
-                self.close()
+            self._close_if_unused()
+
+    @contextmanager
+    def _noting_damage(self) -> Iterator[None]:
+        try:
+            yield
+        except DAMAGE as error:
+            raise self._kv.damaged(error) from None
+
+    def _noting_damage_in(self, pairs: Iterator[T]) -> Iterator[T]:
+        with self._noting_damage():
+            yield from pairs
 
 
 class LmdbStores:
@@ -189,39 +164,35 @@ class LmdbStores:
     def __init__(self, disk: Disk, directory: str, cluster: str) -> None:
         self._disk = disk
         self._directory = directory
-        self._page_cache = page_cache_id(disk)
-        self._marker = pack(_Marker(_FORMAT, cluster, self._page_cache))
+        self._cluster = cluster
+        self.watch = WriteWatch(disk)
         self._created = 0
         self._current: LmdbStore | None = None
         """The store whose files are in DIRECTORY."""
         self._replacing = trio.Lock()
 
     async def open_trusted(self) -> LmdbStore | None:
-        if not (self._page_cache and self._disk.exists(MARKER_PATH)):
-            return None
-        file = self._disk.open(MARKER_PATH)
-        try:
-            found = await file.read(0, file.size())
-        finally:
-            file.close()
-        if found != self._marker:
+        if not await is_trusted(self._disk, self._cluster):
             return None
         await self._remove_unfinished()
         try:
-            self._current = LmdbStore(self._directory, self._open(DIRECTORY), is_new=False)
+            trust = Trust(self._disk, self.watch, is_new=False)
+            with self._watching(DIRECTORY, create=False) as watched:
+                return self._use(self._open(DIRECTORY), watched, trust)
         except TideError as error:
-            if error.code is not Code.CORRUPT:
+            if error.code in (Code.NOT_SUPPORTED, Code.NO_SPACE):
                 raise
             log.warning("the working copy is rebuilt: %s", error)
             return None
-        return self._current
 
     async def open_copy(self, path: str, increments: Sequence[Increment] = ()) -> LmdbStore:
         async with self._replacing:
-            return await self._open_copy(path, increments)
+            new = await self._begin_new()
+            with self._watching(new) as watched:
+                await self._copy_file(path, new)
+                return await self._finish_new(new, watched, increments)
 
-    async def _open_copy(self, path: str, increments: Sequence[Increment]) -> LmdbStore:
-        new = await self._begin_new()
+    async def _copy_file(self, path: str, new: str) -> None:
         os_path = os.path.join(self._directory, path)
         database = os.path.join(self._directory, new, _DATA)
         try:
@@ -229,19 +200,11 @@ class LmdbStores:
         except OSError as error:
             await self._disk.remove_large(new)
             raise translate(error, f"copying {os_path} to", database) from None
-        kv = self._open(new)
-        try:
-            for increment in increments:
-                await increment.read(kv.update)
-            kv.commit()
-        except BaseException:
-            kv.close()
-            raise
-        return self._finish_new(new, kv)
 
     async def open_empty(self) -> LmdbStore:
         new = await self._begin_new()
-        return self._finish_new(new, self._open(new))
+        with self._watching(new) as watched:
+            return await self._finish_new(new, watched, ())
 
     async def compact(self, store: Store) -> None:
         async with self._replacing:
@@ -254,32 +217,60 @@ class LmdbStores:
                 uncopied: set[bytes] = set()
                 current.kv.uncopied = uncopied
                 await current.copy_to(f"{new}/{_DATA}")  # no await before this: no key is missed
-                spare = self._open(new)
-                try:
-                    if await _catch_up(current, spare, uncopied):
-                        self._put_in_place(new)
-                        current.kv.exchange(spare)
-                finally:
-                    with trio.CancelScope(shield=True):
-                        await trio.to_thread.run_sync(spare.end_writing())
+                async with current.syncing:  # a sync would count as a reader
+                    await self._switch(current, new, uncopied)
             finally:
                 current.kv.uncopied = None
                 with trio.CancelScope(shield=True):
                     await self._remove_unfinished()
 
+    async def _switch(self, current: LmdbStore, new: str, uncopied: set[bytes]) -> None:
+        """Bring the compacted copy in ``new`` up to date, and continue with it."""
+        with self._watching(new) as watched:
+            spare = self._open(new)
+        try:
+            if await _catch_up(current, spare, uncopied):
+                watched = current.exchange(spare, watched, self._put_in_place(new))
+                with trio.CancelScope(shield=True):
+                    await self._confirm_former(spare)
+        finally:
+            with trio.CancelScope(shield=True):
+                await trio.to_thread.run_sync(spare.end_writing())
+            self.watch.remove(watched)
+
+    async def _confirm_former(self, former: LmdbKeyValue) -> None:
+        """Sync the files from which a compaction has read the last changes."""
+        try:
+            await trio.to_thread.run_sync(former.sync)
+        except TideError as error:
+            raise self.watch.lose(error.detail) from None
+
+    @contextmanager
+    def _watching(self, directory: str, *, create: bool = True) -> Iterator[File]:
+        """Watch the database in a directory, also after the block unless that fails."""
+        watched = self.watch.add(f"{directory}/{_DATA}", create=create)
+        try:
+            yield watched
+        except BaseException:
+            self.watch.remove(watched)
+            raise
+
     async def _begin_new(self) -> str:
         """Create the directory for a new working copy. The old copy is removed first, to free its
         space; its files exist until they are closed."""
-        self._current = None
-        if self._disk.exists(DIRECTORY):
-            await self._disk.remove_large(DIRECTORY)
+        if self._current is not None:
+            self._current.trust.release()
+            self._current = None
+        if self._disk.exists(DIRECTORY):  # renamed first, so that a part of it is never trusted
+            await self._remove_unfinished()
+            self._disk.rename(DIRECTORY, f"{_NEW}.replaced")
         await self._remove_unfinished()
         return self._new_directory()
 
     async def _remove_unfinished(self) -> None:
         for name in self._disk.names(""):
             if name.startswith(_NEW):
-                await self._disk.remove_large(name)
+                await discard(self._disk, name)
 
     def _new_directory(self) -> str:
         # A new name each time: lmdb 2 remembers the path under which an environment was opened, and
@@ -289,26 +280,34 @@ class LmdbStores:
         self._disk.make_directory(f"{new}/{_DATABASE}")
         return new
 
-    def _finish_new(self, new: str, kv: LmdbKeyValue) -> LmdbStore:
-        self._put_in_place(new)
-        self._current = LmdbStore(self._directory, kv)
+    async def _finish_new(
+        self, new: str, watched: File, increments: Sequence[Increment]
+    ) -> LmdbStore:
+        kv = self._open(new)
+        try:
+            for increment in increments:
+                await increment.read(kv.update)
+            kv.commit()
+            return self._use(kv, watched, self._put_in_place(new))
+        except BaseException:
+            kv.close()
+            raise
+
+    def _use(self, kv: LmdbKeyValue, watched: File, trust: Trust) -> LmdbStore:
+        self._current = LmdbStore(self._directory, kv, self.watch, watched, trust)
         return self._current
 
-    def _put_in_place(self, new: str) -> None:
+    def _put_in_place(self, new: str) -> Trust:
         """Give a new working copy its final name. After a crash between the renames there is no
         working copy, and the next start uses a checkpoint."""
-        # The marker is written last, so that an incomplete copy is not used after a crash.
-        file = self._disk.open(f"{new}/{_MARKER}", create=True)
-        try:
-            file.write(0, [self._marker])
-        finally:
-            file.close()
+        write_marker(self._disk, new, self._cluster)
         if self._disk.exists(DIRECTORY):
             self._disk.rename(DIRECTORY, f"{new}.replaced")
         self._disk.rename(new, DIRECTORY)
+        return Trust(self._disk, self.watch, is_new=True)
 
     def _open(self, directory: str) -> LmdbKeyValue:
-        return LmdbKeyValue(os.path.join(self._directory, directory, _DATABASE))
+        return LmdbKeyValue(os.path.join(self._directory, directory, _DATABASE), self.watch)
 
 
 async def _catch_up(store: LmdbStore, copy: LmdbKeyValue, uncopied: set[bytes]) -> bool:
@@ -343,9 +342,9 @@ def _nothing() -> None:
 
 
 def _copy_to(copy: LmdbCopy, path: str) -> None:
-    copy.check()
     try:
         with open(path, "wb") as file:
             copy.write_to(file.fileno())
+            os.fdatasync(file.fileno())  # a file that is opened later may miss an error
     except OSError as error:
         raise translate(error, "making", path) from None

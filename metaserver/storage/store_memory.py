@@ -17,6 +17,7 @@ from .changed_keys import LARGE_BYTES, ChangedKeys
 from .increment import Increment, Pair, in_blocks
 from .scan_view import ScanView
 from .store import StateDigest, Store
+from .write_watch import WriteWatch
 
 T = TypeVar("T")
 
@@ -70,6 +71,7 @@ class MemoryStore:
     async def copy_to(self, path: str) -> None:
         # All pairs first, without an await, so that the copy is consistent.
         blocks = [pack(pairs) for pairs in in_blocks(self._kv.scan(b""))]
+        await self.sync()
         file = self._disk.open(path, create=True)
         try:
             file.truncate(0)
@@ -77,6 +79,7 @@ class MemoryStore:
             for block in blocks:
                 file.write(offset, [_LENGTH.pack(len(block)), block])
                 offset += _LENGTH.size + len(block)
+            await file.sync()
         finally:
             file.close()
 
@@ -88,8 +91,8 @@ class MemoryStore:
     def all_pairs(self) -> Iterator[Iterator[tuple[bytes, bytes]]]:
         yield iter(list(self._kv.scan(b"")))
 
-    async def check(self) -> None:
-        """There is nothing to check: memory loses no data."""
+    async def sync(self) -> None:
+        """There is nothing to sync: memory loses no data."""
 
     async def digest(self) -> StateDigest:
         # No await: the digest is of one state.
@@ -111,6 +114,7 @@ class MemoryStores:
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
+        self.watch = WriteWatch(disk)
 
     async def open_trusted(self) -> MemoryStore | None:
         return None

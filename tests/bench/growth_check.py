@@ -7,12 +7,13 @@ from pathlib import Path
 
 import trio
 from growth_state import Synthetic, apart, own_bytes
+from tidefs.fs.ports.disk_real import RealDisk
 from tidefs.metaserver.state.check.invariants import findings
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.tables.catalog import Tables
 from tidefs.metaserver.storage.kv_lmdb import LmdbKeyValue
 from tidefs.metaserver.storage.scan_view import ScanView
-from tidefs.metaserver.storage.store_lmdb import LmdbStore
+from tidefs.metaserver.storage.store_lmdb import LmdbStores
 
 CALLS_PER_REQUEST = 5
 """The event loop releases the GIL at each system call, and must reacquire it."""
@@ -41,7 +42,9 @@ def _fill(directory: Path, count: int) -> None:
 
 
 async def _check(directory: Path) -> dict[str, float]:
-    store = LmdbStore(str(directory), LmdbKeyValue(str(directory)))
+    store = await LmdbStores(RealDisk(str(directory)), str(directory), "bench").open_copy(
+        "data.mdb"
+    )
     turns_s = [0.0]
     before, began = own_bytes(), time.monotonic()
     async with trio.open_nursery() as nursery:

@@ -212,6 +212,12 @@ def member_alerts(target: Target, member: MemberView) -> Iterator[Alert]:
         cause = f"{name} runs, but lacks log entries that it has acknowledged, like an old copy"
         remedy = f"on its machine, run `tidefs cluster replace DIR {name}`; a restart does not help"
         yield Alert("METASERVER_REVERTED", WARNING, cause, remedy)
+    if member.status.copy_failure:
+        cause = (
+            f"{name} has rebuilt its metadata from its log, because {member.status.copy_failure}"
+        )
+        remedy = "check its disk and the kernel's log; a restart of the server clears this warning"
+        yield Alert("METADATA_DISK_FAILING", WARNING, cause, remedy)
     if member.status.lacks_inodes:
         cause = f"the disk of {name} has too few free inodes for its log and checkpoints"
         yield Alert("INODES_LOW", WARNING, cause, FREE_INODES)

@@ -10,12 +10,11 @@ from tidefs.metaserver.replication.log_suffix import LogSuffix
 from tidefs.metaserver.state.entries import FormatCluster, LogEntry, Reap
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
-from tidefs.metaserver.storage.kv_lmdb import LmdbKeyValue
 from tidefs.metaserver.storage.log import Log
-from tidefs.metaserver.storage.store_lmdb import LmdbStore
 from tidefs.metaserver.storage.store_memory import MemoryStore
 
 from ..gated_disk import GatedDisk
+from ..storage.restartable import empty_lmdb_store
 
 
 class SlowMachine:
@@ -103,7 +102,7 @@ async def test_a_replaced_state_gets_no_record_that_was_read_for_the_old_state()
 async def test_members_at_different_entries_commit_at_the_same_landmark(
     autojump_clock, tmp_path, asked_at, expected
 ):
-    store, suffix = LmdbStore(str(tmp_path), LmdbKeyValue(str(tmp_path))), LogSuffix()
+    store, suffix = await empty_lmdb_store(tmp_path), LogSuffix()
     applier = Applier(store, State(store.kv), None, suffix, SlowMachine(), *[lambda *_: None] * 2)
     suffix.put([record(1, FormatCluster("cluster", 1, 0o755, 0, 0))])
     suffix.put([record(index, Reap([])) for index in range(2, 8)])

@@ -13,6 +13,7 @@ from tidefs.metaserver.state import keys
 from tidefs.metaserver.state.entries import FormatCluster
 from tidefs.metaserver.storage.data_directory import configuration_of
 from tidefs.metaserver.storage.recovery import Recovered, recover
+from tidefs.metaserver.storage.store_lmdb import LmdbStores
 from tidefs.metaserver.storage.store_memory import MemoryStores
 
 from ..drivers import FakeClock, config_of
@@ -73,6 +74,11 @@ class Server:
             self._scope.cancel()
             self.driver.store.close()
 
+    async def stop_cleanly(self):
+        self.driver.commit()
+        await self.driver.store.sync()
+        self.stop()
+
     @property
     def state(self):
         return self.driver.state
@@ -95,6 +101,10 @@ def stop_all():
     yield
     for server in list(Server.started):
         server.stop()
+
+
+async def empty_lmdb_store(directory):
+    return await LmdbStores(RealDisk(str(directory)), str(directory), CLUSTER).open_empty()
 
 
 def in_memory(disk: GatedDisk) -> Server:

@@ -7,13 +7,12 @@ from tidefs.metaserver.state.kv import digest_of
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.storage import kv_lmdb, store_lmdb
 from tidefs.metaserver.storage.checkpoint import Checkpoints
-from tidefs.metaserver.storage.kv_lmdb import LmdbKeyValue
-from tidefs.metaserver.storage.store_lmdb import LmdbStore
 from tidefs.metaserver.storage.store_memory import MemoryStore
 
 from ..gated_disk import GatedDisk
 from ..group_live import LiveGroup
 from ..live import eventually
+from .restartable import empty_lmdb_store
 
 EVERY = 60
 
@@ -69,11 +68,11 @@ async def test_a_digest_yields_to_the_event_loop(tmp_path, monkeypatch):
     turns = []
     monkeypatch.setattr(store_lmdb, "_nothing", lambda: turns.append(trio.lowlevel.current_task()))
     monkeypatch.setattr(kv_lmdb, "PAIRS_AT_ONCE", 10)
-    kv = LmdbKeyValue(str(tmp_path))
+    store = await empty_lmdb_store(tmp_path)
+    kv = store.kv
     for number in range(95):
         kv.put(b"%02d" % number, b"value")
     kv.commit()
-    store = LmdbStore(str(tmp_path), kv)
     assert (await store.digest()).digest == digest_of(kv.scan(b""))
     assert len(turns) == 10
     store.close()

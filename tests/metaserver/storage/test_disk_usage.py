@@ -201,6 +201,7 @@ async def test_a_compaction_includes_concurrent_changes(tmp_path, monkeypatch):
         nursery.cancel_scope.cancel()
     assert store.unused_bytes() < unused_bytes / 2
     store.commit()
+    await store.sync()
     store.close()
     again = await stores.open_trusted()
     assert dict(again.kv.scan(b"")) == expected

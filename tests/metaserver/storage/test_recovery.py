@@ -9,6 +9,7 @@ import pytest
 import trio
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.meta import SetXattr
+from tidefs.metaserver.replication import apply
 from tidefs.metaserver.storage.checkpoint import Checkpoints
 from tidefs.metaserver.storage.kv_lmdb import LmdbCopy
 from tidefs.metaserver.storage.store_lmdb import LmdbStores
@@ -266,14 +267,16 @@ async def test_a_checkpoint_is_made_when_the_log_is_long_enough(nursery):
 # --- LMDB: the working copy is valid until the machine reboots ---------------------------------
 
 
-async def test_the_working_copy_survives_the_process(nursery, tmp_path):
+async def test_the_working_copy_survives_the_process(nursery, tmp_path, monkeypatch):
+    monkeypatch.setattr(apply, "COMMIT_IDLE_MS", 10**9)
     server = await on_disk(tmp_path).start(nursery)
     await server.fill("a", 30)
     server.driver.commit()
+    await server.driver.store.sync()
     await server.fill("b", 5)
     server.stop()
     again = await on_disk(tmp_path).start(nursery)
-    assert again.replayed <= 5, "it is also committed when it was idle for a while"
+    assert again.replayed == 5
     assert len(again.names()) == 35
 
 
@@ -285,9 +288,8 @@ async def test_the_working_copy_survives_the_process(nursery, tmp_path):
 async def test_if_pages_may_have_been_dropped_the_log_is_replayed(nursery, tmp_path, before, after):
     server = await on_disk(tmp_path, **before).start(nursery)
     await server.fill("a", 30)
-    server.driver.commit()
     digest = server.contents()
-    server.stop()
+    await server.stop_cleanly()
     again = await on_disk(tmp_path, **after).start(nursery)
     assert again.replayed == 30 + BEGINNING
     assert again.contents() == digest
@@ -298,9 +300,8 @@ async def test_after_a_restart_of_the_machine_the_checkpoint_is_used(nursery, tm
     await server.fill("a", 30)
     await server.upkeep.make_checkpoint()
     await server.fill("b", 5)
-    server.driver.commit()
     digest = server.contents()
-    server.stop()
+    await server.stop_cleanly()
     # After a crash of the machine, the working copy can contain anything.
     database = tmp_path / "working" / "database" / "data.mdb"
     database.write_bytes(bytes(database.stat().st_size))
@@ -325,8 +326,7 @@ async def test_a_checkpoint_is_written_while_the_server_runs(nursery, tmp_path):
 async def test_a_working_copy_that_cannot_be_opened_is_rebuilt(nursery, tmp_path, caplog):
     server = await on_disk(tmp_path).start(nursery)
     await server.fill("a", 30)
-    server.driver.commit()
-    server.stop()
+    await server.stop_cleanly()
     (tmp_path / "working" / "database" / "data.mdb").write_bytes(b"nonsense" * 2000)
     again = await on_disk(tmp_path).start(nursery)
     assert len(again.names()) == 30
@@ -336,8 +336,7 @@ async def test_a_working_copy_that_cannot_be_opened_is_rebuilt(nursery, tmp_path
 async def test_a_working_copy_with_torn_pages_is_rebuilt(nursery, tmp_path, caplog):
     server = await on_disk(tmp_path).start(nursery)
     await server.fill("a", 30)
-    server.driver.commit()
-    server.stop()
+    await server.stop_cleanly()
     database = tmp_path / "working" / "database" / "data.mdb"
     pages = database.read_bytes()
     database.write_bytes(pages[: 2 * mmap.PAGESIZE].ljust(len(pages), b"\0"))  # only the roots
@@ -349,8 +348,7 @@ async def test_a_working_copy_with_torn_pages_is_rebuilt(nursery, tmp_path, capl
 async def test_a_working_copy_ahead_of_the_log_is_refused(nursery, tmp_path):
     server = await on_disk(tmp_path).start(nursery)
     await server.fill("a", 30)
-    server.driver.commit()
-    server.stop()
+    await server.stop_cleanly()
     for path in (tmp_path / "log").iterdir():
         path.unlink()
     with pytest.raises(TideError, match="missing from the log"):
@@ -385,7 +383,7 @@ async def test_a_working_copy_with_a_failed_sync_is_not_reused(nursery, tmp_path
     kv = server.driver.store.kv
     kv._env, env = FailingDisk(kv._env), kv._env
     server.upkeep._every_entries = 1
-    with pytest.raises(TideError, match="start this server again") as caught:
+    with pytest.raises(TideError, match="the working copy has failed") as caught:
         await server.upkeep.run()
     assert caught.value.code is Code.CORRUPT
     assert await kept.found() == before, "it is in no checkpoint"
@@ -422,8 +420,7 @@ async def test_a_process_that_dies_while_it_reads_all_of_the_working_copy(nurser
 async def test_the_working_copy_is_not_reused_after_a_crash_during_start_up(tmp_path, nursery):
     server = await on_disk(tmp_path).start(nursery)
     await server.fill("a", 30)
-    server.driver.commit()
-    server.stop()
+    await server.stop_cleanly()
     stores = LmdbStores(BootDisk(str(tmp_path)), str(tmp_path), CLUSTER)
     store = await stores.open_trusted()
     assert await stores.open_trusted() is None

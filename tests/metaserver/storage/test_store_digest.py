@@ -4,9 +4,9 @@ import trio
 from tidefs.fs.messages.meta import MakeDirectory
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
-from tidefs.metaserver.storage.kv_lmdb import LmdbKeyValue
-from tidefs.metaserver.storage.store_lmdb import LmdbStore
 from tidefs.metaserver.storage.store_memory import MemoryStore
+
+from .restartable import empty_lmdb_store
 
 
 def filled(kv, cluster):
@@ -18,9 +18,8 @@ def filled(kv, cluster):
 
 async def test_both_stores_agree_with_the_state(cluster, tmp_path):
     cluster.directory(b"one")
-    lmdb_kv = LmdbKeyValue(str(tmp_path))
-    store = LmdbStore(str(tmp_path), lmdb_kv)
-    state = filled(lmdb_kv, cluster)
+    store = await empty_lmdb_store(tmp_path)
+    state = filled(store.kv, cluster)
     memory_kv = MemoryKeyValue()
     filled(memory_kv, cluster)
     store.commit()
@@ -31,8 +30,8 @@ async def test_both_stores_agree_with_the_state(cluster, tmp_path):
 
 
 async def test_the_digest_covers_only_committed_data(cluster, tmp_path):
-    kv = LmdbKeyValue(str(tmp_path))
-    store = LmdbStore(str(tmp_path), kv)
+    store = await empty_lmdb_store(tmp_path)
+    kv = store.kv
     state = filled(kv, cluster)
     store.commit()
     before = await store.digest()
@@ -45,8 +44,8 @@ async def test_the_digest_covers_only_committed_data(cluster, tmp_path):
 
 
 async def test_a_store_is_not_closed_during_a_digest(cluster, tmp_path, monkeypatch):
-    kv = LmdbKeyValue(str(tmp_path))
-    store = LmdbStore(str(tmp_path), kv)
+    store = await empty_lmdb_store(tmp_path)
+    kv = store.kv
     filled(kv, cluster)
     store.commit()
     begun, may_end = trio.Event(), trio.Event()

@@ -30,6 +30,7 @@ async def test_each_new_working_copy_has_its_own_path_and_earlier_ones_stay_usab
     assert [store.kv.get(b"number") for store in opened] == [None, b"0", b"1", b"2"]
     assert {store.kv.get(b"key") for store in opened} == {b"value"}
     for store in opened:
+        await store.sync()
         store.close()
     last = await stores.open_trusted()
     assert last is not None

@@ -47,6 +47,7 @@ async def test_a_member_does_not_start_and_keeps_its_working_copy(tmp_path):
     recovered = await start()
     mark_as_later(recovered.state)
     recovered.store.commit()
+    await recovered.store.sync()
     recovered.store.close()
     recovered.oplog.close()
     for _ in range(2):

@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from ..workloads.callers import Caller
     from .client_host import ClientHost
     from .user import MountRoot
+    from .working_copies import Kept
 
 DRIFT_MAX = 0.49 / CLOCK_DRIFT_PARTS
 """Two clocks differ by a little less than the one part in CLOCK_DRIFT_PARTS that leases allow."""
@@ -88,6 +89,8 @@ class Cluster:
         self.lives = 0
         self.metaservers: list[Server] = []
         """The members of the group, as far as the administrator knows."""
+        self.working_copies: dict[str, Kept] = {}
+        """The working copy of each metaserver, by host."""
         self.chunkservers: list[Server] = []
         self.clients: list[ClientHost] = []
         self.callers: list[Caller] = []

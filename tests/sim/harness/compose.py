@@ -92,11 +92,15 @@ def _metaserver(cluster: Cluster, number: int, options: "Options", lies: Lies) -
 
     async def run(ports: Ports, server: Server) -> None:
         config = metaserver_config(options, server.place, cluster.places())
-        stores = KeptStores(ports.disk, kept) if options.kept_state else MemoryStores(ports.disk)
+        stores = MemoryStores(ports.disk)
+        if options.kept_state:
+            stores = KeptStores(ports.disk, kept, CLUSTER_ID)
         authority = PlaceholderAuthority() if options.limited_access else None
         await run_metaserver(config, ports, stores, authority, pid=1, task_status=server)
 
-    return Server(cluster, f"m{number}", run, server=number, lie=lies.metaserver)
+    member = Server(cluster, f"m{number}", run, server=number, lie=lies.metaserver)
+    cluster.working_copies[member.host] = kept
+    return member
 
 
 async def _format(member: Server, founders: list[ServerAddress] | None) -> None:
