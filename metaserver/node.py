@@ -32,17 +32,15 @@ from .replication.peers.addresses import MemberAddresses
 from .replication.peers.snapshot_receiver import SnapshotReceiver
 from .replication.peers.snapshot_sender import SnapshotSender
 from .replication.peers.transport import Transport
-from .replication.start import start_driver
+from .replication.start import open_member
 from .replication.upgrade import upgrade
 from .service.admission import Admission
 from .service.member_status import MemberView
 from .service.monitoring.monitor import Monitor
 from .service.router import Router
 from .service.term import Term
-from .storage.damage import naming_the_remedy
-from .storage.data_directory import open_directory
-from .storage.fence_mark import check_not_fenced, mark_fenced
-from .storage.recovery import Recovered, recover
+from .storage.fence_mark import mark_fenced
+from .storage.recovery import Recovered
 from .storage.recovery_timer import NS_PER_S, RecoveryTimer
 from .storage.store import Stores
 from .storage.write_watch import WorkingCopyLostError
@@ -88,8 +86,7 @@ async def _run_member(
 ) -> None:
     """Recover, and serve until ``stopping`` is set or the working copy fails."""
     timer = RecoveryTimer(ports.clock)
-    with naming_the_remedy():
-        recovered, driver = await _open(config, ports, stores, timer)
+    recovered, driver = await open_member(config, ports, stores, timer)
     receiver = SnapshotReceiver(ports.disk, recovered.checkpoints, driver)
     listeners: list[Listener] = []
     try:
@@ -130,23 +127,6 @@ async def _run_member(
             listener.close()
         receiver.close()
         driver.close()
-
-
-async def _open(
-    config: MetaserverConfig, ports: Ports, stores: Stores, timer: RecoveryTimer
-) -> tuple[Recovered, Driver]:
-    identity = Identity(config.cluster, METASERVER, config.server)
-    founders = await open_directory(ports.disk, identity, config.data, config.own_address)
-    await check_not_fenced(ports.disk)
-    timer.ended("opening the data directory")
-    recovered = await recover(
-        ports.disk,
-        stores,
-        config.cluster,
-        segment_bytes=config.log_segment,
-        phase_ended=timer.ended,
-    )
-    return recovered, await start_driver(config, ports, recovered, founders)
 
 
 async def _time_replay(driver: Driver, timer: RecoveryTimer) -> None:

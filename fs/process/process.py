@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from .. import local_paths
 from ..errors import Code, TideError
 from ..flight_recorder import DIRECTORY_VARIABLE, RING_BYTES, RING_SUFFIX, recorder
 from ..imports import on_demand
@@ -77,11 +78,16 @@ def start_flight_recorder(clock: Clock) -> None:
 def locked(directory: str, role: str) -> Iterator[int]:
     """Lock the data directory, creating it if missing, and yield the descriptor of the lock file.
     Raises BUSY if another process holds the lock."""
+    path = os.path.join(directory, LOCK)
     try:
         os.makedirs(directory, mode=0o700, exist_ok=True)
-        path = os.path.join(directory, LOCK)
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     except OSError as error:
+        if not isinstance(error, PermissionError) and local_paths.exists(path, if_unknown=False):
+            raise TideError(
+                Code.FOREIGN_FOLDER,
+                f"{path} cannot be opened ({error.strerror}): repair its disk, or remove the file",
+            ) from None
         raise TideError(
             Code.FOREIGN_FOLDER,
             f"{directory} cannot be used ({error.strerror}): use another directory",

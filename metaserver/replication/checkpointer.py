@@ -6,6 +6,9 @@ checkpoint. Inline data that has enlarged the state does not count: the log stor
 a copy would free nothing.
 
 After a mass deletion, new copies replace the large ones, and the working copy is compacted.
+
+A new copy also replaces a damaged checkpoint or log segment at once: until then only the working
+copy has the state, and a crash would lose it.
 """
 
 import logging
@@ -76,6 +79,8 @@ class Checkpointer:
         self.is_low_on_space = False
         """Whether the disk lacks space for the usual number of checkpoints."""
         self._installed_count = 0
+        self._intact_index = 0
+        """The index of a full copy that is known to be intact, or 0."""
         self._needed_from = 0
         """The first record that the retained checkpoints require, as last passed to the log."""
         self._largest_bytes = 0
@@ -120,6 +125,7 @@ class Checkpointer:
         if self._driver.installed_count > self._installed_count:
             self._installed_count = self._driver.installed_count
             self._copy_index = self._driver.state.totals.applied_index
+            self._intact_index = self._copy_index
             self._largest_bytes = 0
             self._note_newest(self._copy_index)
 
@@ -133,10 +139,12 @@ class Checkpointer:
         """Run until cancelled. Raises ``WorkingCopyLostError``."""
         self._plan()
         while True:
-            with trio.move_on_after(SPACE_CHECK_MS / 1000):
-                await self._driver.until(self._has_work)
+            if not self._checkpoints.is_in_doubt:
+                with trio.move_on_after(SPACE_CHECK_MS / 1000):
+                    await self._driver.until(self._has_work)
             self._note_installed()
             try:
+                await self.repair()
                 must_shorten_log = self._is_nearly_full() and await self._make_space()
                 if must_shorten_log or (self._is_due() and not await self._add_changes()):
                     await self.make_checkpoint()
@@ -150,6 +158,20 @@ class Checkpointer:
             else:
                 self.problem = ""
                 self._once.recovered("checkpoint", "checkpoints can be made again")
+
+    async def repair(self) -> None:
+        """Ensure that an intact checkpoint and the log can rebuild the state."""
+        oplog = self._driver.oplog
+        if self._checkpoints.is_in_doubt:
+            self._intact_index = await self._checkpoints.intact_index()
+            await oplog.check_from(self._intact_index + 1)
+            self._note_installed()
+        needed_index = max(oplog.first_index, oplog.damaged_before) - 1
+        if self._intact_index < needed_index <= self._driver.state.totals.applied_index:
+            log.warning("a checkpoint is created, because the last one or the log is damaged")
+            await self.make_checkpoint()
+        if oplog.first_index < oplog.damaged_before <= self._intact_index + 1:
+            self._driver.drop_log_before(oplog.damaged_before)
 
     def _is_nearly_full(self) -> bool:
         """The condition that ``SpaceGuard.nearly_full`` describes."""
@@ -239,7 +261,7 @@ class Checkpointer:
         index = totals.applied_index
         term = totals.applied_term
         needed_index = await self._checkpoints.make(store, index, term)
-        self._copy_index = index
+        self._copy_index = self._intact_index = index
         self._largest_bytes = 0
         self._note_newest(index)
         needed_from = self._shorten_log(needed_index + 1)

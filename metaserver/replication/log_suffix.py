@@ -13,6 +13,7 @@ from itertools import accumulate
 import msgspec
 import trio
 
+from ...fs.errors import TideError
 from ...fs.limits import APPEND_MAX_BYTES, MIB
 from ...fs.messages.raft import Append
 from ..raft.contract import Envelope, Record
@@ -145,9 +146,13 @@ class AppendSender:
         while message.previous_index < last:
             if not self._may_send(message):
                 return
-            records = await self._log.read(
-                message.previous_index + 1, last, bytes_max=APPEND_MAX_BYTES
-            )
+            first = message.previous_index + 1
+            try:
+                records = await self._log.read(first, last, bytes_max=APPEND_MAX_BYTES)
+            except TideError:
+                if first < self._log.damaged_before:
+                    return  # a checkpoint replaces these records, and is then sent instead
+                raise
             if not records or not self._leads_in(message.term):
                 return
             for piece in split(envelope, message, records):

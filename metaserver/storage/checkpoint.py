@@ -25,6 +25,7 @@ from ...fs.messages.base import Message
 from ...fs.ports.disk import Disk, DiskSpace, File
 from ...fs.ports.replace_file import replace_file
 from .changed_keys import ChangedKeys
+from .damage import discard, is_set_aside, set_aside
 from .increment import FORMAT as INCREMENT_FORMAT
 from .increment import Header, Increment, open_increment, write_increment
 from .log import Log
@@ -90,6 +91,13 @@ class Checkpoints:
         self._baseline: _Baseline | None = None
         self.retained: list[Manifest] = []
         """The manifests that were last found, the newest first."""
+        self.is_in_doubt = True
+        """Whether the newest checkpoint may be damaged: ``intact_index`` finds out."""
+
+    def doubt(self) -> None:
+        """Report that a checkpoint could not be used."""
+        self.is_in_doubt = True
+        self._baseline = None
 
     async def found(self) -> list[Checkpoint]:
         """Return the checkpoints with a valid manifest, the newest first. Log a warning for
@@ -99,7 +107,7 @@ class Checkpoints:
         checkpoints: list[Checkpoint] = []
         for name in reversed(self._disk.names(DIRECTORY)):
             directory = f"{DIRECTORY}/{name}"
-            if directory in (_NEW, _OLD):
+            if directory in (_NEW, _OLD) or is_set_aside(name):
                 continue
             try:
                 checkpoints.append(Checkpoint(directory, await self._read_manifest(directory)))
@@ -153,7 +161,10 @@ class Checkpoints:
         self._baseline = None
         self._disk.make_directory(DIRECTORY)
         if self._disk.exists(_NEW):
-            self._disk.remove(_NEW)
+            try:
+                self._disk.remove(_NEW)
+            except TideError as error:
+                set_aside(self._disk, _NEW, error)
         self._disk.make_directory(_NEW)
         try:
             # No await before this point: the copy starts immediately, so it is at ``index``.
@@ -252,6 +263,15 @@ class Checkpoints:
                 retained = retained[:1] if await self._is_good(retained[0]) else retained[1:]
         return await self._retain(retained)
 
+    async def intact_index(self) -> int:
+        """The index of the newest checkpoint; 0 if there is none, or it is damaged."""
+        found = await self.found()
+        self.is_in_doubt = False
+        if not found:
+            return 0
+        is_verified = self._baseline is not None and self._baseline.directory == found[0].directory
+        return found[0].manifest.index if is_verified or await self._is_good(found[0]) else 0
+
     async def _is_good(self, checkpoint: Checkpoint) -> bool:
         try:
             await self.verify(checkpoint, on_device=True)
@@ -298,8 +318,7 @@ class Checkpoints:
         """Give a complete checkpoint its final name."""
         await self._disk.sync_directory(DIRECTORY)
         await self._disk.sync_directory("")  # the data directory has the entry of DIRECTORY
-        if self._disk.exists(directory):
-            self._disk.remove(directory)
+        await self._remove_old(directory)
         self._disk.rename(staged, directory)
         await self._disk.sync_directory(DIRECTORY)
 
@@ -316,7 +335,7 @@ class Checkpoints:
         self.retained = [checkpoint.manifest for checkpoint in retained]
         directories = {checkpoint.directory for checkpoint in retained}
         for name in self._disk.names(DIRECTORY):
-            if f"{DIRECTORY}/{name}" not in directories:
+            if f"{DIRECTORY}/{name}" not in directories and not is_set_aside(name):
                 await self._remove_old(f"{DIRECTORY}/{name}")
         await self._disk.sync_directory(DIRECTORY)
         for older in retained[1:]:
@@ -327,15 +346,24 @@ class Checkpoints:
 
     async def _remove_old(self, directory: str) -> None:
         """Remove a checkpoint. It is renamed first, so that a partly removed one is never used."""
+        if not self._disk.exists(directory):
+            return
         if directory != _OLD:
-            if self._disk.exists(_OLD):
-                await self._disk.remove_large(_OLD)
+            await discard(self._disk, _OLD)
             self._disk.rename(directory, _OLD)
-        await self._disk.remove_large(_OLD)
+        await discard(self._disk, _OLD)
 
 
 def _directory_of(index: int) -> str:
     return f"{DIRECTORY}/{index:020d}"
+
+
+async def has_checksum(file: File, manifest: Manifest) -> bool:
+    """Whether an open state file can be read, and matches its manifest."""
+    try:
+        return await _digest(file) == (manifest.length, manifest.checksum)
+    except TideError:
+        return False
 
 
 async def _digest(file: File) -> tuple[int, int]:

@@ -14,12 +14,14 @@ from ...fs.messages.locations import ServerAddress
 from ...fs.messages.raft import Configuration
 from ...fs.ports.disk import Disk
 from ...fs.process.identity import (
+    IDENTITY,
     not_vacant,
     read_identity,
     unexpected_names,
     write_identity_file,
 )
 from ...fs.rpc.handshake import Identity
+from .damage import REMEDY, fatal_damage
 from .hard_state import NAMES as HARD_STATE_NAMES
 from .hard_state import PATH as HARD_STATE
 from .hard_state import HardStateFile
@@ -70,21 +72,16 @@ async def open_directory(
     found = await read_identity(disk, identity, directory)
     if found is None:
         if unexpected := unexpected_names(disk, HARD_STATE_NAMES):
+            if disk.exists(HARD_STATE):
+                raise fatal_damage(f"{directory}/{IDENTITY} is missing")
             raise not_vacant(directory, unexpected)
         raise TideError(
             Code.FOREIGN_FOLDER,
             f"{directory} is not formatted. For a new cluster: `tidefs metaserver --format`, once"
-            " for each of its metaservers. If its disk was lost, this server must not come back:"
-            " `tidefs cluster replace` replaces it with a new member",
+            " for each of its metaservers. If its disk was lost, this server must not come back."
+            f" {REMEDY}",
         )
-    founders = _founders_in(found, directory, own)
-    if not _is_old(found) and not disk.exists(HARD_STATE):
-        raise TideError(
-            Code.CORRUPT,
-            f"{directory}/{HARD_STATE} is missing: this server does not know how it voted."
-            " Restore the file, or replace this member: `tidefs cluster replace`",
-        )
-    return configuration_of(founders or [])
+    return configuration_of(_founders_in(found, directory, own) or [])
 
 
 def configuration_of(founders: Sequence[ServerAddress]) -> Configuration:

@@ -23,6 +23,7 @@ from .data_directory import write_identity
 from .hard_state import HardStateFile
 from .increment import in_blocks
 from .log_entries import entry_of
+from .log_mark import PREFIX, LogMark
 from .recovery import Recovered
 from .store import Store
 
@@ -112,23 +113,30 @@ def check_vacant(disk: Disk, directory: str) -> None:
             f"{directory} has the data of a metaserver, which may be newer than the backup: use"
             " `tidefs cluster recover`, or move its contents away first",
         )
-    own = (SCRATCH, checkpoint.DIRECTORY, *hard_state.NAMES) if disk.exists(SCRATCH) else ()
+    own = (SCRATCH, *_restored_names(disk)) if disk.exists(SCRATCH) else ()
     if unexpected := unexpected_names(disk, own):
         raise not_vacant(directory, unexpected)
+
+
+def _restored_names(disk: Disk) -> list[str]:
+    marks = [name for name in disk.names("") if name.startswith(PREFIX)]
+    return [checkpoint.DIRECTORY, *hard_state.NAMES, *marks]
 
 
 async def clear_restoration(disk: Disk) -> None:
     """Remove what an interrupted restoration has left in a directory that ``check_vacant``
     accepts."""
     await clear_scratch(disk)
-    for name in (checkpoint.DIRECTORY, *hard_state.NAMES):
+    for name in _restored_names(disk):
         if disk.exists(name):
             await disk.remove_large(name)
 
 
 async def finish_restoration(disk: Disk, identity: Identity, own: ServerAddress) -> None:
     """Write the identity last. With an identity and without the state, the server would begin an
-    empty file system, and collect all chunks as garbage."""
+    empty file system, and collect all chunks as garbage. For the same reason the mark says that
+    the directory is not new."""
+    await LogMark(disk).move_to(1)
     (await HardStateFile.open(disk)).close()
     await write_identity(disk, identity, [own])
     await disk.remove_large(SCRATCH)

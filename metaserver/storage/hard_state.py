@@ -20,6 +20,7 @@ from ...fs.errors import Code, TideError
 from ...fs.ports.disk import Disk, File
 from ...fs.ports.replace_file import replace_file, temporary_path
 from ..raft.contract import HardState
+from .damage import fatal_damage
 
 PATH = "hard_state"
 NAMES = (PATH, temporary_path(PATH))
@@ -34,11 +35,6 @@ _FILE_BYTES = 2 * 4096
 
 _OLD_MAGIC = b"TIDEHS\x00\x01"
 _OLD = struct.Struct("<8sQQ")  # magic and format, term, vote
-
-_REMEDY = (
-    "this server does not know how it voted. Restore the file from a copy of this moment,"
-    " or, if the rest of its group is healthy, replace this member: tidefs cluster replace"
-)
 
 
 class _Slot(NamedTuple):
@@ -131,6 +127,26 @@ class HardStateFile:
         self._file.close()
 
 
+async def check_stored(disk: Disk) -> None:
+    """Raise TideError if the file is missing, unreadable or damaged. Nothing is changed."""
+    if not disk.exists(PATH):
+        raise fatal_damage(f"{PATH} is missing: this server does not know how it voted")
+    file = disk.open(PATH)
+    try:
+        data = await file.read(0, _FILE_BYTES)
+    finally:
+        file.close()
+    if data[: len(_OLD_MAGIC)] == _OLD_MAGIC:
+        _read_old(data)
+    else:
+        _current([data[at : at + SLOT_BYTES] for at in SLOT_OFFSETS])
+
+
+async def renew(disk: Disk) -> None:
+    """Replace a lost file by that of a server that has never voted."""
+    await _create(disk, HardState(0, 0))
+
+
 def _current(slots: Sequence[bytes]) -> _Slot:
     """Return the current slot. Raises CORRUPT if the slots are damaged."""
     found = [_unpack(data) for data in slots]
@@ -185,4 +201,4 @@ def _read_old(data: bytes) -> HardState:
 
 
 def _damaged(reason: str) -> TideError:
-    return TideError(Code.CORRUPT, f"{PATH} is damaged ({reason}): {_REMEDY}")
+    return fatal_damage(f"{PATH} is damaged ({reason}): this server does not know how it voted")

@@ -17,6 +17,7 @@ from ...fs.ports.disk import Disk, File, preallocate
 from ...fs.ports.disk_zeros import ZerosAhead
 from ..raft.contract import Kind, Record
 from ..raft.terms import Terms
+from .damage import fatal_damage
 from .log_format import (
     SEGMENT_HEADER_BYTES,
     SegmentHeader,
@@ -25,12 +26,14 @@ from .log_format import (
     record_bytes,
     unpack_segment_header,
 )
+from .log_mark import LogMark
 from .log_scan import Scan, check_end, damage
 from .log_segment import Segment
 
 DIRECTORY = "log"
 _PREPARED = f"{DIRECTORY}/prepared"
 _SUFFIX = ".log"
+_DAMAGE = (Code.CORRUPT, Code.DEVICE_ERROR)
 
 _log = logging.getLogger(__name__)
 
@@ -43,6 +46,12 @@ class Log:
         self._cluster = cluster
         self._segment_bytes = segment_bytes
         self._segments: list[Segment] = []
+        self._mark = LogMark(disk)
+        self._unused: list[str] = []
+        """The files before the last damage that ``open`` has found."""
+        self.damaged_before = 0
+        """The index from which on no read has met damage. Only a checkpoint can replace the records
+        before it."""
         self._prepared: File | None = None
         self._preparing = trio.Lock()
         """Held while the prepared segment is created, and while it is renamed for use."""
@@ -64,6 +73,7 @@ class Log:
         *,
         applied_index: int = 0,
         settled_index: int = 0,
+        covered_index: int = 0,
         segment_bytes: int = LOG_SEGMENT_BYTES,
     ) -> "Log":
         """Open the log on ``disk``: create it if there is none, otherwise recover it.
@@ -71,72 +81,126 @@ class Log:
         A torn end is truncated, with a warning. CORRUPT names file, offset and index of damage to
         acknowledged records; ``applied_index`` is how far the state has applied the log. Segments
         with no record after ``settled_index`` are scanned only when they are read, so the start-up
-        time depends on the records to replay, not on all retained records.
+        time depends on the records to replay, not on all retained records. After damage to records
+        up to ``covered_index``, which a state has, the log begins with the next segment.
         """
         log = cls(disk, cluster, segment_bytes)
-        disk.make_directory(DIRECTORY)
-        await disk.sync_directory("")  # without this the directory itself may be lost
-        if disk.exists(_PREPARED):
-            disk.remove(_PREPARED)
-        paths = [f"{DIRECTORY}/{name}" for name in disk.names(DIRECTORY) if name.endswith(_SUFFIX)]
-        headers = [await log._open_segment(path) for path in paths]
-        if headers:
-            await log._recover(headers, applied_index, settled_index)
-            await disk.sync_directory(DIRECTORY)
-        else:
-            await log._add_segment(1)
+        try:
+            await log._open(applied_index, settled_index, covered_index)
+        except BaseException:
+            log.close()
+            raise
         return log
 
-    async def _open_segment(self, path: str) -> SegmentHeader:
-        file = self._disk.open(path)
-        header = unpack_segment_header(await file.read(0, SEGMENT_HEADER_BYTES), path)
-        if header.cluster != self._cluster:
-            raise TideError(
-                Code.FOREIGN_FOLDER,
-                f"{path} belongs to cluster {header.cluster}, this server to {self._cluster}",
+    async def _open(self, applied_index: int, settled_index: int, covered_index: int) -> None:
+        disk = self._disk
+        disk.make_directory(DIRECTORY)
+        await disk.sync_directory("")  # without this the directory and the mark may be lost
+        if disk.exists(_PREPARED):
+            disk.remove(_PREPARED)
+        paths = segment_paths(disk)
+        if self._mark.index and (not paths or paths[-1] < _path_of(self._mark.index)):
+            raise fatal_damage(
+                f"{_path_of(self._mark.index)} does not exist: records that were acknowledged are"
+                " missing from the log. Nothing was changed"
             )
-        self._segments.append(Segment(path, file, header))
-        return header
-
-    async def _recover(
-        self, headers: Sequence[SegmentHeader], applied_index: int, settled_index: int
-    ) -> None:
-        self.terms = Terms(headers[0].first_index, headers[0].term_before or 0)
-        for at, segment in enumerate(self._segments):
-            if at > 0:
-                self._expect_next(self._segments[at - 1], segment)
-            following = headers[at + 1] if at + 1 < len(headers) else None
-            if following and _is_plain(headers[at], following, settled_index):
-                assert following.term_before is not None
-                count = following.first_index - segment.first_index
-                self.terms.append(following.term_before, count)
-                segment.defer_scan(following.first_index)
+        if not paths:
+            await self._add_segment(1)
+            return
+        failure: TideError | None = None
+        before: SegmentHeader | None = None
+        is_term_known = True
+        for path in paths:
+            try:
+                header = await self._open_segment(path)
+            except TideError as error:
+                if error.code not in _DAMAGE:
+                    raise
+                failure = error
+                self._unused.append(path)
                 continue
-            data = await segment.read_bytes(0, segment.file.size())
-            scan = segment.scan(data, self.terms.last_term)
-            self._learn(scan)
-            if following is None:
-                await self._truncate_torn_end(segment, data, scan, applied_index)
-                # Records that a killed process had not synced now become part of the log. They are
-                # written again: a failed sync leaves pages that are readable but not on disk
-                # (``File.sync``).
-                segment.file.write(0, [memoryview(data)[: segment.end]])
-                await segment.file.sync()
-        if headers[0].term_before is None and self.terms.last_index >= self.terms.first_index:
+            if before is not None and failure is None:
+                failure = await self._recover_earlier(before, header, settled_index)
+            if failure is not None:
+                self._begin_after_damage(failure, header, covered_index)
+            if before is None or failure is not None:
+                self.terms = Terms(header.first_index, header.term_before or 0)
+                is_term_known = header.term_before is not None
+            failure = None
+            before = header
+        if failure is not None:
+            raise failure
+        await self._recover_last(applied_index)
+        if not is_term_known and self.terms.last_index >= self.terms.first_index:
             # The older format lacks the term of the record before the log, so the first record
             # takes that role.
             self.terms.drop_before(self.terms.first_index + 1)
+        await disk.sync_directory(DIRECTORY)
+        await self._mark.move_to(self._segments[-1].first_index)
+
+    async def _open_segment(self, path: str) -> SegmentHeader:
+        file = self._disk.open(path)
+        try:
+            header = unpack_segment_header(await file.read(0, SEGMENT_HEADER_BYTES), path)
+            if header.cluster != self._cluster:
+                raise TideError(
+                    Code.FOREIGN_FOLDER,
+                    f"{path} belongs to cluster {header.cluster}, this server to {self._cluster}",
+                )
+        except BaseException:
+            file.close()
+            raise
+        self._segments.append(Segment(path, file, header))
+        return header
+
+    async def _recover_earlier(
+        self, header: SegmentHeader, following: SegmentHeader, settled_index: int
+    ) -> TideError | None:
+        """Recover the last but one of the open segments. Returns the damage, if it has any."""
+        segment, after = self._segments[-2:]
+        if _is_plain(header, following, settled_index):
+            assert following.term_before is not None
+            self.terms.append(following.term_before, after.first_index - segment.first_index)
+            segment.defer_scan(after.first_index)
+            return None
+        try:
+            data = await segment.read_bytes(0, segment.file.size())
+        except TideError as error:
+            return error
+        self._learn(segment.scan(data, self.terms.last_term))
+        if after.first_index == segment.next_index:
+            return None
+        reason = f"{after.path} continues with record {after.first_index}"
+        return damage(segment.path, segment.end, segment.next_index, reason)
+
+    def _begin_after_damage(
+        self, failure: TideError, header: SegmentHeader, covered_index: int
+    ) -> None:
+        """Forget all but the last open segment, or raise ``failure`` if they are needed."""
+        if header.first_index > covered_index + 1 or header.term_before is None:
+            raise failure
+        _log.warning("the log is damaged before record %d, which is not needed", header.first_index)
+        while len(self._segments) > 1:
+            segment = self._segments.pop(0)
+            segment.retire()
+            self._unused.append(segment.path)
+        self._members = []
+
+    async def _recover_last(self, applied_index: int) -> None:
+        segment = self._segments[-1]
+        data = await segment.read_bytes(0, segment.file.size())
+        scan = segment.scan(data, self.terms.last_term)
+        self._learn(scan)
+        await self._truncate_torn_end(segment, data, scan, applied_index)
+        # Records that a killed process had not synced now become part of the log. They are written
+        # again: a failed sync leaves pages that are readable but not on disk (``File.sync``).
+        segment.file.write(0, [memoryview(data)[: segment.end]])
+        await segment.file.sync()
 
     def _learn(self, scan: Scan) -> None:
         for term, count in scan.runs:
             self.terms.append(term, count)
         self._members.extend(scan.members)
-
-    def _expect_next(self, before: Segment, segment: Segment) -> None:
-        """Check that a segment begins where the one before it ends."""
-        if segment.first_index != before.next_index:
-            reason = f"{segment.path} continues with record {segment.first_index}"
-            raise damage(before.path, before.end, before.next_index, reason)
 
     async def _truncate_torn_end(
         self, segment: Segment, data: bytes, scan: Scan, applied_index: int
@@ -203,12 +267,30 @@ class Log:
         if at == 0 or first >= self._segments[at - 1].next_index:
             return []  # its file is being removed
         truncations = self._truncations
+        segment = self._segments[at - 1]
         try:
-            return await self._segments[at - 1].read(first, last, bytes_max)
-        except TideError:
+            return await segment.read(first, last, bytes_max)
+        except TideError as error:
             if truncations != self._truncations:
                 return []
+            self._note_damage(segment, error)
             raise
+
+    async def check_from(self, index: int) -> None:
+        """Look for missing records from ``index`` on, in the segments that ``open`` has not
+        scanned. The result is in ``damaged_before``."""
+        for segment in list(self._segments):
+            if segment in self._segments and not segment.scanned and segment.next_index > index:
+                try:
+                    await segment.check_end()
+                except TideError as error:
+                    self._note_damage(segment, error)
+
+    def _note_damage(self, segment: Segment, error: TideError) -> None:
+        is_complete = segment in self._segments[:-1]
+        if error.code in _DAMAGE and is_complete and segment.next_index > self.damaged_before:
+            self.damaged_before = segment.next_index
+            _log.warning("the log is damaged between %s and the next segment", segment.path)
 
     # --- writing -----------------------------------------------------------------------------
 
@@ -281,7 +363,7 @@ class Log:
 
     async def _add_segment(self, first_index: int) -> Segment:
         """Add an empty segment at the end. Its name is durable, and so are all earlier records."""
-        path = f"{DIRECTORY}/{first_index:020d}{_SUFFIX}"
+        path = _path_of(first_index)
         packed = pack_segment_header(self._cluster, first_index, self.last_term)
         file = await self._use_prepared(path, packed)
         if self._segments and self._segments[-1].path == path:
@@ -289,6 +371,7 @@ class Log:
         segment = Segment(path, file, unpack_segment_header(packed, path))
         self._segments.append(segment)
         await self._disk.sync_directory(DIRECTORY)
+        await self._mark.move_to(first_index)
         return segment
 
     async def _use_prepared(self, path: str, content: bytes) -> File:
@@ -349,6 +432,7 @@ class Log:
     async def _drop_segments_from(self, index: int) -> None:
         """Remove the segments from ``index`` on, the last first, so that a crash leaves no gap."""
         while len(self._segments) > 1 and self._segments[-1].first_index >= index:
+            await self._mark.move_to(self._segments[-2].first_index)
             await self._remove(self._segments.pop())
             self._forget_from(self._segments[-1].next_index)
 
@@ -365,6 +449,7 @@ class Log:
         if index < self._segments[-1].next_index:
             self._segments[-1].truncate(index)
         self.terms.drop_from(index)
+        self.damaged_before = min(self.damaged_before, self._segments[-1].first_index)
         while self._members and self._members[-1][0] >= index:
             self._members.pop()
 
@@ -378,6 +463,8 @@ class Log:
 
     async def truncate_prefix(self, index: int) -> None:
         """Remove segments that have only records before ``index``, which a checkpoint covers."""
+        if self._segments[0].first_index <= index:
+            self._remove_unused()
         while len(self._segments) > 1 and self._segments[1].first_index <= index:
             removed = self._segments.pop(0)
             # Update the readers' view first: reads may start while the file is being removed.
@@ -390,12 +477,19 @@ class Log:
         """Remove all records. The next record is ``index + 1``, after a snapshot that ends with a
         record of ``term``. After a crash recovery repeats this, because the snapshot is still
         marked as received."""
+        await self._mark.move_to(0)
+        self._remove_unused()
         self._truncations += 1
+        self.damaged_before = 0
         while self._segments:
             await self._remove(self._segments.pop())
         self.terms = Terms(index + 1, term)
         self._members = []
         await self._add_segment(index + 1)
+
+    def _remove_unused(self) -> None:
+        while self._unused:
+            self._disk.remove(self._unused.pop())
 
     async def _remove(self, segment: Segment) -> None:
         segment.retire()
@@ -409,6 +503,16 @@ class Log:
         if self._prepared is not None:
             self._prepared.close()
             self._prepared = None
+
+
+def segment_paths(disk: Disk) -> list[str]:
+    """The files of the log, the oldest first."""
+    names = disk.names(DIRECTORY) if disk.exists(DIRECTORY) else []
+    return [f"{DIRECTORY}/{name}" for name in names if name.endswith(_SUFFIX)]
+
+
+def _path_of(first_index: int) -> str:
+    return f"{DIRECTORY}/{first_index:020d}{_SUFFIX}"
 
 
 def _is_plain(header: SegmentHeader, following: SegmentHeader, settled_index: int) -> bool:

@@ -132,6 +132,16 @@ def read_record(data: memoryview, stored: StoredRecord) -> Record:
     return Record(stored.term, stored.index, body, stored.kind)
 
 
+def find_last_record(data: bytes, salt: int) -> StoredRecord | None:
+    """The last undamaged record of a segment."""
+    view = memoryview(data)
+    at = len(data)
+    while (at := data.rfind(RECORD_MAGIC, 0, at)) >= 0:
+        if stored := find_record(view, at, salt):
+            return stored
+    return None
+
+
 def find_records(data: bytes, offset: int, salt: int) -> Sequence[StoredRecord]:
     """All undamaged records that begin anywhere after ``offset``."""
     view = memoryview(data)

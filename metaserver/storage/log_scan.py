@@ -12,8 +12,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from ...fs.errors import Code, TideError
+from ...fs.errors import TideError
 from ..raft.contract import Kind
+from .damage import fatal_damage
 from .log_format import SEGMENT_HEADER_BYTES, find_record, find_records
 
 
@@ -84,9 +85,7 @@ def check_end(
 
 def damage(path: str, offset: int, index: int, reason: str) -> TideError:
     """The error for an acknowledged record that is damaged."""
-    return TideError(
-        Code.CORRUPT,
+    return fatal_damage(
         f"{path} is damaged at offset {offset}: record {index} cannot be read, and it was "
-        f"acknowledged ({reason}). Restore the file from a copy, or, if the rest of its group is "
-        "healthy, replace this member: tidefs cluster replace. Nothing was changed",
+        f"acknowledged ({reason}). Nothing was changed"
     )

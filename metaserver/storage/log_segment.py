@@ -11,6 +11,7 @@ from .log_format import (
     SEGMENT_FORMAT,
     SEGMENT_HEADER_BYTES,
     SegmentHeader,
+    find_last_record,
     find_record,
     read_record,
 )
@@ -96,6 +97,15 @@ class Segment:
             raise damage(self.path, found.end, bad, f"the log continues to record {wanted - 1}")
         if self.next_index > wanted:
             self.truncate(wanted)
+
+    async def check_end(self) -> None:
+        """Raise CORRUPT unless the file has its last record. That takes far less than a scan."""
+        last = find_last_record(await self.read_bytes(0, self.file.size()), self.salt)
+        if last is None or last.index < self.next_index - 1:
+            end, index = (last.end, last.index + 1) if last else (self.end, self.first_index)
+            raise damage(
+                self.path, end, index, f"the log continues to record {self.next_index - 1}"
+            )
 
     async def read(self, first: int, last: int, bytes_max: int) -> list[Record]:
         """Read records ``first`` to ``last``, or as many as fit, at least one.

@@ -13,11 +13,16 @@ from typing import NamedTuple
 
 from ...fs.errors import Code, TideError
 from ...fs.limits import LOG_SEGMENT_BYTES
+from ...fs.messages.raft import Configuration
 from ...fs.ports.disk import Disk
 from ..state.machine import State
 from ..upgrade.opening import open_state
+from . import hard_state
+from .checkpoint import DIRECTORY as CHECKPOINTS
 from .checkpoint import Checkpoint, Checkpoints
-from .log import Log
+from .damage import fatal_damage, set_aside
+from .log import Log, segment_paths
+from .log_mark import LogMark
 from .store import Store, Stores
 
 log = logging.getLogger(__name__)
@@ -33,6 +38,29 @@ class Recovered(NamedTuple):
     checkpoint_index: int  # of the newest checkpoint, 0: there is none
     stores: Stores
 
+    def is_sole_member(self, server: int, founders: Configuration) -> bool:
+        """Whether no other server can have a vote or a record of this one's latest term."""
+        applied_index = self.state.totals.applied_index
+        later = [found for index, found in self.oplog.configurations if index > applied_index]
+        return all(
+            {*known.voters, *known.voters_before, *known.learners} == {server}
+            for known in (self.state.tables.servers.group() or founders, *later)
+        )
+
+
+async def has_hard_state(
+    disk: Disk, recovered: Recovered, server: int, founders: Configuration
+) -> bool:
+    """Whether the term and the vote are intact. If they are not, raise TideError unless the server
+    can do without them."""
+    try:
+        await hard_state.check_stored(disk)
+    except TideError as error:
+        if error.code is Code.ACCESS_DENIED or not recovered.is_sole_member(server, founders):
+            raise
+        return False
+    return True
+
 
 async def recover(
     disk: Disk,
@@ -47,7 +75,14 @@ async def recover(
     CORRUPT, naming file and position, if log and state do not match or the log is damaged.
     """
     checkpoints = Checkpoints(disk, cluster)
-    found = await checkpoints.found()
+    unreadable: TideError | None = None
+    try:
+        found = await checkpoints.found()
+    except TideError as error:
+        if error.code is Code.ACCESS_DENIED:
+            raise
+        log.warning("all checkpoints are ignored: %s", error)
+        found, unreadable = [], error
     store, applied_index = await _open_working_copy(stores)
     oplog: Log | None = None
     try:
@@ -74,6 +109,8 @@ async def recover(
         state = open_state(store.kv)
         stores.watch.check()
         _check_reach(state, oplog)
+        if unreadable is not None:
+            set_aside(disk, CHECKPOINTS, unreadable)
     except BaseException as error:
         if oplog is not None:
             oplog.close()
@@ -120,8 +157,11 @@ async def _open_log(
     """Open the log. ``applied_index`` is that of the working copy if it is ``trusted``."""
     indexes = [checkpoint.manifest.index for checkpoint in found]
     if found and found[0].manifest.received:
+        await disk.sync_directory(CHECKPOINTS)  # a killed process may not have synced its name
+        if not segment_paths(disk):  # a restored backup
+            await LogMark(disk).move_to(0)
         # Its installation may have removed a part of the log already.
-        return await Log.open(disk, cluster, segment_bytes=segment_bytes)
+        return await Log.open(disk, cluster, covered_index=indexes[0], segment_bytes=segment_bytes)
     known_index = applied_index if trusted else max(indexes, default=0)
     settled_index = applied_index if trusted else min(indexes, default=0)
     return await Log.open(
@@ -129,6 +169,7 @@ async def _open_log(
         cluster,
         applied_index=known_index,
         settled_index=settled_index,
+        covered_index=known_index,
         segment_bytes=segment_bytes,
     )
 
@@ -181,12 +222,10 @@ def _check_reach(state: State, oplog: Log) -> None:
     """Check that the state is not ahead of the log."""
     applied_index = state.totals.applied_index
     if applied_index > oplog.last_index:
-        raise TideError(
-            Code.CORRUPT,
+        raise fatal_damage(
             f"the state has applied the log up to {applied_index}, but the log ends at"
-            f" {oplog.last_index}: records that were acknowledged are missing from the log"
-            " directory. Restore it from a copy, or, if the rest of its group is healthy, replace"
-            " this member: tidefs cluster replace. Nothing was changed",
+            f" {oplog.last_index}: records that were acknowledged are missing from the log."
+            " Nothing was changed"
         )
     log.info(
         "recovered: state at %d, log %d to %d", applied_index, oplog.first_index, oplog.last_index
@@ -207,9 +246,8 @@ async def _restore(
             continue
         return await checkpoints.restore(stores, checkpoint, oplog)
     if oplog.first_index > 1:
-        raise TideError(
-            Code.CORRUPT,
-            f"the log begins at record {oplog.first_index} and there is no good checkpoint that "
-            "covers the earlier records. Restore the checkpoints directory from a copy",
+        raise fatal_damage(
+            f"the log begins at record {oplog.first_index} and there is no good checkpoint that"
+            " covers the earlier records"
         )
     return await stores.open_empty()

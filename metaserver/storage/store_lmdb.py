@@ -98,7 +98,7 @@ class LmdbStore:
 
     @contextmanager
     def all_pairs(self) -> Iterator[Iterator[tuple[bytes, bytes]]]:
-        with self._reading(), self._kv.all_pairs() as pairs:
+        with self._reading(), self._noting_damage(), self._kv.all_pairs() as pairs:
             yield self._noting_damage_in(pairs)
 
     async def sync(self) -> None:

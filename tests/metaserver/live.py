@@ -69,9 +69,12 @@ class Metaserver:
         self._scope = trio.CancelScope()
         self._stopped = trio.Event()
         with self._scope:
-            stores = MemoryStores(self.disk)
+            stores = self.stores()
             await run_node(self.config, ports, stores, self.access, task_status=task_status)
         self._stopped.set()
+
+    def stores(self):
+        return MemoryStores(self.disk)
 
     def ports(self):
         return Ports(PatientClock(), RealRandomness(), self.disk, RealNetwork())

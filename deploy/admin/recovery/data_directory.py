@@ -20,7 +20,7 @@ from ....metaserver.state.new_history import AuthorityChoice, Founding
 from ....metaserver.storage import founding
 from ....metaserver.storage.data_directory import open_directory
 from ....metaserver.storage.fence_mark import check_not_fenced
-from ....metaserver.storage.recovery import Recovered, recover
+from ....metaserver.storage.recovery import Recovered, has_hard_state, recover
 from ....metaserver.storage.store import Store
 from ....metaserver.storage.store_lmdb import LmdbStores
 from ...terminal.console import echo
@@ -51,6 +51,7 @@ class DataDirectory:
         unformatted, damaged or fenced."""
         founders = await open_directory(self._disk, self._identity, self._path, self._own)
         async with self._opened() as found:
+            await has_hard_state(self._disk, found, self._own.server, founders)
             oplog = found.oplog
             state = found.state
             later = [

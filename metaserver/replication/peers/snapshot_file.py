@@ -6,7 +6,9 @@ mismatch, so only data that was sent is used, in whatever order the writes reach
 the snapshot is complete, the directory becomes a checkpoint.
 """
 
+import logging
 import struct
+from contextlib import ExitStack, closing
 
 import msgspec
 import trio
@@ -17,6 +19,7 @@ from ....fs.errors import Code, TideError
 from ....fs.limits import FRAME_PAYLOAD_MAX_BYTES, MIB
 from ....fs.messages.raft import OfferSnapshot, SnapshotPiece
 from ....fs.ports.disk import Disk, File
+from ...storage import damage
 
 DIRECTORY = "incoming"
 _OFFER = f"{DIRECTORY}/offer"
@@ -25,6 +28,8 @@ _PIECES = f"{DIRECTORY}/pieces"
 _CHECKSUM_BYTES = 8
 _PIECE = struct.Struct("<QQ")  # length and xxh3-64
 _READ_BYTES = 4 * MIB
+
+log = logging.getLogger(__name__)
 
 
 class IncomingSnapshot(msgspec.Struct, eq=False):
@@ -104,24 +109,36 @@ class IncomingSnapshot(msgspec.Struct, eq=False):
 
 async def unfinished(disk: Disk) -> IncomingSnapshot | None:
     """The valid prefix of a snapshot that was being received before a restart, if any."""
-    offer = await _read_offer(disk)
-    if offer is None or not (disk.exists(_STATE) and disk.exists(_PIECES)):
+    try:
+        offer = await _read_offer(disk)
+        if offer is None or not (disk.exists(_STATE) and disk.exists(_PIECES)):
+            return None
+        with ExitStack() as opened:
+            state = opened.enter_context(closing(disk.open(_STATE)))
+            listed = opened.enter_context(closing(disk.open(_PIECES)))
+            snapshot = IncomingSnapshot(offer, 0, 0, 0, state, listed)
+            await _take_over(snapshot, state, await listed.read(0, listed.size()))
+            opened.pop_all()
+    except TideError as error:
+        log.warning("the partly received snapshot is discarded: %s", error)
         return None
-    state = disk.open(_STATE)
-    listed = disk.open(_PIECES)
-    snapshot = IncomingSnapshot(offer, 0, 0, 0, state, listed)
-    lengths_and_checksums = await listed.read(0, listed.size())
-    for at in range(0, len(lengths_and_checksums) - _PIECE.size + 1, _PIECE.size):
-        length, expected = _PIECE.unpack_from(lengths_and_checksums, at)
-        if not 0 < length <= min(FRAME_PAYLOAD_MAX_BYTES, offer.length - snapshot.offset):
+    return snapshot
+
+
+async def _take_over(snapshot: IncomingSnapshot, state: File, listed: bytes) -> None:
+    """Accept the listed pieces up to the first mismatch. They are written again: a failed
+    write-back leaves pages that are readable but not on disk (``File.sync``)."""
+    for at in range(0, len(listed) - _PIECE.size + 1, _PIECE.size):
+        length, expected = _PIECE.unpack_from(listed, at)
+        if not 0 < length <= min(FRAME_PAYLOAD_MAX_BYTES, snapshot.offer.length - snapshot.offset):
             break
         piece = await state.read(snapshot.offset, length)
         if len(piece) != length or checksum(piece) != expected:
             break
+        state.write(snapshot.offset, [piece])
         snapshot.offset += length
         snapshot._pieces += 1
     state.truncate(snapshot.offset)
-    return snapshot
 
 
 async def _read_offer(disk: Disk) -> OfferSnapshot | None:
@@ -142,7 +159,7 @@ async def _read_offer(disk: Disk) -> OfferSnapshot | None:
 async def discard(disk: Disk) -> None:
     """Remove the partly received snapshot, if any."""
     if disk.exists(DIRECTORY):
-        await disk.remove_large(DIRECTORY)
+        await damage.discard(disk, DIRECTORY)
         await disk.sync_directory("")
 
 

@@ -33,7 +33,7 @@ from ....fs.ports.disk import File
 from ....fs.rpc.backoff import Backoff
 from ....fs.rpc.peer import Peer
 from ...raft.contract import FollowerProgress
-from ...storage.checkpoint import Checkpoint, Checkpoints, Manifest
+from ...storage.checkpoint import Checkpoint, Checkpoints, Manifest, has_checksum
 
 _EXPECTED = (Code.BUSY, Code.TIMED_OUT, Code.NOT_LEADER)
 """Errors that are not logged. Either the snapshot is being installed, which takes time (the
@@ -53,6 +53,7 @@ class _OpenCheckpoint(msgspec.Struct, eq=False):
 
     manifest: Manifest
     file: File
+    is_given_up: bool = False
     begun: bool = False  # data was sent since the receiver last had the whole snapshot
 
 
@@ -119,6 +120,8 @@ class SnapshotSender:
                     self._once.recovered(name, "metaserver %s accepts the snapshot now", name)
                 except TideError as error:
                     delay_ms = error.delay_ms
+                    if error.code in (Code.BAD_CHECKSUM, Code.DEVICE_ERROR) and source is not None:
+                        await self._verify_again(source)
                     if error.code not in _EXPECTED:
                         self._once.warn(name, "no snapshot for metaserver %s yet: %s", name, error)
                 await trio.sleep(backoff.next_ms(delay_ms) / 1000)
@@ -133,21 +136,32 @@ class SnapshotSender:
         """Return ``source`` while the log reaches back to it, so that the transfer can resume;
         otherwise the newest good checkpoint. Raises CORRUPT if there is none."""
         if source is not None:
-            if source.manifest.index + 1 >= self._first_index():
+            if source.manifest.index + 1 >= self._first_index() and not source.is_given_up:
                 return source
+            source.is_given_up = True
             source.file.close()
         for checkpoint in await self._checkpoints.found():
             if checkpoint.manifest.index + 1 < self._first_index():
                 break
             if not checkpoint.manifest.received and await self._is_good(checkpoint):
-                return _OpenCheckpoint(
-                    checkpoint.manifest, self._ports.disk.open(checkpoint.state_path)
-                )
+                try:
+                    file = self._ports.disk.open(checkpoint.state_path)
+                except TideError:
+                    self._verified.clear()
+                    raise
+                return _OpenCheckpoint(checkpoint.manifest, file)
+        self._checkpoints.doubt()
         raise TideError(
             Code.CORRUPT,
             f"the log begins at {self._first_index()} and no good checkpoint of this member reaches"
             " it: the next checkpoint will be sent",
         )
+
+    async def _verify_again(self, source: _OpenCheckpoint) -> None:
+        """Stop using a checkpoint if it has been damaged since it was verified."""
+        if not source.is_given_up and not await has_checksum(source.file, source.manifest):
+            source.is_given_up = True
+            self._verified.clear()
 
     async def _is_good(self, checkpoint: Checkpoint) -> bool:
         directory = checkpoint.directory
@@ -156,10 +170,10 @@ class SnapshotSender:
                 await self._checkpoints.verify(checkpoint)
                 self._verified[directory] = True
             except TideError as error:
-                if error.code is not Code.CORRUPT:
+                if error.code not in (Code.CORRUPT, Code.DEVICE_ERROR, Code.NO_ENTRY):
                     raise
                 self._verified[directory] = False
-                log.error("the checkpoint in %s is not sent: %s", directory, error)
+                log.warning("the checkpoint in %s is not sent: %s", directory, error)
         return self._verified[directory]
 
     # --- the transfer ------------------------------------------------------------------------

@@ -6,6 +6,8 @@ from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.process.identity import IDENTITY
 from tidefs.fs.rpc.handshake import Identity
 from tidefs.metaserver.storage.data_directory import format_directory, open_directory
+from tidefs.metaserver.storage.recovery import has_hard_state, recover
+from tidefs.metaserver.storage.store_memory import MemoryStores
 
 from ..gated_disk import GatedDisk
 
@@ -124,8 +126,10 @@ async def test_a_missing_hard_state_is_refused():
     disk = GatedDisk()
     await format_directory(disk, OURS, "data", FOUNDERS)
     disk.remove("hard_state")
-    words = await refused(open_directory(disk, OURS, "data", OWN), Code.CORRUPT)
-    assert "data/hard_state is missing" in words
+    found = await recover(disk, MemoryStores(disk), OURS.cluster, segment_bytes=4096)
+    founders = await open_directory(disk, OURS, "data", OWN)
+    words = await refused(has_hard_state(disk, found, OURS.server, founders), Code.CORRUPT)
+    assert "hard_state is missing" in words
 
 
 @pytest.mark.parametrize("founders", ["7", '[{ server = "x", host = "", addresses = [] }]', "[[]]"])

@@ -5,14 +5,22 @@ it.
 """
 
 import pytest
+from tidefs.fs.codec import checksum
 from tidefs.fs.errors import Code, TideError
+from tidefs.fs.messages.raft import OfferSnapshot, SnapshotPiece
 from tidefs.metaserver.raft.contract import HardState, Record
+from tidefs.metaserver.replication.peers.snapshot_file import IncomingSnapshot, unfinished
+from tidefs.metaserver.storage.checkpoint import Checkpoints
 from tidefs.metaserver.storage.hard_state import PATH as HARD_STATE
 from tidefs.metaserver.storage.hard_state import HardStateFile
 from tidefs.metaserver.storage.log import Log
+from tidefs.metaserver.storage.recovery import recover
+from tidefs.metaserver.storage.store_memory import MemoryStore, MemoryStores
 from tidefs.tests.sim.harness.crash_disk import CrashDisk
 
+from ..gated_disk import GatedDisk
 from ..stepped_disk import Dice
+from .old_member import entries, state_at
 
 SEGMENT_BYTES = 64 * 1024
 
@@ -74,3 +82,52 @@ async def test_a_vote_read_after_a_restart_survives_a_power_failure(stored):
     assert file.state == HardState(9, 3), "with it, the member tells its term to others"
     disk.crash(Dice(stored))
     assert (await HardStateFile.open(disk)).state == HardState(9, 3)
+
+
+async def test_a_snapshot_that_is_resumed_after_a_restart_survives_a_power_failure():
+    disk, state = CrashDisk(Dice(1)), b"s" * 10_000
+    offer = OfferSnapshot(index=9, term=1, length=len(state), checksum=checksum(state))
+    snapshot = await IncomingSnapshot.begin(disk, offer)
+    snapshot.take(SnapshotPiece(index=9, offset=0, checksum=checksum(state)), state)
+    await fails(disk, snapshot.sync(), "incoming/state")
+
+    snapshot = await unfinished(disk)
+    assert await snapshot.verify()
+    await snapshot.sync()
+    disk.crash(Dice(1))
+    assert disk.content("incoming/state") == state
+
+
+async def test_a_checkpoint_is_not_made_from_a_copy_whose_error_was_forgotten():
+    disk = CrashDisk(Dice(1))
+    store = MemoryStore(disk, state_at(entries(5, 6), 5).tables.kv)
+    copy_to = store.copy_to
+
+    async def then_fail(path):
+        await copy_to(path)
+        disk.fail_write_back(path)
+        disk.evict()
+
+    store.copy_to = then_fail
+    checkpoints = Checkpoints(disk, "cluster")
+    await checkpoints.make(store, 5, 1)
+    (checkpoint,) = await checkpoints.found()
+    copy = await MemoryStores(disk).open_copy(checkpoint.state_path)
+    assert await copy.digest() == await store.digest()
+
+
+async def test_the_log_is_not_given_up_for_a_checkpoint_whose_name_is_not_durable():
+    disk = GatedDisk()
+    await (await open_log(disk)).append(entries(3, 4))
+    disk.make_directory("incoming")
+    await MemoryStore(disk, state_at(entries(9, 10), 9).tables.kv).copy_to("incoming/state")
+    killed, rename = [], disk.rename
+    disk.rename = lambda *paths: (rename(*paths), killed.append(disk.after_kill()))
+    await Checkpoints(disk, "cluster").adopt_copy("incoming", 9, 1)
+
+    disk, crashed = killed[-1], []
+    disk.on_sync = lambda _: crashed.append(disk.after_crash())
+    await recover(disk, MemoryStores(disk), "cluster", segment_bytes=SEGMENT_BYTES)
+    for disk in crashed:
+        found = await recover(disk, MemoryStores(disk), "cluster", segment_bytes=SEGMENT_BYTES)
+        assert found.oplog.last_index in (3, 9)

@@ -349,7 +349,7 @@ async def test_a_working_copy_ahead_of_the_log_is_refused(nursery, tmp_path):
     server = await on_disk(tmp_path).start(nursery)
     await server.fill("a", 30)
     await server.stop_cleanly()
-    for path in (tmp_path / "log").iterdir():
+    for path in (*(tmp_path / "log").iterdir(), *tmp_path.glob("last-segment-*")):
         path.unlink()
     with pytest.raises(TideError, match="missing from the log"):
         await on_disk(tmp_path).start(nursery)
