@@ -69,7 +69,8 @@ GROUPS = (
                 "METADATA_DISK_FAILING",
                 WARNING,
                 "In the last 24 hours, the disk of a metaserver has lost or damaged a part of the"
-                " working copy. The server has rebuilt it, and no change is lost",
+                " working copy, or the server has crashed with a signal such as SIGBUS. The server"
+                " has rebuilt the copy, and no change is lost",
                 "Check the disk and the kernel's log, and replace a failing disk. A restart of the"
                 " metaserver clears the warning",
             ),

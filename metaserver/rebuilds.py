@@ -56,6 +56,9 @@ class Rebuilds:
 
     async def run(self, member: Callable[[], Awaitable[None]], stopping: trio.Event) -> None:
         """Run ``member`` until it returns, or fails for another reason than its working copy."""
+        if self._watch.loss is not None:  # that of the previous process
+            self._note(self._watch.loss)
+            self._watch.reset()
         while not stopping.is_set():
             try:
                 return await member()
@@ -69,18 +72,20 @@ class Rebuilds:
 
     def _is_due(self, error: BaseException) -> bool:
         """Record the end of a run, and return whether another one follows."""
-        loss = self._watch.loss
-        if loss is not None:
-            now_ns = self._clock.monotonic_ns()
-            if now_ns - self._lost_ns > 2 * REBUILD_DELAY_MAX_MS * _MS_NS:
-                self._backoff.reset()
-            self._lost_ns = now_ns
-            self._cause = loss.detail
-            self._count += 1
-            self._is_rebuilding = True
-            log.warning("%s; it is rebuilt from the checkpoint and the log", loss.detail)
+        if self._watch.loss is not None:
+            self._note(self._watch.loss)
             return bool(self.addresses) or self._count < FIRST_START_ATTEMPTS
         if isinstance(error, TideError) and error.code in _PASSING and self._is_rebuilding:
             log.warning("the working copy cannot be rebuilt yet: %s", error)
             return bool(self.addresses)
         return False
+
+    def _note(self, loss: TideError) -> None:
+        now_ns = self._clock.monotonic_ns()
+        if now_ns - self._lost_ns > 2 * REBUILD_DELAY_MAX_MS * _MS_NS:
+            self._backoff.reset()
+        self._lost_ns = now_ns
+        self._cause = loss.detail
+        self._count += 1
+        self._is_rebuilding = True
+        log.warning("%s; it is rebuilt from the checkpoint and the log", loss.detail)

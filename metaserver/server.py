@@ -27,6 +27,7 @@ from ..fs.process.process import (
 from ..fs.rpc.handshake import Identity
 from .config import MetaserverConfig
 from .node import run_node
+from .storage.crash_report import reporting_crashes
 from .storage.data_directory import format_directory
 from .storage.store_lmdb import LmdbStores
 
@@ -112,7 +113,7 @@ async def _run_server(config_path: str) -> None:
             stopping.set()
             starting.cancel()
 
-        async with trio.open_nursery() as nursery:
+        async with reporting_crashes(ports.disk, stores.watch), trio.open_nursery() as nursery:
             await nursery.start(stop_at_signal, config.cluster, stop)
             with starting:
                 node = partial(run_node, pid=os.getpid(), stopping=stopping)

@@ -312,7 +312,8 @@ class Cluster:
             # The member's directory may be on another disk than the ballast of the cluster.
             ballast.shrink_if_full(str(own_directory / data_directories.DATA))
             if self.file.secured:
-                access.identify(self.directory, self.file.cluster, member)
+                with os_failures(own_directory, f"move {own_directory / IDENTITY} away"):
+                    access.identify(self.directory, self.file.cluster, member)
             write_safely(own_directory / "config.toml", self._config(member))
             starting.append(spawn_server(member.role, member.name, own_directory))
         return starting

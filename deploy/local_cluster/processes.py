@@ -4,6 +4,7 @@ Processes are awaited and signalled through descriptors (pidfd_open(2)), so that
 immediately and a reused process id is never signalled.
 """
 
+import errno
 import os
 import select
 import signal
@@ -35,6 +36,8 @@ PROGRESS_AFTER_MS = 2_000
 POLL_MS = 20
 EXEC_TIMEOUT_MS = 1_000
 LOG_END_BYTES = 64 << 10
+_DAMAGE = (errno.EIO, errno.ENXIO, errno.EBADMSG, errno.EUCLEAN)
+"""ext4 and XFS report a bad checksum as EBADMSG, and an invalid inode as EUCLEAN."""
 
 _clock = RealClock()
 _spawned: list[subprocess.Popen[bytes]] = []
@@ -92,10 +95,10 @@ def spawn_server(role: str, name: str, directory: Path) -> Spawned:
     ballast.refill(str(directory.parent))
     with os_failures(directory):
         ready.unlink(missing_ok=True)
+        _set_aside_if_damaged(log)
         log_start_bytes = log.stat().st_size if local_paths.exists(log) else 0
     process = spawn([role, "--config", str(config)], directory, log)
-    with os_failures(directory):
-        (directory / "pid").write_text(f"{process.pid}\n")
+    _write_pid_file(directory, process.pid)
     # Popen returns during execve(2), possibly before /proc shows the new command line.
     began = now_ns()
     while process.poll() is None and elapsed_ms(began) < EXEC_TIMEOUT_MS:
@@ -105,6 +108,21 @@ def spawn_server(role: str, name: str, directory: Path) -> Spawned:
     return Spawned(name, process, ready, log, log_start_bytes)
 
 
+def _set_aside_if_damaged(path: Path) -> None:
+    """Rename a file that the device cannot provide, so that a new one can be created."""
+    try:
+        os.close(os.open(path, os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC))
+    except OSError as error:
+        if error.errno in _DAMAGE:
+            path.rename(path.with_name(f"{path.name}.damaged"))
+
+
+def _write_pid_file(directory: Path, pid: int) -> None:
+    with os_failures(directory):
+        _set_aside_if_damaged(directory / "pid")
+        (directory / "pid").write_text(f"{pid}\n")
+
+
 def pid_of_server(role: str, directory: Path) -> int | None:
     """The process id of the server in ``directory``; None when it does not run."""
     with os_failures(directory):
@@ -112,6 +130,10 @@ def pid_of_server(role: str, directory: Path) -> int | None:
             pid = int((directory / "pid").read_text())
         except (FileNotFoundError, NotADirectoryError, ValueError):
             return None
+        except OSError as error:
+            if error.errno not in _DAMAGE:
+                raise
+            return None  # if the server runs, the lock of its data directory stops a second one
     return pid if is_server_process(pid, role, directory) else None
 
 
@@ -144,8 +166,7 @@ def adopt_server(role: str, directory: Path) -> int | None:
                 f"process {pid} still runs in a directory that was moved or removed from"
                 f" {directory}: end it with `kill {pid}`",
             )
-        with os_failures(directory):
-            (directory / "pid").write_text(f"{pid}\n")
+        _write_pid_file(directory, pid)
         return pid
     return None
 

@@ -57,6 +57,12 @@ async def is_trusted(disk: Disk, cluster: str) -> bool:
         return False
 
 
+def distrust(disk: Disk) -> None:
+    """Keep the copy that an earlier process has left from being used."""
+    if disk.exists(MARKER_PATH):
+        disk.remove(MARKER_PATH)
+
+
 class Trust:
     """Maintains the marker of the open copy in DIRECTORY.
 
