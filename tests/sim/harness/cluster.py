@@ -240,6 +240,9 @@ class Server(Process):
         """Whether the server was removed from the group, and so may exit by itself."""
         self.lost = False
         """Whether the server has lost its disk, and so must not start."""
+        self.disk_failed_s = -1.0
+        """The last time at which its disk has failed a write. A process that ran by then may exit
+        with DEVICE_ERROR."""
         self._run = run
         self._lie = lie
         self.data_start = data_start
@@ -319,6 +322,8 @@ class Server(Process):
             elif self._refusals is not None:
                 self._refusals.append(error)
                 self.stop(machine=False)
+            elif error.code is Code.DEVICE_ERROR and self.began_s <= self.disk_failed_s:
+                self._try_again(error)
             elif self._serving or error.code is not Code.NO_SPACE:
                 raise
             else:
@@ -336,7 +341,7 @@ class Server(Process):
         self.cluster.conditions.power_losses.end(self.host)
 
     def _try_again(self, error: TideError) -> None:
-        """Restart a server that failed to start for lack of space, as a service manager would."""
+        """Restart a server whose disk is full or has failed, as a service manager would."""
         self.cluster.trace.note("fault", f"{self.host} does not start: {error}")
         self.stop(machine=False)
 

@@ -32,6 +32,7 @@ from .chunk_disks import BROKEN_CHUNK_DISKS
 from .disconnection import BROKEN_DISCONNECTION
 from .fault_scripts import restart_after_lost_replies, scripted, two_leaders_replicate_nothing
 from .locks import BROKEN_LOCKS, TWO
+from .meta_disks import BROKEN_META_DISKS
 from .mounts import BROKEN_MOUNTS
 from .mutation import (
     ONE_MEMBER,
@@ -218,6 +219,7 @@ MUTATIONS: dict[str, Mutation] = {
     **BROKEN_CHUNK_DISKS,
     **BROKEN_DISCONNECTION,
     **BROKEN_LOCKS,
+    **BROKEN_META_DISKS,
     **BROKEN_MOUNTS,
     **BROKEN_PROGRESS,
     **BROKEN_SESSIONS,
