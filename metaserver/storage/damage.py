@@ -13,6 +13,7 @@ REMEDY = (
     " the only member, move the contents of its data directory away, and run `tidefs backup"
     " restore`"
 )
+_REPAIR = "Repair the disk, and start the server again. Otherwise its data is lost. "
 _SET_ASIDE = "damaged-"
 _DAMAGE = (Code.CORRUPT, Code.DEVICE_ERROR, Code.NO_ENTRY, Code.NOT_A_DIRECTORY)
 
@@ -38,7 +39,8 @@ def naming_the_remedy() -> Iterator[None]:
             raise error.copy(f"{error.detail}: correct its owner and its permissions") from None
         if isinstance(error, DamagedError) or error.code not in _DAMAGE:
             raise
-        raise error.copy(f"{error.detail}. {REMEDY}") from None
+        first = _REPAIR if error.code is Code.DEVICE_ERROR else ""
+        raise error.copy(f"{error.detail}. {first}{REMEDY}") from None
 
 
 async def discard(disk: Disk, path: str) -> None:

@@ -100,6 +100,8 @@ async def fill(directory: str, entries: int) -> None:
             await space.acquire()
         took_s = time.perf_counter() - began
         say(f"{entries} entries in {took_s:.1f} s; memory of the writer: {memory_mib()}")
+        driver.commit()
+        await driver.store.sync()  # as an idle server does
         say("full")
         await trio.sleep_forever()
 
@@ -135,9 +137,9 @@ def measure(directory: Path, entries: int) -> None:
                 break
             say(line.rstrip())
         process.send_signal(signal.SIGKILL)
-    say("after kill -9:")
+    say("after kill -9 of an idle server:")
     run_self("--restart", str(directory))
-    say("after a restart of the machine:")
+    say("after kill -9 of a busy server, or a restart of the machine:")
     for marker in WORKING_COPY_MARKERS:
         (directory / marker).unlink(missing_ok=True)
     run_self("--restart", str(directory))

@@ -25,7 +25,7 @@ from tidefs.metaserver.replication.peers.snapshot_file import IncomingSnapshot
 from tidefs.metaserver.replication.peers.snapshot_receiver import SnapshotReceiver
 from tidefs.metaserver.replication.start import open_member
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
-from tidefs.metaserver.storage import kv_lmdb
+from tidefs.metaserver.storage import founding, kv_lmdb
 from tidefs.metaserver.storage.damage import REMEDY
 from tidefs.metaserver.storage.data_directory import format_directory
 from tidefs.metaserver.storage.hard_state import HardStateFile
@@ -44,6 +44,7 @@ from .restartable import CLUSTER, BootDisk
 SEGMENT_BYTES = 2048
 OLDER, NEWER, INCREMENT, APPLIED, LAST = 40, 70, 80, 150, 155
 RECORDS = entries(LAST, LAST + 1)
+IDENTITY = Identity(CLUSTER, "metaserver", 1)
 VOTED = HardState(3, 1)
 PIECE = b"a part of a snapshot"
 OFFER = OfferSnapshot(index=10 * LAST, term=3, length=1000, checksum=1)
@@ -103,7 +104,7 @@ async def make_member(directory: Path, members: int, *, is_clean: bool) -> None:
     disk = SpoiledDisk(str(directory))
     disk.make_directory("")
     founders = [ServerAddress(server, "", []) for server in range(1, members + 1)]
-    await format_directory(disk, Identity(CLUSTER, "metaserver", 1), "data", founders)
+    await format_directory(disk, IDENTITY, "data", founders)
     hard_state = await HardStateFile.open(disk)
     await hard_state.store(VOTED)
     hard_state.close()
@@ -207,6 +208,15 @@ async def test_a_member_starts_or_names_the_remedy(tmp_path, members, is_clean, 
             raise
         shutil.rmtree(directory)
     assert refused == indispensable(template, members, is_clean=is_clean)
+
+
+async def test_a_restored_backup_that_is_lost_before_its_first_start_is_no_new_cluster(tmp_path):
+    disk = SpoiledDisk(str(tmp_path))
+    await founding.clear_restoration(disk)
+    await founding.finish_restoration(disk, IDENTITY, ServerAddress(1, "", []))
+    with pytest.raises(TideError, match="tidefs backup restore"):
+        async with started(disk, tmp_path):
+            pass
 
 
 async def test_the_only_member_starts_with_an_identity_file_as_the_manual_gives_it(tmp_path):
