@@ -3,8 +3,8 @@
 import math
 
 from tidefs.fs.errors import TideError
-from tidefs.metaserver import node
 from tidefs.metaserver.raft.contract import HardState, Record
+from tidefs.metaserver.replication import start
 from tidefs.metaserver.replication.driver import Driver
 from tidefs.metaserver.state.entries import Migrate, Upgrade
 from tidefs.metaserver.storage.hard_state import HardStateFile
@@ -22,7 +22,7 @@ class OldGroup(LiveGroup):
         super().__init__(directory, nursery, count, **options)
         self.drivers = {}
         self.records_max = math.inf
-        start_driver, perform = node.start_driver, Driver.perform
+        start_driver, perform = start.start_driver, Driver.perform
 
         async def start_known_driver(config, *arguments):
             self.drivers[config.server] = await start_driver(config, *arguments)
@@ -33,7 +33,7 @@ class OldGroup(LiveGroup):
                 await until(lambda: driver.state.totals.migrated < self.records_max)
             return await perform(driver, request)
 
-        monkeypatch.setattr(node, "start_driver", start_known_driver)
+        monkeypatch.setattr(start, "start_driver", start_known_driver)
         monkeypatch.setattr(Driver, "perform", perform_if_allowed)
 
     async def store(self, entries):
