@@ -121,7 +121,8 @@ class Peer:
         nursery: trio.Nursery,
         on_open: "Callable[[Peer], None] | None" = None,
         once: WarningLimiter | None = None,
-        may_send: Callable[[], bool] | None = None,
+        *,
+        may_send: Callable[[], bool] | None,
     ) -> None:
         """``once`` deduplicates warnings across several connections. ``may_send``: see
         ``Ports``."""
@@ -663,7 +664,14 @@ async def serve(
     async def handle(stream: Stream) -> None:
         connection = Connection(stream.remote, identity=identity)
         peer = Peer(
-            ports.clock, stream, connection, handler, nursery, on_open, once, ports.may_send
+            ports.clock,
+            stream,
+            connection,
+            handler,
+            nursery,
+            on_open,
+            once,
+            may_send=ports.may_send,
         )
         await peer._run()
 
