@@ -19,7 +19,7 @@ from ..salvage.changes import Salvage
 from ..servers.chunks.client import ChunkClient
 from ..servers.inflight import UnansweredError
 from ..servers.interface import MetaServers
-from ..servers.retry import Retry
+from ..servers.retry import ParkingRetry, Retry
 from ..servers.write_window import WriteWindow
 from .file import File
 
@@ -67,7 +67,7 @@ class Backend(NamedTuple):
         operation stores its data."""
         if self.offline_timeout_ms is None and written is not None:
             may_park = partial(self.write_back.may_park, written.inode)
-            return Retry(self.clock, self.timeout_ms, may_park)
+            return ParkingRetry(self.clock, self.timeout_ms, may_park)
         if self.offline_timeout_ms is None:
             return Retry(self.clock, self.timeout_ms)
         round_trips = FIRST_CALL_ROUND_TRIPS + 2  # with a grant, and the report of a failure

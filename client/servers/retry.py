@@ -59,13 +59,8 @@ class Retry:
     An attempt is never interrupted: a soft mount fails after the first attempt that ends too late.
     """
 
-    def __init__(
-        self, clock: Clock, timeout_ms: int | None, may_park: Callable[[], bool] = bool
-    ) -> None:
-        """``may_park``: whether the operation writes data that can wait outside the write-back
-        log. It then fails with NO_REPLICA after PARKED_AFTER_MS."""
+    def __init__(self, clock: Clock, timeout_ms: int | None) -> None:
         self._clock = clock
-        self._may_park = may_park
         self._timeout_ms = timeout_ms
         self._began_ns = clock.monotonic_ns()
         self._pauses = 0
@@ -104,16 +99,25 @@ class Retry:
             limit_ms = SPACE_TIMEOUT_MS if error.code is Code.NO_SPACE else DATA_TIMEOUT_MS
             if tried_ms - self._refused_at_ms >= limit_ms:
                 raise error
-        elif tried_ms >= PARKED_AFTER_MS and self._may_park() and not self._ends_itself(error):
-            raise TideError(Code.NO_REPLICA, str(error)) from error
         delay_ms = exact_delay(self._pauses, BACKOFF_FIRST_MS, BACKOFF_MAX_MS)
         self._pauses += 1
         await trio.sleep(max(delay_ms, error.delay_ms) / 1000)
 
-    @staticmethod
-    def _ends_itself(error: TideError) -> bool:
-        """Whether ``classify`` counts the error towards a final one."""
-        return error.data.is_disk_full or error.data.is_damaged
+
+class ParkingRetry(Retry):
+    """The retry state of a write whose data may be able to wait outside the write-back log."""
+
+    def __init__(self, clock: Clock, timeout_ms: int | None, may_park: Callable[[], bool]) -> None:
+        super().__init__(clock, timeout_ms)
+        self._may_park = may_park
+
+    async def pause(self, error: TideError) -> None:
+        """Also raises NO_REPLICA after PARKED_AFTER_MS, unless the error has a limit of its own."""
+        has_limit = error.is_disk_full or error.is_damaged or error.code in _DATA_MISSING
+        tried_ms = (self._clock.monotonic_ns() - self._began_ns) // NS_PER_MS
+        if tried_ms >= PARKED_AFTER_MS and not has_limit and self._may_park():
+            raise TideError(Code.NO_REPLICA, str(error)) from error
+        await super().pause(error)
 
 
 async def request_until(is_leased: Callable[[], bool], ask: Callable[[], Awaitable[None]]) -> None:

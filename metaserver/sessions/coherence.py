@@ -111,12 +111,14 @@ class PendingChange:
 
     __slots__ = ("area", "change", "inodes", "marked_for", "names", "session")
 
-    def __init__(self, session: int, change: Change[Any], inodes: Inodes) -> None:
+    def __init__(
+        self, session: int, change: Change[Any], inodes: Inodes, area: Callable[[int], bool] | None
+    ) -> None:
         self.session = session
         self.marked_for = session
         """The session that may still be granted leases on the write set."""
         self.change = change
-        self.area: Callable[[int], bool] | None = None
+        self.area = area
         """Tests whether an inode is in the area of the change, if it has one."""
         self.inodes = inodes
         """The write set, as far as it is known."""
@@ -215,12 +217,11 @@ class Coherence:
         """Mark a change as pending, until ``end``. It may be proposed once it ``is_free``."""
         if isinstance(change, WITH_AREA):  # ``wait_free`` marks it, with the barrier
             self._scope_changes += isinstance(change, OF_SCOPES)
-            pending = PendingChange(session, change, ())
-            pending.area = partial(is_in_area, self._state.tables, change)
-            return pending
+            area = partial(is_in_area, self._state.tables, change)
+            return PendingChange(session, change, (), area)
         inodes = self._write_set(change)
         self._leases.changing.add(session, inodes)
-        return PendingChange(session, change, inodes)
+        return PendingChange(session, change, inodes, None)
 
     @contextmanager
     def changing(self, session: int, change: Change[Any]) -> Iterator[PendingChange]:
