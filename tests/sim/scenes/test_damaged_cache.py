@@ -72,8 +72,9 @@ async def work_and_die(stage, office, mode):
     return disk
 
 
-def damage_one(mode, damage, number):
-    """Return the damaged path; empty if there are not so many."""
+def damage_one(mode, damage, number, *, of_open_file=False):
+    """Return the path with this number; empty if there are not so many. A file that was open for
+    writing is zeroed only with ``of_open_file``, and then nothing else is."""
     damaged = []
 
     async def scene(stage):
@@ -84,8 +85,8 @@ def damage_one(mode, damage, number):
             return
         damaged.append(path := paths[number])
         is_work = path in disk.paths() and disk.content(path) in UNSENT[mode].values()
-        if damage is zeroed and path.startswith(KEPT):
-            return  # a file that was open for writing has no checksum (docs/spec/mounts.md)
+        if of_open_file != (damage is zeroed and path.startswith(KEPT)):
+            return
         damage(disk, path)
         user = await stage.mount("c0", mode, keeps_disk=True)
         await check_reads(user, mode, path)
@@ -126,3 +127,11 @@ def test_a_mount_starts_with_any_damage_and_serves_no_wrong_byte(mode, damage):
             break
         damaged.append(path)
     assert {"c", "aside", "identity", "history"} < {*damaged}
+
+
+@pytest.mark.xfail(strict=True, reason="a file that was open for writing has no checksum")
+@pytest.mark.parametrize("mode", ["afs", "coda"])
+def test_a_zeroed_file_that_was_open_for_writing_is_not_published(mode):
+    for number in count():
+        if not damage_one(mode, zeroed, number, of_open_file=True):
+            break
