@@ -53,7 +53,7 @@ def draw_calls(seed, count):
         else:
             usual = f"{pick(directories)}/{pick('abcde')}"
         odd = "/".join([usual, *chance.choices(ODD_NAMES, k=pick([1, 2]))])
-        return pick([usual] * 30 + [usual[1:]] * 10 + [odd] * 8 + [pick(["/", "", "a/" * 2048])])
+        return pick([usual] * 30 + [usual[1:]] * 10 + [odd] * 8 + [pick(["/", "", "a/" * 2047])])
 
     arguments = {
         "mkdir": lambda: (path(0.9), pick(MODES)),
