@@ -129,8 +129,12 @@ def test_a_mount_starts_with_any_damage_and_serves_no_wrong_byte(mode, damage):
     assert {"c", "aside", "identity", "history"} < {*damaged}
 
 
-@pytest.mark.xfail(strict=True, reason="a file that was open for writing has no checksum")
-@pytest.mark.parametrize("mode", ["afs", "coda"])
+UNCHECKED = pytest.mark.xfail(
+    strict=True, reason="a file that was open for writing has no checksum"
+)
+
+
+@pytest.mark.parametrize("mode", [pytest.param("afs", marks=UNCHECKED), "coda"])
 def test_a_zeroed_file_that_was_open_for_writing_is_not_published(mode):
     for number in count():
         if not damage_one(mode, zeroed, number, of_open_file=True):

@@ -146,9 +146,11 @@ def test_mounts_agree_after_a_power_loss():
 def test_fsync_writes_again_what_a_power_loss_has_invalidated(mode):
     async def scene(stage):
         user, file = await synced_file(stage, mode)
-        await file.write(0, NEW)
-        await trio.sleep(0.1)
-        await (await user.open(PATH)).close()
+        for data in OLD, NEW:  # the first write after a sync becomes durable too
+            await file.write(0, data)
+            await trio.sleep(0.1)
+            await (await user.open(PATH)).close()
+            await user.sync_directory(())
         reader = await stage.mount("c1")
         assert (await reader.read_all(PATH))[1] == NEW
         lose_power(stage.cluster.chunkservers[0])

@@ -5,8 +5,10 @@ import os
 import random
 import stat
 from collections.abc import Iterable
+from types import SimpleNamespace
 
 import pytest
+from tidefs.client.modes import MODES
 from tidefs.client.vfs.interface import (
     Caller,
     FileSystem,
@@ -50,6 +52,8 @@ def translated(method):
 
 class LocalFileSystem:
     """A local directory with the interface of a vfs. Inodes stay open, so no number is reused."""
+
+    core = SimpleNamespace(mode=MODES["uncached"])
 
     def __init__(self, directory: str) -> None:
         self._held = {1: os.open(directory, os.O_PATH)}
