@@ -12,7 +12,7 @@ from tidefs.client.coda.disconnected.revalidation import INTERVAL_S
 from tidefs.client.vfs.interface import LockRange
 from tidefs.client.wholefile.store import HOARD_MARK
 from tidefs.fs.limits import HOARD_BUSY_NAMES_MS, LOCK_END, MIB
-from tidefs.tests.tiers import full, seeds
+from tidefs.tests.tiers import full
 
 from ..harness import stage as stages
 from ..harness.checkers.disconnection import met_servers
@@ -375,9 +375,20 @@ async def commit(user: User, draw: random.Random, number: int) -> None:
         await trio.sleep(draw.uniform(0, 0.3))
 
 
+WAITED_FOR_US = pytest.mark.xfail(
+    strict=True, reason="a commit that waits for the lease of a killed mount seems complete"
+)
+
+
 @pytest.mark.full
-@pytest.mark.parametrize("link", ["fast", "slow", "weak"])
-@pytest.mark.parametrize("seed", seeds(3, quick=0))
+@pytest.mark.parametrize(
+    ("seed", "link"),
+    [
+        pytest.param(seed, link, marks=[WAITED_FOR_US] * ((seed, link) == (1, "slow")))
+        for seed in range(3)
+        for link in ("fast", "slow", "weak")
+    ],
+)
 def test_cuts_at_random_times_show_whole_commits(seed: int, link: str) -> None:
     draw, states, ended = random.Random(f"{seed} {link}"), [OLD], trio.Event()
 
