@@ -29,6 +29,7 @@ from ..fs.process.process import (
 from ..fs.rpc.handshake import Identity
 from .config import ChunkserverConfig
 from .disks.formatting import format_data
+from .disks.repair import repair_data
 from .node import run_node
 
 
@@ -48,13 +49,30 @@ from .node import run_node
     is_flag=True,
     help="Initialise the empty data directory after its disk was replaced, and exit.",
 )
-def chunkserver(config_path: str, is_format: bool) -> None:
+@click.option(
+    "--repair",
+    "is_repair",
+    is_flag=True,
+    help="Replace the lost identity file or journal of a disk, as `tidefs up --repair` does, and"
+    " exit.",
+)
+def chunkserver(config_path: str, is_format: bool, is_repair: bool) -> None:
     """Run one chunkserver in the foreground, for a service manager.
 
     On SIGTERM or SIGINT, the chunkserver writes everything to stable storage and exits. To start a
     whole cluster on this machine, use `tidefs up`, which also writes the configuration files.
     """
-    trio.run(_format if is_format else _run_server, config_path)
+    if is_format and is_repair:
+        raise click.UsageError("--format and --repair exclude each other")
+    trio.run(_format if is_format else _repair if is_repair else _run_server, config_path)
+
+
+async def _repair(config_path: str) -> None:
+    config = load(config_path, ChunkserverConfig)
+    config.check(config_path)
+    identity = Identity(config.cluster, CHUNKSERVER, config.server)
+    table_file = _with_table_file(config, config_path).disk_table
+    click.echo("\n".join(await repair_data(RealDisk, identity, config.data, table_file)))
 
 
 async def _format(config_path: str) -> None:

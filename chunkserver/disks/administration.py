@@ -27,7 +27,7 @@ from ...fs.process.identity import IDENTITY, LOCK, write_identity_file
 from ...fs.process.quantities import format_size
 from ...fs.rpc.handshake import Identity
 from ..storage.chunk_format import CHUNKS, INCOMING
-from ..storage.format import check_vacant, format_directory
+from ..storage.format import REPAIR, check_not_used, check_vacant, format_directory
 from ..storage.index_file import INDEX
 from ..storage.journal_format import JOURNAL
 from ..storage.receipts import RECEIPTS
@@ -41,6 +41,7 @@ from .stores import combined
 from .table import FIRST_ID, FIRST_PATH, TABLE, UNOPENED, DiskRecord, Label, new_label, read_label
 
 CLOSE_TIMEOUT_S = 10.0
+AT_LISTED_PATH = "with the disk at the path that `tidefs disk list` shows"
 
 
 log = logging.getLogger(__name__)
@@ -78,6 +79,8 @@ class DiskAdministration:
             try:
                 changed = await actions[request.action](posixpath.normpath(request.path))
             except TideError as error:
+                if error.code is Code.CORRUPT:
+                    raise error.copy(f"{error.detail}. {REPAIR}, {AT_LISTED_PATH}") from None
                 if error.code is not Code.BUSY:
                     raise
                 raise TideError(Code.IN_USE, error.detail) from None  # the caller would retry BUSY
@@ -197,6 +200,8 @@ class DiskAdministration:
             await self._inherit_fences(path)
             disk = await self._disks.reopen(record)
         except TideError as error:
+            if error.code is Code.CORRUPT:
+                raise
             raise TideError(
                 Code.FOREIGN_FOLDER,
                 f"{path} is a failed disk, and has not returned ({error.detail}). Mount it; or, if"
@@ -266,6 +271,7 @@ class DiskAdministration:
             raise TideError(Code.IN_USE, f"a chunkserver can have at most {DISKS_MAX} disks")
         check_not_nested(directories, path, map(disks.path_of, others))
         if not directories.disk(path).exists(IDENTITY):
+            check_not_used(directories.disk(path), path)
             check_vacant(directories.disk(path), path)
         if not self._is_configured(path):
             try:

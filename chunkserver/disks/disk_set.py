@@ -26,11 +26,11 @@ from ...fs.rpc.handshake import Identity
 from ..storage.chunk import DamagedError
 from ..storage.chunk_table import IndexedChunk
 from ..storage.format import (
-    beyond_repair,
     check_identity,
     is_blank,
     missing_disk_message,
     open_directory,
+    with_remedy,
 )
 from ..storage.recovery import BOOT
 from ..storage.store import RunBlocking, Settings, Store
@@ -135,7 +135,10 @@ class DiskSet:
         async with trio.open_nursery() as self._tasks:
             await self._load_table()
             await self._check_not_copied()
-            await (self._open_all() if self.has_table else self._open_single())
+            try:
+                await (self._open_all() if self.has_table else self._open_single())
+            except TideError as error:
+                raise with_remedy(error) from None
             self._check_any_left()
             task_status.started()
             while True:
@@ -156,8 +159,7 @@ class DiskSet:
         if self.stores.disks:
             return
         if not self.has_table and self._last_error is not None:
-            error = self._last_error
-            raise beyond_repair(error, self.setup.data) if error.code is Code.CORRUPT else error
+            raise with_remedy(self._last_error)
         causes = "; ".join(
             f"{self.path_of(record)}: {record.failure}" for record in self.table.disks
         )
@@ -356,7 +358,7 @@ class DiskSet:
         self._failed.set()
 
     def _note_failure(self, record: DiskRecord, error: TideError) -> None:
-        record.failure = error.detail or str(error)
+        record.failure = with_remedy(error).detail or str(error)
         if self.has_table:
             log.error("disk %s has failed: %s", self.path_of(record), record.failure)
             self.stores.creation_floor = None

@@ -16,6 +16,7 @@ from ...fs.ports.disk import Disk
 from ...fs.ports.randomness import Randomness
 from ...fs.process.identity import ADOPTED_BY, IDENTITY, read_identity
 from ...fs.rpc.handshake import Identity
+from ..storage.format import check_not_used
 from .server_files import read_file
 
 TABLE = "disks"
@@ -92,9 +93,10 @@ def new_label(randomness: Randomness, server: int) -> Label:
 async def read_label(
     disk: Disk, identity: Identity, path: str, *, any_server: bool = False
 ) -> Label:
-    """Like ``read_identity``, but raises NO_ENTRY if there is no identity file."""
+    """Like ``read_identity``, but raises NO_ENTRY if there is no store."""
     found = await read_identity(disk, identity, path, any_server=any_server)
     if found is None:
+        check_not_used(disk, path)
         raise TideError(Code.NO_ENTRY, "no identity file: the disk is unmounted, or emptied")
     creator = found.get("server")
     owner = found.get(ADOPTED_BY, creator)

@@ -17,6 +17,12 @@ from .journal_format import JOURNAL
 from .recovery import BOOT
 from .store import Settings, make_directories
 
+REPAIR = (
+    "Do not erase this disk: it may have the last replicas. While its chunkserver is stopped, run"
+    " `tidefs up DIR --repair NAME` (without a cluster directory: `tidefs chunkserver --config FILE"
+    " --repair`)"
+)
+
 
 async def open_directory(
     disk: Disk, identity: Identity, settings: Settings, directory: str
@@ -47,25 +53,29 @@ def missing_disk_message(directory: str, command: str) -> str:
     )
 
 
-def beyond_repair(error: TideError, directory: str) -> TideError:
-    """The error and remedy for a data directory whose journal or identity file is damaged."""
-    return TideError(
-        Code.CORRUPT,
-        f"{error.detail}. Restore {directory} from a backup. Or move its contents away, and run"
-        " `tidefs up DIR --format NAME` (without a cluster directory: `tidefs chunkserver --config"
-        " FILE --format`): the cluster then copies the chunks again from their other replicas",
-    )
+def with_remedy(error: TideError) -> TideError:
+    """Add the remedy to an error that keeps a disk from being opened, if it has one."""
+    if error.code is Code.ACCESS_DENIED:
+        return error.copy(f"{error.detail}: correct its owner and its permissions (chown, chmod)")
+    if error.code is Code.CORRUPT:
+        return error.copy(f"{error.detail}. {REPAIR}")
+    return error
+
+
+def check_not_used(disk: Disk, directory: str) -> None:
+    """Raise CORRUPT if a directory without an identity file has been a store."""
+    if disk.exists(JOURNAL) and disk.exists(BOOT):
+        raise TideError(Code.CORRUPT, f"{directory}/{IDENTITY} is missing")
 
 
 async def check_identity(disk: Disk, identity: Identity, directory: str) -> None:
-    """Like ``read_identity``, with a remedy if a store that was in use has lost the file."""
+    """Like ``read_identity``, but raises CORRUPT if a store that was in use has lost the file."""
     try:
-        was_used = disk.exists(JOURNAL) and disk.exists(BOOT)
-        if not await is_formatted(disk, identity, directory) and was_used:
-            raise TideError(Code.CORRUPT, f"{directory}/{IDENTITY} is missing")
+        if not await is_formatted(disk, identity, directory):
+            check_not_used(disk, directory)
     except TideError as error:
-        if error.code in (Code.CORRUPT, Code.DEVICE_ERROR):
-            raise beyond_repair(error, directory) from None
+        if error.code is Code.DEVICE_ERROR:
+            raise TideError(Code.CORRUPT, error.detail) from None
         raise
 
 

@@ -79,19 +79,16 @@ class Journal:
 
     # --- opening -------------------------------------------------------------------------------
 
-    async def create(self) -> None:
-        """Create an empty journal durably."""
+    async def create(self, after: int = 0) -> None:
+        """Create an empty journal durably, whose first record follows number ``after``."""
+        self.last = after
+        self.dead = after + 1
         self._open_segment()
-        await self._sync()
+        await self.sync()
 
     async def read(self) -> JournalContents:
         """Read the journal, and prepare to append after its last valid record. Raises CORRUPT."""
-        try:
-            found = [await self._read_segment(name) for name in self._disk.names(JOURNAL)]
-        except TideError as error:
-            if error.code is Code.ACCESS_DENIED:
-                raise
-            raise TideError(Code.CORRUPT, f"the journal cannot be read: {error.detail}") from None
+        found = await read_segments(self._disk)
         history = read_journal(found, self._owner)
         for first in history.unused:
             self._disk.remove(segment_path(first))
@@ -106,14 +103,6 @@ class Journal:
         self._rewrite_unsynced(history, kept)
         await self._sync_recovered()
         return history
-
-    async def _read_segment(self, name: str) -> Segment:
-        with closing(self._disk.open(f"{JOURNAL}/{name}")) as file:
-            # An error that the last process has left would fail the first sync. It is harmless:
-            # the unsynced records are written again, and the watermark shows if any are missing.
-            with suppress(TideError):
-                file.check_write_back()
-            return Segment(int(name, 16), memoryview(await file.read(0, file.size())))
 
     def _rewrite_unsynced(self, history: JournalContents, found: list[Segment]) -> None:
         """Rewrite the records that no later record declares synced.
@@ -137,7 +126,7 @@ class Journal:
         preallocate(self._disk, last.file, last.end, self._segment_bytes)
         self._unsynced = list(self._segments)
         self._directory_unsynced = True
-        await self._sync()
+        await self.sync()
 
     # --- appending -----------------------------------------------------------------------------
 
@@ -278,10 +267,11 @@ class Journal:
             self.check_usable()
             if self.synced < self.last:
                 self._write_zeros()
-                await self._sync()
+                await self.sync()
             await on_synced()
 
-    async def _sync(self) -> None:
+    async def sync(self) -> None:
+        """Sync all records. While ``run`` runs, use ``wait_synced`` instead."""
         target = self.last
         segments = self._unsynced
         names = self._directory_unsynced
@@ -339,6 +329,25 @@ class Journal:
         self.watermark.close()
         for segment in self._segments:
             segment.file.close()
+
+
+async def read_segments(disk: Disk) -> list[Segment]:
+    """Read all segment files. Raises CORRUPT or ACCESS_DENIED."""
+    try:
+        return [await _read_segment(disk, name) for name in disk.names(JOURNAL)]
+    except TideError as error:
+        if error.code is Code.ACCESS_DENIED:
+            raise
+        raise TideError(Code.CORRUPT, f"the journal cannot be read: {error.detail}") from None
+
+
+async def _read_segment(disk: Disk, name: str) -> Segment:
+    with closing(disk.open(f"{JOURNAL}/{name}")) as file:
+        # An error that the last process has left would fail the first sync. It is harmless: the
+        # unsynced records are written again, and the watermark shows if any are missing.
+        with suppress(TideError):
+            file.check_write_back()
+        return Segment(int(name, 16), memoryview(await file.read(0, file.size())))
 
 
 async def _name_successor(segment: _OpenSegment, successor: _OpenSegment) -> None:

@@ -264,6 +264,21 @@ class Cluster:
             echo(f"formatted {name}; retain its old disk until `tidefs status` reports no problem")
         return former
 
+    def repair(self, names: Collection[str], echo: Echo) -> None:
+        """Repair the disks of chunkservers. Failure(USAGE) unless each is local and stopped."""
+        for name in sorted(set(names)):
+            local = {member.name: member for member in self.file.of(CHUNKSERVER)}
+            if name not in local.keys() - self.running():
+                raise Failure(
+                    Exit.USAGE,
+                    f"--repair {name}: that is no stopped chunkserver of {self.directory}."
+                    f" `tidefs down {shell_word(self.directory)}` stops the servers",
+                )
+            check_owner(self.directory)
+            directory, member = self.directory_of(name), local[name]
+            for line in data_directories.repair_chunkserver(directory, self.file.cluster, member):
+                echo(f"{name}: {line}")
+
     def start(self, echo: Echo, only: Collection[str] | None = None) -> Started:
         """Start the stopped members, or those in ``only``, and wait until they are ready.
 

@@ -40,12 +40,13 @@ from .cluster_directory import NEW_DIRECTORY, os_failures
 from .cluster_file import Member
 
 if TYPE_CHECKING:
-    from ...chunkserver.disks import formatting
+    from ...chunkserver.disks import formatting, repair
     from ...chunkserver.disks import table as disk_table
     from ...chunkserver.storage import format as disk_format
     from ...metaserver.storage import data_directory, fence_mark
 else:
     formatting = on_demand("...chunkserver.disks.formatting", __package__)
+    repair = on_demand("...chunkserver.disks.repair", __package__)
     disk_table = on_demand("...chunkserver.disks.table", __package__)
     disk_format = on_demand("...chunkserver.storage.format", __package__)
     data_directory = on_demand("...metaserver.storage.data_directory", __package__)
@@ -104,6 +105,13 @@ def format_chunkserver(
         _sync(member_directory)
         _sync(member_directory.parent)
     return former
+
+
+def repair_chunkserver(member_directory: Path, cluster: str, member: Member) -> list[str]:
+    """Repair the disks of a stopped chunkserver: see ``repair_data``."""
+    identity = Identity(cluster, CHUNKSERVER, member.server)
+    data, table = str(member_directory / DATA), str(member_directory / TABLE_FILE)
+    return trio.run(repair.repair_data, RealDisk, identity, data, table)
 
 
 def make_new(directory: Path, server: int) -> Path:

@@ -204,6 +204,19 @@ async def test_a_directory_without_its_journal(chunkserver):
     code, told = await trio.to_thread.run_sync(chunkserver.refuses)
     assert code == Exit.FOREIGN
     assert "the journal is missing" in told
+    assert "--repair" in told
+    assert chunkserver.spawn("--repair").communicate()[1] == ""
+    await chunkserver.start()
+
+
+async def test_a_repair_does_not_claim_the_disk_of_another_server(chunkserver):
+    await chunkserver.start()
+    chunkserver.end(signal.SIGTERM)
+    identity = chunkserver.directory / "data/identity"
+    identity.unlink()
+    chunkserver.values["server"] = 10
+    assert "no intact journal of this chunkserver" in chunkserver.spawn("--repair").communicate()[1]
+    assert not identity.exists()
 
 
 async def test_a_client_of_another_cluster(chunkserver):

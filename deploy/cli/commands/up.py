@@ -78,6 +78,15 @@ QUIET_WAIT_MS = 2_000
     help="Initialise the empty data directory of the chunkserver NAME, whose only disk was"
     " replaced. The old disk stays listed as failed if it may have the last replica of a chunk.",
 )
+@click.option(
+    "--repair",
+    "damaged",
+    multiple=True,
+    metavar="NAME",
+    help="Replace the lost identity file or journal of a disk of the stopped chunkserver NAME, and"
+    " retain its replicas. If the journal is lost and the server had not stopped cleanly, a file"
+    " without another replica can lack its latest writes, even synced ones.",
+)
 @click.pass_context
 def up(
     context: click.Context,
@@ -89,6 +98,7 @@ def up(
     foreground: bool,
     no_create: bool,
     replaced: tuple[str, ...],
+    damaged: tuple[str, ...],
 ) -> None:
     """Create or start a cluster on this machine.
 
@@ -98,7 +108,7 @@ def up(
     of `tidefs mount`, `tidefs status` and other commands.
     """
     path = parse_directory(directory)
-    if (no_create or replaced) and not is_cluster(path):
+    if (no_create or replaced or damaged) and not is_cluster(path):
         raise Failure(Exit.FOREIGN, f"there is no cluster in {path}: is its disk mounted?")
     wanted = (metaservers, chunkservers, replicas)
     if not is_cluster(path):
@@ -126,6 +136,7 @@ def up(
             )
         cluster.check_release()
         lock = context.with_resource(sole_supervisor(path)) if foreground else None
+        cluster.repair(damaged, echo)
         former = cluster.format_replaced(replaced, echo)
         if not keeps_running(path):  # a full disk must not prevent a restart
             keep_running(path)

@@ -1,18 +1,22 @@
 """Damage to a chunkserver's files costs only what is damaged, and is repaired."""
 
 import os
+import tomllib
 from unittest import mock
 
 import pytest
 import trio
+from tidefs.chunkserver.disks.repair import ListedDisk, repair
+from tidefs.chunkserver.disks.table import FIRST_ID
 from tidefs.chunkserver.storage.chunk_format import CHUNKS, DATA_START, chunk_path
 from tidefs.chunkserver.storage.chunk_table import ChunkTable
 from tidefs.chunkserver.storage.index_file import INDEX
 from tidefs.chunkserver.storage.journal_format import JOURNAL
-from tidefs.fs.errors import TideError
+from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KIB
 from tidefs.fs.messages.meta import GetStatus
 from tidefs.fs.process.identity import IDENTITY
+from tidefs.fs.rpc.handshake import Identity
 
 from ..harness import compose
 from ..harness.stage import play
@@ -136,7 +140,14 @@ def test_a_new_leader_learns_of_damage_that_is_not_repaired():
 
 SYNCED, OVERWRITTEN, GROWN, LATER = (b"synced",), (b"overwritten",), (b"grown",), (b"later",)
 FILES = {SYNCED: DATA, OVERWRITTEN: b"n" * 10 + DATA[10:], GROWN: DATA + b"g" * 300 * KIB}
-REMEDY = "move its contents away, and run `tidefs up DIR --format NAME`"
+REMEDY = "`tidefs up DIR --repair NAME`"
+
+
+async def apply_remedy(server, identity_file):
+    label = tomllib.loads(identity_file.decode())
+    identity = Identity(label["cluster"], label["role"], label["server"])
+    await repair([ListedDisk("data", FIRST_ID, server.disk)], identity)
+    assert not await server.try_start()
 
 
 async def stop_in_use(stage, server, end):
@@ -193,15 +204,14 @@ def check_damage(end, way, number):
         if not exists:
             return
         (path,) = exists
+        identity_file = bytes(server.disk.content(IDENTITY))
         damage(server.disk, path, way)
         refusal = await server.try_start()
         needs_remedy = path == IDENTITY or path.startswith(JOURNAL)
         assert bool(refusal) == needs_remedy, (path, refusal)
         if refusal:
             assert REMEDY in refusal.detail, (path, refusal)
-            for name in server.disk.names(""):
-                server.disk.lose(name)
-            assert not await server.try_start()
+            await apply_remedy(server, identity_file)
         await trio.sleep(0.5)
         # The damaged server is asked first. Afterwards it must have everything by itself.
         reader = await stage.mount("c2")
@@ -233,3 +243,118 @@ def test_a_server_starts_with_any_one_file_damaged_or_names_a_remedy(end, way):
     while check_damage(end, way, number):
         number += 1
     assert number >= 15
+
+
+@pytest.mark.parametrize("path", [f"{CHUNKS}/03", JOURNAL])
+def test_a_directory_without_permission_stays_and_the_remedy_is_named(path):
+    async def scene(stage):
+        (server,) = stage.cluster.chunkservers
+        await stop_in_use(stage, server, "clean")
+        names = server.disk.names
+
+        def refusing(directory):
+            if directory == path:
+                raise TideError(Code.ACCESS_DENIED, f"listing {path}")
+            return names(directory)
+
+        with mock.patch.object(server.disk, "names", refusing):
+            assert f"{path}: correct its owner" in (await server.try_start()).detail
+        assert not await server.try_start()
+        reader = await stage.mount("c2")
+        for file, data in FILES.items():
+            assert await contents(reader, file) == data
+
+    play(scene)
+
+
+# --- the repair of a disk
+
+
+async def damage_and_repair(server, path, way):
+    identity_file = bytes(server.disk.content(IDENTITY))
+    damage(server.disk, path, way)
+    assert REMEDY in (await server.try_start()).detail
+    await apply_remedy(server, identity_file)
+
+
+@pytest.mark.parametrize(
+    ("end", "path", "way"),
+    [
+        ("kill", IDENTITY, "missing"),
+        ("clean", IDENTITY, "unreadable"),
+        ("clean", JOURNAL, "zeroed"),
+        ("clean", JOURNAL, "missing"),
+        ("clean", JOURNAL, "unreadable"),
+    ],
+)
+def test_a_repair_saves_the_last_replicas(end, path, way):
+    async def scene(stage):
+        (server,) = stage.cluster.chunkservers
+        await stop_in_use(stage, server, end)
+        await damage_and_repair(server, path, way)
+        user = await stage.mount("c2")
+        for file, data in FILES.items():
+            assert await contents(user, file) == data
+        # The records of the new journal must count, although the headers are from the old one.
+        await write(await stage.mount("c3", "uncached"), SYNCED, b"x")
+        server.stop(machine=False)
+        assert not await server.try_start()
+        assert await contents(await stage.mount("c4"), SYNCED) == b"x" + DATA[1:]
+
+    play(scene)
+
+
+async def write_to_the_journal_only(stage, offset, data):
+    """Leave a write that no header covers, at the version that the headers have."""
+    await save(await mounted(stage), LOG, DATA)
+    writer = await stage.mount("c1", "uncached")
+    file = await writer.open(LOG, os.O_WRONLY)
+    await file.write(0, b"d")
+    await trio.sleep(15)
+    await file.write(offset, data)
+    await file.fsync()
+
+
+def test_a_replica_that_lost_a_write_with_its_journal_is_not_served():
+    async def scene(stage):
+        server, other = stage.cluster.chunkservers
+        await write_to_the_journal_only(stage, 0, b"new")
+        server.stop(machine=True)
+        await damage_and_repair(server, JOURNAL, "zeroed")
+        with stage.kept_back("c2", other.host), trio.move_on_after(2):
+            assert await contents(await stage.mount("c2"), LOG) == b"new" + DATA[3:]
+        await trio.sleep(30)
+        other.stop(machine=True)
+        assert await contents(await stage.mount("c3"), LOG) == b"new" + DATA[3:]
+
+    play(scene, chunkservers=2, replicas=2)
+
+
+def test_blocks_that_only_the_lost_journal_knew_do_not_read_as_zeros():
+    async def scene(stage):
+        (server,) = stage.cluster.chunkservers
+        await write_to_the_journal_only(stage, 128 * KIB, b"new")
+        await trio.sleep(1)
+        server.stop(machine=False)
+        await damage_and_repair(server, JOURNAL, "missing")
+        assert await contents(await stage.mount("c2"), LOG) == DATA.ljust(128 * KIB, b"\0") + b"new"
+        alerts = (await administer(stage, GetStatus())).alerts
+        assert "CHUNKSERVER_REVERTED" in {alert.name for alert in alerts}
+
+    play(scene)
+
+
+def test_a_power_loss_during_writes_is_no_fault_of_the_disks():
+    async def scene(stage):
+        server, other = stage.cluster.chunkservers
+        await stop_in_use(stage, server, "power loss")
+        other.stop(machine=True)
+        for stopped in server, other:
+            assert not await stopped.try_start()
+        reader = await stage.mount("c2")
+        for file in FILES:
+            await contents(reader, file)
+        await trio.sleep(30)
+        assert not (await administer(stage, GetStatus())).alerts
+
+    play(scene, chunkservers=2, replicas=2)
