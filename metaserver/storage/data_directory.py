@@ -14,6 +14,7 @@ from ...fs.messages.locations import ServerAddress
 from ...fs.messages.raft import Configuration
 from ...fs.ports.disk import Disk
 from ...fs.process.identity import (
+    FORMAT,
     IDENTITY,
     not_vacant,
     read_identity,
@@ -69,11 +70,16 @@ async def open_directory(
     ``own`` is the address of this server, which a directory from the release without groups does
     not record. FOREIGN_FOLDER, with the remedy, if the directory is not formatted.
     """
-    found = await read_identity(disk, identity, directory)
+    try:
+        found = await read_identity(disk, identity, directory)
+    except TideError as error:
+        if error.code not in (Code.CORRUPT, Code.DEVICE_ERROR):
+            raise
+        raise _identity_lost(error.detail, identity) from None
     if found is None:
         if unexpected := unexpected_names(disk, HARD_STATE_NAMES):
             if disk.exists(HARD_STATE):
-                raise fatal_damage(f"{directory}/{IDENTITY} is missing")
+                raise _identity_lost(f"{directory}/{IDENTITY} is missing", identity)
             raise not_vacant(directory, unexpected)
         raise TideError(
             Code.FOREIGN_FOLDER,
@@ -82,6 +88,18 @@ async def open_directory(
             f" {REMEDY}",
         )
     return configuration_of(_founders_in(found, directory, own) or [])
+
+
+def _identity_lost(what: str, identity: Identity) -> TideError:
+    lines = (
+        f'`format = {FORMAT}`, `role = "{identity.role}"`, `cluster = "{identity.cluster}"`,'
+        f" `server = {identity.server}`"
+    )
+    return fatal_damage(
+        f"{what}. If this server is the only member of its group, replace that file by one with"
+        f" these four lines, which loses nothing: {lines}. The other remedies are for a larger"
+        " group, or for further damage"
+    )
 
 
 def configuration_of(founders: Sequence[ServerAddress]) -> Configuration:

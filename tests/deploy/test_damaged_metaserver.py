@@ -16,6 +16,7 @@ from tidefs.tests.metaserver.storage.damage import KINDS, damage, paths_in
 
 FILES = {f"/file-{number}": b"%d" % number * 100 for number in range(30)}
 REPLACE, RESTORE = "tidefs cluster replace", "tidefs backup restore"
+WRITE = "write the identity file"
 INDISPENSABLE = r"data|data/(identity|hard_state|log|log/\d+\.log)"
 
 
@@ -76,6 +77,13 @@ class Stopped:
             assert REPLACE in said, said
             cluster.call("cluster", "replace", cluster.directory, "meta-1")
             return REPLACE
+        if "these four lines" in said:
+            (data / "identity").unlink(missing_ok=True)
+            (data / "identity").write_text("\n".join(re.findall(r"`(\w+ = [^`]+)`", said)))
+            done = cluster.call("up", cluster.directory, check=False)
+            if not done.returncode:
+                return WRITE
+            said = done.stdout + done.stderr
         assert RESTORE in said, said
         if "move the contents" in said:
             data.rename(self.directory / "moved")
@@ -89,7 +97,8 @@ def _copy(source, target):
 
 @pytest.mark.ci
 @pytest.mark.parametrize(
-    ("members", "path", "remedy"), [(1, "data/log", RESTORE), (3, "data/hard_state", REPLACE)]
+    ("members", "path", "remedy"),
+    [(1, "data/log", RESTORE), (1, "data/identity", WRITE), (3, "data/hard_state", REPLACE)],
 )
 def test_the_named_remedy_works(stage, members, path, remedy):
     assert Stopped(stage, members, is_killed=True).survive(path, "zeroed") == remedy
