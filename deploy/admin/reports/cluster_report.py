@@ -451,7 +451,7 @@ def _assess_server(report: StatusDraft, cluster: Cluster, member: Member, server
             report.add(from_sentence("METASERVER_FENCED", WARNING, cluster.fenced_message(member)))
         else:
             cause = f"{server.name} does not run"
-            remedy = f"`tidefs up {shell_word(cluster.directory)}` starts it"
+            remedy = f"`tidefs up {shell_word(cluster.directory)}` starts it, or says why it fails"
             report.add(Alert("SERVER_NOT_RUNNING", severity, cause, remedy))
     elif state == "down":
         state = "unreachable"

@@ -88,7 +88,9 @@ def _availability(leader: Leader) -> Iterator[Alert]:
             "TOO_FEW_CHUNKSERVERS",
             WARNING,
             f"{up} chunkservers are up, {wanted} replicas are wanted",
-            "start or add chunkservers, or lower the replica count",
+            "start or add chunkservers, or lower the replica count. If a write waits for them, `rm`"
+            " or `mv` of its file blocks that directory on the writer's mount: kill the writer to"
+            " free it",
         )
 
 
@@ -106,7 +108,10 @@ def _reverts(leader: Leader) -> Iterator[Alert]:
             )
         elif record.unverified and now_ns - record.reverted_ns < _REVERT_SHOWN_NS:
             cause += f", and {record.unverified:,} of its replicas had no other to compare with"
-            remedy = "restore the files that were written after the image of its disk was made"
+            remedy = (
+                "restore the files that were written after the image of its disk was made; or, if"
+                " it has lost its journal without a clean stop, those that were being written"
+            )
         else:
             continue
         yield Alert("CHUNKSERVER_REVERTED", WARNING, cause, remedy)
