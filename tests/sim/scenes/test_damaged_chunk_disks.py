@@ -320,6 +320,8 @@ def test_a_replica_that_lost_a_write_with_its_journal_is_not_served():
         server, other = stage.cluster.chunkservers
         await write_to_the_journal_only(stage, 0, b"new")
         server.stop(machine=True)
+        ((path, _),) = server.chunk_files()
+        server.disk.overwrite(path, DATA_START, DATA[:3])  # the write has not reached the file
         await damage_and_repair(server, JOURNAL, "zeroed")
         with stage.kept_back("c2", other.host), trio.move_on_after(2):
             assert await contents(await stage.mount("c2"), LOG) == b"new" + DATA[3:]
@@ -358,3 +360,26 @@ def test_a_power_loss_during_writes_is_no_fault_of_the_disks():
         assert not (await administer(stage, GetStatus())).alerts
 
     play(scene, chunkservers=2, replicas=2)
+
+
+def test_a_file_that_waits_for_a_server_after_a_power_loss_can_be_deleted_and_created_again():
+    """The recipe for databases advises that for the `-shm` file of SQLite."""
+
+    async def scene(stage):
+        server, other = stage.cluster.chunkservers[:2]
+        await stop_in_use(stage, server, "power loss")
+        for rest in stage.cluster.chunkservers[1:]:
+            rest.stop(machine=True)
+        for stopped in server, other:
+            assert not await stopped.try_start()
+        await trio.sleep(60)
+        user = await stage.mount("c2")
+        with trio.move_on_after(10) as reading:
+            await contents(user, OVERWRITTEN)
+        assert reading.cancelled_caught
+        with trio.fail_after(10):
+            await user.unlink(OVERWRITTEN)
+            await save(user, OVERWRITTEN, DATA)
+            assert await contents(await stage.mount("c3"), OVERWRITTEN) == DATA
+
+    play(scene, chunkservers=3, replicas=3)
