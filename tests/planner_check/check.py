@@ -1,5 +1,6 @@
-"""Checks the reintegration of one history against another: ``check.py short 2``, or ``check.py
-random FIRST COUNT``. `docs/design/offline-operation.md` lists the properties."""
+"""Checks the reintegration of one history against another: ``check.py short 2``, ``check.py
+private 2``, ``check.py random FIRST COUNT`` or ``check.py random-private FIRST COUNT``.
+`docs/design/offline-operation.md` lists the properties."""
 
 import sys
 from collections import Counter
@@ -19,8 +20,19 @@ from tidefs.fs.process.process import tune_memory
 from tidefs.metaserver.state.operations import reintegrate
 from tidefs.tests.client.conftest import FakeCluster
 from tidefs.tests.client.disconnected.offline import check_derived_records
-from tidefs.tests.planner_check.histories import PATHS, TREE, play, random_history, short_histories
+from tidefs.tests.planner_check.histories import (
+    CALLS,
+    PATHS,
+    PRIVATE_CALLS,
+    PRIVATE_TREE,
+    TREE,
+    access_of,
+    play,
+    random_history,
+    short_histories,
+)
 from tidefs.tests.planner_check.world import Cache, Servers, hoarded, walk
+from tidefs.tests.readers import READ, READERS, SEARCH, STRANGER
 
 
 class Case(NamedTuple):
@@ -44,7 +56,7 @@ class Case(NamedTuple):
 
 
 class Seen(NamedTuple):
-    """A tree by path, the tokens in its files, and those that other users can read."""
+    """A tree by path, the tokens in its files, and each token with each user who can read it."""
 
     tree: dict
     tokens: set
@@ -53,13 +65,16 @@ class Seen(NamedTuple):
 
 def seen(machine):
     found = Seen({}, set(), set())
-    for path, (*above, inode) in walk(machine.tables):
+    admitted = {"": READERS}
+    for path, (*_, inode) in walk(machine.tables):
         tokens = machine.read(inode.number).decode().split() if inode.kind is Kind.FILE else None
         found.tree[path] = tokens, oct(inode.mode), dict(machine.tables.xattrs.of(inode.number))
         assert len(set(tokens or ())) == len(tokens or ()), "an append is repeated"
         found.tokens.update(tokens or ())
-        if inode.mode & 0o004 and all(one.mode & 0o001 for one in above):
-            found.public.update(tokens or ())
+        access, wanted = access_of(machine.tables, inode), SEARCH if tokens is None else READ
+        arriving = admitted[path.rpartition("/")[0]]
+        admitted[path] = [reader for reader in arriving if access.admits(reader, wanted)]
+        found.public.update(product(tokens or (), admitted[path]))
     return found
 
 
@@ -115,7 +130,7 @@ class Side:
         after = seen(self._machine)
         self.removed_late = before.tokens - after.tokens
         self.shown_late = after.public - before.public
-        hidden = (before.public - after.public) & after.tokens
+        hidden = {one for one in before.public - after.public if one[0] in after.tokens}
         self.seen = Seen(
             after.tree,
             (self.seen.tokens - self.removed_late) | (after.tokens - before.tokens),
@@ -159,7 +174,7 @@ class Race:
         play(copy, self._case.local[-1:], "connected")
         paths = {one.path.lstrip("/") for one in self._conflicts()} & before.tree.keys()
         listed = {token for path in paths for token in before.tree[path][0] or ()}
-        return listed & (seen(copy).public - before.public)
+        return {one for one in seen(copy).public - before.public if one[0] in listed}
 
 
 async def run(case):
@@ -178,14 +193,17 @@ async def run(case):
         wanted = {one for one in theirs.tokens if one.startswith("remote") or one in ours.tokens}
         assert wanted <= now.tokens, f"a version vanishes: {wanted - now.tokens}, {now.tree}"
         for side in local, remote:
-            leaked = {one for one in now.public - side.seen.public if one.startswith(side.name)}
+            leaked = {one for one in now.public - side.seen.public if one[0].startswith(side.name)}
             leaked -= remote.shown_late | race.opened
-            leaked -= race.not_withdrawn() if is_complete else local.once_public
+            # A change of the group or the ACL can both add and remove readers, and so be refused.
+            hidden = {one for one in local.once_public if is_complete and one[1] == STRANGER}
+            leaked -= (local.once_public - hidden) | race.not_withdrawn()
             assert not leaked, f"access widens: {leaked}, {now.tree}"
         leaked = now.public - ours.public - theirs.public - local.once_public - race.opened
         assert not leaked, f"old data gets readers: {leaked}, {now.tree}"
         return now
 
+    servers.after_batch = check_safety
     with (
         patch.object(reintegrate, "decide", _refusing(case, servers)),
         patch.object(sender, "UNITS_MAX", 1 if case.is_stepwise else sender.UNITS_MAX),
@@ -295,15 +313,33 @@ async def check(case, choose=list):
 
 
 @cache
-def _possible(length):
-    return [one for one in short_histories(length) if play(Servers(*_start()[:2]), one, "") == one]
+def _possible(length, calls, base):
+    histories = short_histories(length, calls)
+    return [one for one in histories if play(Servers(*_start(base)[:2]), one, "") == one]
 
 
-def short_cases(length, part=0, parts=1):
+def short_cases(length, part=0, parts=1, calls=CALLS, base=()):
     """Each pair of histories whose calls all succeed, with every fault. If ``parts`` has no factor
     in common with the number of histories, both sides vary within a part."""
-    pairs = product(_possible(length)[1:], _possible(length))
-    return ((Case(*pair, is_stepwise=True), list) for pair in islice(pairs, part, None, parts))
+    histories = _possible(length, calls, base)
+    pairs = islice(product(histories[1:], histories), part, None, parts)
+    return ((Case(*pair, is_stepwise=True, base=base), list) for pair in pairs)
+
+
+def private_cases(length, part=0, parts=1):
+    """The same for hard links, nested private directories, groups and ACLs."""
+    return short_cases(length, part, parts, PRIVATE_CALLS, PRIVATE_TREE)
+
+
+def random_private_cases(first, count):
+    """Longer pairs of those calls, each with one fault."""
+    for random in map(Random, range(first, first + count)):
+        pair = (tuple(random.choices(PRIVATE_CALLS, k=random.randint(1, most))) for most in (5, 3))
+        yield Case(*pair, is_stepwise=random.random() < 0.7, base=PRIVATE_TREE), _one_fault(random)
+
+
+def _one_fault(random):
+    return lambda faults: random.sample(faults, min(1, len(faults)))
 
 
 def random_cases(first, count):
@@ -318,7 +354,7 @@ def random_cases(first, count):
             0,
             random.random() < 0.5,
         )
-        yield case, lambda faults, random=random: random.sample(faults, min(1, len(faults)))
+        yield case, _one_fault(random)
 
 
 async def shrunk(error):
@@ -340,10 +376,18 @@ def _kind(error):
     return f"{type(error).__name__} {str(error).partition(':')[0]}"
 
 
+KINDS = {
+    "short": short_cases,
+    "private": private_cases,
+    "random": random_cases,
+    "random-private": random_private_cases,
+}
+
+
 async def main(kind, *numbers):
     pairs = runs = 0
     failures = Counter()
-    for case, choose in {"short": short_cases, "random": random_cases}[kind](*map(int, numbers)):
+    for case, choose in KINDS[kind](*map(int, numbers)):
         pairs += 1
         try:
             runs += await check(case, choose)

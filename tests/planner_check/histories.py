@@ -3,12 +3,14 @@
 from contextlib import suppress
 from itertools import product
 
+from tidefs.fs import acl
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages import meta
+from tidefs.tests.readers import OTHER_GROUP, OWN_GROUP, Access
 
-OWNER = 1000, 1000
+OWNER = 1000, OWN_GROUP
 TREE = "write a", "write b", "chmod b 600", "mkdir d 700", "write d/c", "mkdir e 755"
 CALLS = (
     "write a",
@@ -30,11 +32,29 @@ CALLS = (
 """The calls of the exhaustive check. ``append`` adds a line, and ``record`` binary data."""
 APPENDS = "append", "record"
 PATHS = "a", "a", "b", "n", "a~", "d", "e", "d/c", "d/c", "d/n", "e/c", "n/c", "e/n", "b-wal"
+PRIVATE_TREE = (
+    *("mkdir p 750", "mkdir p/q 700", "write p/q/h", "ln p/q/h d/h"),
+    *("write p/f", "chmod p/f 640"),
+)
+"""Extends ``TREE`` by a directory for a group, a private one in it, and a hard link."""
+PRIVATE_CALLS = (
+    *("write d/h", "write p/f", "write p/n", "rm d/h"),
+    *("chmod d 755", "chmod p 755", "chmod p 700", "chmod p/q 755", "chmod p/f 644"),
+    *(f"chgrp p {OTHER_GROUP}", f"chgrp p {OWN_GROUP}", f"chgrp p/f {OTHER_GROUP}"),
+    *("acl p", "acl p/q", "acl p/f"),
+    *("mv p/q e/q", "mv p/f d/f", "ln p/f n", "mv d/h p/n"),
+)
+"""The calls of the exhaustive check of privacy. ``acl`` lets one more user read."""
 
 
-def short_histories(length):
+def short_histories(length, calls=CALLS):
     """All histories of up to ``length`` calls."""
-    return [calls for count in range(length + 1) for calls in product(CALLS, repeat=count)]
+    return [one for count in range(length + 1) for one in product(calls, repeat=count)]
+
+
+def access_of(tables, inode):
+    """The permissions of a stored inode."""
+    return Access.of(inode.mode, inode.gid, dict(tables.xattrs.of(inode.number)).get(acl.ACCESS))
 
 
 def random_history(random, paths, scale=1):
@@ -100,6 +120,11 @@ def _call(machine, token, verb, path, other=""):
         machine.do(meta.Link(inode, *_entry(machine, other)))
     elif verb == "chmod":
         machine.do(meta.SetAttributes(inode, mode=int(other, 8)))
+    elif verb == "chgrp":
+        machine.do(meta.SetAttributes(inode, gid=int(other)))
+    elif verb == "acl":
+        wider = access_of(machine.tables, machine.tables.inodes.get(inode)).with_guest()
+        machine.do(meta.SetXattr(inode, acl.ACCESS, wider.encoded_acl(), 0))
     elif verb == "xattr":
         machine.do(meta.SetXattr(inode, b"user.x", token, 0))
     else:

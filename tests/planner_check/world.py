@@ -58,6 +58,7 @@ class Servers:
         self.tables, self.clock = self.state.tables, Clock(2 * 10**18)
         self.round_trip = RoundTrip
         self.batches = self.steps = 0
+        self.after_batch = lambda: None
         self.kill_at = None
         """The batch at which the mount is killed, and whether that batch arrives."""
 
@@ -70,6 +71,8 @@ class Servers:
         reply, _ = self.state.apply(entry)
         if isinstance(reply, TideError):
             raise reply
+        if isinstance(request, Reintegrate):
+            self.after_batch()
         return reply
 
     def read(self, inode):

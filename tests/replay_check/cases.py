@@ -50,11 +50,11 @@ class Case(NamedTuple):
     at: int = 0
 
 
-def _histories(length, side):
+def _histories(length, side, calls):
     """The steps of each possible history, the shorter ones first."""
     found = [()]
     for steps in found:  # the list grows
-        for call in CALLS if len(steps) < length else ():
+        for call in calls if len(steps) < length else ():
             with suppress(ImpossibleError):
                 tree = steps[-1].after if steps else INITIAL
                 found.append((*steps, step(tree, call, f"{side}{len(steps)}")))
@@ -62,10 +62,10 @@ def _histories(length, side):
 
 
 @cache
-def _remote_histories(*, are_distinct):
+def _remote_histories(calls, *, are_distinct):
     """The calls and the footprints of each. ``are_distinct``: see "Symmetry"."""
     found = {}
-    for steps in _histories(REMOTE_MAX, "R"):
+    for steps in _histories(REMOTE_MAX, "R", calls):
         found.setdefault(_appearance(steps) if are_distinct and steps[1:] else _calls(steps), steps)
     return [(_calls(steps), _footprints(steps)) for steps in found.values()]
 
@@ -89,8 +89,8 @@ def _appearance(steps):
     )
 
 
-def _remotes_for(local):
-    return _remote_histories(are_distinct=len(local) + REMOTE_MAX > INTERRUPTED_CALLS_MAX)
+def _remotes_for(local, calls):
+    return _remote_histories(calls, are_distinct=len(local) + REMOTE_MAX > INTERRUPTED_CALLS_MAX)
 
 
 def _calls(steps):
@@ -130,21 +130,21 @@ def is_interrupted(case):
     return is_short and not case.full and not (case.locked and case.remote)
 
 
-def all_cases(part=0, parts=1):
+def all_cases(part=0, parts=1, calls=CALLS):
     """One of ``parts`` shares of the complete enumeration."""
-    for steps in _histories(LOCAL_MAX, "L")[1 + part :: parts]:
+    for steps in _histories(LOCAL_MAX, "L", calls)[1 + part :: parts]:
         footprints = _footprints(steps)
-        for remote, theirs in _remotes_for(steps):
+        for remote, theirs in _remotes_for(steps, calls):
             if _is_connected(footprints + theirs):
                 yield from variants(_calls(steps), remote)
 
 
-def random_case(random):
+def random_case(random, calls=CALLS):
     """A case of the complete enumeration. Short pairs are more likely than there."""
-    ends = 1, len(CALLS), len(CALLS), None, None, None  # the shorter histories come first
+    ends = 1, len(calls), len(calls), None, None, None  # the shorter histories come first
     while True:
-        local = tuple(random.choices(CALLS, k=random.choice((1, 2, 2, 3, 3, 3, 3))))
-        remote, theirs = random.choice(_remotes_for(local)[: random.choice(ends)])
+        local = tuple(random.choices(calls, k=random.choice((1, 2, 2, 3, 3, 3, 3))))
+        remote, theirs = random.choice(_remotes_for(local, calls)[: random.choice(ends)])
         with suppress(ImpossibleError):
             if _is_connected(_footprints(play(INITIAL, local, "L")) + theirs):
                 return random.choice(list(variants(local, remote)))

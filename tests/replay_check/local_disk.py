@@ -5,16 +5,16 @@ inode of the initial tree is identified by its path, and a new one by its call. 
 is a sequence of *tokens*, each of which one call has written.
 """
 
-from stat import S_IRGRP, S_IROTH, S_ISGID
+from stat import S_ISGID
 from typing import NamedTuple
+
+from tidefs.tests.readers import OTHER_GROUP, OWN_GROUP, READ, READERS, SEARCH, Access
 
 WORD = 9
 """The length of a short token with its last byte: a newline, or a NUL if it is binary. A long one
 repeats its word, and needs a chunk."""
 LONG = 2_100
 ROOT = ""
-OWN_GROUP, OTHER_GROUP = 1_000, 2_000
-"""The caller is in the first. The directory ``s`` gives the second to new files."""
 
 TREE = (
     "write a",
@@ -29,6 +29,11 @@ TREE = (
     "chmod s/f 640",
     f"chgrp s {OTHER_GROUP}",
     "chmod s 2755",
+    "mkdir p 750",
+    "mkdir p/q 700",
+    "write p/q/h",
+    "mkdir r 700",
+    "ln p/q/h r/h",
     "mkdir z 755",
     "write z/old",
     "write z/lock",
@@ -69,8 +74,18 @@ CALLS = (
 """``write`` and ``fill`` create or rewrite a file, with little data or with a chunk. ``append`` and
 ``extend`` do the same with O_APPEND, and ``record`` appends binary data. ``patch`` overwrites the
 first token, and ``cover`` all."""
+PRIVATE_CALLS = (
+    *("write r/h", "append p/q/h", "write p/n", "write p/q/n", "rm r/h"),
+    *("chmod r 755", "chmod p 755", "chmod p 700", "chmod p/q 755", "chmod r/h 600"),
+    *(f"chgrp p {OTHER_GROUP}", f"chgrp p {OWN_GROUP}", "chmod p 2750"),
+    *("acl p", "acl p/q", "acl p/n", "chmod p/n 640"),
+    *("mv p/q e/q", "mv r/h p/n", "mv p/n n", "ln r/h n"),
+)
+"""A second set of calls, for hard links, nested private directories, groups and ACLs. ``acl`` lets
+one more user read."""
 APPENDS = "append", "extend", "record"
 WHOLE = "write", "fill", "cover"
+PERMITTING = "chmod", "chgrp", "acl"
 WITH_CHUNKS = "fill", "cover", "extend"
 
 
@@ -80,19 +95,10 @@ class Name(NamedTuple):
 
 
 class Mode(NamedTuple):
+    """Its value is an ``Access``."""
+
     inode: object
     kind: str = "mode"
-
-
-class Access(NamedTuple):
-    """The value of a ``Mode``."""
-
-    bits: int
-    group: int = OWN_GROUP
-
-    def admits(self, group):
-        """Whether a user of this group, who is not the owner, may read."""
-        return self.bits & (S_IRGRP if group == self.group else S_IROTH)
 
 
 class Data(NamedTuple):
@@ -113,7 +119,8 @@ class ImpossibleError(Exception):
 
 class Step(NamedTuple):
     """A call between two trees. ``subjects``: the names and the inodes that it changes. ``above``:
-    the directories on its paths. ``name`` and ``inode`` are those of its first path."""
+    the directories on its paths, and above each name of a file that it writes.
+    ``name`` and ``inode`` are those of its first path."""
 
     call: str
     author: str
@@ -147,12 +154,18 @@ class Step(NamedTuple):
     @property
     def depends_on(self):
         """A call that removes a directory, or gives it more readers, concerns all below it."""
-        is_wide = self.verb == "rmdir" or (self.verb == "chmod" and not self.restricts)
+        is_wide = self.verb == "rmdir" or self._may_admit(self.after, self.before)
         return self.subjects | self.above | ({Below(self.inode)} if is_wide else set())
 
     @property
     def restricts(self):
-        return self.verb == "chmod" and not self.after[Mode(self.inode)].bits & 0o077
+        return self._may_admit(self.before, self.after)
+
+    def _may_admit(self, tree, other):
+        """Whether the call's inode may admit more users in one tree than in the other."""
+        if self.verb != "chmod":
+            return self.verb in PERMITTING
+        return bool(tree[Mode(self.inode)].bits & ~other[Mode(self.inode)].bits & 0o077)
 
 
 def tokens_of(verb, author):
@@ -189,21 +202,28 @@ def holders(tree):
 
 
 def readers(tree):
-    """Each token, with each group whose users can read it under some path. 0: any further group."""
-    groups = 0, OWN_GROUP, OTHER_GROUP
-    return {(token, group) for group in groups for token in _readable_tokens(tree, group)}
+    """Each token, with each user who can read it under some path."""
+    return {(token, reader) for reader in READERS for token in _readable_tokens(tree, reader)}
 
 
-def _readable_tokens(tree, group):
+def _readable_tokens(tree, reader):
     names = [(key.directory, inode) for key, inode in tree.items() if type(key) is Name]
     reachable = [ROOT]
     for directory in reachable:  # the list grows
         reachable += (
             inode
             for parent, inode in names
-            if parent == directory and tree[Mode(inode)].admits(group)
+            if parent == directory
+            and tree[Mode(inode)].admits(reader, READ if Data(inode) in tree else SEARCH)
         )
     return {token for inode in reachable for token in tree.get(Data(inode), ())}
+
+
+def _ancestors(tree, inode):
+    found = [inode]
+    for below in found:  # the list grows
+        found += (key.directory for key, one in tree.items() if type(key) is Name and one == below)
+    return [one for one in found[1:] if one != ROOT]
 
 
 def resolve(tree, path):
@@ -230,8 +250,11 @@ def step(tree, call, author):
         after |= {} if verb == "mkdir" else {Data(inode): tokens_of(verb, author)}
         subjects.add(name)
     elif verb in ("rm", "rmdir", "mv", "ln"):
-        _require((Data(inode) not in tree) == (verb == "rmdir"))
-        _require(all(key.directory != inode for key in tree if type(key) is Name))
+        if verb != "mv":
+            _require((Data(inode) not in tree) == (verb == "rmdir"))
+            _require(all(key.directory != inode for key in tree if type(key) is Name))
+        else:  # only ``PRIVATE_CALLS`` move a directory
+            _require(Data(inode) in tree or call in PRIVATE_CALLS)
         if verb != "ln":
             subjects.add(name)
             del after[name]
@@ -242,19 +265,25 @@ def step(tree, call, author):
             _require(replaced != inode)
             after[target], above = inode, above + more
             subjects.update(filter(None, (target, replaced)))
-    elif verb in ("chmod", "chgrp"):
-        new = {"bits": int(argument, 8)} if verb == "chmod" else {"group": int(argument)}
-        after[Mode(inode)] = tree[Mode(inode)]._replace(**new)
+    elif verb in PERMITTING:
+        after[Mode(inode)] = _permitted(tree[Mode(inode)], verb, argument)
         _require(after[Mode(inode)] != tree[Mode(inode)])
     else:
         _require(verb != "mkdir" and Data(inode) in tree)
         after[Data(inode)] = _written(tree[Data(inode)], verb, tokens_of(verb, author))
+        above = _ancestors(tree, inode)
     for gone in {one for one in subjects | {inode} if Mode(one) in after} - set(after.values()):
         del after[Mode(gone)]
         after.pop(Data(gone), None)
     return Step(
         call, author, tree, after, frozenset({*subjects, inode}), frozenset(above), name, inode
     )
+
+
+def _permitted(access, verb, argument):
+    if verb == "chmod":
+        return access._replace(bits=int(argument, 8))
+    return access._replace(group=int(argument)) if verb == "chgrp" else access.with_guest()
 
 
 def _written(old, verb, new):

@@ -149,7 +149,8 @@ def _affected(before, after):
     for key in differences(before, after):
         is_name = type(key) is Name
         found |= {key, before.get(key), after.get(key)} if is_name else {key.inode}
-        above = [key.directory] if is_name else list(parents[key.inode])
+        changed = (before.get(key), after.get(key)) if is_name else (key.inode,)
+        above = [directory for inode in changed for directory in parents.get(inode, ())]
         for directory in above:  # the list grows
             above += parents.get(directory, ())
         found.update(map(Below, above))
@@ -236,7 +237,8 @@ def _check_merges(facts):
             written = [token for tree in trees for token in tree.get(Data(step.inode), ())]
             is_alone = step.inode not in facts.theirs
             is_text = not any(map(is_binary, [*written, *(t for one in own for t in one.tokens)]))
-            if len(modes) == 1 and (is_text or is_alone):
+            may_be_opened = step.above and facts.theirs & {step.inode, *step.above}
+            if len(modes) == 1 and not may_be_opened and (is_text or is_alone):
                 assert all(stored.get(one) == [step.inode] for one in tokens), "no merge of appends"
         if step.verb in WHOLE and own[0].verb in WHOLE and tokens:
             has_place = all(Mode(one) in facts.final for one in step.above & _inodes(INITIAL))

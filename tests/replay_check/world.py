@@ -18,7 +18,7 @@ from tidefs.client.salvage.changes import Outcome
 from tidefs.client.salvage.store import SalvageStore, StoredSalvage
 from tidefs.client.vfs.interface import Caller, LockRange, NewAttributes
 from tidefs.client.wholefile.cache_dir import LOST_PREFIX
-from tidefs.fs import ids
+from tidefs.fs import acl, ids
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import INLINE_MAX_BYTES, LOCK_END, PARKED_RETRY_MS
@@ -31,6 +31,7 @@ from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
 from tidefs.tests.client.conftest import FakeCluster, FakeMeta, TrioClock, settled, vfs_on
 from tidefs.tests.client.fake_chunks import FakeChunks
+from tidefs.tests.readers import OWN_GROUP, Access
 from tidefs.tests.sim.harness.crash_disk import CrashDisk
 from tidefs.tests.sim.harness.ports import SimulatedRandomness
 
@@ -40,10 +41,8 @@ from .local_disk import (
     APPENDS,
     BYSTANDER,
     LONG,
-    OWN_GROUP,
     TREE,
     WORD,
-    Access,
     Data,
     Mode,
     Name,
@@ -299,7 +298,8 @@ class World:
                 found = entry.attributes
                 is_file = found.kind is Kind.FILE
                 data = self.cluster.content(found.inode) if is_file else None
-                _enter(tree, self._names, directory, entry, data)
+                entries = dict(self.cluster.state.tables.xattrs.of(found.inode)).get(acl.ACCESS)
+                _enter(tree, self._names, directory, entry, data, entries)
                 directories += [] if is_file else [found.inode]
                 revision = found.change - found.data_version
                 if self._revisions.setdefault(found.inode, revision) != revision:
@@ -369,10 +369,10 @@ async def run(case):
     return outcome
 
 
-def _enter(tree, names, directory, entry, data):
+def _enter(tree, names, directory, entry, data, encoded_acl):
     inode = names.get(entry.attributes.inode, entry.attributes.inode)
     tree[Name(names.get(directory, directory), entry.name.decode())] = inode
-    tree[Mode(inode)] = Access(entry.attributes.mode, entry.attributes.gid)
+    tree[Mode(inode)] = Access.of(entry.attributes.mode, entry.attributes.gid, encoded_acl)
     if data is not None:
         tree[Data(inode)] = tokens_in(data)
 
@@ -407,8 +407,13 @@ async def _tree_of(vfs, names):
                 await settled(vfs.release(handle))
             else:
                 directories.append(found.inode)
-            _enter(tree, names, directory, replace(entry, attributes=found), data)
+            entries = await _acl_of(vfs, found)
+            _enter(tree, names, directory, replace(entry, attributes=found), data, entries)
     return tree
+
+
+async def _acl_of(vfs, found):
+    return await settled(vfs.getxattr(found.inode, acl.ACCESS)) if found.has_xattrs else None
 
 
 async def _make(vfs, call, author, *, is_locked=False):
@@ -440,6 +445,10 @@ async def _make(vfs, call, author, *, is_locked=False):
     elif verb == "ln":
         target = await _entry(vfs, argument)
         await change(target[0], vfs.link, inode, *target)
+    elif verb == "acl":
+        found = await _look(vfs, path)
+        wider = Access.of(found.mode, found.gid, await _acl_of(vfs, found)).with_guest()
+        await change(inode, vfs.setxattr, inode, acl.ACCESS, wider.encoded_acl(), 0)
     elif verb in ("chmod", "chgrp"):
         new = {"mode": int(argument, 8)} if verb == "chmod" else {"gid": int(argument)}
         await change(inode, vfs.setattr, inode, NewAttributes(**new), None)
