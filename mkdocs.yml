@@ -135,6 +135,7 @@ nav:
           - design/timeouts.md
           - design/waits.md
           - design/offline-operation.md
+          - design/privacy.md
           - design/hoard.md
           - design/inotify.md
           - design/takeover.md

@@ -157,6 +157,15 @@ class DentryCache:
             and (parent, name) not in without
         }
 
+    def directories_of(self, files: Container[int]) -> dict[int, list[int]]:
+        """Scan the cache for the directory of each name of some files."""
+        found: dict[int, list[int]] = {}
+        for parent, directory in self._directories.items():
+            for inode in directory.names.values():
+                if isinstance(inode, int) and inode in files:
+                    found.setdefault(inode, []).append(parent)
+        return found
+
     def paths(
         self, inodes: Iterable[int], root: int, above: Places | None = None
     ) -> Iterator[bytes]:

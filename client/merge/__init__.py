@@ -2,5 +2,5 @@
 
 Both `coda/planner/` and `modlog/` apply a change to a state that its author has not seen.
 
-Begin with `private_directories.py`, which decides whether data would get new readers.
+Begin with `gate.py`, which decides whether a request would give data new readers.
 """

@@ -1,12 +1,14 @@
 """Compares permissions without knowing the members of groups."""
 
 from collections.abc import Mapping
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from ...fs import acl
 from ...fs.attributes import Attributes, Kind
+from ...fs.messages.meta import Change, SetAttributes, SetXattr
 
 OWNER_ONLY = 0o700
+FIELDS = "mode", "uid", "gid"
 
 
 class Permissions(NamedTuple):
@@ -17,27 +19,35 @@ class Permissions(NamedTuple):
     uid: int
     gid: int
     access_acl: bytes | None
-    has_unknown_acl: bool = False
-    """Whether it may have an ACL that was not read. Only `private_directories.py` considers it."""
+    unread_acl: int = 0
+    """Not 0 if it may have an ACL that was not read. Equal numbers stand for equal entries."""
 
     @staticmethod
     def of(inode: Attributes, xattrs: Mapping[bytes, bytes]) -> "Permissions":
         is_directory = inode.kind is Kind.DIRECTORY
         return Permissions(is_directory, inode.mode, inode.uid, inode.gid, xattrs.get(acl.ACCESS))
 
-    @property
-    def _reading(self) -> int:
-        return 0o055 if self.is_directory else 0o044
+    def after(self, request: Change[Any]) -> "Permissions":
+        """These permissions after a change of the attributes, or of the access ACL."""
+        if isinstance(request, SetAttributes):
+            wanted = {field: getattr(request, field) for field in FIELDS}
+            return self._replace(**{field: new for field, new in wanted.items() if new is not None})
+        if not isinstance(request, SetXattr) or not (entries := acl.decode(request.value)):
+            return self._replace(access_acl=None, unread_acl=0)
+        mode = self.mode & ~acl.PERMISSIONS | acl.mode_bits(entries)
+        stored = None if acl.is_minimal(entries) else request.value
+        return self._replace(mode=mode, access_acl=stored, unread_acl=0)
 
     @property
     def readers(self) -> int:
-        """The bits of the mode that let the group or others read."""
-        return self.mode & self._reading
+        """The bits of the mode that let the group or others read. Reading a file counts as both
+        listing and searching a directory, so that the two kinds can be compared."""
+        return self.mode & 0o055 if self.is_directory else (self.mode & 0o044) * 5 // 4
 
     @property
     def is_public(self) -> bool:
         """Whether everybody may read."""
-        return self.access_acl is None and self.readers == self._reading
+        return self.access_acl is None and not self.unread_acl and self.readers == 0o055
 
     def exceeds(self, other: "Permissions") -> bool:
         """Whether somebody may be able to read under these permissions, but not under ``other``.
@@ -50,8 +60,10 @@ class Permissions(NamedTuple):
         is_same_classes = is_same_group and self._entries() == other._entries()
         return bool(self.readers & ~(other.readers if is_same_classes else 0))
 
-    def _entries(self) -> acl.Acl | None:
-        return None if self.access_acl is None else acl.with_mode(acl.decode(self.access_acl), 0)
+    def _entries(self) -> acl.Acl | int:
+        if self.access_acl is None:
+            return self.unread_acl
+        return acl.with_mode(acl.decode(self.access_acl), 0)
 
     def within(self, other: "Permissions") -> int:
         """This mode, without the bits by which these permissions exceed ``other``."""

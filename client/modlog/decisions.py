@@ -50,6 +50,16 @@ class DecisionFacts:
         """Returns the entries that this mount knows, with the effects of the whole log, apart
         from the given ones."""
         self.answers: dict[Question, Any] = {}
+        self.fence: dict[int, Attributes] = {}
+        """The inodes on whose permissions and names the decision relies, beyond those that the
+        author has seen."""
+
+    def fenced(self, inode: int) -> Attributes | None:
+        """Like ``inode``, and the transaction fails if the inode changes. Ask for its names only
+        afterwards, so that no move goes unnoticed."""
+        if found := self.inode(inode):
+            self.fence[inode] = found
+        return found
 
     def inode(self, inode: int) -> Attributes | None:
         found: Attributes | None = self._answer(GetAttributes(inode))

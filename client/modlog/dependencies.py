@@ -26,8 +26,8 @@ class Dependencies:
 
     def __init__(self, log: WriteBackLog, outlook: Outlook) -> None:
         self.damaged: dict[int, TideError] = {}
-        """The inodes that lack their creation, data, ACL or move to another directory, or that
-        still have the name which the program had removed. The value is the first error."""
+        """The inodes that lack their creation or data, or that still have the name which the
+        program had removed. The value is the first error."""
         self.void_links: dict[int, set[EntryKey]] = {}
         """By file, the names of its links that are lost for another cause than a conflict. A
         conflict copy must not take one, or the link of a crashed process would take effect."""
@@ -90,16 +90,12 @@ class Dependencies:
             self._unlinked[inode] = error
             if record.loss is not None and record.target is not None:
                 self.void_links.setdefault(inode, set()).add(record.target)
-        if record.changes_acl:  # a later chmod would enable the entries that it was to remove
-            is_damaged = True
-        elif record.changes_contents:
+        if record.changes_contents:
             is_damaged = error.code is not Code.STALE_VERSION or not self._outlook.only_empties(
                 record
             )
-        else:  # later data could be read in the old directory
-            is_damaged = record.before is None or (
-                isinstance(record.request, Rename) and record.crosses_directories
-            )
+        else:
+            is_damaged = record.before is None
         if is_damaged:
             self.damaged.setdefault(inode, error)
         for after in (record.result, record.displaced):

@@ -1,14 +1,8 @@
-"""The part of the replay rule that gives no data more readers than its author has allowed. Does no
-I/O.
+"""Passes each decision of the replay rule through the privacy gate (`merge/gate.py`), and restricts
+or refuses what the gate objects to. Does no I/O."""
 
-During the outage, another client may have relaxed the permissions of a directory, or moved a file
-out of a private directory. The file has then *escaped*: this mount's data would be readable where
-its author relied on the directory. Conversely, a buffered chmod or move could show the other
-client's new data. In both cases the change is lost, or applies with access only for the owner.
-"""
-
-from __future__ import annotations
-
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from typing import Any
 
 from msgspec.structs import replace
@@ -16,204 +10,148 @@ from msgspec.structs import replace
 from ...fs import acl
 from ...fs.attributes import Attributes, Kind
 from ...fs.messages.meta import Change, Create, MakeDirectory, SetAttributes
-from ..merge.private_directories import Enclosing, has_escaped, loses_protection
+from ..merge.gate import Gate
 from ..salvage.changes import Outcome
-from .decisions import CHANGED, Decision, DecisionFacts, Drop, Send, notice
-from .disputed_entries import DisputedEntries
-from .enclosures import Enclosures
+from .decisions import CHANGED, Decision, DecisionFacts, Send, UnknownFactError, conflict, notice
 from .log import Record
-from .readers import (
-    OTHERS,
-    merged_permissions,
-    permissions_of,
-    protection_of,
-    protections_above,
-    sets_permissions,
-)
+from .readers import OTHERS, merged_permissions
 from .versions import Versions
+from .views import Seen, Servers, protection_of
 
 
 class Exposure:
     """The decisions of one replay about permissions."""
 
-    def __init__(
-        self, versions: Versions, enclosures: Enclosures, entries: DisputedEntries
-    ) -> None:
-        self._limited: set[int] = set()
-        """The inodes to which no later change of the log may give more readers."""
+    def __init__(self, versions: Versions, seen: dict[Record, Seen]) -> None:
+        """A change that had left the log when ``seen`` was built has no view."""
+        self._differs: set[int] = set()
+        """The inodes whose permissions or names the replay has not made as the log predicts."""
+        self._retains: set[int] = set()
+        """The inodes with contents or entries that the log has replaced or removed."""
         self._versions = versions
-        self._enclosures = enclosures
-        self._entries = entries
+        self._seen = seen
 
-    def limit(self, inode: int) -> None:
-        self._limited.add(inode)
+    def seen(self, record: Record) -> Seen:
+        return self._seen.get(record) or Seen({record.result.inode: record.result}, {})
 
-    def is_limited(self, inode: int) -> bool:
-        return inode in self._limited
+    def renumber(self, numbers: Mapping[int, int]) -> None:
+        self._seen = {record: seen.renumbered(numbers) for record, seen in self._seen.items()}
 
-    def may_inherit(self, record: Record) -> Attributes | None:
-        """The directory of a new inode whose author has stated its ACLs, if another client may have
-        changed what the inode inherits."""
-        if not record.has_own_acl or record.parent.inode not in self._versions.revised:
-            return None
-        now = self._versions.now(record.parent)
-        return now if now is not None and now.has_xattrs else None
+    def diverged(self, differs: Iterable[int], retains: Iterable[int]) -> None:
+        """Record the effect of a change that was lost, or has got a conflict name."""
+        self._differs.update(differs)
+        self._retains.update(retains)
 
-    def opens_their_work(self, record: Record) -> bool:
-        """Whether a change gives readers to a subtree in which another client has worked."""
-        revised = self._versions.revised
-        rewritten = self._versions.rewritten
-        return any(below.inode in revised or below.inode in rewritten for below in record.opened)
+    def _servers(self, record: Record, facts: DecisionFacts) -> Servers:
+        return Servers(self.seen(record), self._versions, self._differs, facts)
 
-    def moves_their_data(self, record: Record) -> bool:
-        """Whether a change would show the data of another client in another directory."""
-        if record.before is None or not (record.crosses_directories or record.linked_from):
+    def _gate(self, record: Record, facts: DecisionFacts) -> Gate:
+        servers = self._servers(record, facts)
+        return Gate(servers, servers.seen, lambda inode: self._unseen(record, inode))
+
+    def _unseen(self, record: Record, inode: int) -> str:
+        versions = self._versions
+        below = {versions.copies.get(inode, inode), *(one.inode for one in record.opened)}
+        revised = below - {inode} if record.target else below  # the gate compares a moved inode
+        is_same = revised.isdisjoint(versions.revised) and revised.isdisjoint(self._differs)
+        is_same = is_same and below.isdisjoint(versions.rewritten)
+        return "" if is_same and below.isdisjoint(self._retains) else CHANGED
+
+    def passes(self, record: Record, *, is_exclusive: bool) -> bool:
+        """Whether the gate lets a change pass as it was made, without a question to the servers.
+        ``is_exclusive``: leases have kept all other clients out."""
+        inode = record.result.inode
+        if record.target is None and not (record.changes_contents or record.sets_permissions):
+            return True  # it gives nobody access
+        facts = DecisionFacts(lambda _: {})
+        servers = self._servers(record, facts)
+        seen = servers.seen
+        may_open = record.crosses_directories or record.sets_permissions
+        if not self._differs.isdisjoint(seen.inodes) or (may_open and self._unseen(record, inode)):
             return False
-        return self._versions.number(record.before) in self._versions.rewritten
+        is_complete = is_exclusive or record.target is not None or seen.has_all_names(inode)
+        if is_complete and all(map(servers.is_as_seen, seen.inodes)):
+            return True  # the two views are equal
+        with suppress(UnknownFactError):
+            if record.changes_contents:
+                return self.may_write(record, facts)
+            if record.before is None and servers.is_as_seen(record.parent.inode):
+                return not self._gate(record, facts).data(inode, directory=record.parent.inode)
+        return False
 
-    def may_have_escaped(self, record: Record) -> bool:
-        """Whether another client has changed a private directory above a change, or anything that
-        it may have moved out of one."""
-        enclosure = self._enclosures.after[record]
-        if not enclosure or (record.source is not None and record.target is None):
-            return False
-        movable = [*enclosure[:-1], *(record.subjects if record.target is None else ())]
-        is_moved = any(
-            self._versions.number(attributes) in self._versions.revised for attributes in movable
-        )
-        is_opened = self._versions.has_gained_readers(enclosure[-1])
-        return is_moved or is_opened or self._has_revised_link(record)
+    def may_write(self, record: Record, facts: DecisionFacts) -> bool:
+        return self._gate(record, facts).data(record.result.inode) is None
 
-    def _has_revised_link(self, record: Record) -> bool:
-        """Whether another client has changed a directory above another name of a written file."""
-        linked = map(self._versions.number, self._enclosures.linked[record])
-        return not self._versions.revised.isdisjoint(linked)
+    def mode_of_copy(self, record: Record, directory: int, facts: DecisionFacts) -> int:
+        """The mode of a conflict copy, which does not get the ACL of its original. The copy of a
+        copy is private, so the gate cannot ask for another."""
+        ours = record.result
+        mode = acl.without_privileges(ours.mode)
+        own = self._servers(record, facts).inherited(ours, mode, directory)
+        objection = self._gate(record, facts).data(ours.inode, own=own, directory=directory)
+        return mode & ~OTHERS if objection or ours.inode in self._versions.copies else mode
 
-    def has_escaped(self, record: Record, file: Attributes, facts: DecisionFacts) -> bool:
-        """Whether the inode of a change, with the permissions of ``file``, has readers whom its
-        enclosure excluded."""
-        if not self.may_have_escaped(record):
-            return False
-        enclosure = self._enclosures.after[record]
-        inode = self._versions.number(record.result)
-        home = self._entries.directory(enclosure[0].inode)
-        directories: list[int] | None = [home]
-        if self._has_revised_link(record):
-            directories = facts.directories_of(inode)
-        elif record.target is None and inode in self._versions.revised:
-            entry = self._entries.entry_of(record, facts)
-            found = None if entry is None else facts.entry(*self._entries.on_servers(entry))
-            if found is None or found.inode != inode or found.links > 1:
-                directories = facts.directories_of(inode)
-        return directories is None or any(
-            self.escapes_in(directory, record, file, facts) for directory in directories
-        )
-
-    def escapes_in(
-        self, directory: int, record: Record, file: Attributes, facts: DecisionFacts
-    ) -> bool:
-        """The same for one of its names, which is in this directory."""
-        path = protections_above(directory, facts)
-        seen = self._enclosures.after[record]
-        enclosure = (Enclosing(protection_of(above), path.get(above.inode)) for above in seen)
-        return has_escaped(enclosure, [protection_of(file), *path.values()])
-
-    def exposes(self, record: Record, facts: DecisionFacts) -> bool:
-        """Whether a move takes the data of another client to where more users can read it."""
-        now = self._versions.now(record.result)
-        if now is None or not self.moves_their_data(record):
-            return False
-        if not record.old_directory:  # it is unknown
-            return True
-        # A link can seem to come from the directory of an earlier link, which may be lost.
-        sources = facts.directories_of(now.inode) if record.linked_from else None
-        new_path = protections_above(record.directories[-1].inode, facts)
-
-        def leaves(source: int) -> bool:
-            old_path = protections_above(source, facts)
-            left = (above for inode, above in old_path.items() if inode not in new_path)
-            return loses_protection(left, [protection_of(now), *new_path.values()])
-
-        if sources is None:
-            return leaves(record.old_directory) or (bool(record.linked_from) and now.links > 1)
-        return all(map(leaves, sources))
-
-    def protected(self, record: Record, send: Send, facts: DecisionFacts) -> Send:
-        """Restrict a creation, a link or a rename whose new name has unforeseen readers."""
-        is_opened = self._versions.has_gained_readers(record.directories[-1])
-        is_opened = is_opened or self.has_escaped(record, record.result, facts)
-        if not is_opened and (revised := self.may_inherit(record)):
-            is_opened = facts.xattr(revised, acl.DEFAULT) is not None
-        return self._concealed(record, send) if is_opened else send
-
-    def _concealed(self, record: Record, send: Send) -> Send:
-        """Make an inode private that enters a directory with more readers than its author saw."""
-        now = self._versions.now(record.result)
+    def named(self, record: Record, send: Send, facts: DecisionFacts) -> Decision:
+        """A creation, a link or a rename. An inode that would get unforeseen readers in its new
+        directory becomes private, unless it has the work of another client."""
+        inode = record.result.inode
+        target = record.directories[-1].inode
+        gate, servers = self._gate(record, facts), self._servers(record, facts)
         (request,) = send.requests
-        enters = record.before is None or record.crosses_directories
-        if now is None or now.kind is Kind.SYMLINK or not enters:
-            return send
-        self._limited.add(send.inode)
-        if not now.mode & OTHERS:
-            return send
         requests: tuple[Change[Any], ...]
-        if isinstance(request, Create | MakeDirectory):
+        if record.before is not None:
+            source = record.parent.inode if record.source else 0
+            if (objection := gate.name(inode, source, target)) is None:
+                return send
+            if objection.cause is CHANGED or record.result.kind is Kind.SYMLINK:
+                return conflict(f"{CHANGED}, and the new directory has more readers")
+            mode = servers.permissions(inode).mode
+            requests = SetAttributes(send.inode, mode=mode & ~OTHERS), request
+        elif isinstance(request, Create | MakeDirectory):
+            own = protection_of(record.result)
+            if not servers.is_as_seen(target):
+                mode = request.mode if own.unread_acl else own.mode
+                own = servers.inherited(record.result, mode, target)
+            if own != protection_of(record.result):
+                self._differs.add(send.inode)
+            if gate.data(inode, own=own, directory=target) is None:
+                return send
             requests = (replace(request, mode=request.mode & ~OTHERS),)
         else:
-            requests = (SetAttributes(send.inode, mode=now.mode & ~OTHERS), request)
+            return send
+        self._differs.add(send.inode)
         cause = "another client has given its directory more readers, so only its owner has access"
-        entry = record.directories[-1].inode, send.name
-        told = notice(send.inode, Outcome.RESTRICTED, cause, entry)
+        told = notice(send.inode, Outcome.RESTRICTED, cause, (target, send.name))
         return send._replace(requests=requests, notices=(*send.notices, told))
 
     def set_attributes(
-        self, record: Record, request: SetAttributes, facts: DecisionFacts
-    ) -> Decision:
-        """Apply only that part of a chmod, chown or utime which both sides have allowed."""
-        before = record.subjects[0]
-        inode = self._versions.number(before)
-        now = self._versions.now(before)
-        if now is None:
-            return Drop()
-        is_revised = inode in self._versions.revised
-        is_rewritten = inode in self._versions.rewritten
-        request = replace(request, inode=inode)
-        if is_rewritten or (is_revised and now.mtime_ns != before.mtime_ns):
-            request = replace(request, mtime_ns=None, mtime_now=False)  # it dates the other change
-        if not sets_permissions(request):
+        self, record: Record, request: SetAttributes, now: Attributes, facts: DecisionFacts
+    ) -> Send:
+        """Apply only that part of a chmod or chown which both sides have allowed."""
+        if not record.sets_permissions:
             return Send((request,))
-        if is_revised and (now.has_xattrs or permissions_of(now) != permissions_of(before)):
-            self._limited.add(inode)
-        is_limited = is_rewritten or inode in self._limited or self.opens_their_work(record)
-        is_limited = is_limited or self.has_escaped(record, record.result, facts)
-        merged = merged_permissions(request, before, now, is_limited=is_limited)
+        before = record.subjects[0]
+        merged = merged_permissions(request, before, now, is_limited=False)
+        own = self._servers(record, facts).permissions(before.inode).after(merged)
+        if self._gate(record, facts).permissions(before.inode, own, protection_of(record.result)):
+            merged = merged_permissions(request, before, now, is_limited=True)
         if merged == request:
             return Send((request,))
         mode = now.mode if merged.mode is None else merged.mode
         cause = f"{CHANGED}, so it has mode {mode:o} and no readers that either side has excluded"
-        told = notice(inode, Outcome.RESTRICTED, cause, None)
-        return Send((merged,), notices=(told._replace(arguments=record.arguments),))
+        return self._restricted(record, merged, cause)
+
+    def may_set_acl(self, record: Record, request: Change[Any], facts: DecisionFacts) -> bool:
+        own = protection_of(record.result).after(request)
+        return self._gate(record, facts).permissions(record.result.inode, own, own) is None
 
     def make_private(self, record: Record, now: Attributes) -> Send:
         """Replace the change of an ACL by a chmod that leaves access only to the owner."""
-        inode = self._versions.number(record.subjects[0])
-        self._limited.add(inode)
         cause = "its new ACL could give readers to data that was not meant for them, so only its"
-        told = notice(inode, Outcome.RESTRICTED, f"{cause} owner has access", None)
-        private = SetAttributes(inode, mode=now.mode & ~OTHERS)
-        return Send((private,), notices=(told._replace(arguments=record.arguments),))
+        private = SetAttributes(now.inode, mode=now.mode & ~OTHERS)
+        return self._restricted(record, private, f"{cause} owner has access")
 
-    def retains_theirs(self, record: Record) -> None:
-        """Record that a change has become a conflict copy. The other version stays in the private
-        directories even if the log removes the copy, so a later chmod must not open them."""
-        self._limited.update(directory.inode for directory in self._enclosures.after[record])
-
-    def lost(self, record: Record) -> None:
-        """Record a lost change. Data that it was to replace, move or delete stays in its private
-        directories, so a later chmod must not open them."""
-        if record.changes_contents or record.source is not None:
-            self._limited.update(directory.inode for directory in self._enclosures.before[record])
-        if record.deletes_in:
-            self._limited.update(directory.inode for directory in self._enclosures.after[record])
-        if record.changes_acl:  # a later chmod would enable the entries that it was to remove
-            self._limited.add(self._versions.number(record.result))
+    def _restricted(self, record: Record, request: SetAttributes, cause: str) -> Send:
+        self._differs.add(request.inode)
+        told = notice(request.inode, Outcome.RESTRICTED, cause, None)
+        return Send((request,), notices=(told._replace(arguments=record.arguments),))

@@ -242,7 +242,7 @@ class Flusher:
         self._log.renumber(numbers)
         self._closes.renumber(numbers)
         if self._transmission.replay is not None:
-            self._transmission.replay.renumbered()
+            self._transmission.replay.renumbered(numbers)
         self._renumbered(numbers)
 
     def _give_up(self, error: TideError) -> None:

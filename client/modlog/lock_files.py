@@ -16,11 +16,11 @@ from ...fs.messages.meta import DirectoryEntry, Rename, RenameFlags
 from ..cache.dentries import CachedNames
 from ..salvage.changes import LostChange, Outcome, quoted
 from .decisions import Send, Write
-from .enclosures import LastSeen
 from .log import Record, WriteBackLog
 from .rule import Rule
 from .stale_locks import StaleLocks
 from .versions import Versions
+from .views import LastSeen
 
 NAMES_LISTED = 5
 

@@ -186,11 +186,6 @@ class Record(msgspec.Struct, eq=False):
     """The directories above a deleted name, whose names and permissions the trash records."""
     is_append: bool = False
     """Whether all writes of the change were made with O_APPEND."""
-    has_own_acl: bool = False
-    """For a creation: a later call has set or removed an ACL, and has logged no more than a chmod,
-    because the inode was to inherit the right entries."""
-    linked_from: int = 0
-    """For a link, a directory in which its inode already has a name; 0: unknown."""
     opened: tuple[Attributes, ...] = ()
     """The inodes below a directory to which the change gives more readers: see `openings.py`."""
     detached: Pieces | None = None
@@ -328,15 +323,11 @@ class Record(msgspec.Struct, eq=False):
         return self.claims_name and not self.may_open
 
     @property
-    def old_directory(self) -> int:
-        """The directory of the name that a rename or a link starts from; 0: unknown."""
-        return self.request.parent if isinstance(self.request, Rename) else self.linked_from
-
-    @property
     def crosses_directories(self) -> bool:
         """Whether an existing inode may get a name in another directory."""
-        is_named = isinstance(self.request, Rename | Link)
-        return is_named and self.old_directory != self.parents[-1].inode
+        request = self.request
+        is_move = isinstance(request, Rename) and request.parent != request.new_parent
+        return is_move or isinstance(request, Link)
 
     @property
     def changes_contents(self) -> bool:
@@ -357,6 +348,14 @@ class Record(msgspec.Struct, eq=False):
     def changes_acl(self) -> bool:
         """Whether the change sets or removes the access ACL of a file."""
         return isinstance(self.request, SetXattr | RemoveXattr) and self.request.name == acl.ACCESS
+
+    @property
+    def sets_permissions(self) -> bool:
+        """Whether the change sets a mode, an owner, a group or an access ACL."""
+        request = self.request
+        if isinstance(request, SetAttributes):
+            return (request.mode, request.uid, request.gid) != (None, None, None)
+        return self.changes_acl
 
     @property
     def restricts(self) -> bool:
@@ -407,7 +406,6 @@ class Record(msgspec.Struct, eq=False):
         self.others = tuple(_renumbered(attributes, numbers) for attributes in self.others)
         self.opened = tuple(_renumbered(attributes, numbers) for attributes in self.opened)
         new = numbers.get
-        self.linked_from = new(self.linked_from, self.linked_from)
         self.ancestors = tuple(
             replace(
                 above, inode=new(above.inode, above.inode), parent=new(above.parent, above.parent)
@@ -566,11 +564,6 @@ class WriteBackLog:
         """Set ``Record.is_append`` of the last change."""
         self._records[-1].is_append = True
         self._mergeable = None
-
-    def note_own_acl(self, inode: int) -> None:
-        """Set ``Record.has_own_acl`` of the creation of an inode, if the log has that."""
-        if inode in self._made:
-            self._made[inode].has_own_acl = True
 
     def merge(self, request: SetAttributes, record: Record) -> Attributes | None:
         """Merge a change of the mode, owner or mtime into the last record, if that sets attributes

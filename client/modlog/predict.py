@@ -115,11 +115,6 @@ class ExclusiveView:
         """Whether changes of an inode may be predicted, although they can change its ACLs."""
         return self.shows_xattrs or not inode.has_xattrs
 
-    def directory_of(self, inode: int) -> int:
-        """The directory in which an inode was last found; 0: unknown."""
-        known = self._attributes.peek(inode)
-        return 0 if known is None else known.parent
-
     def scope(self, inode: int) -> Scope:
         """The scope of an inode that is or was under a write lease."""
         known = self._attributes.peek(inode)

@@ -10,12 +10,11 @@ from msgspec.structs import replace
 from ...fs import acl
 from ...fs.attributes import Attributes, Kind
 from ...fs.messages.meta import SetAttributes
-from ..merge.permissions import Permissions, may_still_write
+from ..merge.permissions import FIELDS, Permissions, may_still_write
 from .decisions import DecisionFacts
 
 OTHERS = 0o077
 """The bits of a mode for the group and for all other users. With an ACL they limit its entries."""
-_PERMISSION_FIELDS = ("mode", "uid", "gid")
 
 
 def permissions_of(attributes: Attributes) -> Permissions:
@@ -26,15 +25,6 @@ def permissions_of(attributes: Attributes) -> Permissions:
 
 def has_more_readers(now: Attributes, before: Attributes) -> bool:
     return permissions_of(now).exceeds(permissions_of(before))
-
-
-def protection_of(attributes: Attributes) -> Permissions:
-    """For `private_directories.py`. Any extended attribute may be an ACL."""
-    return permissions_of(attributes)._replace(has_unknown_acl=attributes.has_xattrs)
-
-
-def sets_permissions(request: SetAttributes) -> bool:
-    return any(getattr(request, field) is not None for field in _PERMISSION_FIELDS)
 
 
 def merged_permissions(
@@ -48,19 +38,9 @@ def merged_permissions(
     """
     base = permissions_of(before)
     theirs = permissions_of(now)
-    wanted = {
-        field: value
-        for field in _PERMISSION_FIELDS
-        if (value := getattr(request, field)) is not None
-    }
-    ours = base._replace(**wanted)
-    merged = theirs._replace(
-        **{
-            field: value
-            for field, value in wanted.items()
-            if getattr(theirs, field) == getattr(base, field)
-        }
-    )
+    ours = base.after(request)
+    disputed = {field: None for field in FIELDS if getattr(theirs, field) != getattr(base, field)}
+    merged = theirs.after(replace(request, **disputed))
     if is_limited and merged._replace(mode=merged.within(theirs)).exceeds(theirs):
         merged = merged._replace(uid=theirs.uid, gid=theirs.gid)  # no mode excludes an owner
     merged = merged._replace(mode=merged.within(ours))
@@ -94,21 +74,3 @@ def may_merge(
         and facts.xattr(theirs, acl.ACCESS) == (acl.encode(access) if access else None)
         and all((own.mode, own.gid) == (theirs.mode, theirs.gid) for own in ours)
     )
-
-
-def protections_above(directory: int, facts: DecisionFacts) -> dict[int, Permissions]:
-    """By inode, a directory and those above it, as the servers have them."""
-    path: dict[int, Permissions] = {}
-    found = facts.inode(directory)
-    while found is not None and found.inode not in path:  # the root is its own parent
-        path[found.inode] = protection_of(found)
-        found = facts.entry(found.inode, b"..")
-    return path
-
-
-def mode_of_copy(original: Attributes, directory: Attributes) -> int:
-    """The mode of a conflict copy. The copy does not get the ACL of its original, and may inherit
-    an ACL or a group from its directory."""
-    gets_group = directory.mode & acl.SET_GROUP_ID and directory.gid != original.gid
-    is_other = original.has_xattrs or directory.has_xattrs or gets_group
-    return acl.without_privileges(original.mode) & ~(OTHERS if is_other else 0)

@@ -56,13 +56,13 @@ from .decisions import (
     UnknownFactError,
     Write,
 )
-from .enclosures import Enclosures, LastSeen
 from .lock_files import Claims
 from .log import Detached, EntryKey, Record, Staged, WriteBackLog
-from .rule import Rule, seen_by
+from .rule import Rule, relied_on
 from .stale_locks import StaleLocks
 from .tails import Tails
-from .versions import Versions
+from .versions import Versions, revision
+from .views import CachedLinks, LastSeen, seen_by
 
 R = TypeVar("R", bound=Message)
 
@@ -86,11 +86,12 @@ class Replay:
         places: Callable[[frozenset[EntryKey]], Places],
         cached_names: Callable[[int], CachedNames],
         last_seen: LastSeen,
+        cached_links: CachedLinks,
     ) -> None:
-        enclosures = Enclosures(log, last_seen)
-        seen = (before for record in log for before in seen_by(record, enclosures))
+        views = seen_by(log, last_seen, cached_links)
+        seen = (before for record in log for before in relied_on(record, views[record]))
         self._versions = Versions(seen, log.is_new)
-        self._rule = Rule(log, host, enclosures, self._versions)
+        self._rule = Rule(log, host, views, self._versions)
         self._claims = Claims(log, self._rule, self._versions, cached_names, last_seen)
         self.requests: list[Request[Any]] = []
         """The requests in progress, which must not wait for the log."""
@@ -105,6 +106,8 @@ class Replay:
         self._tails = tails
         self._places = cache(places)  # it scans the dentry cache
         self._batch_max = REINTEGRATED_AT_ONCE_MAX
+        self._fence: list[Guard] = []
+        """The further guards of the decision about the first change."""
         self._leased = 0
         self._returned = trio.Event()
 
@@ -113,6 +116,7 @@ class Replay:
     async def select(self, records: Sequence[Record], session: int) -> list[Record]:
         """The first of these records that can be sent together; none if the first needs a
         decision. Call ``return_lease`` after the attempt."""
+        self._fence = []
         together = takewhile(lambda record: not self._is_alone(record), records[: self._batch_max])
         batch = self._guardable(together) or [records[0]]
         if self._log.session_has_expired:
@@ -145,7 +149,7 @@ class Replay:
     def guards(self, batch: Iterable[Record]) -> list[Guard]:
         """``Reintegrate.guards`` for a batch."""
         inodes = (inode for record in batch for inode in self._rule.inodes_of(record))
-        return self._versions.guards(inodes)
+        return [*self._versions.guards(inodes), *self._fence]
 
     def _note_batch(self, length: int, *, is_refused: bool) -> None:
         """Adapt the size of batches. Each refusal has its whole batch staged and sent again, so
@@ -219,6 +223,7 @@ class Replay:
                     facts.answers[question] = await self._ask(question, detached, session)
                 continue
             if not isinstance(decision, Write) or self._leased == decision.inode:
+                self._fence = [Guard(at, revision(one), 0, []) for at, one in facts.fence.items()]
                 return decision
             await self._lease(decision.inode)
 
@@ -329,8 +334,8 @@ class Replay:
     def dropped(self, record: Record, error: TideError | None) -> list[LostChange]:
         return self._rule.dropped(record, error)
 
-    def renumbered(self) -> None:
-        self._rule.renumbered()
+    def renumbered(self, numbers: Mapping[int, int]) -> None:
+        self._rule.renumbered(numbers)
 
     # --- the end
 

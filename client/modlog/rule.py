@@ -60,13 +60,13 @@ from .decisions import (
 )
 from .dependencies import Dependencies
 from .disputed_entries import DisputedEntries
-from .enclosures import Enclosures
 from .exposure import Exposure
 from .log import EntryKey, Record, WriteBackLog
 from .outlook import Outlook
-from .readers import OTHERS, may_merge, mode_of_copy
+from .readers import may_merge
 from .replayed_appends import ReplayedAppends
 from .versions import Versions
+from .views import Seen
 
 RACES = frozenset({Code.EXISTS, Code.NO_ENTRY, Code.STALE_HANDLE, Code.STALE_VERSION})
 """The refusals that another look at the servers can explain."""
@@ -78,27 +78,27 @@ class Rule:
     """The decisions of one replay."""
 
     def __init__(
-        self, log: WriteBackLog, host: str, enclosures: Enclosures, versions: Versions
+        self, log: WriteBackLog, host: str, seen: dict[Record, Seen], versions: Versions
     ) -> None:
         """``host``: the name of this machine, for conflict copies. The caller keeps ``versions``
         current."""
         self._log = log
-        self._enclosures = enclosures
         self._versions = versions
         self._outlook = Outlook(log)
         self._dependencies = Dependencies(log, self._outlook)
         self._entries = DisputedEntries(host, versions, self._outlook, self._dependencies)
-        self._exposure = Exposure(versions, enclosures, self._entries)
+        self._exposure = Exposure(versions, seen)
         self._appends = ReplayedAppends()
         self._refusals: Counter[Record] = Counter()
 
-    def renumbered(self) -> None:
+    def renumbered(self, numbers: Mapping[int, int]) -> None:
         """Call after the log has given inodes other numbers."""
         self._outlook.index(self._log)
+        self._exposure.renumber(numbers)
 
     def inodes_of(self, record: Record) -> list[int]:
         """The inodes on whose versions the decision about a change depends."""
-        return [self._versions.number(before) for before in seen_by(record, self._enclosures)]
+        return list(map(self._versions.number, relied_on(record, self._exposure.seen(record))))
 
     def aftermath(self, *, is_given_up: bool) -> Aftermath:
         """The entries and inodes that are not as the log had predicted."""
@@ -127,43 +127,28 @@ class Rule:
             return False
         if not self.disputed.isdisjoint((record.source, record.target)):
             return False
-        if any(
-            self._versions.is_removed(directory) or self._versions.has_gained_readers(directory)
-            for directory in record.directories
-        ):
+        if any(map(self._versions.is_removed, record.directories)):
             return False
         if any(
             subject.inode in self._versions.copies or self._versions.is_removed(subject)
             for subject in record.subjects
         ):
             return False
-        if self._exposure.may_have_escaped(record) or self._exposure.may_inherit(record):
+        if record.before is not None and self._conflicts(record, record.before):
             return False
-        return record.before is None or not self._conflicts(record, record.before)
+        return self._exposure.passes(record, is_exclusive=not self._log.session_has_expired)
 
     def _conflicts(self, record: Record, before: Attributes) -> bool:
         """Whether a change of an existing inode concerns the work of another client."""
         inode = before.inode
         if record.changes_contents:
-            return inode in self._versions.rewritten or self._versions.has_gained_readers(before)
+            return inode in self._versions.rewritten
         if isinstance(record.request, SetAttributes):
-            is_changed = inode in self._versions.revised or inode in self._versions.rewritten
-            return (
-                is_changed
-                or self._exposure.is_limited(inode)
-                or self._exposure.opens_their_work(record)
-            )
+            return inode in self._versions.revised or inode in self._versions.rewritten
         if isinstance(record.request, SetXattr | RemoveXattr):
-            return self._versions.is_changed(before) or (
-                record.changes_acl and self._is_withheld(before)
-            )
-        is_unseen = bool(record.deletes_in) and self._versions.is_changed(record.subjects[-1])
-        return is_unseen or self._exposure.moves_their_data(record)
-
-    def _is_withheld(self, before: Attributes) -> bool:
-        """Whether a file must get no more readers, or is not as its author has made it."""
-        is_limited = self._exposure.is_limited(self._versions.number(before))
-        return is_limited or before.inode in self._dependencies.damaged
+            is_damaged = record.changes_acl and inode in self._dependencies.damaged
+            return is_damaged or self._versions.is_changed(before)
+        return bool(record.deletes_in) and self._versions.is_changed(record.subjects[-1])
 
     # --- decisions about the first change of the log
 
@@ -177,7 +162,7 @@ class Rule:
         request = record.request
         assert request is not None
         if isinstance(request, SetAttributes):
-            return self._exposure.set_attributes(record, request, facts)
+            return self._set_attributes(record, request, facts)
         if isinstance(request, SetXattr | RemoveXattr):
             return self._change_xattr(record, request, facts)
         return self._change_names(record, request, facts)
@@ -217,8 +202,6 @@ class Rule:
         assert target is not None
         if self._versions.is_removed(directory):
             return conflict("another client has removed its directory meanwhile")
-        if self._exposure.exposes(record, facts):
-            return conflict(f"{CHANGED}, and the new directory has more readers")
         name = self._entries.on_servers(target)[1] if record.deletes_in else target[1]
         found = facts.entry(target[0], name)
         replaces = False
@@ -231,7 +214,7 @@ class Rule:
                 cause = "another client has created this directory too; it has the entries of both"
                 return Merge(found, (notice(found.inode, Outcome.MERGED, cause, target),))
             name = self._entries.free_name(record, target, facts)
-            self._exposure.retains_theirs(record)
+            self._exposure.diverged((), [target[0]])
         if isinstance(request, Rename):
             flags = RenameFlags.NONE if replaces else RenameFlags.NOREPLACE
             request = replace(request, new_name=name, flags=flags)
@@ -239,7 +222,7 @@ class Rule:
             request = replace(request, name=name)
         inode = self._versions.number(record.result)
         notices = self._entries.copy_notices(record, inode, target, name, facts)
-        return self._exposure.protected(record, Send((request,), inode, name, notices), facts)
+        return self._exposure.named(record, Send((request,), inode, name, notices), facts)
 
     def _may_merge(self, record: Record, theirs: Attributes, facts: DecisionFacts) -> bool:
         """A directory that the log later removes or renames is never merged, because it may be a
@@ -253,6 +236,20 @@ class Rule:
         parent = self._versions.now(record.parent) or record.parent
         return may_merge(ours, theirs, parent, facts)
 
+    def _set_attributes(
+        self, record: Record, request: SetAttributes, facts: DecisionFacts
+    ) -> Decision:
+        before = record.subjects[0]
+        inode = self._versions.number(before)
+        now = self._versions.now(before)
+        if now is None:
+            return Drop()
+        request = replace(request, inode=inode)
+        is_touched = inode in self._versions.revised and now.mtime_ns != before.mtime_ns
+        if is_touched or inode in self._versions.rewritten:
+            request = replace(request, mtime_ns=None, mtime_now=False)  # it dates the other change
+        return self._exposure.set_attributes(record, request, now, facts)
+
     def _change_xattr(
         self, record: Record, request: SetXattr | RemoveXattr, facts: DecisionFacts
     ) -> Decision:
@@ -262,8 +259,8 @@ class Rule:
         now = self._versions.now(before)
         if now is None:
             return Drop()
-        is_escaped = self._exposure.has_escaped(record, record.result, facts)
-        if not (is_escaped or self._conflicts(record, before)):
+        exposes = record.changes_acl and not self._exposure.may_set_acl(record, request, facts)
+        if not (exposes or self._conflicts(record, before)):
             return Send((replace(request, inode=inode),))
         if not record.changes_acl:
             return conflict(CHANGED)
@@ -305,9 +302,7 @@ class Rule:
         before = record.subjects[0]
         if self._versions.is_removed(before):
             return REMOVED
-        if self._versions.has_gained_readers(before):
-            return OPENED
-        if self._exposure.has_escaped(record, self._versions.now(before) or before, facts):
+        if not self._exposure.may_write(record, facts):
             return OPENED
         return CHANGED if self._versions.number(before) in self._versions.rewritten else ""
 
@@ -322,9 +317,7 @@ class Rule:
             return None
         is_free = facts.entry(*entry) is None
         name = entry[1] if is_free else self._entries.free_name(record, entry, facts)
-        mode = mode_of_copy(ours, directory)
-        if self._exposure.escapes_in(entry[0], record, ours, facts):
-            mode &= ~OTHERS
+        mode = self._exposure.mode_of_copy(record, entry[0], facts)
         request = Create(entry[0], name, Kind.FILE, mode, ours.uid, ours.gid, 0, True, False)
         notices = self._entries.copy_notices(record, ours.inode, entry, name, facts)
         if is_free:
@@ -360,29 +353,28 @@ class Rule:
         self._versions.copied(ours.inode, copy)
         self._entries.named(record, decision.entry, decision.request.name, copy.inode, ours.inode)
         self._dependencies.copied(ours)
-        self._exposure.retains_theirs(record)
-        if copy.mode != ours.mode:
-            self._exposure.limit(copy.inode)
+        self._exposure.diverged([copy.inode], [decision.entry[0]])
 
     def merge(self, record: Record, theirs: Attributes) -> None:
         """Call after the record has left the log."""
         self._entries.merged(record, theirs.inode)
-        self._exposure.limit(theirs.inode)
         self._versions.merged(theirs)
-        self._log.renumber({record.created_inode: theirs.inode})
-        self.renumbered()
+        numbers = {record.created_inode: theirs.inode}
+        self._log.renumber(numbers)
+        self.renumbered(numbers)
 
     def dropped(self, record: Record, error: TideError | None) -> list[LostChange]:
         """Returns the notices of the conflict copies that stay because this change is lost."""
         if error is None:
             self._entries.settle(record.source)
             return []
-        self._exposure.lost(record)
+        subjects = list(map(self._versions.number, record.subjects))
+        directories = [directory.inode for directory in record.directories]
+        self._exposure.diverged(subjects, subjects if record.changes_contents else directories)
         self._dependencies.lost(record, error)
         return self._entries.lost(record)
 
 
-def seen_by(record: Record, enclosures: Enclosures) -> list[Attributes]:
+def relied_on(record: Record, seen: Seen) -> list[Attributes]:
     """The versions of the inodes that the author of a change has relied on."""
-    above = *enclosures.after[record], *enclosures.linked[record]
-    return [*record.subjects, *record.directories, *above, *record.opened]
+    return [*record.subjects, *record.directories, *seen.inodes.values(), *record.opened]

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Container, Iterable, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence, Set
 from itertools import takewhile
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
@@ -71,6 +71,9 @@ class WriteBackUsers(Protocol):
 
     def last_seen(self, inode: int) -> tuple[Attributes, int] | None:
         """See ``LastSeen``."""
+
+    def cached_links(self, files: Set[int]) -> Mapping[int, list[int]]:
+        """See ``CachedLinks``."""
 
     def diverted(self, inode: int) -> None:
         """Called when the changes of a file begin to go to a conflict copy."""
@@ -393,6 +396,7 @@ class Transmission:
                 users.places,
                 users.cached_names,
                 users.last_seen,
+                users.cached_links,
             )
             self._unsaved_writes = users.salvage.unsaved_writes
         return self.replay

@@ -14,7 +14,6 @@ from ...fs.attributes import Attributes, Kind, was_rewritten
 from ...fs.errors import TideError
 from ...fs.messages.modlog import Guard
 from .log import Record
-from .readers import has_more_readers
 
 
 class Versions:
@@ -101,11 +100,6 @@ class Versions:
         now = self.now(before)
         is_revised = self.number(before) in self.revised
         return now is None or (is_revised and before.links > 0 and not now.links)
-
-    def has_gained_readers(self, before: Attributes) -> bool:
-        now = self.now(before)
-        is_revised = self.number(before) in self.revised
-        return is_revised and now is not None and has_more_readers(now, before)
 
     def is_changed(self, before: Attributes) -> bool:
         """Whether a removal would destroy something that its caller did not see. The servers

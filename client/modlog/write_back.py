@@ -50,7 +50,6 @@ from ...fs.messages.meta import (
     Create,
     GetLayout,
     Layout,
-    Link,
     Node,
     Publish,
     Punch,
@@ -193,8 +192,6 @@ class WriteBack:
         if directory := record.deletes_in:
             record.ancestors, unleased = self._view.ancestors(directory)
             return not unleased
-        if type(request) is Link:
-            record.linked_from = self._view.directory_of(request.inode)
         return True
 
     async def bypass(

@@ -287,7 +287,6 @@ class LocalChanges:
         self._write_leases = write_leases
         self._write_back = write_back
         self.is_new = changes.is_new
-        self.note_own_acl = changes.note_own_acl
 
     def before_deletion(self, directory: int) -> Awaitable[None] | None:
         """Acquire leases on the ancestors of a directory under a write lease, because the trash

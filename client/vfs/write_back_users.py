@@ -6,7 +6,7 @@ attached afterwards.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence, Set
 from functools import cached_property
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -103,6 +103,9 @@ class CoreWriteBackUsers:
     def last_seen(self, inode: int) -> tuple[Attributes, int] | None:
         cached = self._parts.metadata.attributes.peek(inode)
         return None if cached is None else (cached.attributes, cached.parent)
+
+    def cached_links(self, files: Set[int]) -> Mapping[int, list[int]]:
+        return self._parts.metadata.names.directories_of(files)
 
     @cached_property
     def detached(self) -> Detached:

@@ -205,7 +205,6 @@ class ExtendedAttributes:
         request = SetXattr(inode, name, value, flags, kill_set_group_id)
         mode = equivalent_mode(self._exclusive, request)
         if mode is not None and self._inodes.chmod_locally(inode, mode):
-            self._local_changes.note_own_acl(inode)
             return None
         return self._local_changes.change(inode, request, learn)
 
@@ -215,7 +214,6 @@ class ExtendedAttributes:
         self._check_may_change(name)
         if certainly_lacks(self._exclusive, inode, name):
             if name in acl.NAMES:  # as on the servers
-                self._local_changes.note_own_acl(inode)
                 return None
             raise _no_attribute(inode, name)
 

@@ -4,17 +4,27 @@ from random import Random
 
 import pytest
 from tidefs.client.coda.disconnected.send_progress import SendProgress
-from tidefs.client.coda.planner import content_rules, privacy
+from tidefs.client.coda.planner import content_rules, views
 from tidefs.client.coda.planner.draft import Draft
+from tidefs.client.coda.planner.name_rules import NameRules
 from tidefs.client.coda.reintegration.channel import Channel
-from tidefs.client.merge import private_directories
+from tidefs.client.merge.gate import Gate
 from tidefs.client.merge.permissions import Permissions
 from tidefs.metaserver.state.operations import reintegrate
-from tidefs.tests.planner_check.check import Case, check, random_cases, run, short_cases
-from tidefs.tests.planner_check.histories import PATHS, random_history
+from tidefs.tests.planner_check.check import (
+    Case,
+    check,
+    private_cases,
+    random_cases,
+    random_private_cases,
+    run,
+    short_cases,
+)
+from tidefs.tests.planner_check.histories import PATHS, PRIVATE_TREE, random_history
+from tidefs.tests.planner_check.world import walk
 from tidefs.tests.tiers import exhaustive, full, seeds
 
-SINGLE_PARTS, PARTS = 16, 173
+SINGLE_PARTS, PARTS, PRIVATE_PARTS = 16, 173, 503
 
 
 @pytest.mark.full
@@ -26,6 +36,19 @@ async def test_all_pairs_of_single_calls(autojump_clock, part):
 @pytest.mark.parametrize("part", [(exhaustive if at % 30 else full)(at) for at in range(PARTS)])
 async def test_all_pairs_of_up_to_two_calls(autojump_clock, part):
     assert sum([await check(*case) for case in short_cases(2, part, PARTS)]) > 1_000
+
+
+@pytest.mark.parametrize(
+    "part", [(exhaustive if at % 100 else full)(at) for at in range(PRIVATE_PARTS)]
+)
+async def test_all_private_pairs_of_up_to_two_calls(autojump_clock, part):
+    assert sum([await check(*case) for case in private_cases(2, part, PRIVATE_PARTS)]) > 500
+
+
+@pytest.mark.parametrize("part", seeds(40, quick=1))
+async def test_random_private_pairs(autojump_clock, part):
+    for case in random_private_cases(40 * part, 40):
+        await check(*case)
 
 
 @pytest.mark.full
@@ -51,7 +74,6 @@ async def forgets(*arguments):
         ((Draft, "is_changed"), lambda *_: False, ("write a", "write a"), "a version vanishes"),
         ((Draft, "is_changed"), lambda *_: True, ("write a",), "one side conflicts"),
         ((Permissions, "exceeds"), lambda *_: False, ("write d/c", "chmod d 755"), "access widens"),
-        ((privacy, "_has_left"), lambda *_: False, ("write d/c", "mv d/c a"), "access widens"),
         ((Channel, "_probe"), forgets, ("append a",), "an append is repeated"),
         ((content_rules, "appends_commute"), lambda *_: True, ("record a", "append a"), "binary"),
         ((content_rules, "appends_commute"), lambda *_: True, ("append a", "record a"), "binary"),
@@ -67,23 +89,81 @@ async def test_a_seeded_defect_is_found(
         await check(case)
 
 
-@pytest.mark.ci
+def private_case(local, remote, **more):
+    return Case(local.split("; "), remote.split("; "), base=PRIVATE_TREE, **more)
+
+
 @pytest.mark.parametrize(
-    ("owner", "name", "defect", "local", "remote"),
+    ("method", "local", "remote"),
     [
-        (private_directories.Enclosing, "still_protects", True, "write d/c", "chmod d 755"),
-        (private_directories.Enclosing, "still_protects", True, "write d/c", "mv d/c a"),
-        (private_directories, "_admits_more", lambda *_: False, "mv d/c a", "write d/c"),
+        ("data", "write d/h", "mv p/q e/q; chmod e/q 755"),
+        ("data", "write p/n", "acl p"),
+        ("permissions", "chgrp p 2000; write a; chgrp p 1000", "write p/n"),
+        ("permissions", "acl p", "acl p/q"),
+        ("name", "mv d/h p/n", "write d/h"),
+        ("name", "chgrp p/f 2000; ln p/f n", "chgrp p 2000; write p/f"),
     ],
 )
-async def test_a_defect_of_the_shared_rule_of_privacy_is_found(
-    autojump_clock, monkeypatch, owner, name, defect, local, remote
+async def test_each_kind_of_request_needs_the_gate(
+    autojump_clock, monkeypatch, method, local, remote
 ):
-    case = Case((local,), (remote,))
+    case = private_case(local, remote, is_stepwise=True)
     await run(case)
-    monkeypatch.setattr(owner, name, defect)
-    with pytest.raises(AssertionError, match="access widens"):
+    monkeypatch.setattr(Gate, method, lambda *_, **__: None)
+    with pytest.raises(AssertionError, match=r"access widens|old data gets readers"):
         await run(case)
+
+
+@pytest.mark.parametrize(
+    ("local", "remote", "unfenced"),
+    [
+        ("write d/c", "chmod d 755", "d"),
+        ("write d/c", "ln d/c n", "d/c"),
+        ("write b", "chmod b 644", "b"),
+        ("write p/n", "acl p", "p"),
+        ("chmod p/q 755", "write d/h", "d/h"),
+        ("chmod p 755", "chmod p/q 755", "p/q"),
+    ],
+)
+async def test_each_guard_of_a_fence_is_needed(
+    autojump_clock, monkeypatch, local, remote, unfenced
+):
+    case = private_case(local, remote, fault="late remote", at=1)
+    await run(case)
+    holds = reintegrate._holds
+
+    def holds_others(tables, guard):
+        inodes = {path: chain[-1].number for path, chain in walk(tables)}
+        return guard.inode == inodes[unfenced] or holds(tables, guard)
+
+    monkeypatch.setattr(reintegrate, "_holds", holds_others)
+    with pytest.raises(AssertionError, match=r"access widens|old data gets readers"):
+        await run(case)
+
+
+async def test_a_rule_that_forgets_the_gate_is_refused(autojump_clock, monkeypatch):
+    monkeypatch.setattr(NameRules, "_exposes", lambda *_: False)
+    (tree, listed), _ = await run(Case(["mv d/c n"], ["write d/c"], "denied", 100))
+    assert (tree["d/c"][0], listed) == (["remote0"], ["refused"])
+
+
+@pytest.mark.parametrize(
+    ("local", "remote"),
+    [
+        ("chgrp p 2000; write p/f", "chmod p/f 644"),
+        ("chgrp p/f 2000; ln p/f n; acl p/f", "chgrp p 2000"),
+        ("chgrp p/f 2000; ln p/f n; rm n; chgrp p/f 1000", "write p/f"),
+        ("write p/n; write p/f; chgrp p 2000; acl p/f", "acl p"),
+    ],
+)
+async def test_the_authors_view_outlasts_a_transaction(autojump_clock, local, remote):
+    await run(private_case(local, remote, is_stepwise=True))
+
+
+async def test_a_group_that_is_set_and_reset_is_no_conflict(autojump_clock):
+    case = private_case("chgrp p 2000; write a; chgrp p 1000", "write p/n", is_stepwise=True)
+    (_, listed), _ = await run(case)
+    assert not listed
 
 
 @pytest.mark.parametrize(
@@ -147,7 +227,7 @@ async def test_a_directory_that_is_removed_between_two_transactions_is_recreated
 
 @pytest.mark.parametrize("local", ["chmod d 755", "mv d/e n"])
 async def test_a_late_write_in_a_large_directory_stays_private(autojump_clock, monkeypatch, local):
-    monkeypatch.setattr(privacy, "GUARDED_MAX", 1)
+    monkeypatch.setattr(views, "GUARDED_MAX", 1)
     more = "mkdir d/e 755", "write d/e/c"
     (tree, listed), _ = await run(Case((local,), ("write d/e/c",), "late remote", 1, base=more))
     assert (tree["d"][1], tree["d/e/c"][0], len(listed)) == ("0o700", ["remote0"], 1)

@@ -3,22 +3,21 @@
 from random import Random
 
 import pytest
-from tidefs.client.merge import private_directories
-from tidefs.client.modlog import enclosures, replayed_appends, rule
-from tidefs.client.modlog.decisions import Drop
+from tidefs.client.merge.gate import Gate
+from tidefs.client.modlog import replayed_appends
+from tidefs.client.modlog.decisions import DecisionFacts, Drop
 from tidefs.client.modlog.dependencies import Dependencies
 from tidefs.client.modlog.exposure import Exposure
 from tidefs.client.modlog.lock_files import Claims
 from tidefs.client.modlog.log import Record, WriteBackLog
 from tidefs.client.modlog.rule import Rule
 from tidefs.client.modlog.transmission import Transmission
-from tidefs.client.modlog.versions import Versions
 from tidefs.metaserver.state.operations import reintegrate
 from tidefs.tests.tiers import exhaustive, full, seeds
 
-from .cases import FULL_CLUSTER, FULL_SALVAGE, Case, all_cases, random_case
+from .cases import FULL_CLUSTER, FULL_SALVAGE, LATE_REMOTE, Case, all_cases, random_case
 from .check import check, check_once
-from .local_disk import CALLS
+from .local_disk import CALLS, PRIVATE_CALLS
 
 PARTS = 457
 SAMPLE = 10
@@ -28,26 +27,17 @@ def case_of(local, remote="", **faults):
     return Case(*(tuple(filter(None, one.split("; "))) for one in (local, remote)), **faults)
 
 
-REWRITE_AFTER_A_LOST_MOVE = case_of("write d/c; mv d/c a; write a", "mv d/c a; chmod a 600")
-
-
-@pytest.mark.xfail(
-    strict=True, raises=pytest.RaisesGroup(AssertionError), reason="the rewrite goes to salvage"
-)
-async def test_a_rewrite_after_a_lost_move_becomes_a_conflict_copy(autojump_clock):
-    await check(REWRITE_AFTER_A_LOST_MOVE)
-
-
 @pytest.mark.parametrize("part", [(exhaustive if at % 200 else full)(at) for at in range(PARTS)])
-async def test_all_cases(autojump_clock, part):
-    cases = (case for case in all_cases(part, PARTS) if case != REWRITE_AFTER_A_LOST_MOVE)
-    assert sum([await check(case) for case in cases])
+@pytest.mark.parametrize("calls", [CALLS, PRIVATE_CALLS], ids=["general", "private"])
+async def test_all_cases(autojump_clock, calls, part):
+    assert sum([await check(case) for case in all_cases(part, PARTS, calls)])
 
 
+@pytest.mark.parametrize("calls", [CALLS, PRIVATE_CALLS], ids=["general", "private"])
 @pytest.mark.parametrize("seed", seeds(40, quick=2))
-async def test_random_cases(autojump_clock, seed):
+async def test_random_cases(autojump_clock, calls, seed):
     random = Random(seed)
-    assert sum([await check(random_case(random)) for _ in range(SAMPLE)])
+    assert sum([await check(random_case(random, calls)) for _ in range(SAMPLE)])
 
 
 @pytest.mark.parametrize(
@@ -59,12 +49,31 @@ async def test_random_cases(autojump_clock, seed):
         ("chmod e 700; ln d/c e/n; write e/n", "chmod d 755"),
         ("chmod e 700; ln d/c e/n; write e/n", "mv d/c n"),
         ("ln d/c e/n; ln d/c n", "write d/c"),
+        ("write r/h", "mv p/q e/q; chmod e/q 755"),
+        ("write r/h", "chmod r 755"),
+        ("write r/h; write r/h", "ln r/h n"),
+        ("write p/n", "acl p"),
+        ("write p/n; chmod p/n 640", "chgrp p 2000; chmod p 2750"),
         ("ln d/c n; rm n; write d/c", "chmod d 755"),
         ("ln d/c e/n; rm e/n; ln d/c e/n", "write d/c"),
     ],
 )
 async def test_no_conflict_copy_or_hard_link_hides_an_exposure(autojump_clock, local, remote):
     assert await check(case_of(local, remote))
+
+
+async def test_a_late_chmod_of_an_unseen_directory_needs_the_fence(autojump_clock, monkeypatch):
+    case = case_of("write d/c", "mkdir n 700; mv d/c n/c; chmod n 755", interruption=LATE_REMOTE)
+
+    async def interrupt_everywhere():
+        at = 1
+        while await check_once(case._replace(at=at)) > at:
+            at += 1
+
+    await interrupt_everywhere()
+    monkeypatch.setattr(DecisionFacts, "fenced", DecisionFacts.inode)
+    with pytest.raises(AssertionError, match="access widens"):
+        await interrupt_everywhere()
 
 
 @pytest.mark.full
@@ -104,6 +113,7 @@ def returns(value):
     return lambda _original: lambda *_: value
 
 
+WITHOUT_GATE_FOR_DATA = Gate, "data", lambda _: lambda *_, **__: None
 DEFECTS = {
     "one lost lock drops unrelated changes": (
         [(Rule, "dropped", loses_the_rest)],
@@ -133,13 +143,13 @@ DEFECTS = {
     "data arrives without the chmod before it": (
         [
             (Exposure, "set_attributes", returns(Drop())),
-            (Versions, "has_gained_readers", returns(False)),
+            (Exposure, "may_write", returns(True)),
         ],
         case_of("chmod a 600; append a", "ln a n"),
         "access widens",
     ),
     "a lost lock drops a restriction": (
-        [(Record, "restricts", lambda _: False)],
+        [(Record, "restricts", lambda _: False), WITHOUT_GATE_FOR_DATA],
         case_of("mkdir n 755; chmod n 700; write n/c", locked=(1,)),
         "access widens",
     ),
@@ -168,28 +178,23 @@ DEFECTS = {
         case_of("rm a", locked=(0,)),
         "a crashed process changes",
     ),
-    "no private directory is known": (
-        [(enclosures, "is_private", returns(False))],
-        case_of("write d/c", "mv d/c a"),
+    "data bypasses the gate": (
+        [WITHOUT_GATE_FOR_DATA],
+        case_of("write r/h", "mv p/q e/q; chmod e/q 755"),
         "access widens",
     ),
-    "a directory protects what has left it": (
-        [(private_directories.Enclosing, "still_protects", lambda _: True)],
-        case_of("write d/c", "mv d/c a"),
-        "access widens",
-    ),
-    "any permissions replace a private directory": (
-        [(private_directories, "_admits_more", returns(False))],
+    "a move bypasses the gate": (
+        [(Gate, "name", returns(None))],
         case_of("mv d/c a", "write d/c"),
         "access widens",
     ),
-    "a chmod opens what it has not seen": (
-        [(Exposure, "opens_their_work", returns(False))],
+    "a chmod bypasses the gate": (
+        [(Gate, "permissions", returns(None))],
         case_of("chmod d 755", "write d/c"),
         "access widens",
     ),
-    "a conflict copy ignores the group of its directory": (
-        [(rule, "mode_of_copy", lambda _original: lambda original, _directory: original.mode)],
+    "a conflict copy bypasses the gate": (
+        [WITHOUT_GATE_FOR_DATA],
         case_of("write s/f", "write s/f"),
         "access widens",
     ),
@@ -225,6 +230,7 @@ async def test_a_seeded_defect_is_found(autojump_clock, monkeypatch, defect):
     "case",
     [
         case_of("write a; chmod a 600; mv d/c a", "chmod a 600; mv d/c a"),
+        case_of("write d/c; mv d/c a; write a", "mv d/c a; chmod a 600"),
         case_of("write a; mv a n", "append a"),
         case_of("write a", "append a; rm a"),
         case_of("write a; ln a n", "mv d/c a; ln a n"),

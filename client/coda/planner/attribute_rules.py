@@ -7,11 +7,9 @@ from msgspec.structs import replace
 from ....fs import acl
 from ....fs.attributes import MODE_XATTR, Kind
 from ....fs.messages.meta import RemoveXattr, SetAttributes, SetXattr
-from ...merge.permissions import Permissions
 from ..disconnected.conflicts import Kind as ConflictKind
-from .draft import Draft
+from .draft import Draft, ExposureError
 from .placement import entry_of, report
-from .privacy import UNVERIFIED, Risk, conceal_superseded, lacks_protection, risk_of_opening
 from .units import Item
 
 _SET = {"mode": "the permissions were", "uid": "the owner was", "gid": "the group was"}
@@ -31,17 +29,19 @@ def change_attributes(draft: Draft, item: Item) -> None:
             )
             report(draft, ConflictKind.UPDATE_REMOVE, entry_of(draft, inode), detail)
         return
-    cause = item.sets_permissions and _exposure(draft, item)
-    if item.sets_permissions and not cause and _adds_readers(draft, item):
-        conceal_superseded(draft, inode)
-    if cause:
-        causes = [f"the permissions were changed locally, and {cause}"]
-    elif isinstance(request, SetAttributes):
-        causes = _set_attributes(draft, request)
-    else:
-        assert isinstance(request, SetXattr | RemoveXattr)
-        causes = _set_xattr(draft, request)
+    try:
+        if isinstance(request, SetAttributes):
+            causes = _set_attributes(draft, request)
+        else:
+            assert isinstance(request, SetXattr | RemoveXattr)
+            causes = _set_xattr(draft, request)
+    except ExposureError as error:
+        if draft.last_permissions(inode) == draft.permissions(now):  # a later change undoes it
+            draft.retain_restriction(item)
+            return
+        causes = [f"the permissions were changed locally, and {error.detail}"]
     if causes:
+        draft.retain_restriction(item)
         report(
             draft,
             ConflictKind.UPDATE_UPDATE,
@@ -53,37 +53,6 @@ def change_attributes(draft: Draft, item: Item) -> None:
                 else ": the remote value is kept"
             ),
         )
-
-
-def _adds_readers(draft: Draft, item: Item) -> bool:
-    theirs = draft.permissions(draft.existing(item.subject))
-    return not isinstance(item.request, SetAttributes) or _after(theirs, item).exceeds(theirs)
-
-
-def _after(permissions: Permissions, item: Item) -> Permissions:
-    new = {
-        field: value for field in _SET if (value := getattr(item.request, field, None)) is not None
-    }
-    return permissions._replace(**new)
-
-
-def _exposure(draft: Draft, item: Item) -> str:
-    """Why a change of permissions would expose data; empty if it would not."""
-    inode = item.subject
-    ours = draft.last_permissions(inode)
-    theirs = draft.permissions(draft.existing(inode))
-    if ours.exceeds(theirs):
-        if (risk := risk_of_opening(draft, inode)) is Risk.UNVERIFIED:
-            return UNVERIFIED
-        if risk is Risk.REMOTE_WORK:
-            return "its remote contents or permissions differ"
-        if lacks_protection(draft, inode, inode):
-            return "its remote directory has more readers"
-    if theirs != draft.base_permissions(inode):
-        merged = _after(theirs, item)
-        if merged.exceeds(ours) and merged.exceeds(theirs):
-            return "another client changed them too, which together would add readers"
-    return ""
 
 
 def is_directory_time(draft: Draft, item: Item) -> bool:

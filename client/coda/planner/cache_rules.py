@@ -41,5 +41,5 @@ def give_way(draft: Draft, item: Item, rewritten: Mapping[EntryKey, RewrittenCac
         now = draft.lookup(entry)
         if now is not None and (now.inode, now.data_version) == (theirs.inode, theirs.data_version):
             draft.guards.add(now, contents=True)
-            draft.step(Unlink(draft.number(entry[0]), draft.remote_name(entry)), now.inode)
+            draft.take_name(Unlink(draft.number(entry[0]), draft.remote_name(entry)), now)
             draft.set_entry(entry, 0)

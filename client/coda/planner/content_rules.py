@@ -10,9 +10,9 @@ from ..disconnected.conflicts import Kind as ConflictKind
 from ..disconnected.file_sets import SUFFIXES, FileSet
 from ..tree.records import EntryKey
 from .attribute_rules import change_attributes
-from .draft import Ask, Draft
+from .draft import Draft
+from .facts import Ask
 from .placement import CHANGED_TOO, REMOVED, Placement, entry_of, report
-from .privacy import may_receive
 from .units import Item
 
 
@@ -78,8 +78,8 @@ class ContentRules:
             return ConflictKind.UPDATE_UPDATE, CHANGED_TOO
         if not may_still_write(draft.base(inode).attributes, now):
             return ConflictKind.REFUSED, "another client revoked the permission to write it"
-        if now.inode not in draft.progress.created and not may_receive(draft, inode, inode):
-            return ConflictKind.UPDATE_UPDATE, "another client gave more users access to it"
+        if objection := draft.data_objection(inode):
+            return ConflictKind.UPDATE_UPDATE, objection.cause
         return None
 
     def _is_append(self, inode: int) -> bool:
@@ -230,6 +230,7 @@ class ContentRules:
                 and not is_sent
                 and draft.remote(inode)
                 and not draft.is_changed(inode)
+                and not draft.data_objection(inode)
             ):
                 draft.publish(inode)
         return bool(sets)

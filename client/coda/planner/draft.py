@@ -3,30 +3,50 @@
 ``Draft`` reads ``Facts``, and produces a ``PlannedOutcome`` for each change. Its arguments are
 local inode numbers and entries. Remote inodes are passed as their attributes.
 
-The planner does no I/O. If it needs a fact that is missing, it notes the question and continues
-with an assumption. A plan is valid only if no question is open; `reintegration/survey.py` answers
-the questions in bulk.
+Each step that can give data more readers passes the privacy gate (`merge/gate.py`). A rule that has
+a better outcome than a refusal asks first, with the methods that end in ``objection``.
 """
 
 from collections.abc import Callable, Iterable, Iterator
 from copy import copy
 from dataclasses import dataclass, field, fields
-from enum import IntEnum
-from typing import Any, NamedTuple, Protocol, TypeVar
+from functools import partial
+from typing import Any, NamedTuple, Protocol
 
 import msgspec
 from msgspec.structs import replace
 
 from ....fs import acl
 from ....fs.attributes import Attributes, Kind, was_only_invalidated
-from ....fs.messages.meta import Change, Publish, RemoveXattr, SetAttributes, SetXattr
+from ....fs.errors import Code, TideError
+from ....fs.messages.meta import (
+    Change,
+    Link,
+    Publish,
+    RemoveDirectory,
+    RemoveXattr,
+    Rename,
+    SetAttributes,
+    SetXattr,
+    Unlink,
+)
 from ....fs.messages.modlog import Ancestor, Guard
+from ...merge.gate import Objection
 from ...merge.permissions import Permissions
 from ..disconnected.conflicts import Conflict, RemoteEntry
 from ..disconnected.inode_numbers import InodeNumbers
 from ..tree.records import Base, EntryKey, entries_of
 from ..tree.tree import DEPTH_MAX, NO_VERSION, decoded
+from .facts import Ask, Facts
 from .units import Item, LocalState
+from .views import gate_of
+
+
+class ExposureError(TideError):
+    """The gate objects to a step. Unless a rule handles that, the change is listed as refused."""
+
+    def __init__(self, objection: Objection) -> None:
+        super().__init__(Code.ACCESS_DENIED, objection.cause)
 
 
 class Step(NamedTuple):
@@ -82,83 +102,6 @@ class PlannedOutcome(NamedTuple):
     unit: int
     steps: list[Step]
     effects: Effects
-
-
-T = TypeVar("T")
-
-
-class Ask(IntEnum):
-    """The kinds of questions, each with its arguments and its answer."""
-
-    ATTRIBUTES = 1
-    """(inode): its attributes; None if it has no name."""
-    ENTRY = 2
-    """(directory, name): the inode, or 0."""
-    XATTRS = 3
-    """(inode): its extended attributes."""
-    TARGET = 4
-    """(symbolic link): its target."""
-    PARENTS = 5
-    """(inode, its last known parent): the directories of all its names; empty if one is unknown."""
-    STARTS_ALIKE = 6
-    """(file, local inode, local version, length): whether both begin with the same bytes."""
-    HAS_MOVED = 7
-    """(root of a deleted volume): whether the volume may be in another cluster."""
-    LOCAL_SHAPE = 8
-    """(local inode, local version, start, end): the ``Shape`` of this range of its data."""
-    THEIR_ADDITION = 9
-    """(file, local inode, start, end): the ``Shape`` of the file from ``start`` on; EMPTY if that
-    part ends with this range of the local data."""
-
-
-Question = tuple[Any, ...]
-
-
-class Facts:
-    """The answers so far, and the ``open`` questions. All inode numbers are remote.
-
-    The planner adds to ``open`` what it does not find, and `reintegration/survey.py` fills the
-    other tables. The survey empties ``open`` before each run of the planner, and ``answers`` and
-    ``moved`` before each plan.
-
-    Names are not in ``answers``, because they outlast a plan. A name is looked up in ``entries``.
-    If it is not there, it does not exist (``listed``), or is as in the base (``as_cached``), or is
-    an open question, in that order. A directory is reset in all three tables when the survey sees
-    a data version that no plan of its own has caused.
-    """
-
-    def __init__(self) -> None:
-        self.answers: dict[Question, Any] = {}
-        self.open: dict[Question, None] = {}
-        self.entries: dict[int, dict[bytes, int]] = {}
-        self.listed: set[int] = set()
-        """The directories that have no further ``entries``."""
-        self.as_cached: set[int] = set()
-        """The directories whose further entries are those of the base."""
-        self.moved: set[int] = set()
-        """The inodes without attributes whose volume has moved to another cluster."""
-
-    def ask(self, question: Question, assumed: T) -> T:
-        """The answer to a question, or ``assumed``."""
-        if question not in self.answers:
-            self.open[question] = None
-        answer: T = self.answers.get(question, assumed)
-        return answer
-
-    def attributes(self, number: int) -> Attributes | None:
-        """The attributes that the servers have stated for an inode, without asking."""
-        seen: Attributes | None = self.answers.get((Ask.ATTRIBUTES, number))
-        return seen
-
-    def entry(self, entry: EntryKey, in_base: int) -> int:
-        """The inode of a name, or 0."""
-        directory, name = entry
-        found = self.entries.get(directory, {}).get(name)
-        if found is not None or directory in self.listed:
-            return found or 0
-        if directory not in self.as_cached:
-            self.open[Ask.ENTRY, *entry] = None
-        return in_base
 
 
 Xattrs = dict[bytes, bytes]
@@ -328,6 +271,9 @@ class Draft:
         self._steps: list[Step] = []
         self._rebased: dict[int, None] = {}
         self._stated: dict[int, Ancestor] = {}
+        self.gate = gate_of(self)
+        self._passed: set[tuple[object, ...]] = set()
+        """What the gate has let pass, by change."""
 
     def finish(self) -> None:
         """Complete an outcome. Its effects are recorded together with its last step."""
@@ -357,7 +303,17 @@ class Draft:
 
     def last_permissions(self, inode: int) -> Permissions:
         """The local permissions of an inode after all changes."""
-        return Permissions.of(*self.last(inode))
+        return self._as_read(inode, Permissions.of(*self.last(inode)))
+
+    def _as_read(self, inode: int, permissions: Permissions) -> Permissions:
+        """The remote ACL stands in for one that is not cached only while the inode is unchanged."""
+        known = self.tree.inode(inode)
+        if known is None or self.tree.has_xattrs(known):
+            return permissions
+        seen = _stored_base(self.local, None, inode).attributes
+        now = self.remote(inode) and self.facts.attributes(self.number(inode))
+        is_same = now and _guard_of(seen, 0).admits(now)
+        return permissions if is_same else permissions._replace(access_acl=None, unread_acl=inode)
 
     # --- the bases
 
@@ -378,7 +334,7 @@ class Draft:
     def base_permissions(self, inode: int) -> Permissions:
         """The permissions of ``base``."""
         base = self.base(inode)
-        return Permissions.of(base.attributes, base.xattrs)
+        return self._as_read(inode, Permissions.of(base.attributes, base.xattrs))
 
     def rebase(self, inode: int, **values: Any) -> None:
         """Change attributes of a base."""
@@ -393,6 +349,22 @@ class Draft:
         for directory in directories:
             if self.tree.inode(directory) and self.remote(directory):
                 self.rebase(directory, data_version=NO_VERSION)
+
+    def retain_restriction(self, item: Item) -> None:
+        """Note that a change is not applied. If it takes readers away, its author's later changes
+        may rely on that, so it enters the base, and thus stays in the local tree."""
+        inode, request = item.subject, item.request
+        if not (item.sets_permissions and (now := self.remote(inode))):
+            return
+        meant = self.base_permissions(inode).after(request)
+        if self.permissions(now).exceeds(meant):
+            self.rebase(inode, mode=meant.mode, uid=meant.uid, gid=meant.gid)
+            self._rebase_xattr(inode, acl.ACCESS, meant.access_acl)
+
+    def _rebase_xattr(self, inode: int, name: bytes, value: bytes | None) -> None:
+        xattrs = _with_xattr(self.base(inode).xattrs, name, value)
+        self.rebase(inode, has_xattrs=bool(xattrs))
+        self.progress.bases[inode] = replace(self.base(inode), xattrs=xattrs)
 
     def bind(self, inode: int, now: Attributes | None) -> None:
         """Let a local inode stand for another remote inode, or for none."""
@@ -475,11 +447,56 @@ class Draft:
         """Rely on the remote inode at a local entry, and on its contents."""
         self.guards.add_entry(self.existing(entry[0]), self.remote_name(entry), self.lookup(entry))
 
+    # --- the gate
+
+    def data_objection(self, inode: int, holder: int = 0) -> Objection | None:
+        """Against the data of a file in its remote inode, or in that of ``holder``."""
+        return self._noted(self.gate.data(inode, holder=holder), "data", inode)
+
+    def whole_objection(self, inode: int, own: Permissions, directory: int) -> Objection | None:
+        """Against a file that gets all its data and the permissions ``own`` at once. The caller
+        may continue with these permissions, or after an objection with access only for the owner.
+        ``directory``: that of a new inode, or 0."""
+        self._passed.update((self.change, kind, inode) for kind in ("data", "permissions"))
+        is_file = self.local.is_kind(inode, Kind.FILE)
+        return self.gate.data(inode, own=own, directory=directory) if is_file else None
+
+    def name_objection(self, inode: int, target: int) -> Objection | None:
+        """Against a name for an existing inode in the directory ``target``."""
+        present = (entry[0] for entry in self.ours.entries(inode) if self.is_at(inode, entry))
+        moved = entries_of(self.local.item(self.change).request)[0]
+        source = moved[0] if self.is_at(inode, moved) else next(present, 0)
+        return self._noted(self.gate.name(inode, source, target), "name", inode, target)
+
+    def _noted(self, objection: Objection | None, *request: object) -> Objection | None:
+        (self._passed.discard if objection else self._passed.add)((self.change, *request))
+        return objection
+
+    def _require(self, ask: Callable[[], Objection | None], *request: object) -> None:
+        if (self.change, *request) not in self._passed and (objection := ask()):
+            raise ExposureError(objection)
+
+    def _require_permissions(self, request: SetAttributes | SetXattr | RemoveXattr) -> None:
+        gate, inode = self.gate, request.inode
+        own, meant = (
+            view.permissions(inode).after(request) for view in (gate.servers, gate.author)
+        )
+        self._require(partial(gate.permissions, inode, own, meant), "permissions", inode)
+
     # --- steps
 
-    def step(self, request: Change[Any], inode: int = 0) -> None:
-        """Add a request. The caller describes its result."""
+    def _step(self, request: Change[Any], inode: int = 0) -> None:
         self._steps.append(Step(self.change, self.time_ns, request, inode))
+
+    def take_name(self, request: RemoveDirectory | Unlink, gone: Attributes) -> None:
+        """Add a removal. The caller describes its result."""
+        self._step(request, gone.inode)
+
+    def give_names(self, request: Link | Rename, *arrivals: tuple[int, int]) -> None:
+        """Add a request that gives inodes names in directories. The caller describes its result."""
+        for arrival in arrivals:
+            self._require(partial(self.name_objection, *arrival), "name", *arrival)
+        self._step(request, self.number(arrivals[0][0]) if isinstance(request, Rename) else 0)
 
     def state_deletion(self, inode: int, directory: int) -> None:
         """Let the last step, which deletes a name of an inode, state the local permissions."""
@@ -541,7 +558,7 @@ class Draft:
         made = self.last(inode)[0]
         number = self.progress.next_inode
         self.progress.next_inode = self.progress.next_inode + 1
-        self.step(replace(request, parent=directory.inode, name=self.remote_name(entry)), number)
+        self._step(replace(request, parent=directory.inode, name=self.remote_name(entry)), number)
         is_directory = made.kind is Kind.DIRECTORY
         inherited = directory.mode & acl.SET_GROUP_ID
         initial = acl.InitialPermissions(made.mode, None, None)
@@ -577,6 +594,8 @@ class Draft:
         "now" (utimensat(2))."""
         inode = request.inode
         mode = request.mode
+        if (mode, request.uid, request.gid) != (None, None, None):
+            self._require_permissions(request)
         xattrs = self.xattrs(self.existing(request.inode))
         values = {
             attribute: getattr(request, attribute)
@@ -593,36 +612,32 @@ class Draft:
             request = replace(request, atime_ns=None, atime_now=True)
         if request.mtime_ns == self.time_ns:
             request = replace(request, mtime_ns=None, mtime_now=True)
-        self.step(replace(request, inode=self.number(inode)))
+        self._step(replace(request, inode=self.number(inode)))
 
     def set_xattr(self, request: SetXattr | RemoveXattr) -> None:
         """Set or remove an extended attribute."""
         inode = request.inode
-        mode = self.existing(request.inode).mode
         value = None
         self.update(inode)
         if isinstance(request, SetXattr):
             request, value = replace(request, flags=0), request.value
-        if request.name == acl.ACCESS and value and (entries := acl.decode(value)):
-            self.update(inode, mode=mode & ~acl.PERMISSIONS | acl.mode_bits(entries))
-            value = None if acl.is_minimal(entries) else value
+        if request.name == acl.ACCESS:
+            self._require_permissions(request)
+            after = self.permissions(self.existing(inode)).after(request)
+            self.update(inode, mode=after.mode)
+            value = after.access_acl
         self._note_xattr(inode, request.name, value)
-        self.step(replace(request, inode=self.number(inode)))
+        self._step(replace(request, inode=self.number(inode)))
 
     def _note_xattr(self, inode: int, name: bytes, value: bytes | None) -> None:
-        def updated(xattrs: Xattrs) -> Xattrs:
-            return {
-                key: stored for key, stored in {**xattrs, name: value}.items() if stored is not None
-            }
-
         now = self.existing(inode)
-        base = self.base(inode)
-        self.progress.xattrs[now.inode] = updated(self.xattrs(now))
-        self.progress.bases[inode] = replace(base, xattrs=updated(base.xattrs))
+        self.progress.xattrs[now.inode] = _with_xattr(self.xattrs(now), name, value)
+        self._rebase_xattr(inode, name, value)
 
     def publish(self, inode: int, *, appends: bool = False) -> None:
         """Send the newest data of a file, which completes all its logged writes. ``appends``: add
         the unsent data to another client's version, which the base then still lacks."""
+        self._require(partial(self.data_objection, inode), "data", inode)
         now = self.existing(inode)
         cached = self.contents(inode)
         mtime_ns = self.last(inode)[0].mtime_ns
@@ -644,6 +659,10 @@ class Draft:
     def consume_writes(self, inode: int) -> None:
         """Let the logged writes of a file leave the log."""
         self.consume(map(self.local.item, self.log.trail(inode).stores))
+
+
+def _with_xattr(xattrs: Xattrs, name: bytes, value: bytes | None) -> Xattrs:
+    return {key: stored for key, stored in {**xattrs, name: value}.items() if stored is not None}
 
 
 def _guard_of(seen: Attributes, data_version: int) -> Guard:

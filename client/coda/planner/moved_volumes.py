@@ -18,7 +18,8 @@ from ..disconnected.wording import in_full
 from ..tree.records import EntryKey, directories_of, entries_of
 from ..tree.tree import path_of
 from .attribute_rules import is_directory_time
-from .draft import Ask, Draft, Listed
+from .draft import Draft, Listed
+from .facts import Ask
 from .placement import entry_of
 from .units import Item
 

@@ -4,6 +4,7 @@ A *save* gives the name of a file to a new file, in one change or in several. It
 of a write in place, so the rule that frees a name leaves the verdict to the rule that gives it.
 """
 
+from contextlib import suppress
 from enum import Enum, auto
 from typing import Any, NamedTuple
 
@@ -27,18 +28,8 @@ from ...merge.permissions import Permissions, may_still_write
 from ..disconnected.conflicts import Kind as ConflictKind
 from ..tree.records import EntryKey
 from ..tree.tree import path_of
-from .draft import FIRST_VERSION, Draft
+from .draft import FIRST_VERSION, Draft, ExposureError
 from .placement import CHANGED_TOO, REMOVED, TAKEN, Placement, entry_of, report
-from .privacy import (
-    UNVERIFIED,
-    Risk,
-    conceal_superseded,
-    enters_opened,
-    leaves_private,
-    may_receive,
-    opened_ancestor,
-    risk_of_opening,
-)
 from .units import Item
 
 
@@ -163,7 +154,7 @@ class NameRules:
             inode, next(present, None) or draft.ours.entry(inode) or entry, entry
         ):
             is_taken = self._placement.make_free(entry)
-            draft.step(Link(draft.number(inode), *self._remote(entry)))
+            draft.give_names(Link(draft.number(inode), *self._remote(entry)), (inode, entry[0]))
             draft.set_entry(entry, inode)
             draft.add_links(inode, 1)
             self._arrived(inode, entry, is_taken=is_taken)
@@ -184,9 +175,8 @@ class NameRules:
         if theirs is None or not isinstance(request, Create) or request.exclusive:
             return False
         is_blank = (theirs.kind, theirs.data_version) == (Kind.FILE, FIRST_VERSION)
-        if not is_blank or self._draft.permissions(theirs).exceeds(
-            self._draft.last_permissions(item.subject)
-        ):
+        ours = self._draft.last_permissions(item.subject)
+        if not is_blank or self._draft.permissions(theirs).exceeds(ours):
             return False
         self._draft.bind(item.subject, theirs)
         return True
@@ -210,7 +200,8 @@ class NameRules:
         if former is not None and follows:
             self._draft.publish(inode)
             if target.mode == former.base.mode != (mode := self._draft.last(inode)[0].mode):
-                self._draft.set_attributes(SetAttributes(inode, mode=mode))
+                with suppress(ExposureError):
+                    self._draft.set_attributes(SetAttributes(inode, mode=mode))
         return True
 
     def _may_follow(self, inode: int, former: Former) -> bool:
@@ -225,7 +216,7 @@ class NameRules:
             and draft.contents(inode) is not None
             and not draft.is_changed(former.inode)
             and may_still_write(former.base, now)
-            and may_receive(draft, inode, former.inode)
+            and not draft.data_objection(inode, former.inode)
             and not draft.is_at(former.inode, entry_of(draft, former.inode))
         )
 
@@ -302,7 +293,7 @@ class NameRules:
         ours = draft.last_permissions(inode)
         last = draft.last(inode)[0]
         merged = ours._replace(**theirs)
-        if merged.exceeds(ours) or (merged.readers and opened_ancestor(draft, inode)):
+        if draft.whole_objection(inode, merged, 0):
             detail = (
                 "another client gave more users access: the saved file has its local permissions"
             )
@@ -325,28 +316,9 @@ class NameRules:
 
     def _exposes(self, inode: int, old: EntryKey, new: EntryKey) -> bool:
         """Report a new name that would give data readers whom neither side has given it."""
-        draft = self._draft
-        is_moved = not (
-            draft.is_at(inode, old)
-            or any(draft.is_at(inode, entry) for entry in draft.ours.entries(inode))
-        )
-        is_readable = draft.permissions(draft.existing(inode)).readers
-        is_leaving = leaves_private(draft, inode, old[0], new[0])
-        if is_moved and draft.is_changed(inode):
-            cause = "another client changed it under another name"
-        elif is_leaving and (risk := risk_of_opening(draft, inode)):
-            is_changed = risk is Risk.REMOTE_WORK
-            cause = "another client changed it in a private directory" if is_changed else UNVERIFIED
-        elif is_readable and enters_opened(draft, inode, old[0]):
-            cause = "another client gave more users access to that directory"
-        else:
-            if is_moved:
-                draft.guards.add(draft.existing(inode), contents=True)
-            if is_leaving:
-                conceal_superseded(draft, inode)
-            return False
-        self._not_moved(inode, old, new, cause)
-        return True
+        if objection := self._draft.name_objection(inode, new[0]):
+            self._not_moved(inode, old, new, objection.cause)
+        return objection is not None
 
     # --- freeing a name
 
@@ -385,10 +357,8 @@ class NameRules:
         now = self._draft.existing(inode)
         self._placement.make_writable(entry[0])
         draft.guards.add(now, contents=True)
-        draft.step(
-            (RemoveDirectory if now.kind is Kind.DIRECTORY else Unlink)(*self._remote(entry)),
-            now.inode,
-        )
+        request = RemoveDirectory if now.kind is Kind.DIRECTORY else Unlink
+        draft.take_name(request(*self._remote(entry)), now)
         draft.state_deletion(inode, entry[0])
         draft.set_entry(entry, 0)
         draft.add_links(inode, -1)
@@ -563,7 +533,7 @@ class NameRules:
         if replaces:
             draft.guard_entry(new)
         flags = 0 if replaces else RenameFlags.NOREPLACE
-        draft.step(Rename(*self._remote(old), *self._remote(new), flags), now.inode)
+        draft.give_names(Rename(*self._remote(old), *self._remote(new), flags), (inode, new[0]))
         draft.set_entry(old, 0)
         draft.set_entry(new, inode)
         draft.add_links(inode, 0)
@@ -581,10 +551,8 @@ class NameRules:
             self._not_moved(inode, old, new, "another client moved or removed one of the two")
         elif not (self._exposes(inode, old, new) or self._exposes(other, new, old)):
             draft.guard_entry(new)
-            draft.step(
-                Rename(*self._remote(old), *self._remote(new), RenameFlags.EXCHANGE),
-                draft.number(inode),
-            )
+            request = Rename(*self._remote(old), *self._remote(new), RenameFlags.EXCHANGE)
+            draft.give_names(request, (inode, new[0]), (other, old[0]))
             for entry, arriving in (old, other), (new, inode):
                 self._placement.make_writable(entry[0])
                 draft.set_entry(entry, arriving)
@@ -592,10 +560,7 @@ class NameRules:
             return
         # Moves into private directories.
         for moved, source, target in (inode, old, new), (other, new, old):
-            later = target, self._tree.entry(moved) or target
-            if draft.is_at(moved, source) and any(
-                leaves_private(draft, moved, parent, source[0]) for parent, _ in later
-            ):
+            if draft.is_at(moved, source) and draft.gate.hides(moved, target[0]):
                 self._move(moved, source, 0, target)
 
     def _not_moved(self, inode: int, old: EntryKey, new: EntryKey, cause: str) -> None:

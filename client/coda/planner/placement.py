@@ -18,13 +18,13 @@ from ....fs.messages.meta import (
     SetXattr,
 )
 from ...merge.conflict_names import conflict_date, conflict_name
-from ...merge.permissions import OWNER_ONLY, may_still_write
+from ...merge.permissions import OWNER_ONLY, Permissions, may_still_write
 from ..disconnected.conflicts import Conflict, RemoteEntry
 from ..disconnected.conflicts import Kind as ConflictKind
 from ..tree.records import EntryKey
 from ..tree.tree import DEPTH_MAX, NO_VERSION, Tree, path_of
-from .draft import Ask, Draft, Listed
-from .privacy import opened_ancestor
+from .draft import Draft, Listed
+from .facts import Ask
 
 CHANGED_TOO = "another client changed it as well"
 REMOVED = "another client removed it: the local version is kept"
@@ -263,14 +263,11 @@ class Placement:
             for attributes, xattrs in ((base.attributes, base.xattrs), (now, draft.xattrs(now)))
         ]
         is_other = inherited[0] != inherited[1] and not draft.last_permissions(inode).is_public
-        return is_other or draft.change in self._owners or bool(self._opened(inode, parent))
-
-    def _opened(self, inode: int, parent: int) -> int:
-        draft = self._draft
-        is_readable = (
-            self._local.is_kind(inode, Kind.FILE) and draft.last_permissions(inode).readers
+        if is_other or draft.change in self._owners:
+            return True
+        return self._local.is_kind(inode, Kind.FILE) and bool(
+            draft.gate.data(inode, directory=parent)
         )
-        return opened_ancestor(draft, inode, new_in=parent) if is_readable else 0
 
     def copy(self, inode: int, entry: EntryKey) -> None:
         """Create a remote inode at a free entry, with the last local contents and attributes."""
@@ -288,12 +285,12 @@ class Placement:
                 for name, value in xattrs.items()
                 if name.startswith(b"user.") or name in acl.NAMES
             }
-        if opened := self._opened(inode, entry[0]):
-            ours = replace(ours, mode=ours.mode & OWNER_ONLY)
-            report(draft, ConflictKind.UPDATE_UPDATE, entry_of(draft, opened), OPENED)
         draft.create(inode, entry, creation_of(self._tree, ours))
         draft.diverge(*(other[0] for other in names if other != entry))  # the copy has one name
         draft.consume(pending for pending in draft.ours.pending(inode) if pending.sets_attributes)
+        if objection := draft.whole_objection(inode, Permissions.of(*draft.last(inode)), entry[0]):
+            ours = replace(ours, mode=ours.mode & OWNER_ONLY)
+            report(draft, ConflictKind.UPDATE_UPDATE, entry_of(draft, objection.protector), OPENED)
         if ours.kind is not Kind.DIRECTORY:
             draft.rebase(inode, links=max(1, len(names)))
         if ours.kind is Kind.FILE and draft.contents(inode) is not None:

@@ -18,7 +18,8 @@ from ..tree.records import EntryKey, entries_of
 from .attribute_rules import change_attributes
 from .cache_rules import RewrittenCache, give_way
 from .content_rules import ContentRules
-from .draft import Contents, Draft, Facts, PlannedEffects, PlannedOutcome, Step
+from .draft import Contents, Draft, PlannedEffects, PlannedOutcome, Step
+from .facts import Facts
 from .moved_volumes import is_in_moved_volume
 from .name_rules import NameRules
 from .placement import Placement

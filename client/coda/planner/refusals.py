@@ -126,6 +126,7 @@ class Refusals:
         if item.change.made or isinstance(request, Publish):
             self._retain(item, detail)
         elif item.sets_attributes:
+            draft.retain_restriction(item)
             if not is_directory_time(draft, item):
                 report(draft, ConflictKind.REFUSED, entry_of(draft, inode), detail)
         elif isinstance(request, Rename) and error.code is Code.INVALID:

@@ -55,7 +55,7 @@ from .queries import Queries
 from .upload import Prepared, RefusedError
 
 _CONTENTS = ("data_version", "size", "stored_bytes", "mtime_ns")
-_PERMISSIONS = ("mode", "uid", "gid")
+_PERMISSIONS = ("mode", "uid", "gid", "has_xattrs")
 
 
 class Ledger:

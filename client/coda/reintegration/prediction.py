@@ -8,7 +8,8 @@ from ....fs.messages.meta import (
 )
 from ..disconnected.local import Local
 from ..disconnected.wording import Planned, described
-from ..planner.draft import Facts, PlannedEffects
+from ..planner.draft import PlannedEffects
+from ..planner.facts import Facts
 from ..planner.plan import Plan, Setting, plan
 from ..planner.units import LocalState, units_of
 from ..tree.records import FIRST_LOCAL_INODE, LoggedChange, inodes_of, request_of, subject_of

@@ -11,7 +11,7 @@ from ....fs.limits import READDIR_ENTRIES_MAX
 from ....fs.messages.meta import ReadLink
 from ...merge.appends import Shape
 from ..disconnected.inode_numbers import InodeNumbers
-from ..planner.draft import Ask, Facts, Question
+from ..planner.facts import Ask, Facts, Question
 from ..planner.plan import Plan
 from ..planner.units import LocalFacts
 from .queries import AT_ONCE, UNREACHABLE, Queries

@@ -6,7 +6,7 @@ import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.coda.disconnected.phases import State
-from tidefs.client.coda.planner import privacy
+from tidefs.client.coda.planner import views
 from tidefs.client.coda.reintegration import sender, watch
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.messages.leases import Claim
@@ -19,7 +19,7 @@ FILES = [(*PRIVATE, b"%d" % number) for number in range(5)]
 
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch):
-    monkeypatch.setattr(privacy, "GUARDED_MAX", 2)
+    monkeypatch.setattr(views, "GUARDED_MAX", 2)
     monkeypatch.setattr(watch, "LEASE_BATCH_MAX", 2)
 
 
@@ -93,4 +93,4 @@ def test_a_tree_that_cannot_be_verified_stays_private(monkeypatch):
         await office.vfs.core.meta.call(Claim((await office.look(FILES[0])).inode))
 
     mode, detail = opened_offline(monkeypatch, after_leases=take_a_lease)
-    assert (mode, privacy.UNVERIFIED in detail) == (0o700, True)
+    assert (mode, views.UNVERIFIED in detail) == (0o700, True)

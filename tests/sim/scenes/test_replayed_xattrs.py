@@ -70,7 +70,7 @@ def test_an_acl_does_not_open_what_another_client_has_changed(reported, meanwhil
 
 
 @pytest.mark.parametrize("call", ["set", "remove", None])
-def test_a_file_with_its_own_acl_inherits_no_readers_from_a_later_default(reported, call):
+def test_a_new_file_inherits_no_readers_from_a_later_default(reported, call):
     async def scene(stage):
         user, other = await buffering(stage), await stage.mount("c1")
         async with outage(stage):
@@ -80,8 +80,8 @@ def test_a_file_with_its_own_acl_inherits_no_readers_from_a_later_default(report
             elif call == "remove":
                 await user.remove_xattr(NEW, acl.ACCESS)
             await other.set_xattr((), acl.DEFAULT, acl.encode(NAMED), 0)
-        assert (await permissions(user))[0] == (0o600 if call else 0o640)
-        assert {change.outcome for change in reported} == ({Outcome.RESTRICTED} if call else set())
+        assert (await permissions(user))[0] == 0o600
+        assert {change.outcome for change in reported} == {Outcome.RESTRICTED}
 
     play(scene)
 

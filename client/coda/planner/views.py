@@ -1,0 +1,203 @@
+"""The states that the privacy gate (`merge/gate.py`) compares for a plan.
+
+The views use local inode numbers. A remote directory that no local one stands for has its negated
+remote number. If the guards of a subtree do not fit into a transaction, leases take their place
+(`reintegration/watch.py`), or the subtree gets no more readers.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from ....fs.attributes import Attributes, Kind
+from ....fs.ids import ROOT
+from ....fs.messages.meta import SetAttributes
+from ....fs.replicated_limits import GUARDS_MAX
+from ...merge.gate import UNKNOWN, Gate
+from ...merge.permissions import OWNER_ONLY, Permissions
+from ..tree.records import EntryKey
+from ..tree.tree import path_of
+from .facts import Ask
+
+if TYPE_CHECKING:
+    from .draft import Draft
+
+GUARDED_MAX = 1_000
+"""The guards of one subtree. An exchange has two subtrees, besides its other guards."""
+assert 2 * GUARDED_MAX < GUARDS_MAX
+UNSEEN = "its remote contents or permissions differ"
+UNVERIFIED = (
+    "the servers could not verify that no other client has changed the many files in it"
+    " (repeat the change on a connected mount)"
+)
+
+
+def gate_of(draft: Draft) -> Gate:
+    """The gate for all steps of a plan."""
+    ends = _Expected(draft), _Last(draft)
+    return Gate(_Servers(draft), _Present(draft), lambda top: _prepare(draft, top), ends)
+
+
+class _Last:
+    """The local tree after all changes."""
+
+    def __init__(self, draft: Draft) -> None:
+        self.draft = draft
+
+    def permissions(self, inode: int) -> Permissions:
+        return self.draft.last_permissions(inode)
+
+    def directories(self, inode: int) -> list[int] | None:
+        tree = self.draft.tree
+        return self._cached(tree.names_of(inode) or [tree.entry(inode)])
+
+    def _cached(self, entries: list[EntryKey] | list[EntryKey | None]) -> list[int]:
+        return [entry[0] for entry in entries if entry and self.draft.tree.inode(entry[0])]
+
+
+class _Present(_Last):
+    """The local tree before the remaining changes."""
+
+    def permissions(self, inode: int) -> Permissions:
+        draft = self.draft
+        # The log omits the changes of the permissions of an inode that it removes.
+        pending = draft.ours.pending(inode)
+        if draft.local.is_linked(inode) and not any(item.sets_permissions for item in pending):
+            return draft.last_permissions(inode)
+        base, now = draft.base_permissions(inode), draft.remote(inode)
+        return base if now is None or draft.permissions(now) == base else UNKNOWN
+
+    def directories(self, inode: int) -> list[int] | None:
+        ours = self.draft.ours
+        return self._cached(ours.entries(inode) or [ours.entry(inode)])
+
+
+class _Servers(_Present):
+    """The remote tree after the steps so far. An inode that it lacks is copied when needed."""
+
+    def _now(self, inode: int) -> Attributes | None:
+        now = self.draft.remote(inode) if inode > 0 else self.draft.attributes(-inode)
+        if now is not None:  # attributes are read before names, so a later move breaks the guard
+            self.draft.guards.add(now)
+        return now
+
+    def permissions(self, inode: int) -> Permissions:
+        if now := self._now(inode):
+            return self.draft.permissions(now)
+        if inode < 0:
+            return UNKNOWN
+        if self.draft.local.is_kind(inode, Kind.FILE):
+            return super().permissions(inode)
+        return self.draft.last_permissions(inode)
+
+    def directories(self, inode: int) -> list[int] | None:
+        draft = self.draft
+        local = super().directories(inode) if inode > 0 else None
+        if (now := self._now(inode)) is None or now.inode == ROOT or local == []:
+            return local if now is None else []
+        count = 1 if now.kind is Kind.DIRECTORY else now.links
+        if local and len(shared := self._shared(inode)) >= count:
+            return [entry[0] for entry in shared]
+        found = [entry[0] for entry, one in draft.progress.entries.items() if one == now.inode]
+        if len(found) < count:
+            likely = draft.number(local[0]) if local else 0
+            question = Ask.PARENTS, now.inode, 0 if likely in draft.progress.created else likely
+            if not (listed := draft.facts.ask(question, list[int]())):
+                return None
+            found += listed
+        return [self._key(number) for number in found]
+
+    def _shared(self, inode: int) -> list[EntryKey]:
+        return [entry for entry in self.draft.ours.entries(inode) if self.draft.is_at(inode, entry)]
+
+    def _key(self, number: int) -> int:
+        draft = self.draft
+        bound = (inode for inode, remote in draft.progress.numbers.items() if remote == number)
+        inode = next(bound, 0) or draft.to_local(number)
+        return inode if draft.number(inode) == number and draft.tree.inode(inode) else -number
+
+
+class _Expected(_Servers):
+    """The remote tree after all changes, unless further ones conflict."""
+
+    def permissions(self, inode: int) -> Permissions:
+        theirs = super().permissions(inode)
+        is_ours = inode > 0 and theirs == _Present.permissions(self, inode)
+        return self.draft.last_permissions(inode) if is_ours else theirs
+
+    def directories(self, inode: int) -> list[int] | None:
+        draft = self.draft
+        theirs = super().directories(inode)
+        if inode < 0 or theirs is None or not draft.ours.pending(inode):
+            return theirs
+        last = _Last.directories(self, inode) or []
+        if draft.remote(inode) is None:
+            return last
+        if last == _Present.directories(self, inode):
+            return theirs
+        left = {entry[0] for entry in self._shared(inode)}
+        return [*last, *(directory for directory in theirs if directory not in left)]
+
+
+def _has_conflict(draft: Draft, inode: int) -> bool:
+    entries = draft.ours.entries(inode)
+    paths = {draft.tree.path(inode), *(path_of(draft.tree, entry) for entry in entries)}
+    planned = (
+        listed.conflict for outcome in draft.outcomes for listed in outcome.effects.conflicts
+    )
+    return any(draft.local.is_conflicted(path, draft.change) for path in paths) or any(
+        not paths.isdisjoint(conflict.paths_affected) for conflict in planned
+    )
+
+
+def _prepare(draft: Draft, top: int) -> str:
+    """Fence a subtree that is to get more readers, or return why it must not get them."""
+    inodes = _subtree(draft, top)
+    remote = {inode: now for inode in inodes if (now := draft.remote(inode))}
+    author = _Present(draft)
+    if _has_conflict(draft, top) or any(
+        draft.is_changed(inode)
+        or (inode != top and draft.permissions(now).exceeds(author.permissions(inode)))
+        for inode, now in remote.items()
+    ):
+        return UNSEEN
+    existing = [now for now in remote.values() if now.inode not in draft.progress.created]
+    if len(existing) > GUARDED_MAX and not draft.may_watch:
+        return UNVERIFIED
+    for now in existing:
+        if len(existing) > GUARDED_MAX:
+            draft.guards.watch(draft.change, now)
+        else:
+            draft.guards.add(now, contents=True)
+    for inode, now in remote.items():
+        if not draft.local.is_linked(inode):
+            _conceal_superseded(draft, inode, now)
+    return ""
+
+
+def _conceal_superseded(draft: Draft, inode: int, now: Attributes) -> None:
+    """The log omits the writes and the permission changes of an inode that it removes, so the
+    servers can have a state that the new readers never saw. That state becomes private."""
+    base = draft.base(inode).attributes
+    theirs = draft.permissions(now)
+    is_file = now.kind is Kind.FILE
+    if not theirs.readers or (is_file and now.links > base.links):  # it stays, under another's name
+        return
+    is_written = is_file and draft.last(inode)[0].data_version != base.data_version
+    if is_written or theirs.exceeds(draft.last_permissions(inode)):
+        draft.set_attributes(SetAttributes(inode, mode=now.mode & OWNER_ONLY))
+        draft.finish()  # after a restart, this must not look like another client's change
+
+
+def _subtree(draft: Draft, top: int) -> list[int]:
+    """An inode and the cached inodes below it, including those that the log takes out of it."""
+    inodes = [top]
+    found = {top}
+    for inode in inodes:
+        if draft.local.is_kind(inode, Kind.DIRECTORY):
+            changes = [draft.local.item(number).change for number in draft.log.trail(inode).entries]
+            below = {child for _, child in draft.tree.names(inode)}
+            below.update(child for change in changes for child in (change.target, change.displaced))
+            inodes += sorted(child for child in below - found if draft.tree.inode(child))
+            found |= below
+    return inodes
