@@ -25,7 +25,7 @@ from ..fs.limits import (
 from ..fs.log import LEVELS
 from ..fs.messages.locations import ServerAddress
 from ..fs.metrics.address import FORMS, is_metrics_address
-from ..fs.process.config import Config, Duration, Size
+from ..fs.process.config import Config, Duration, Retention, Size
 from .storage.log_format import CLUSTER_ID_MAX_BYTES
 
 
@@ -129,17 +129,17 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
     garbage_grace: Duration = Duration(GARBAGE_GRACE_MS)
     """How long garbage collection waits before it deletes a replica that belongs to no file. A new
     chunk that a mount is still writing is not deleted."""
-    trash: Duration = Duration(TRASH_MS)
+    trash: Retention = Retention(TRASH_MS)
     """How long deleted files stay in the trash, in volumes without a retention of their own. 0
     disables the trash, and more than 60 days counts as 60 days. Once the cluster has run with a
     value other than 0, it ignores changes of this key: use ``tidefs volume set --trash``."""
-    backup_pin: Duration = Duration(14 * 86_400_000)
+    backup_pin: Retention = Retention(14 * 86_400_000)
     """How long the newest metadata backup keeps its chunks unchanged. 0 disables these pins."""
-    backup_max_age: Duration | None = None
+    backup_max_age: Retention | None = None
     """The age of the last metadata backup above which the health check ``BACKUP_OLD`` warns. If the
     key is set, the check also warns when no backup exists; 0 disables the check. Without the key,
     the age is 7 days, and the check starts with the first backup."""
-    file_backup_max_age: Duration | None = None
+    file_backup_max_age: Retention | None = None
     """Like ``backup_max_age``, for the last complete ``tidefs backup run`` and the health check
     ``FILE_BACKUP_OLD``."""
     replicas_min: int = REPLICAS_MIN_DURING_REPAIR

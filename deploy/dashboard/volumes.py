@@ -9,7 +9,7 @@ from starlette.routing import Route
 
 from ...client.modes import MODES
 from ...fs.errors import TideError
-from ...fs.process.quantities import parse_duration, parse_size
+from ...fs.process.quantities import parse_retention, parse_size
 from ..terminal.exits import Failure
 from .context import Context
 from .feeds import polled
@@ -88,7 +88,7 @@ def routes(context: Context) -> list[Route]:
         return await admin.create_volume(form.name, path=path, detached=form.detached, **options)
 
     async def set_retention(form: _Retention) -> None:
-        duration_ms = 0 if form.duration == "0" else _parsed(parse_duration, form.duration)
+        duration_ms = _parsed(parse_retention, form.duration)
         await admin.set_trash_retention(form.name, -(-duration_ms // 1000))
 
     async def set_quota(form: _Quota) -> Any:

@@ -16,7 +16,7 @@ import msgspec
 from .. import local_paths
 from ..errors import Code, TideError
 from ..text_files import decode_text
-from .quantities import parse_duration, parse_size
+from .quantities import parse_duration, parse_retention, parse_size
 
 
 class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -31,7 +31,11 @@ class Size(int):
 
 
 class Duration(int):
-    """A duration in milliseconds. The file gives text such as "5s" or "250ms"."""
+    """A duration in milliseconds. The file gives text such as "5s" or "250ms", or 0."""
+
+
+class Retention(Duration):
+    """A duration that can last for months, so that the unit "m" would be ambiguous."""
 
 
 PATH_KEYS = frozenset({"data", "disks", "identity", "access", "ready_file"})
@@ -90,7 +94,11 @@ def _bad(name: str, reason: str) -> TideError:
 
 def _quantity(kind: type, value: object) -> object:
     """Convert a value of the file to a Size or a Duration."""
-    readers: dict[type, Callable[[str], int]] = {Size: parse_size, Duration: parse_duration}
+    readers: dict[type, Callable[[str], int]] = {
+        Size: parse_size,
+        Duration: parse_duration,
+        Retention: parse_retention,
+    }
     if kind is Size and type(value) is int and value >= 0:
         return Size(value)
     if not isinstance(value, str):

@@ -40,14 +40,42 @@ _QUANTITY = re.compile(r"\s*(\d+(?:\.\d+)?)\s*([a-z]*)\s*", re.ASCII | re.IGNORE
 
 
 def parse_size(text: str) -> int:
-    """Parse bytes: ``4096``, ``64 KiB``, ``1.5GiB``, ``10 GB`` (1000s), ``8k`` (1024s)."""
+    """Parse bytes: ``4096``, ``64 KiB``, ``1.5GiB``, ``10 GB`` (1000s), ``8k`` (1024s). A unit
+    that is written like one of bits, such as ``Mb``, is refused."""
+    number, unit = _split(text)
+    if re.fullmatch("[KMGT]i?b", unit):
+        raise _bits_or_bytes(text, number, unit)
     return _parse(text, SIZE_UNITS, "a size, such as 64 MiB, 1.5 GiB or a number of bytes")
 
 
+def parse_rate(text: str) -> int:
+    """Parse bytes per second: a size, optionally with ``/s``. Links are rated in bits, so each unit
+    that ends in a small ``b`` is refused."""
+    size = text.removesuffix("/s")
+    number, unit = _split(size)
+    if unit.endswith("b") and unit.lower() in SIZE_UNITS:
+        raise _bits_or_bytes(text, number, unit)
+    return parse_size(size)
+
+
 def parse_duration(text: str) -> int:
-    """Parse milliseconds: ``250ms``, ``5s``, ``1.5 min``, ``2h``, ``7d``. The unit is
-    required."""
+    """Parse milliseconds: ``250ms``, ``5s``, ``1.5 min``, ``15m``, ``2h``, ``7d``. Only 0 needs no
+    unit. ``M`` is refused, because it means months in systemd.time(7)."""
+    number, unit = _split(text)
+    if unit == "M":
+        raise _minutes_or_months(text, number)
+    if number and not unit and not float(number):
+        return 0
     return _parse(text, DURATION_UNITS_MS, "a duration, such as 250ms, 5s, 1.5min, 2h or 7d")
+
+
+def parse_retention(text: str) -> int:
+    """Like ``parse_duration``, for how long data is kept. Months are plausible there, so ``m`` is
+    refused too."""
+    number, unit = _split(text)
+    if unit == "m":
+        raise _minutes_or_months(text, number)
+    return parse_duration(text)
 
 
 def format_size(size_bytes: int) -> str:
@@ -101,11 +129,33 @@ def format_clock(seconds: float, *, with_hours: bool = False) -> str:
     return f"{hours}:{minutes:02}:{rest:02}" if hours or with_hours else f"{minutes}:{rest:02}"
 
 
-def _parse(text: str, units: dict[str, int], expected: str) -> int:
+def _split(text: str) -> tuple[str, str]:
+    """The number and the unit as written; both are empty if the text is no quantity."""
     found = _QUANTITY.fullmatch(text)
-    unit = units.get(found[2].lower()) if found else None
-    if found is None or unit is None:
+    return (found[1], found[2]) if found else ("", "")
+
+
+def _minutes_or_months(text: str, number: str) -> TideError:
+    return TideError(
+        Code.INVALID,
+        f"{text!r} could mean minutes or months: write {number}min or {float(number) * 30:g}d",
+    )
+
+
+def _bits_or_bytes(text: str, number: str, unit: str) -> TideError:
+    in_bytes = unit[:-1].capitalize() + "B"
+    return TideError(
+        Code.INVALID,
+        f"{text!r} could mean bytes or bits: write {number}{in_bytes} or"
+        f" {float(number) / 8:g}{in_bytes}",
+    )
+
+
+def _parse(text: str, units: dict[str, int], expected: str) -> int:
+    number, name = _split(text)
+    unit = units.get(name.lower())
+    if not number or unit is None:
         raise TideError(Code.INVALID, f"{text!r} is not {expected}")
-    whole, _, fraction = found[1].partition(".")
+    whole, _, fraction = number.partition(".")
     parts: int = 10 ** len(fraction)
     return int(whole) * unit + int(fraction or "0") * unit // parts

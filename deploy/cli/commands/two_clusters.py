@@ -9,7 +9,7 @@ import trio
 from ....fs.errors import TideError
 from ....fs.imports import on_demand
 from ....fs.log import set_up
-from ....fs.process.quantities import parse_size
+from ....fs.process.quantities import parse_rate
 from ...admin.tasks import interruptible
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 def _as_rate(context: click.Context, parameter: click.Parameter, text: str | None) -> int:
     try:
-        return 0 if text is None else parse_size(text.removesuffix("/s"))
+        return 0 if text is None else parse_rate(text)
     except TideError as error:
         raise click.BadParameter(error.detail) from None
 

@@ -15,7 +15,7 @@ from ....fs.process.quantities import (
     Precision,
     format_duration,
     format_size,
-    parse_duration,
+    parse_retention,
     parse_size,
 )
 from ...admin import volumes
@@ -90,7 +90,7 @@ def _time(context: click.Context, parameter: click.Parameter, text: str | None) 
     if text is None or text in (NONE, "off"):
         return None if text is None else 0
     try:
-        return parse_duration(text)
+        return parse_retention(text)
     except TideError as error:
         raise click.BadParameter(f"{error.detail}, or {NONE}") from None
 
