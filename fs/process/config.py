@@ -38,8 +38,10 @@ class Retention(Duration):
     """A duration that can last for months, so that the unit "m" would be ambiguous."""
 
 
-PATH_KEYS = frozenset({"data", "disks", "identity", "access", "ready_file"})
+PATH_KEYS = frozenset({"data", "disks", "disk_table", "identity", "access", "ready_file"})
 """The keys whose value is a path or a list of paths. A leading ``~`` is a home directory."""
+PORT_KEYS = frozenset({"metrics", "readiness"})
+"""The keys whose value is an address, for which a port number can stand."""
 
 
 def load(path: str | Path, kind: type[C]) -> C:
@@ -62,6 +64,9 @@ def parse(text: str, name: str, kind: type[C]) -> C:
         raise _bad(name, f"is not TOML: {error}") from None
     for key in PATH_KEYS & values.keys():
         values[key] = _expanded(values[key], name, key)
+    for key in PORT_KEYS & values.keys():
+        if type(values[key]) is int:
+            values[key] = str(values[key])
     try:
         return msgspec.convert(values, kind, dec_hook=_quantity)
     except msgspec.ValidationError as error:

@@ -128,7 +128,7 @@ def configuration() -> Iterator[str]:
     )
     yield (
         'A size is a number of bytes, or a string such as `"64 MiB"`. A duration is a string such\n'
-        'as `"250ms"`, `"5s"` or `"1h"`, or 0. [Ambiguous units](../spec/confirmations.md#units) are\n'
+        'as `"250ms"`, `"5s"` or `"1h"`, or 0. [Ambiguous units](confirmations.md#units) are\n'
         "refused. In a path, a leading `~` is the home directory."
     )
     for title, kind in (
