@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from .client.api.staging import AsyncStagedFile
     from .client.api.watching import AsyncWatch, Event
     from .deploy.api.connect.connecting import connect, connect_async
+    from .fs.consent import ConfirmationRequiredError
     from .fs.releases import THIS_RELEASE
 
     __version__ = THIS_RELEASE
@@ -28,6 +29,7 @@ __all__ = [
     "AsyncLock",
     "AsyncStagedFile",
     "AsyncWatch",
+    "ConfirmationRequiredError",
     "ConflictError",
     "CursorExpiredError",
     "DirEntry",
@@ -55,6 +57,7 @@ _EXPORTS = {
     "client.api.staging": ("AsyncStagedFile",),
     "client.api.watching": ("AsyncWatch", "Event"),
     "deploy.api.connect.connecting": ("connect", "connect_async"),
+    "fs.consent": ("ConfirmationRequiredError",),
 }
 
 if not TYPE_CHECKING:  # otherwise type checkers would accept any misspelt name

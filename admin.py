@@ -34,6 +34,7 @@ from .deploy.admin.results import (
 from .deploy.api.admin.asynchronous import AsyncAdmin
 from .deploy.api.admin.blocking import Admin, connect, with_source
 from .deploy.api.admin.connecting import connect_async
+from .fs.consent import ConfirmationRequiredError
 
 __all__ = [
     "Admin",
@@ -41,6 +42,7 @@ __all__ = [
     "AsyncAdmin",
     "ClientSession",
     "Clone",
+    "ConfirmationRequiredError",
     "FileClient",
     "Lock",
     "MemberCluster",

@@ -2,7 +2,9 @@
 
 import os
 
+from ...fs.consent import require_consent
 from ...fs.errors import Code, TideError
+from ...fs.escapes import on_one_line
 from ...fs.messages import snapshots as messages
 from ...fs.messages.own_snapshots import (
     NONCE_BYTES,
@@ -46,12 +48,17 @@ async def snapshots(tree: ConnectedTree, path: AnyPath) -> list[Snapshot]:
             return found
 
 
-async def remove_snapshot(tree: ConnectedTree, path: AnyPath, name: str) -> None:
-    """Delete a snapshot of a directory that the user owns."""
+async def remove_snapshot(
+    tree: ConnectedTree, path: AnyPath, name: str, *, yes: bool = False
+) -> None:
+    """Delete a snapshot of a directory that the user owns. ConfirmationRequiredError without
+    ``yes=True``."""
     place = await tree.walk(path)
     directory = place.existing_directory()
     place.cluster.permissions.check_writable()
     if os.fsdecode(name) not in (snapshot.name for snapshot in await snapshots(tree, path)):
         raise TideError(Code.NO_ENTRY)
+    loss = f"This deletes the snapshot {os.fsdecode(name)} of {os.fsdecode(path)}."
+    require_consent([on_one_line(loss)], yes=yes)
     request = RemoveOwnSnapshot(directory.inode, os.geteuid(), os.fsencode(name))
     await place.cluster.vfs.core.meta.call(request)

@@ -5,11 +5,13 @@ import shlex
 
 from msgspec.structs import replace
 
+from ...fs.consent import require_consent
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ...fs.messages.referrals import GetReferral, ReopenVolume
 from ...fs.messages.roles import SetRole
 from ...fs.messages.snapshots import SetTrash
+from ...fs.messages.volume_losses import PreviewRemoval, PreviewSettings
 from ...fs.messages.volumes import (
     CreateVolume,
     ListVolumes,
@@ -23,7 +25,7 @@ from ...fs.messages.volumes import (
 )
 from ..terminal.console import count
 from ..terminal.exits import Exit, Failure
-from . import results
+from . import results, volume_losses
 from .leader.batching import RequestSender
 from .leader.paths import NO_SUCH_PATH, Directories, inode_at, shown
 from .leader.session import Session
@@ -83,6 +85,14 @@ async def create(
         ) from None
 
 
+async def losses_of_change(
+    leader: RequestSender, name: str, settings: Settings, trash_s: int | None = None
+) -> list[str]:
+    """What ``change`` and ``set_trash`` would destroy."""
+    request = PreviewSettings((await named(leader, name)).root, settings, trash_s)
+    return volume_losses.sentences(name, await leader.call(request))
+
+
 async def change(leader: RequestSender, name: str, settings: Settings) -> results.Volume:
     """Change the settings of a volume."""
     volume = await named(leader, name)
@@ -102,8 +112,8 @@ async def mount(leader: RequestSender, name: str, path: str | None) -> results.V
     return await _report(leader, replace(mounted, state=volume.state, role=volume.role))
 
 
-async def remove(leader: RequestSender, name: str, *, force: bool) -> None:
-    """Delete a volume."""
+async def remove(leader: RequestSender, name: str, *, force: bool, yes: bool) -> None:
+    """Delete a volume. ``force``: even if it has files."""
     volume = await named(leader, name)
     if volume.state is VolumeState.REFERRAL:
         raise Failure(
@@ -113,10 +123,15 @@ async def remove(leader: RequestSender, name: str, *, force: bool) -> None:
             code=Code.NOT_SUPPORTED,
         )
     try:
-        await leader.call(RemoveVolume(volume.root, force))
+        if not yes:
+            losses = await leader.call(PreviewRemoval(volume.root, force))
+            require_consent(volume_losses.sentences(name, losses), yes=False)
+        # Without consent, the leader refuses if the volume has got files since the preview.
+        await leader.call(RemoveVolume(volume.root, force and yes))
     except TideError as error:
         if error.code is not Code.NOT_EMPTY:
             raise
+        volume = await named(leader, name)
         content = count(volume.inodes - 1, "file or directory", "files and directories")
         raise Failure(
             Exit.FAILURE,

@@ -11,6 +11,7 @@ from .web import body, post
 
 class _Eviction(msgspec.Struct, forbid_unknown_fields=True):
     session: int
+    yes: bool = False
 
 
 def routes(context: Context) -> list[Route]:
@@ -20,10 +21,10 @@ def routes(context: Context) -> list[Route]:
     context.feeds.add("locks", polled(lambda feed: admin.list_locks()))
 
     async def evict(request: Request) -> None:
-        session = (await body(request, _Eviction)).session
-        await admin.find_clients(str(session))  # fails if the session has ended
+        asked = await body(request, _Eviction)
+        await admin.find_clients(str(asked.session))  # fails if the session has ended
         try:
-            await admin.evict_clients([session], force=True)
+            await admin.evict_clients([asked.session], yes=asked.yes)
         finally:
             context.feeds.refresh()
 

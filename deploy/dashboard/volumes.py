@@ -41,16 +41,22 @@ class _Creation(_Settings):
     detached: bool = False
 
 
+class _Edit(_Settings):
+    yes: bool = False
+
+
 class _Move(_Named):
     path: str | None
 
 
 class _Removal(_Named):
     force: bool = False
+    yes: bool = False
 
 
 class _Retention(_Named):
     duration: str
+    yes: bool = False
 
 
 class _Quota(_Named):
@@ -87,9 +93,15 @@ def routes(context: Context) -> list[Route]:
         options = form.options()
         return await admin.create_volume(form.name, path=path, detached=form.detached, **options)
 
+    async def edit(form: _Edit) -> Any:
+        return await admin.set_volume(form.name, **form.options(), yes=form.yes)
+
+    async def remove(form: _Removal) -> None:
+        await admin.remove_volume(form.name, force=form.force, yes=form.yes)
+
     async def set_retention(form: _Retention) -> None:
         duration_ms = _parsed(parse_retention, form.duration)
-        await admin.set_trash_retention(form.name, -(-duration_ms // 1000))
+        await admin.set_trash_retention(form.name, -(-duration_ms // 1000), yes=form.yes)
 
     async def set_quota(form: _Quota) -> Any:
         limits = {"bytes_max": _bytes_max(form.size), "inodes_max": form.inodes_max}
@@ -101,9 +113,9 @@ def routes(context: Context) -> list[Route]:
     return [
         get("/api/volumes/modes", modes),
         change("create", _Creation, create),
-        change("set", _Settings, lambda form: admin.set_volume(form.name, **form.options())),
+        change("set", _Edit, edit),
         change("move", _Move, lambda form: admin.move_volume(form.name, form.path)),
-        change("remove", _Removal, lambda form: admin.remove_volume(form.name, force=form.force)),
+        change("remove", _Removal, remove),
         change("retention", _Retention, set_retention),
         change("quota", _Quota, set_quota),
     ]

@@ -11,6 +11,7 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from ...fs.consent import ConfirmationRequiredError
 from ..admin.library_errors import library_errors
 
 T = TypeVar("T")
@@ -19,6 +20,7 @@ Handler = Callable[[Request], Awaitable[Any]]
 BODY_BYTES_MAX = 2**20
 EXACT_MAX = 2**53 - 1
 """JavaScript's ``Number.MAX_SAFE_INTEGER``."""
+UNCONFIRMED = 'nothing was changed: repeat the request with "yes": true to agree'
 _STATUS_OF_ERROR: dict[type[Exception], int] = {
     ValueError: 400,
     PermissionError: 403,
@@ -47,6 +49,8 @@ def _route(method: str, path: str, handler: Handler) -> Route:
         try:
             with library_errors():
                 result = await handler(request)
+        except ConfirmationRequiredError as error:
+            return json_response({"error": UNCONFIRMED, "consequences": error.consequences}, 409)
         except (OSError, ValueError) as error:
             return refusal(status_of(error), message_of(error))
         return result if isinstance(result, Response) else json_response(result)

@@ -3,11 +3,15 @@
 import os
 import shlex
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from typing import TypeVar
 
 import click
 
+from ...fs.consent import ConfirmationRequiredError
 from .exits import Exit, Failure
+
+T = TypeVar("T")
 
 ERASE_LINE = "\r\x1b[K"
 
@@ -36,14 +40,25 @@ def table(rows: list[list[str]]) -> list[str]:
     ]
 
 
-def confirm(consequences: Sequence[str], *, yes: bool, question: str = "Continue?") -> None:
+def confirm(consequences: Sequence[str], *, yes: bool) -> None:
     """Print the consequences, and raise Failure unless the user agrees. Call this before any
-    change, because the error says that nothing was changed."""
+    change, because the error says that nothing was changed. Without consequences, ask nothing."""
     for line in consequences:
         echo(line)
-    if yes:
+    if yes or not consequences:
         return
-    if not sys.stdin.isatty():
+    if sys.stdin is None or not sys.stdin.isatty():
         raise Failure(Exit.USAGE, "nothing was changed: repeat the command with --yes to agree")
-    if not click.confirm(question, err=True):
+    if not click.confirm("Continue?", err=True):
         raise Failure(Exit.FAILURE, "nothing was changed")
+
+
+def confirmed(operation: Callable[[bool], T], *, yes: bool) -> T:
+    """Run an operation that may need consent (`fs/consent.py`), which is its argument. The first
+    attempt has none even with ``yes``, so that the consequences are printed."""
+    try:
+        return operation(False)
+    except ConfirmationRequiredError as refusal:
+        consequences = refusal.consequences
+    confirm(consequences, yes=yes)
+    return operation(True)

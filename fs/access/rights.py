@@ -39,6 +39,7 @@ from ..messages import (
     tails,
     trash,
     tree_size,
+    volume_losses,
     volumes,
 )
 from ..messages.base import METHODS, Request
@@ -145,6 +146,8 @@ UNLIMITED_ONLY_REQUESTS = frozenset(
         volumes.SetVolume,
         volumes.MountVolume,
         volumes.RemoveVolume,
+        volume_losses.PreviewRemoval,
+        volume_losses.PreviewSettings,
         clients.ListClients,
         clients.ListFileClients,
         clients.EvictClient,

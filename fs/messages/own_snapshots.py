@@ -56,21 +56,29 @@ class ScheduleState(Message):
 
 class ScheduleSet(Message):
     """The new schedule, and how many snapshots it deletes now. ``is_pending``: its first run has
-    not ended yet."""
+    not ended yet.
+
+    ``is_withheld``: the schedule is unchanged, because the new one would delete ``deleted`` more
+    snapshots than it does, which hold ``held_bytes``.
+    """
 
     schedule: ScheduleState
     deleted: int
     is_pending: bool
+    is_withheld: bool = False
+    held_bytes: int = 0
 
 
 @method(0x0722)
 class SetOwnSchedule(Request[ScheduleSet]):
-    """``SetSchedule`` for an owner; None leaves a number as it is. The schedule runs at once."""
+    """``SetSchedule`` for an owner; None leaves a number as it is. The schedule runs at once.
+    ``may_delete``: it may delete snapshots that the present schedule retains."""
 
     inode: int
     uid: int
     hourly: int | None
     daily: int | None
+    may_delete: bool = True
 
 
 OwnerChange = CreateOwnSnapshot | RemoveOwnSnapshot | SetOwnSchedule

@@ -5,11 +5,13 @@ from .base import Message, Request, method
 
 class ReplicaCountSet(Message):
     """``before``: the previous count. ``volumes``: how many volumes follow the cluster's count.
-    ``warnings``: why the cluster cannot hold the new count well."""
+    ``warnings``: why the cluster cannot hold the new count well. ``stored_bytes``: the data of
+    those volumes, for one replica."""
 
     before: int
     volumes: int
     warnings: list[str]
+    stored_bytes: int = 0
 
 
 @method(0x0C20)

@@ -120,8 +120,7 @@ class ChunkserverAdministration:
             raise TideError(
                 Code.IN_USE,
                 f"{name} may have the last replica of {len(files):,} files ({shown}): start"
-                " it, or give its disks to another chunkserver with `tidefs disk adopt`. Only if"
-                " the disks are lost too, add --accept-loss",
+                " it, or give its disks to another chunkserver with `tidefs disk adopt`",
             )
 
 

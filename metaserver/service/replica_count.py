@@ -65,7 +65,9 @@ async def set_replica_count(leader: Leader, request: SetReplicaCount) -> Answer:
     warnings = list(_warnings(leader, request.replicas))
     if not request.check_only:
         await leader.driver.perform(entry)
-    return Answer(ReplicaCountSet(before, len(followers(state)), warnings))
+    volumes = followers(state)
+    stored_bytes = sum(volume.stored_bytes for volume in volumes)
+    return Answer(ReplicaCountSet(before, len(volumes), warnings, stored_bytes))
 
 
 def _check_possible(leader: Leader, replicas: int) -> None:

@@ -43,6 +43,7 @@ from ...fs.messages.prefetch import GetLayouts, ReadTree
 from ...fs.messages.quotas import ListQuotas
 from ...fs.messages.replica_count import SetReplicaCount
 from ...fs.messages.snapshots import CreateSnapshot
+from ...fs.messages.volume_losses import PreviewRemoval, PreviewSettings
 from ...fs.messages.volumes import Volumes
 from ...fs.rpc.peer import Incoming, Peer
 from ...fs.snapshot_inodes import TRASH_NAMES, is_in_trash
@@ -70,6 +71,7 @@ from .session_requests import SessionRequests, WriteLeaseRequests
 from .silent_sessions import SilentRequests
 from .snapshot_owners import SnapshotOwners
 from .validation import validate
+from .volume_losses import preview_removal, preview_settings
 from .watchers import Watchers
 
 _WRITES = (meta.Create, meta.Commit, meta.Publish, meta.Punch, meta.ShareData, meta.SetAttributes)
@@ -405,6 +407,8 @@ def _volume_handlers(
     return {
         meta.GetSpace: lambda request, caller: answer_space(leader, request),
         ListQuotas: lambda request, caller: Answer(list_quotas(state.tables, request)),
+        PreviewRemoval: lambda request, caller: preview_removal(leader, request),
+        PreviewSettings: lambda request, caller: preview_settings(leader, request),
         own_snapshots.ListOwnSnapshots: lambda request, caller: owners.list_snapshots(request),
         own_snapshots.ListSchedules: lambda request, caller: owners.list_schedules(request),
         OpenFeed: lambda request, caller: watchers.open(request, caller.peer),

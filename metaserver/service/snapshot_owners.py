@@ -115,13 +115,26 @@ class SnapshotOwners:
             change = SetSchedule(directory, schedule.hourly, schedule.daily)
             self._state.precheck(change)
             deleted = self._scheduler.deletes(schedule)
+            anyway = set(self._scheduler.deletes(schedule_of(self._state, directory)))
+            if not request.may_delete and (lost := set(deleted) - anyway):
+                return Answer(self._withheld(directory, lost))
             await self._driver.perform(change)
         ended = self._scheduler.schedule_changed(directory)
         is_scheduled = bool(schedule.hourly or schedule.daily)
         with trio.move_on_after(FIRST_RUN_TIMEOUT_S if is_scheduled else 0):
             await ended.wait()
         is_pending = is_scheduled and not ended.is_set()
-        return Answer(ScheduleSet(self._scheduler.state_of(directory), deleted, is_pending))
+        return Answer(ScheduleSet(self._scheduler.state_of(directory), len(deleted), is_pending))
+
+    def _withheld(self, directory: int, lost: set[bytes]) -> ScheduleSet:
+        history = self._state.tables.history
+        held_bytes = sum(
+            history.space.of(epoch)
+            for epoch in history.list.of_directory(directory)
+            if history.list.at(epoch).name in lost
+        )
+        present = self._scheduler.state_of(directory)
+        return ScheduleSet(present, len(lost), False, is_withheld=True, held_bytes=held_bytes)
 
     def list_snapshots(self, request: ListOwnSnapshots) -> Answer:
         """Answer a ``ListOwnSnapshots``."""

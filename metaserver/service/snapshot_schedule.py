@@ -106,10 +106,10 @@ class SnapshotScheduler:
         self._wake.set()
         return self._changed.setdefault(directory, trio.Event())
 
-    def deletes(self, schedule: Schedule) -> int:
-        """How many snapshots a run of this schedule would delete now."""
+    def deletes(self, schedule: Schedule) -> list[bytes]:
+        """The snapshots that a run of this schedule would delete now."""
         names = scheduled_names(self._state, schedule.directory)
-        return len(due(schedule, names, self._clock.wall_ns()).removed)
+        return due(schedule, names, self._clock.wall_ns()).removed
 
     async def run(self) -> None:
         """Run all schedules periodically, until cancelled."""

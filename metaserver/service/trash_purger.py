@@ -263,7 +263,7 @@ async def largest_share(tables: Tables, oldest: PurgeHour, *, by_count: bool) ->
     files = []
     shares = Counter[int]()
     examined = 0
-    names = islice(_walk(tables.trash.tree, oldest.volume), EXAMINED_MAX)
+    names = islice(walk_trash(tables.trash.tree, oldest.volume), EXAMINED_MAX)
     for examined, (hour, directory, entry) in enumerate(names, 1):
         inode = None if entry.is_directory else tables.inodes.get(entry.target)
         if inode is not None and tables.inodes.is_trashed(inode.number):
@@ -284,7 +284,7 @@ async def largest_share(tables: Tables, oldest: PurgeHour, *, by_count: bool) ->
     return Choice(purges, [file.inode for file in own])
 
 
-def _walk(tree: TrashTree, volume: int) -> Iterator[tuple[int, int, TrashEntry]]:
+def walk_trash(tree: TrashTree, volume: int) -> Iterator[tuple[int, int, TrashEntry]]:
     """Each (hour, directory, entry), the oldest hour first. The tree may change meanwhile."""
     pending = [(hour.number, 0) for hour in tree.hours(volume)][::-1]
     while pending:

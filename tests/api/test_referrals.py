@@ -131,7 +131,7 @@ def test_each_call_acts_in_the_member_cluster(fs, direct):
     assert failed(fs.rmtree, "far") == "EBUSY", "as for any volume"
     assert direct.listdir() == []
     assert fs.read_bytes(f"{snapshot.path}/a/file") == LARGE
-    fs.remove_snapshot("far", "one")
+    fs.remove_snapshot("far", "one", yes=True)
     assert fs.snapshots("far") == []
 
 

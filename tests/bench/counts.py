@@ -82,9 +82,10 @@ class Workloads:
             )
             with new_mount("/@counts") as mount:
                 yield from self._passes(mount, _read, "", "", "read-snapshot")
-            self._prepare(
-                lambda top: self._site.cluster.call("snapshot", "remove", top.parent, "counts")
-            )
+            remove = ["snapshot", "remove"]
+            if "--yes" in self._site.cluster.call(*remove, "--help").stdout:  # not in every build
+                remove.append("--yes")
+            self._prepare(lambda top: self._site.cluster.call(*remove, top.parent, "counts"))
         if wanted & {*GITS}:
             self._prepare(self._add_repository)
             with new_mount() as mount:

@@ -148,8 +148,10 @@ def many_files(cluster, files):
         shutil.rmtree(top)
         create(top, 1, synced=True)
     with row(cluster, f"{files:,} files: purge", files):
-        tidefs.admin.remove_snapshot(cluster.directory, "/", "all")
-        subprocess.run([*TIDEFS, "trash", "empty", top.parent], stdout=subprocess.PIPE, check=True)
+        tidefs.admin.remove_snapshot(cluster.directory, "/", "all", yes=True)
+        subprocess.run(
+            [*TIDEFS, "trash", "empty", "--yes", top.parent], stdout=subprocess.PIPE, check=True
+        )
         wait_until_idle(processes(cluster.directory)["metaserver"])
 
 

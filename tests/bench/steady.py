@@ -217,7 +217,7 @@ def work(cluster: LiveCluster, points: list[Path]) -> Iterator[None]:
                 for path in (points[0] / volume / ".snapshots" / snapshots[-1][1]).glob("coda/*"):
                     path.read_bytes()
                 if len(snapshots) > SNAPSHOTS:
-                    tidefs.admin.remove_snapshot(cluster.directory, *snapshots.pop(0))
+                    tidefs.admin.remove_snapshot(cluster.directory, *snapshots.pop(0), yes=True)
             yield
         cluster.umount(visitor)
 

@@ -80,7 +80,7 @@ def members(options: argparse.Namespace) -> None:
             _wait(STEP_S, load)
             leader = str(_leader(cluster)["name"])
             others = [name for name in _names_of(cluster) if name != leader]
-            _administer(cluster, "remove", leader, others[0])
+            _administer(cluster, "remove", leader, others[0], "--yes")
             _wait(STEP_S, load)
             _administer(cluster, "transfer")
             _wait(STEP_S, load)

@@ -122,7 +122,11 @@ def test_the_disk_of_a_lost_chunkserver_is_adopted(make_cluster, stage):
     with tidefs.connect(source) as fs:
         assert fs.read_bytes("file") == DATA
     os.kill(cluster.pids()["chunk-2"], signal.SIGKILL)
-    cluster.call("chunkserver", "remove", source, "chunk-2", "--accept-loss")
+    remove = "chunkserver", "remove", source, "chunk-2"
+    assert "add --accept-loss" in cluster.call(*remove, "--yes", check=False).stderr
+    refused = cluster.call(*remove, "--accept-loss", check=False)
+    assert (refused.returncode, "last replica of 1 file" in refused.stderr) == (Exit.USAGE, True)
+    cluster.call(*remove, "--accept-loss", "--yes")
     wait_until(lambda: "CHUNKS_LOST" in checks(cluster))
 
 

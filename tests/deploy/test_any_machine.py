@@ -233,7 +233,7 @@ def test_lost_disks_are_replaced_until_no_original_member_is_left(hosts, first, 
 def test_a_group_shrinks_grows_again_and_retires_its_first_machine(hosts, first, wait_until):
     alpha, beta, gamma, delta, _ = hosts
     grow(alpha, beta, gamma)
-    said = beta.run("cluster remove DIR alpha gamma:meta-1").stdout
+    said = beta.run("cluster remove DIR alpha gamma:meta-1 --yes").stdout
     assert "`tidefs cluster remove DIR meta-1` on alpha" in said
     alpha.run("cluster remove DIR meta-1")
     waiting = [waiting_at(host.run("cluster prepare DIR").stdout) for host in (alpha, gamma)]
@@ -335,7 +335,7 @@ def test_servers_are_added_and_replaced_after_the_authority_was_replaced(hosts, 
     beta.run("up DIR", check=False)
     beta.run("cluster replace DIR meta-1")
 
-    beta.run("cluster remove DIR alpha gamma:meta-1")
+    beta.run("cluster remove DIR alpha gamma:meta-1 --yes")
     waiting = []
     for host in (alpha, gamma):
         host.run("cluster remove DIR meta-1")

@@ -40,7 +40,7 @@ def test_later_changes_do_not_reach_the_restored_files(make_cluster, stage):
     then = tree(point)
     for _ in range(1_000):
         change(chance, point / str(chance.randrange(150)))
-    call("trash", "empty", point)
+    call("trash", "empty", point, "--yes")
     assert "for the backup" in call("status", cluster.directory, check=False).stdout
     call("umount", point)
     call("fsck", cluster.directory)  # it waits for the garbage collection
@@ -56,7 +56,7 @@ def test_fsck_blames_no_file_that_was_only_copied_after_the_backup(make_cluster,
     for name in ("intact", "rewritten"):
         (point / name).write_bytes(b"x" * 100_000)
     call("backup", "create", cluster.directory, backup)
-    call("backup", "release", cluster.directory)
+    call("backup", "release", cluster.directory, "--yes")
     with (point / "rewritten").open("r+b") as file:
         file.write(b"y")
     call("umount", point)

@@ -284,7 +284,7 @@ def test_volumes_come_and_go_during_a_run(cluster, old, stage):
     old.move_volume("home", "/replaced/home")
     with paused(cluster, then=f"cp -a . {stage}/{{part}}") as (run, _):
         for name in ("gone", "replaced"):
-            old.remove_volume(name, force=True)
+            old.remove_volume(name, force=True, yes=True)
         old.create_volume("replaced")
         said = run.communicate()[1]
     assert run.returncode == 0, said

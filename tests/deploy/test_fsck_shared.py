@@ -26,7 +26,7 @@ def clone(cluster, *paths):
         library.create_snapshot("/", "first")
         for path in paths:
             fs.copy("/.snapshots/first/source", path)
-        library.remove_snapshot("/", "first")
+        library.remove_snapshot("/", "first", yes=True)
 
 
 def remove_all(paths):
@@ -56,7 +56,7 @@ def diverge(paths):
 def test_each_file_is_named_and_the_remedy_ends_the_finding(make_cluster, harm, reason):
     cluster = make_cluster(chunkservers=2, replicas=2, garbage_grace="1s")
     with tidefs.connect(cluster.directory) as fs, admin.connect(cluster.directory) as library:
-        library.set_trash_retention("root", 0)
+        library.set_trash_retention("root", 0, yes=True)
         fs.mkdir("/d")
         fs.put("/source", DATA)
         clone(cluster, "/rewritten", "/restored", "/deleted", "/d/old")
@@ -84,7 +84,7 @@ def test_each_file_is_named_and_the_remedy_ends_the_finding(make_cluster, harm, 
             file.write(DATA)
         fs.put("/restored", DATA)
         fs.remove("/deleted")
-        library.remove_snapshot("/d", "s")
+        library.remove_snapshot("/d", "s", yes=True)
         assert fs.read_bytes("/rewritten") == fs.read_bytes("/restored") == DATA
     wait_until(lambda: fsck(cluster, "--read")[0] == Exit.OK)
 
@@ -94,7 +94,7 @@ def test_each_file_of_a_rewritten_base_is_named(make_cluster, stage):
     with tidefs.connect(cluster.directory) as fs:
         fs.put("/source", DATA)
     call("backup", "create", cluster.directory, stage / "backup")
-    call("backup", "release", cluster.directory)
+    call("backup", "release", cluster.directory, "--yes")
     restart(cluster)  # the next write gets a version that the backup does not know
     with tidefs.connect(cluster.directory) as fs, fs.open("/source", "r+b") as file:
         file.write(b"newer")

@@ -183,7 +183,10 @@ def test_members_are_added_and_removed(group, members, leader, tidefs_command, w
     second = "meta-5" if first != "meta-5" else "meta-4"
     refused = tidefs_command("cluster", "remove", group.directory, first, check=False)
     assert refused.returncode == Exit.USAGE
-    done = tidefs_command("cluster", "remove", group.directory, first, second)
+    refused = tidefs_command("cluster", "remove", group.directory, first, second, check=False)
+    assert (refused.returncode, "instead of 5" in refused.stderr) == (Exit.USAGE, True)
+    assert len(group.pids("metaserver")) == 5
+    done = tidefs_command("cluster", "remove", group.directory, first, second, "--yes")
     assert f"{first} is no longer a member" in done.stdout
     left = sorted({*METAS, "meta-4", "meta-5"} - {first, second})
     assert sorted(group.pids("metaserver")) == left
@@ -221,7 +224,7 @@ def test_a_group_of_one_grows_to_three(make_cluster, tidefs_command, wait_until)
     wait_until(lambda: agree(cluster, tidefs_command))
     kill_and_wait(cluster.pids()["meta-1"])
     assert "started meta-1\n" in cluster.up().stdout
-    tidefs_command("cluster", "remove", cluster.directory, "meta-1", "meta-3")
+    tidefs_command("cluster", "remove", cluster.directory, "meta-1", "meta-3", "--yes")
     assert list(cluster.pids("metaserver")) == ["meta-2"]
     refused = tidefs_command("cluster", "replace", cluster.directory, "meta-2", check=False)
     assert refused.returncode == Exit.USAGE
@@ -284,7 +287,7 @@ def test_member_changes_under_load_cause_no_application_errors(
         wipe(group, "meta-2")
         tidefs_command("cluster", "replace", group.directory, "meta-2")
         tidefs_command("cluster", "add", group.directory)
-        tidefs_command("cluster", "remove", group.directory, "meta-1", "meta-3")
+        tidefs_command("cluster", "remove", group.directory, "meta-1", "meta-3", "--yes")
         tidefs_command("cluster", "transfer", group.directory)
         after = load.rounds
         wait_until(lambda: load.rounds > after + 5 or load.errors)

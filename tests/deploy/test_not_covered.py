@@ -229,7 +229,7 @@ def test_a_volume_of_the_target_needs_the_path_of_its_referral(home, make_cluste
     admin.create_volume(home.directory, f"{name}-stays")
     admin.create_volume(home.directory, name)
     call(*rounds, "--volume", name)
-    call("volume", "remove", home.directory, name, "--force")
+    call("volume", "remove", home.directory, name, "--force", "--yes")
     wait_until(lambda: all(one.name != name for one in admin.list_volumes(home.directory)))
     admin.create_volume(copy.directory, "own", path=path)
     link(home, name, copy, "--member-volume", "own", create=False)
@@ -334,7 +334,7 @@ def test_du_and_the_trash_work_below_a_referral(point):
     found = json.loads(call("du", top, "--depth", "1", "--json").stdout)
     assert found["not_covered"][0]["path"] == str(linked)
     (linked / "file").unlink()
-    call("trash", "empty", top)
+    call("trash", "empty", top, "--yes")
     call("trash", "restore", linked / "file")
     assert (linked / "file").read_bytes() == b"there"
 

@@ -112,7 +112,7 @@ def test_a_restore_keeps_chunks_reports_losses_and_invalidates_caches(make_clust
     refused(Exit.BUSY, "is alive", "backup", "restore", file, stage / "new", "--yes")
     assert not (stage / "new").exists()
 
-    call("backup", "release", directory)
+    call("backup", "release", directory, "--yes")
     saved = chunk_files(directory)
     write(other / "newer", data)
     newer = chunk_files(directory) - saved
@@ -215,8 +215,8 @@ def test_fsck_says_where_a_lost_chunk_is_held_and_waits_for_chunkservers(make_cl
     (point / "d/file").unlink()
     (finding,) = json.loads(call("fsck", directory, "--json", check=False).stdout)["findings"]
     assert finding["remedy"].endswith(": /d/.snapshots/daily/file")
-    call("trash", "empty", point / "d")
-    call("snapshot", "remove", point / "d", "daily")
+    call("trash", "empty", point / "d", "--yes")
+    call("snapshot", "remove", point / "d", "daily", "--yes")
     call("backup", "create", directory, file)
     wait_until(lambda: not says("CHUNKS_LOST", "status", directory))
 
@@ -227,7 +227,7 @@ def test_a_replica_that_missed_the_lost_writes_is_replaced(make_cluster, stage):
     directory, file, point = cluster.directory, stage / "backup", cluster.mount()
     write(point / "file", b"a" * CHUNKED)
     call("backup", "create", directory, file)
-    call("backup", "release", directory)
+    call("backup", "release", directory, "--yes")
     kill(cluster, "chunk-1")
     write(point / "file", b"b" * CHUNKED, "r+b")
     cluster.umount(point)

@@ -356,7 +356,7 @@ def test_a_server_beside_a_removed_metaserver_follows_a_replacement(stage):
     call("up", beta)  # the chunkserver queries the metaserver in its own directory
     wait_until(lambda: says(": healthy", "status", alpha))
     members = [open_cluster(one).file.of("metaserver")[0] for one in (beta, gamma)]
-    call("cluster", "remove", alpha, *(f"{one.server:016x}" for one in members))
+    call("cluster", "remove", alpha, *(f"{one.server:016x}" for one in members), "--yes")
     done = call("access", "replace-authority", alpha, "--yes", "--force")
     assert not re.search("chunkserver.* missed", done.stdout), done.stdout
     assert "beta loses its metaserver" in done.stdout

@@ -56,7 +56,7 @@ def test_commands_change_the_servers_under_a_supervisor(embedded, service):
     embedded.call("access", "enable", directory, "--address", "127.0.0.1")
     embedded.call("chunkserver", "drain", directory, "chunk-1")
     embedded.call("chunkserver", "remove", directory, "chunk-1")
-    embedded.call("cluster", "remove", directory, "meta-1", "meta-3")
+    embedded.call("cluster", "remove", directory, "meta-1", "meta-3", "--yes")
     embedded.healthy()
     assert set(running(embedded)) == {"meta-2", "chunk-2"}
     assert supervisor_of(directory).failures == {}

@@ -128,7 +128,7 @@ def changes(site):
 def trash_list_and_empty(site):
     site.delete()
     assert len(site.call("trash", "list", site.top).stdout.splitlines()) > DEPTH
-    site.call("trash", "empty", site.top)
+    site.call("trash", "empty", site.top, "--yes")
     assert not admin.list_trash(site.source, site.path).entries
 
 
@@ -193,7 +193,7 @@ def quota_and_fsck(site):
 
 
 def volume_remove(site):
-    admin.remove_volume(site.source, site.volume, force=True)
+    admin.remove_volume(site.source, site.volume, force=True, yes=True)
     wait_until(lambda: site.volume not in {one.name for one in admin.list_volumes(site.source)})
 
 
@@ -283,4 +283,4 @@ def test_command(standing, point, tmp_path, command):
     finally:
         subprocess.run(["rm", "-rf", *tmp_path.iterdir()], check=True)  # pytest's would recurse
         if command is not volume_remove:
-            admin.remove_volume(site.source, site.volume, force=True)
+            admin.remove_volume(site.source, site.volume, force=True, yes=True)

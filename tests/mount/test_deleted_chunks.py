@@ -24,7 +24,7 @@ def open_chunk_files(pid):
 
 def test_a_reader_closes_the_chunk_files_of_a_deleted_file(make_cluster, wait_until):
     cluster = make_cluster()
-    cluster.call("volume", "set", cluster.directory, "root", "--trash", "none")
+    cluster.call("volume", "set", cluster.directory, "root", "--trash", "none", "--yes")
     writer, reader = cluster.mount("writer"), cluster.mount("reader")
     pid = status_of(mount_at(str(reader))).pid
     (writer / "file").write_bytes(random.Random(1).randbytes(SIZE))

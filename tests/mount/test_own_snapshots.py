@@ -102,7 +102,7 @@ def check_all_commands(home):
     assert "none" in succeeds(USER, "keep", home)
     names = [one["name"] for one in json.loads(succeeds(USER, "list", home, "--json"))["snapshots"]]
     assert {name[:5] for name in names} == {"first", "befor", "hourl", "daily"}
-    succeeds(USER, "remove", home, *names)
+    succeeds(USER, "remove", home, *names, "--yes")
     assert "has no snapshots" in succeeds(USER, "list", home)
     assert os.listxattr(home) == []
 
@@ -172,7 +172,7 @@ def test_a_restore_reports_newer_directories_that_have_snapshots(make_cluster):
     assert f"{inner[0]} (inner), {inner[1]} (inner). Nothing was changed: move" in said
     assert (look(work), os.listdir(work / ".snapshots")) == (changed, ["first"])
     inner[0].rename(work.parent / "moved")
-    cluster.call("snapshot", "remove", inner[1], "inner")
+    cluster.call("snapshot", "remove", inner[1], "inner", "--yes")
     cluster.call("snapshot", "restore", work, "first")
     assert look(work) == seen
 

@@ -70,7 +70,7 @@ def test_the_retained_copy_is_read_reopened_and_removed(top):
     call("volume", "reopen", home.directory, name, "--writable")
     with tidefs.connect(home.directory, volume=name) as fs:
         assert fs.read_bytes("/plan") == content("projects/plan")
-    call("volume", "remove", home.directory, name, "--force")
+    call("volume", "remove", home.directory, name, "--force", "--yes")
     assert name not in states(home)
 
 

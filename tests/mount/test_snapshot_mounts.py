@@ -131,7 +131,7 @@ def test_cached_files_of_a_removed_snapshot_cannot_be_opened(cluster, work):
     for _ in range(2):
         identities(point)
         assert (point / "sub" / "small").read_text() == "small"
-    cluster.call("snapshot", "remove", work, "monday")
+    cluster.call("snapshot", "remove", work, "monday", "--yes")
     assert errno_of(os.open, point / "sub" / "small", os.O_RDONLY) == errno.ESTALE
     assert errno_of(os.listdir, point / "sub") == errno.ESTALE
     assert errno_of(os.listdir, point) == errno.ESTALE
@@ -177,7 +177,7 @@ def test_after_the_removal_of_the_snapshot_reads_fail_and_the_unmount_succeeds(c
     point = cluster.mount("backup", "--snapshot", "/work@monday")
     directory = os.open(point / "sub", os.O_RDONLY)
     with (point / "large").open("rb", buffering=0) as file:
-        cluster.call("snapshot", "remove", work, "monday")
+        cluster.call("snapshot", "remove", work, "monday", "--yes")
         cluster.call("snapshot", "create", work, "monday")
         assert errno_of(file.read, 1) == errno.ESTALE
     assert errno_of(os.listdir, directory) == errno.ESTALE

@@ -68,7 +68,7 @@ def test_a_snapshot_is_unchanged_on_each_mount_and_is_restored(make_cluster, sna
         shutil.rmtree(path) if path.is_dir() else path.unlink()
     with pytest.raises(OSError, match="not empty"):
         directory.rmdir()  # its snapshots would be lost
-    snapshot("remove", directory, *names)
+    snapshot("remove", directory, *names, "--yes")
     assert not (directory / ".snapshots").exists()
     directory.rmdir()
 
@@ -199,7 +199,7 @@ def test_a_volume_below_a_snapshot_can_be_removed(make_cluster, snapshot, wait_u
     point = cluster.mount()
     (point / "team" / "file").write_bytes(b"x" * MIB)
     snapshot("create", point, "first")
-    cluster.call("volume", "remove", cluster.directory, "team", "--force")
+    cluster.call("volume", "remove", cluster.directory, "team", "--force", "--yes")
     wait_until(lambda: "team" not in cluster.call("volume", "list", cluster.directory).stdout)
     cluster.call("fsck", cluster.directory)
 
@@ -208,7 +208,7 @@ def test_a_snapshot_retains_only_its_own_files_and_status_shows_them(
     make_cluster, snapshot, wait_until
 ):
     cluster = make_cluster()
-    cluster.call("volume", "set", cluster.directory, "root", "--trash", "none")
+    cluster.call("volume", "set", cluster.directory, "root", "--trash", "none", "--yes")
     point = cluster.mount()
     for name, size in ("inside", 2 * MIB), ("beside", 3 * MIB):
         (point / name).mkdir()

@@ -143,7 +143,7 @@ class RealSystem:
         await self.command(mount, "snapshot create", path, name)
 
     async def remove_snapshot(self, mount, path, name):
-        await self.command(mount, "snapshot remove", path, name)
+        await self.command(mount, "snapshot remove --yes", path, name)
 
     async def command(self, mount, words, path, *arguments):
         return call(*words.split(), self._points[mount].joinpath(*path), *arguments).stdout

@@ -119,7 +119,9 @@ def test_full_chunkservers_get_the_space_of_the_trash(embedded):
 def test_the_trash_can_be_disabled(make_cluster, tidefs_command):
     cluster = make_cluster()
     point = cluster.mount()
-    said = tidefs_command("volume", "set", cluster.directory, "root", "--trash", "none").stdout
+    said = tidefs_command(
+        "volume", "set", cluster.directory, "root", "--trash", "none", "--yes"
+    ).stdout
     assert "keeps deleted files no more" in said
     (point / "file").write_text("file")
     (point / "file").unlink()
@@ -195,7 +197,7 @@ def test_restore_replaces_nothing_and_empty_purges(standing):
     call("trash", "restore", here / "taken", "--to", here / "earlier")
     assert (here / "earlier").read_text() == "old"
     (here / "earlier").unlink()
-    assert "purged 1 name" in call("trash", "empty", here).stdout
+    assert "purged 1 name" in call("trash", "empty", here, "--yes").stdout
     assert "nothing to restore" in call("trash", "restore", here, check=False).stderr
 
 

@@ -151,7 +151,7 @@ def test_the_volume_command(make_cluster, volume, wait_until):
         assert (done.returncode, words in done.stderr) == (code, True), done.stderr
         assert "Traceback" not in done.stderr
 
-    volume("remove", cluster, "team", "--force")
+    volume("remove", cluster, "team", "--force", "--yes")
     wait_until(lambda: "team" not in volume("list", cluster).stdout)
     assert used(volume, cluster, "inner")["path"] == "", "it was only mounted there"
     cluster.down()

@@ -503,7 +503,7 @@ class Workload:
     async def _trash_empty(self) -> None:
         path = self._pick(self.model.trash).path
         path = path[: self._random.randint(len(volume_of(path)) + 1, len(path))]
-        await self._command("trash empty", path)
+        await self._command("trash empty --yes", path)
         for deletion in self.model.deleted_within(path):
             self.model.purge(deletion)
 

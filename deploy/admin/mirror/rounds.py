@@ -5,11 +5,12 @@ from typing import NamedTuple
 
 import trio
 
+from ....fs.consent import require_consent
 from ....fs.coverage import omissions
 from ....fs.errors import TideError
 from ....fs.messages.roles import SetRole
 from ....fs.messages.volumes import MountVolume, Role, Volume, VolumeState
-from ...terminal.console import echo, shell_word
+from ...terminal.console import count, echo, shell_word
 from ...terminal.exits import Exit, Failure, failure_of
 from ..recovery.volume_settings import ClusterSettings
 from ..snapshots.requests import some
@@ -35,6 +36,7 @@ class RunOptions(NamedTuple):
     bytes_per_s: int = 0
     overwrite: bool = False
     allows_unsecured: bool = False
+    yes: bool = False
 
 
 async def run(source: str, target: str, options: RunOptions) -> None:
@@ -84,6 +86,8 @@ class _Round:
         intent = self._intent
         await self._check_names()
         intent.choose(options.names, options.excluded)
+        if 0 < options.keep < intent.keep:
+            require_consent(await self._losses_of_keep(), yes=options.yes)
         intent.keep = options.keep or intent.keep
         intent.every_ms = options.every_ms or intent.every_ms
         intent.allows_unsecured |= options.allows_unsecured
@@ -129,8 +133,8 @@ class _Round:
     async def run(self) -> None:
         """The caller holds the lock of the target."""
         admitted, settings = await self.admit()
-        count = len(admitted) + len(self.failed)
-        self._intent.is_promoted &= not count
+        total = len(admitted) + len(self.failed)
+        self._intent.is_promoted &= not total
         await record_intent(self._target, self._intent)
         await self._name_omissions(settings, [volume for volume, _ in admitted])
         # The command can be killed at any moment. So the health is published before each step
@@ -154,7 +158,7 @@ class _Round:
                 await mirror.clean_up(plan)
                 done = f"{plan.round.target.name} is complete: {mirror.meter}"
                 echo(f"volume {mirror.volume.name}: {done}")
-        await self._finish(count)
+        await self._finish(total)
 
     async def _prepare(
         self, admitted: list[tuple[Volume, MirrorState]]
@@ -173,7 +177,7 @@ class _Round:
                 prepared.append((mirror, volume, name))
         return prepared
 
-    async def _finish(self, count: int) -> None:
+    async def _finish(self, total: int) -> None:
         """A volume may have moved, or been created, during a long round."""
         before = self._intent.volumes
         await observe(self._source, self._intent)
@@ -192,7 +196,7 @@ class _Round:
                 echo(line)
         if self.failed:
             raise Failure(
-                Exit.PARTIAL if len(self.failed) < count else Exit.FAILURE,
+                Exit.PARTIAL if len(self.failed) < total else Exit.FAILURE,
                 "these volumes have failed, and stay at their last complete round:"
                 f" {some([*self.failed])}",
             )
@@ -201,6 +205,19 @@ class _Round:
             raise Failure(
                 Exit.PARTIAL, f"a promotion would not fully serve these volumes: {listed}"
             )
+
+    async def _losses_of_keep(self) -> list[str]:
+        """The snapshots that the next round of each volume deletes only because of --keep."""
+        lines = []
+        for mirror in await mirrors_in(self._target):
+            state = mirror.state
+            lost = min(len(state.rounds) + 1, self._intent.keep) - self._options.keep
+            if lost > 0 and state.origin.cluster == self._intent.cluster:
+                lines.append(
+                    f"This deletes the snapshots of {count(lost, 'older round')} of volume"
+                    f" {mirror.volume.name} in {self._target.site.name}."
+                )
+        return lines
 
     async def _check_names(self) -> None:
         source = self._source

@@ -12,6 +12,7 @@ from typing import NamedTuple
 import trio
 
 from ....fs import local_paths
+from ....fs.consent import require_consent
 from ....fs.errors import Code, TideError
 from ....fs.messages.meta import GetStatus
 from ....fs.messages.recovery import ReadBackup, RecordBackup, ReleaseBackup
@@ -142,12 +143,17 @@ def create(target: Target, path: Path) -> Backup:
         partial.unlink(missing_ok=True)
 
 
-def release(target: Target) -> str:
+def release(target: Target, *, yes: bool) -> str:
     """End all pins, and return the size of the data that they retained."""
 
     async def work(client: RpcClient) -> str:
         leader = LeaderClient(target.observer(client))
         pinned_bytes = (await leader.call(GetStatus())).backup_bytes
+        loss = (
+            f"This deletes {format_size(pinned_bytes)} of data that only metadata backups hold. A"
+            " restore of them then loses the files with that data."
+        )
+        require_consent([loss] if pinned_bytes else [], yes=yes)
         await leader.call(ReleaseBackup())
         return format_size(pinned_bytes)
 

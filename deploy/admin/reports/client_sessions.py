@@ -6,8 +6,10 @@ import msgspec
 import trio
 
 from ....fs.errors import Code
+from ....fs.escapes import on_one_line
 from ....fs.messages import clients
 from ....fs.messages.clients import CLIENTS_LISTED_MAX, EvictClient, ListClients, ListFileClients
+from ...terminal.console import count
 from ...terminal.exits import Exit, Failure
 from ..leader.batching import RequestSender
 from ..results import ClientSession, FileClient
@@ -78,6 +80,17 @@ def _address_forms(address: str) -> set[str]:
     """An address with and without its port."""
     bare = address.removeprefix("tcp:")
     return {address, bare, bare.rpartition(":")[0].strip("[]")}
+
+
+async def losses_of_eviction(leader: RequestSender, sessions: Sequence[int]) -> list[str]:
+    """What the eviction of these sessions costs their clients."""
+    lines = [
+        f"This ends session {session.session} of {on_one_line(session.host)} (pid {session.pid}),"
+        f" which has {count(session.locks, 'lock')} and {count(session.open_files, 'open file')}."
+        for session in await list_sessions(leader)
+        if session.session in sessions
+    ]
+    return [*lines, LOSS] if lines else []
 
 
 async def evict_sessions(

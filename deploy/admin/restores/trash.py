@@ -13,7 +13,9 @@ from ....fs import local_paths, long_paths
 from ....fs.codec import decode
 from ....fs.errors import TideError
 from ....fs.messages.trash import INDEX_XATTR, IndexEntry, TrashIndex
+from ....fs.process.quantities import format_size
 from ....fs.snapshot_inodes import TRASH_ALIAS, TRASH_NAME
+from ...terminal import console
 from ...terminal.exits import Failure
 from ..mounts.call import is_in_tidefs
 from ..results import TrashEntry, TrashListing
@@ -97,6 +99,14 @@ def search(
         except PermissionError:
             found.denied.append(item.path)
     return found
+
+
+def losses_of_purge(found: FoundDeletions) -> list[str]:
+    """What ``purge`` would destroy."""
+    names = sum(item.entry.is_deleted for item in found.items)
+    size = format_size(sum(entry.size_bytes for entry in listing(MOUNT, found).entries))
+    loss = f"This purges {console.count(names, 'deleted name')} ({size}) from the trash."
+    return [loss] if names else []
 
 
 def purge(found: FoundDeletions, progress: Callable[[int], None]) -> tuple[int, int]:

@@ -11,6 +11,7 @@ from functools import partial
 
 import msgspec
 
+from ....fs.consent import require_consent
 from ....fs.errors import Code, TideError
 from ....fs.ids import ServerId, server_name
 from ....fs.labels import check_labels, value_of
@@ -232,11 +233,27 @@ def undo_drain(target: Target, selectors: Sequence[str]) -> list[str]:
     return [f"{name_of(target, server)} is used again" for server in servers]
 
 
-def remove(target: Target, selectors: Sequence[str], *, accept_loss: bool = False) -> list[str]:
+def _check_loss(target: Target, servers: list[int], *, accept_loss: bool, yes: bool) -> None:
+    """Refuse to forget the last replica of a chunk, unless that is both requested and confirmed."""
+    call_leader(target, ForgetChunkservers(servers, check_only=True, accept_loss=True))
+    try:
+        call_leader(target, ForgetChunkservers(servers, check_only=True))
+    except TideError as error:
+        if error.code is not Code.IN_USE:
+            raise
+        if not accept_loss:
+            remedy = "Only if the disks are lost too, add --accept-loss"
+            raise TideError(Code.IN_USE, f"{error.detail}. {remedy}") from None
+        loss = f"{target.with_names(error.detail)}. Without it, that data is lost."
+        require_consent([loss], yes=yes)
+
+
+def remove(target: Target, selectors: Sequence[str], *, accept_loss: bool, yes: bool) -> list[str]:
     """Stop chunkservers that are empty or permanently lost, and remove them from the cluster."""
     servers = find(target, selectors)
     names = [name_of(target, server) for server in servers]
-    call_leader(target, ForgetChunkservers(servers, check_only=True, accept_loss=accept_loss))
+    _check_loss(target, servers, accept_loss=accept_loss, yes=yes)
+    accept_loss = accept_loss and yes  # the leader refuses a loss that arises after the check
     running = {
         chunkserver.server
         for chunkserver in call_leader(target, ListChunkservers()).servers

@@ -1,11 +1,11 @@
 """Listing, adding, draining and removing the disks of chunkservers, through the leader."""
 
 import shlex
-from collections.abc import Callable
 from functools import partial
 
 import msgspec
 
+from ....fs.consent import require_consent
 from ....fs.errors import Code, TideError
 from ....fs.ids import ServerId, server_name
 from ....fs.messages.disks import (
@@ -98,15 +98,15 @@ class DiskCommands:
             return f"{self._name} accepts replicas again"
         return f"{self._name} is not draining"
 
-    def remove(self, confirm: Callable[[str], None]) -> str:
-        """Remove an empty or failed disk. ``confirm`` is called with a description of possible data
-        loss, and may raise to abort."""
+    def remove(self, *, yes: bool) -> str:
+        """Remove an empty or failed disk. The possible loss of a last replica needs ``yes``."""
         try:
             self._change(DiskAction.REMOVE)
         except TideError as error:
             if error.code is not Code.WOULD_BLOCK:
                 raise
-            confirm(error.detail)
+            advice = "Without the disk, that data is lost; repairing the disk preserves it."
+            require_consent([f"{error.detail}. {advice}"], yes=yes)
             self._change(DiskAction.REMOVE, accept_loss=True)
         return f"{self._name} is removed"
 

@@ -13,6 +13,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from ....fs.consent import require_consent
 from ....fs.errors import Code, TideError
 from ....fs.ids import ServerId, server_name
 from ....fs.messages.hello import METASERVER
@@ -265,18 +266,18 @@ def how_to_add(cluster: Cluster, member: Member) -> str:
     )
 
 
-def remove(target: Target, selectors: Sequence[str], timeout_ms: int) -> list[str]:
+def remove(target: Target, selectors: Sequence[str], timeout_ms: int, *, yes: bool) -> list[str]:
     """Remove these metaservers from the group.
 
     Those in the directory of the cluster are stopped, and their directories are kept under another
     name.
     """
     if target.cluster is None:
-        done = [_has_left(target, server) for server in _leave(target, selectors, timeout_ms)]
-        return [*done, _size(target)]
+        leaving = _leave(target, selectors, timeout_ms, yes=yes)
+        return [*(_has_left(target, server) for server in leaving), _size(target)]
     directory = target.cluster.directory
     with locked(directory, echo, MEMBERS_LOCK_FILE):
-        leaving = _leave(target, selectors, timeout_ms)
+        leaving = _leave(target, selectors, timeout_ms, yes=yes)
         elsewhere = [server for server in leaving if server not in target.names()]
         with locked(directory, echo):
             retired = member_slots.remove_members(target.reopen(), leaving, echo)
@@ -371,7 +372,19 @@ def _most_up_to_date(view: GroupView) -> int:
     return max(up, key=lambda server: matches.get(server, 0))
 
 
-def _leave(target: Target, selectors: Sequence[str], timeout_ms: int) -> list[int]:
+def _losses(target: Target, now: Configuration, leaving: Sequence[int]) -> list[str]:
+    voters = [server for server in now.voters if server in leaving]
+    if not voters:
+        return []
+    rest = len(now.voters) - len(voters)
+    return [
+        f"Without {', '.join(map(target.name_of, voters))}, the metadata is on"
+        f" {count(rest, 'metaserver')} instead of {len(now.voters)}; the failure of"
+        f" {count((rest + 1) // 2, 'metaserver')} then stops the cluster."
+    ]
+
+
+def _leave(target: Target, selectors: Sequence[str], timeout_ms: int, *, yes: bool) -> list[int]:
     """Remove members; returns their ids, including those that had left before."""
     view = wait_leader(target)
     now = configuration_of(view)
@@ -383,6 +396,7 @@ def _leave(target: Target, selectors: Sequence[str], timeout_ms: int) -> list[in
     replaced = [old for member in members if member.server in leaving for old in member.replaces]
     if present := current_members(now, [*leaving, *replaced]):
         check_removal(target, view, present, replaced=False)
+        require_consent(_losses(target, now, present), yes=yes)
         change_members(target, [], present, timeout_ms)
     return leaving
 

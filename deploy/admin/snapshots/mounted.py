@@ -196,16 +196,22 @@ def other_volumes(subject: SnapshotDirectory) -> set[int]:
     return shown - {long_paths.call(os.stat, subject.path).st_ino}
 
 
-def keep(subject: SnapshotDirectory, hourly: int | None, daily: int | None) -> ScheduleChange:
+def keep(
+    subject: SnapshotDirectory, hourly: int | None, daily: int | None, *, yes: bool
+) -> ScheduleChange:
     """Change the schedule of a directory; None leaves a number as it is."""
     path = subject.path
     inode = subject.inode
-    return _send(subject, lambda sender: requests.set_schedule(sender, path, inode, hourly, daily))
+    return _send(
+        subject, lambda sender: requests.set_schedule(sender, path, inode, hourly, daily, yes=yes)
+    )
 
 
-def remove(subject: SnapshotDirectory, names: list[str]) -> None:
+def remove(subject: SnapshotDirectory, names: list[str], *, yes: bool) -> None:
     """Remove snapshots. Failure, with their names, if some do not exist."""
-    _send(subject, lambda sender: requests.remove(sender, subject.path, subject.inode, names))
+    _send(
+        subject, lambda sender: requests.remove(sender, subject.path, subject.inode, names, yes=yes)
+    )
 
 
 def check_owner(subject: SnapshotDirectory) -> None:

@@ -8,6 +8,7 @@ import time
 from collections.abc import Sequence
 from typing import TypeVar
 
+from ....fs.consent import ConfirmationRequiredError, require_consent
 from ....fs.errors import Code, TideError
 from ....fs.escapes import on_one_line
 from ....fs.limits import NAME_MAX_BYTES
@@ -24,6 +25,8 @@ from ....fs.messages.snapshots import (
 )
 from ....fs.permissions import SUPERUSER
 from ....fs.ports.randomness import RealRandomness
+from ....fs.process.quantities import format_size
+from ...terminal.console import count
 from ...terminal.exits import Exit, Failure
 from ..leader.batching import RequestSender
 from ..leader.paths import shown
@@ -71,10 +74,19 @@ async def listing(sender: RequestSender, inode: int) -> Listing:
 
 
 async def set_schedule(
-    sender: RequestSender, where: object, inode: int, hourly: int | None, daily: int | None
+    sender: RequestSender,
+    where: object,
+    inode: int,
+    hourly: int | None,
+    daily: int | None,
+    *,
+    yes: bool,
 ) -> ScheduleChange:
     """Change the schedule of a directory; None leaves a number as it is."""
-    reply = await _change(sender, where, SetOwnSchedule(inode, SUPERUSER, hourly, daily))
+    reply = await _change(sender, where, SetOwnSchedule(inode, SUPERUSER, hourly, daily, yes))
+    if reply.is_withheld:
+        older = count(reply.deleted, "older scheduled snapshot")
+        raise ConfirmationRequiredError([_loss(where, older, reply.held_bytes)])
     return ScheduleChange(schedule_of(reply.schedule, str(where)), reply.deleted, reply.is_pending)
 
 
@@ -92,10 +104,26 @@ def stored_names(where: object, existing: Listing, names: Sequence[str]) -> list
     return [by_name[name] for name in names]
 
 
-async def remove(sender: RequestSender, where: object, inode: int, names: Sequence[str]) -> None:
+async def remove(
+    sender: RequestSender, where: object, inode: int, names: Sequence[str], *, yes: bool
+) -> None:
     """Remove snapshots. Failure, with their names, if some do not exist."""
-    for name in stored_names(where, await listing(sender, inode), names):
+    existing = await listing(sender, inode)
+    stored = stored_names(where, existing, names)
+    held_bytes = sum(
+        listed.held_bytes or 0 for listed in existing.snapshots if listed.snapshot.name in stored
+    )
+    which = f"{count(len(stored), 'snapshot')} ({some([*map(shown, stored)])})"
+    require_consent([_loss(where, which, held_bytes)], yes=yes)
+    for name in stored:
         await _change(sender, where, RemoveOwnSnapshot(inode, SUPERUSER, name))
+
+
+def _loss(where: object, snapshots: str, held_bytes: int) -> str:
+    return (
+        f"This deletes {snapshots} of {on_one_line(str(where))}, with {format_size(held_bytes)}"
+        " that no live file or newer snapshot has."
+    )
 
 
 def some(names: list[str]) -> str:

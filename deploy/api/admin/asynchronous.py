@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from ....fs.access.keyring import Keyring, keyring_directory, limits_in
 from ....fs.attributes import Kind
+from ....fs.consent import require_consent
 from ....fs.errors import Code, TideError
 from ....fs.imports import on_demand
 from ....fs.messages.meta import GetAttributes
@@ -103,6 +104,9 @@ class AsyncAdmin:
     For a setting or a limit, None leaves the value unchanged, and 0 or "" removes it. The paths of
     snapshots and of the trash begin at the root of ``volume``, or else at the root that a mount
     shows. No symbolic link is followed.
+
+    An operation that would destroy data or lower redundancy raises ConfirmationRequiredError, and
+    changes nothing, unless it gets ``yes=True``.
     """
 
     def __init__(self, route: AdminConnection) -> None:
@@ -165,13 +169,18 @@ class AsyncAdmin:
         inodes_max: int | None = None,
         replicas: int | None = None,
         mode: str | None = None,
+        yes: bool = False,
     ) -> Volume:
-        """Change the settings of a volume. A quota below the usage deletes nothing."""
+        """Change the settings of a volume. It needs ``yes`` to delete replicas, and for a quota
+        that purges trash. No quota deletes a live file."""
+        check.flag("yes", yes)
         check.text("name", name)
         settings = check.settings(mode, replicas, bytes_max, inodes_max)
         if settings == Settings():
             raise check.bad("nothing to change: give bytes_max, inodes_max, replicas or mode")
         async with self._route.session() as session:
+            if not yes:
+                require_consent(await volumes.losses_of_change(session, name, settings), yes=False)
             return await volumes.change(session, name, settings)
 
     @_operation
@@ -183,15 +192,16 @@ class AsyncAdmin:
             return await volumes.mount(session, name, where)
 
     @_operation
-    async def remove_volume(self, name: str, *, force: bool = False) -> None:
-        """Delete a volume with its snapshots and its trash.
+    async def remove_volume(self, name: str, *, force: bool = False, yes: bool = False) -> None:
+        """Delete a volume. It needs ``yes`` if it has files, snapshots, trash or nested volumes.
 
         OSError(ENOTEMPTY) if it has files, unless ``force`` deletes them in the background.
         """
         check.text("name", name)
         check.flag("force", force)
+        check.flag("yes", yes)
         async with self._route.session() as session:
-            await volumes.remove(session, name, force=force)
+            await volumes.remove(session, name, force=force, yes=yes)
 
     # --- quotas
 
@@ -250,14 +260,16 @@ class AsyncAdmin:
 
     @_operation
     async def remove_snapshot(
-        self, path: PathArgument, name: str, *, volume: str | None = None
+        self, path: PathArgument, name: str, *, volume: str | None = None, yes: bool = False
     ) -> None:
-        """Remove a snapshot of a directory. FileNotFoundError if there is none of this name."""
+        """Remove a snapshot of a directory, which needs ``yes``. FileNotFoundError if there is none
+        of this name."""
+        check.flag("yes", yes)
         path = check.plain_path("path", path)
         check.text("name", name)
         async with self._route.session() as session:
             inode = await directory_at(self._route.target, session, path, volume)
-            await requests.remove(session, path, inode, [name])
+            await requests.remove(session, path, inode, [name], yes=yes)
 
     @_operation
     async def restore_snapshot(
@@ -302,13 +314,15 @@ class AsyncAdmin:
         replace: bool = False,
         volume: str | None = None,
         on_progress: Progress | None = None,
+        yes: bool = False,
     ) -> SnapshotCopy:
         """Copy a snapshot of ``path`` into the existing directory ``to`` of ``to_volume``, which
         gets the attributes of the snapshot's directory last.
 
         OSError(ENOTEMPTY) if that directory has entries, unless ``replace`` overwrites or removes
-        the entries that differ. That also resumes an interrupted copy.
+        the entries that differ, which needs ``yes``. That also resumes an interrupted copy.
         """
+        check.flag("yes", yes)
         directory = Path(check.plain_path("path", path))
         target = Path(check.plain_path("to", to))
         check.text("name", name)
@@ -318,7 +332,7 @@ class AsyncAdmin:
             top = functools.partial(top_of, self._route.target, tree.vfs.core.meta)
             work = SnapshotRestores(tree, await top(to_volume), on_progress, as_user=False)
             source = RestoreSource(await top(volume), directory, name)
-            return await work.copy(source, target, replace=replace)
+            return await work.copy(source, target, replace=replace, yes=yes)
 
     @_operation
     async def clone(
@@ -375,9 +389,12 @@ class AsyncAdmin:
         hourly: int | None = None,
         daily: int | None = None,
         volume: str | None = None,
+        yes: bool = False,
     ) -> ScheduleChange:
         """Create hourly and daily snapshots of a directory, and delete all but the newest
-        ``hourly`` and ``daily``. 0 stops that kind, and retains its snapshots."""
+        ``hourly`` and ``daily``. 0 stops that kind, and retains its snapshots. Numbers that delete
+        snapshots now need ``yes``."""
+        check.flag("yes", yes)
         path = check.plain_path("path", path)
         check.optional_number("hourly", hourly, SCHEDULED_MAX + 1)
         check.optional_number("daily", daily, SCHEDULED_MAX + 1)
@@ -385,7 +402,7 @@ class AsyncAdmin:
             raise check.bad("nothing to change: give hourly or daily")
         async with self._route.session() as session:
             inode = await directory_at(self._route.target, session, path, volume)
-            return await requests.set_schedule(session, path, inode, hourly, daily)
+            return await requests.set_schedule(session, path, inode, hourly, daily, yes=yes)
 
     # --- clients and locks
 
@@ -420,20 +437,24 @@ class AsyncAdmin:
         self,
         sessions: Iterable[int],
         *,
+        yes: bool = False,
         force: bool = False,
         on_wait: Callable[[int], None] | None = None,
     ) -> None:
         """End the sessions with these ids, and wait until their locks and leases are released.
 
-        The clients may lose writes that are not synced, so ``force`` must be True. If a client does
-        not confirm, ``on_wait`` receives the seconds until its session lease ends.
+        The clients may lose writes that are not synced, so this needs ``yes``, or its synonym
+        ``force``. If a client does not confirm, ``on_wait`` receives the seconds until its session
+        lease ends.
         """
         if isinstance(sessions, str | bytes) or not isinstance(sessions, Iterable):
             raise check.bad(f"sessions must be a list of session ids, not {sessions!r}")
         ids = [check.number("a session id", session) for session in sessions]
-        if not check.flag("force", force):
-            raise check.bad(f"nothing was changed. {client_sessions.LOSS} Pass force=True to agree")
-        await client_sessions.evict_sessions(await self._route.reader(), ids, on_wait)
+        yes = check.flag("yes", yes) | check.flag("force", force)
+        leader = await self._route.reader()
+        if not yes:
+            require_consent(await client_sessions.losses_of_eviction(leader, ids), yes=False)
+        await client_sessions.evict_sessions(leader, ids, on_wait)
 
     @_operation
     async def list_locks(self, path: PathArgument | None = None) -> list[Lock]:
@@ -444,11 +465,16 @@ class AsyncAdmin:
     # --- trash
 
     @_operation
-    async def set_trash_retention(self, volume: str, seconds: int) -> None:
-        """Set how long a volume retains deleted files; 0 disables its trash."""
+    async def set_trash_retention(self, volume: str, seconds: int, *, yes: bool = False) -> None:
+        """Set how long a volume retains deleted files; 0 disables its trash. A retention that
+        purges files now needs ``yes``."""
+        check.flag("yes", yes)
         check.text("volume", volume)
         check.number("seconds", seconds)
         async with self._route.session() as session:
+            if not yes:
+                losses = await volumes.losses_of_change(session, volume, Settings(), seconds)
+                require_consent(losses, yes=False)
             await volumes.set_trash(session, volume, seconds)
 
     @_operation

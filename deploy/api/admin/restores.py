@@ -14,11 +14,13 @@ from msgspec.structs import replace as replaced
 
 from ....client.api.errors import os_errors
 from ....fs.attributes import Attributes, Kind
+from ....fs.consent import require_consent
 from ....fs.errors import Code, TideError
 from ....fs.imports import on_demand
 from ....fs.messages.meta import Lookup
 from ....fs.messages.volumes import ListVolumes
 from ....fs.permissions import SEARCH
+from ....fs.process.quantities import format_size
 from ....fs.snapshot_inodes import DIRECTORY, NAME, inode_in, is_in_snapshot
 from ...admin import results
 from ...admin.leader.batching import RequestSender
@@ -29,6 +31,7 @@ from ...admin.restores.snapshot_restore import DifferingEntry, SnapshotRestorer,
 from ...admin.restores.trash import search
 from ...admin.restores.trash_restore import TrashSelection, plan
 from ...admin.snapshots import requests
+from ...terminal.console import count
 from ...terminal.exits import Exit, Failure
 
 if TYPE_CHECKING:
@@ -85,7 +88,9 @@ class SnapshotRestores:
         previous = "" if saved is None else str(saved.path)
         return results.SnapshotRestore(str(target), work.restored, work.copied_bytes, previous)
 
-    async def copy(self, source: RestoreSource, to: Path, *, replace: bool) -> results.SnapshotCopy:
+    async def copy(
+        self, source: RestoreSource, to: Path, *, replace: bool, yes: bool
+    ) -> results.SnapshotCopy:
         """Make the directory ``to`` equal to a snapshot."""
         root = await self._attach(source)
         top = await _directory(self._paths, to)
@@ -100,6 +105,7 @@ class SnapshotRestores:
             return await cloning.fill_directory(self._leader, snapshot, top, to, self._on_progress)
         work = await self._work(root, to, top.caching.encode())
         found = await self._compare(work, partial(steps.checked_differences, work))
+        require_consent(_losses_of_copy(to, found), yes=yes)
         await in_thread(lambda: steps.restore(work, found, None))
         return results.SnapshotCopy(work.restored, work.copied_bytes)
 
@@ -164,6 +170,22 @@ class SnapshotRestores:
         request = replaced(requests.creation(directory.inode, name), uid=user.uid)
         await requests.create(self._leader, holder, request)
         return steps.SavedState(holder, name)
+
+
+def _losses_of_copy(to: Path, found: list[DifferingEntry]) -> list[str]:
+    overwritten = [
+        entry.now.st_size
+        for entry in found
+        if entry.now is not None and not (entry.is_directory and entry.has_live_directory)
+    ]
+    removed = sum(len(entry.others) for entry in found)
+    others = count(removed, "file or tree", "files and trees")
+    loss = (
+        f"This overwrites {count(len(overwritten), 'entry', 'entries')}"
+        f" ({format_size(sum(overwritten))}) and removes {others}"
+        f" in {to}, without saving them in a snapshot."
+    )
+    return [loss] if overwritten or removed else []
 
 
 async def directory_below(leader: RequestSender, top: int, path: Path, *, as_user: bool) -> int:

@@ -41,15 +41,17 @@ from ...local_cluster.cluster_directory import locked
 from ...local_cluster.cluster_file import ClusterFile, new_server_id
 from ...terminal.console import confirm, count, echo, shell_word, table
 from ...terminal.exits import Exit, Failure
-from .common import print_lines, source_argument
+from .common import print_lines, source_argument, yes_option
 
 _CODE = re.compile(rf"([a-z]+)-([0-9a-f]{{16}})-([0-9a-f]{{{2 * KEY_ID_BYTES}}})")
+
+_ONLY_THESE = "Only these identities keep their access: check that you trust each of them."
 
 
 @click.command("replace-authority")
 @source_argument
 @click.option("--force", is_flag=True, help="Do not wait for machines that are offline.")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@yes_option
 def replace_authority(source: str, force: bool, yes: bool) -> None:
     """Replace the certificate authority of a cluster, and invalidate its old key.
 
@@ -82,7 +84,7 @@ def _replace(target: Target, *, yes: bool, force: bool) -> Replacement:
         approved = b""
         if not found.phase:
             _show(found)
-            confirm([], yes=yes, question="Replace the authority?")
+            confirm([_ONLY_THESE], yes=yes)
             approved = found.digest
         try:
             return finish(target, found, approved, force=force)
@@ -97,7 +99,6 @@ def _show(found: Replacement) -> None:
         origin = on_one_line(holder.origin) or "unknown: not renewed"
         rows.append([on_one_line(holder.machine), identity, holder.key.hex() or "-", origin])
     print_lines(table(rows))
-    click.echo("only these identities keep their access: check that you trust each of them")
     if found.tokens:
         click.echo(f"unused tokens are revoked: {', '.join(found.tokens)}")
     for name in found.demoted:

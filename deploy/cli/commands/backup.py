@@ -20,9 +20,10 @@ from ...admin.recovery.file_backup import BackupLock, FileBackup
 from ...admin.recovery.file_restore import FileRestore
 from ...local_cluster.access import check_own_address
 from ...machine import probes
-from ...terminal.console import confirm, count
+from ...terminal.console import confirm, confirmed, count
+from .common import yes_option
 from .mount_process import serve_in_background
-from .recover import config_instead_of_directory, directory_or_config, yes_option
+from .recover import config_instead_of_directory, directory_or_config
 
 _source = click.argument("source", metavar="SOURCE")
 _command = click.argument("command", metavar="-- COMMAND...", nargs=-1, required=True)
@@ -126,7 +127,8 @@ def create(source: str, file: Path) -> None:
 
 @backup.command(short_help="Free the chunks that only the last metadata backup holds")
 @_source
-def release(source: str) -> None:
+@yes_option
+def release(source: str, yes: bool) -> None:
     """End the pin by which the last metadata backup keeps its chunks unchanged.
 
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
@@ -134,7 +136,8 @@ def release(source: str) -> None:
     A restore of that backup can then lose files over 16 KiB that have changed since the backup.
     """
     target = Target(source)
-    click.echo(f"{target.name}: released all pins, which held {backups.release(target)}")
+    held = confirmed(lambda agreed: backups.release(target, yes=agreed), yes=yes)
+    click.echo(f"{target.name}: released all pins, which held {held}")
 
 
 @backup.command(short_help="Check that a backup is intact")

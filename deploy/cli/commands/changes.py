@@ -72,7 +72,7 @@ def changes(source: str, since: str, until: str | None, as_json: bool, files0: b
         found, paths, referrals = subject.call(work)
     finally:
         if until is None:
-            mounted.remove(subject, [name])
+            mounted.remove(subject, [name], yes=True)
     top = source if subject.mount else "MOUNTPOINT"
     uncovered = not_covered(referrals, "changes {path} --since SNAPSHOT", top)
     for omission in uncovered:

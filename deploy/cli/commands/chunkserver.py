@@ -1,5 +1,7 @@
 """``tidefs chunkserver``: show and change the chunkservers while the cluster is in use."""
 
+from functools import partial
+
 import click
 import msgspec
 
@@ -8,9 +10,9 @@ from ...admin.leader.sources import HELP
 from ...admin.leader.target import Target
 from ...admin.servers import chunkserver_commands as commands
 from ...admin.servers.chunkserver_commands import ChunkserverReport, reports
-from ...terminal.console import table
+from ...terminal.console import confirmed, table
 from ...terminal.exits import Exit, Failure
-from .common import json_option, print_json, print_lines, source_argument
+from .common import json_option, print_json, print_lines, source_argument, yes_option
 
 HEADING = ["NAME", "ID", "STATE", "USED", "SPACE", "CHUNKS", "LABELS", "HOST", "RELEASE"]
 
@@ -110,16 +112,19 @@ def drain(source: str, servers: tuple[str, ...], undo: bool) -> None:
     is_flag=True,
     help="Remove a chunkserver that is down even if files lose their last replica.",
 )
-def remove(source: str, servers: tuple[str, ...], accept_loss: bool) -> None:
+@yes_option
+def remove(source: str, servers: tuple[str, ...], accept_loss: bool, yes: bool) -> None:
     """Stop and remove chunkservers that are drained or permanently lost.
 
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). NAME|ID
     selects a chunkserver by name (chunk-1, or HOST:chunk-1 on another machine), host, id, or id
     prefix of at least 4 digits.
 
-    The command fails if one of the chunkservers may hold the last replica of a chunk.
+    The command fails if one of the chunkservers may hold the last replica of a chunk. With
+    --accept-loss, it asks for confirmation instead.
     """
-    print_lines(commands.remove(Target(source), servers, accept_loss=accept_loss))
+    work = partial(commands.remove, Target(source), servers, accept_loss=accept_loss)
+    print_lines(confirmed(lambda agreed: work(yes=agreed), yes=yes))
 
 
 def _row(report: ChunkserverReport) -> list[str]:

@@ -9,11 +9,10 @@ from ....fs.escapes import on_one_line
 from ....fs.process.quantities import format_duration, format_size
 from ...admin.leader.sources import HELP
 from ...admin.leader.target import Target
-from ...admin.reports.client_sessions import LOSS
 from ...admin.results import ClientSession
 from ...api.admin.commands import without_session
-from ...terminal.console import confirm, count, echo, table
-from .common import as_json_fields, json_option, print_json, source_argument
+from ...terminal.console import confirmed, count, echo, table
+from .common import as_json_fields, json_option, print_json, source_argument, yes_option
 
 HEADING = "SESSION HOST PID ACCESS ADDRESS STATE AGE IDLE LEASES LOCKS OPEN HELD RELEASE"
 
@@ -44,7 +43,7 @@ def list_all(source: str, as_json: bool) -> None:
 @clients.command()
 @source_argument
 @click.argument("client", metavar="CLIENT")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@yes_option
 def evict(source: str, client: str, yes: bool) -> None:
     """End the session of a client, and release its locks and leases.
 
@@ -57,11 +56,13 @@ def evict(source: str, client: str, yes: bool) -> None:
     """
     target = Target(source)
     chosen = without_session(target, lambda admin: admin.find_clients(client))
-    if not yes:
-        question = f"Evict {count(len(chosen), 'session')}?"
-        confirm([_table(chosen), LOSS], yes=False, question=question)
     ids = [session.session for session in chosen]
-    without_session(target, lambda admin: admin.evict_clients(ids, force=True, on_wait=_waiting))
+    confirmed(
+        lambda agreed: without_session(
+            target, lambda admin: admin.evict_clients(ids, yes=agreed, on_wait=_waiting)
+        ),
+        yes=yes,
+    )
     for session in chosen:
         click.echo(
             f"evicted session {session.session} of {on_one_line(session.host)}"

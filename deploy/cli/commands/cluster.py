@@ -1,18 +1,21 @@
 """``tidefs cluster``: show and change the group of metaservers while the cluster is in use."""
 
+from functools import partial
+
 import click
 import msgspec
 
 from ....fs.limits import REPLICAS_MAX
-from ....fs.messages.replica_count import ReplicaCountSet, SetReplicaCount
+from ....fs.messages.replica_count import SetReplicaCount
 from ...admin.leader.leader_client import call_leader
 from ...admin.leader.sources import HELP
 from ...admin.leader.target import Target
 from ...admin.reports.group_status import GroupReport, MemberReport, fetch_report
 from ...admin.servers import membership, readdressing
-from ...terminal.console import confirm, count, echo, shell_word, table
+from ...admin.volume_losses import fewer_replicas
+from ...terminal.console import confirm, confirmed, count, echo, shell_word, table
 from ...terminal.exits import Exit, Failure
-from .common import as_duration, json_option, print_json, print_lines, source_argument
+from .common import as_duration, json_option, print_json, print_lines, source_argument, yes_option
 from .recover import recover, reinvite, rejoin
 
 
@@ -27,23 +30,22 @@ from .recover import recover, reinvite, rejoin
     metavar="N",
     help="The number of replicas of each chunk.",
 )
-@click.option(
-    "--yes", is_flag=True, help="Do not ask for confirmation when the replica count is lowered."
-)
+@yes_option
 def set_(source: str, replicas: int, yes: bool) -> None:
     """Set the default replica count of the cluster.
 
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
 
     The count applies to all new and existing volumes that have no count of their own. Replicas of
-    existing data are added or deleted in the background.
+    existing data are added or deleted in the background. A lower count needs confirmation.
     """
     target = Target(source)
     plan = call_leader(target, SetReplicaCount(replicas, check_only=True))
     for warning in plan.warnings:
         echo(f"warning: {warning}")
     if replicas < plan.before:
-        _confirm_lowering(plan, replicas, yes=yes)
+        where = count(plan.volumes, "volume")
+        confirm([fewer_replicas(where, plan.stored_bytes, plan.before, replicas)], yes=yes)
     call_leader(target, SetReplicaCount(replicas))
     if replicas == plan.before:
         click.echo(f"the replica count stays {replicas}")
@@ -56,15 +58,6 @@ def set_(source: str, replicas: int, yes: bool) -> None:
     click.echo(
         f"replicas are {work} in the background: see `tidefs status {shell_word(target.name)}`"
     )
-
-
-def _confirm_lowering(plan: ReplicaCountSet, replicas: int, *, yes: bool) -> None:
-    loss = (
-        f"warning: lowering the count from {plan.before} to {replicas} deletes replicas in"
-        f" {count(plan.volumes, 'volume')}; the failure of {count(replicas, 'disk')} can then lose"
-        " data"
-    )
-    confirm([loss], yes=yes, question="Lower the replica count?")
 
 
 TIMEOUT_DEFAULT = "10min"
@@ -179,7 +172,8 @@ def add(source: str, number: int | None, addresses: tuple[str, ...], timeout_ms:
 @source_argument
 @click.argument("members", metavar="NAME|ID...", nargs=-1, required=True)
 @_timeout
-def remove(source: str, members: tuple[str, ...], timeout_ms: int) -> None:
+@yes_option
+def remove(source: str, members: tuple[str, ...], timeout_ms: int, yes: bool) -> None:
     """Remove metaservers from the group permanently.
 
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). NAME|ID
@@ -187,9 +181,11 @@ def remove(source: str, members: tuple[str, ...], timeout_ms: int) -> None:
     of at least 4 digits.
 
     The remaining number of members must be odd. Metaservers in the cluster directory SOURCE are
-    stopped, and their data directories are preserved under another name.
+    stopped, and their data directories are preserved under another name. Fewer voting members
+    need confirmation.
     """
-    print_lines(membership.remove(Target(source), members, timeout_ms))
+    work = partial(membership.remove, Target(source), members, timeout_ms)
+    print_lines(confirmed(lambda agreed: work(yes=agreed), yes=yes))
 
 
 @cluster.command("replace", short_help="Replace a metaserver whose disk or machine is lost")

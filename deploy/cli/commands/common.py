@@ -12,6 +12,9 @@ from ....fs.process.quantities import parse_duration
 
 source_argument = click.argument("source", metavar="SOURCE")
 json_option = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+yes_option = click.option(
+    "--yes", is_flag=True, help="Agree to the consequences that the command prints, without asking."
+)
 
 
 def as_duration(context: click.Context, parameter: click.Parameter, text: str | None) -> int | None:

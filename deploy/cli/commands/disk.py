@@ -9,8 +9,8 @@ from ....fs.process.quantities import format_size
 from ...admin.leader.sources import HELP
 from ...admin.leader.target import Target
 from ...admin.servers.disks import DiskCommands, DiskReport, reports
-from ...terminal.console import confirm, table
-from .common import json_option, print_json, print_lines, source_argument
+from ...terminal.console import confirmed, table
+from .common import json_option, print_json, print_lines, source_argument, yes_option
 
 HEADING = ["CHUNKSERVER", "HOST", "PATH", "STATE", "USED", "SPACE", "CHUNKS", "CAUSE"]
 
@@ -101,11 +101,7 @@ def drain(source: str, chunkserver: str, path: str, undo: bool) -> None:
 @source_argument
 @_chunkserver
 @_path
-@click.option(
-    "--yes",
-    is_flag=True,
-    help="Do not ask for confirmation, even if files lose their last replica.",
-)
+@yes_option
 def remove(source: str, chunkserver: str, path: str, yes: bool) -> None:
     """Remove an empty or failed disk.
 
@@ -115,12 +111,8 @@ def remove(source: str, chunkserver: str, path: str, yes: bool) -> None:
 
     If a failed disk may hold the last replica of a chunk, the command asks for confirmation.
     """
-
-    def confirm_loss(loss: str) -> None:
-        warning = f"{loss}. Without the disk, that data is lost; repairing the disk preserves it."
-        confirm([warning], yes=yes, question="Remove the disk?")
-
-    click.echo(DiskCommands(Target(source), chunkserver, path).remove(confirm_loss))
+    commands = DiskCommands(Target(source), chunkserver, path)
+    click.echo(confirmed(lambda agreed: commands.remove(yes=agreed), yes=yes))
 
 
 def _row(report: DiskReport) -> list[str]:

@@ -12,7 +12,7 @@ from ...admin.leader.target import Target, source_without_cluster
 from ...admin.mirror import demotion, promotion, rounds, verification
 from ...admin.mirror.intent import KEEP
 from ...admin.mirror.status import status as read_status
-from ...terminal.console import table
+from ...terminal.console import confirmed, table
 from .common import (
     as_duration,
     as_json_fields,
@@ -20,6 +20,7 @@ from .common import (
     print_json,
     print_lines,
     source_argument,
+    yes_option,
 )
 from .two_clusters import bandwidth_option, run_with_sites
 
@@ -63,7 +64,8 @@ def mirror() -> None:
     metavar="N",
     type=click.IntRange(min=1),
     help="The number of rounds whose snapshots the target retains for each volume. TARGET remembers"
-    f" it. Default: the last one given, or {KEEP}.",
+    f" it. Default: the last one given, or {KEEP}. A lower number that deletes snapshots needs"
+    " confirmation.",
 )
 @_volume_option("Copy only this volume, and end its exclusion.")
 @click.option(
@@ -86,6 +88,7 @@ def mirror() -> None:
     help="Accept a target that may have newer data: the former source, or the mirror of a volume"
     " that was restored or replaced. A snapshot retains that data.",
 )
+@yes_option
 def run(
     source: str,
     target: str,
@@ -96,6 +99,7 @@ def run(
     allow_unsecured: bool,
     bytes_per_s: int,
     overwrite: bool,
+    yes: bool,
 ) -> None:
     """Make each volume of TARGET equal to a new snapshot of the same volume of SOURCE.
 
@@ -112,7 +116,12 @@ def run(
     options = rounds.RunOptions(
         names, excluded, every_ms, keep or 0, bytes_per_s, overwrite, allow_unsecured
     )
-    run_with_sites(lambda: rounds.run(source, target, options))
+    confirmed(
+        lambda agreed: run_with_sites(
+            lambda: rounds.run(source, target, options._replace(yes=agreed))
+        ),
+        yes=yes,
+    )
 
 
 def service_arguments(words: Sequence[str]) -> tuple[Path | None, list[str]]:
@@ -129,7 +138,7 @@ def service_arguments(words: Sequence[str]) -> tuple[Path | None, list[str]]:
         source.source,
         target.source,
         f"--every={given['every_ms']}ms",
-        *([f"--keep={given['keep']}"] if given["keep"] else []),
+        *([f"--keep={given['keep']}", "--yes"] if given["keep"] else []),
         f"--bandwidth={given['bytes_per_s']}",
         *(f"--volume={name}" for name in given["names"]),
         *(f"--exclude={name}" for name in given["excluded"]),

@@ -17,10 +17,9 @@ from ...admin.leader.sources import parse_addresses
 from ...admin.leader.target import Target
 from ...admin.recovery import recovering, rejoining
 from ...local_cluster.cluster_file import new_server_id
+from .common import yes_option
 
 F = TypeVar("F", bound=Callable[..., Any])
-
-yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 
 
 def directory_or_config(command: F) -> F:

@@ -24,7 +24,7 @@ from ...admin.offline.cache_export import FILES, FRAGMENTS, LIST, Export
 from ...admin.progress import ProgressLines
 from ...terminal.console import confirm, count, table
 from ...terminal.exits import Exit, Failure
-from .common import json_option, print_json, print_lines
+from .common import json_option, print_json, print_lines, yes_option
 
 REPORT_S = 2
 
@@ -40,7 +40,7 @@ REPORT_S = 2
     help="Clear the record of CACHE: delete its lost changes and quarantined files. Conflict"
     " copies, and work that a mount can still send, are retained.",
 )
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@yes_option
 @json_option
 def salvage(
     cache: str | None, destination: Path | None, discard: bool, yes: bool, as_json: bool

@@ -19,9 +19,9 @@ from ...admin.snapshots import mounted
 from ...admin.snapshots.lists import schedule_of, snapshot_of
 from ...admin.snapshots.requests import new_name
 from ...admin.snapshots.uncovered import warn_of_omissions
-from ...terminal.console import count, echo, shell_word, table
+from ...terminal.console import confirmed, count, echo, shell_word, table
 from ...terminal.exits import Exit, Failure
-from .common import json_option, print_json, print_lines
+from .common import json_option, print_json, print_lines, yes_option
 
 _KEPT = click.IntRange(0, SCHEDULED_MAX)
 _HEADING = ["NAME", "MADE", "SPACE"]
@@ -171,16 +171,19 @@ def _schedule_json(schedule: Schedule) -> dict[str, object]:
     type=_KEPT,
     help="Create a snapshot every day, and retain the newest N; 0 stops daily snapshots.",
 )
-def keep(path: Path, hourly: int | None, daily: int | None) -> None:
+@yes_option
+def keep(path: Path, hourly: int | None, daily: int | None, yes: bool) -> None:
     """Schedule hourly and daily snapshots of a directory, and set how many are retained.
 
     PATH is a directory in a mount. The metaservers run the schedule, in UTC, and delete all but the
     newest N snapshots of each kind. If you give only one option, the other kind is unchanged. With
-    neither option, the schedule is removed and the existing snapshots are retained.
+    neither option, the schedule is removed and the existing snapshots are retained. The command
+    asks for confirmation if the new numbers would delete snapshots now.
     """
     if hourly is None and daily is None:
         hourly = daily = 0
-    done = mounted.keep(mounted.directory_at(path), hourly, daily)
+    subject = mounted.directory_at(path)
+    done = confirmed(lambda agreed: mounted.keep(subject, hourly, daily, yes=agreed), yes=yes)
     click.echo(f"{path}: {_schedule(done.schedule)}")
     if hourly or daily:
         numbers = f"--hourly {done.schedule.hourly} --daily {done.schedule.daily}"
@@ -238,14 +241,17 @@ def restore(path: Path, name: str) -> None:
 @snapshot.command()
 @_path
 @click.argument("names", metavar="NAME...", nargs=-1, required=True)
-def remove(path: Path, names: tuple[str, ...]) -> None:
-    """Remove snapshots of a directory.
+@yes_option
+def remove(path: Path, names: tuple[str, ...], yes: bool) -> None:
+    """Remove snapshots of a directory, after confirmation.
 
     PATH is a directory in a mount, and each NAME is one of its snapshots. Their space is freed in
     the background.
     """
     distinct = list(dict.fromkeys(names))
-    mounted.remove(mounted.directory_at(path), distinct)
+    subject = mounted.directory_at(path)
+    mounted.check_owner(subject)
+    confirmed(lambda agreed: mounted.remove(subject, distinct, yes=agreed), yes=yes)
     click.echo(f"{count(len(distinct), 'snapshot is', 'snapshots are')} removed")
 
 

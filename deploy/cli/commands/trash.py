@@ -14,12 +14,19 @@ from ....fs.process.quantities import format_size
 from ...admin.leader.paths import shown
 from ...admin.progress import ProgressLines
 from ...admin.restores.mount_files import MOUNT
-from ...admin.restores.trash import FoundDeletions, listing, purge, resolved, search
+from ...admin.restores.trash import (
+    FoundDeletions,
+    listing,
+    losses_of_purge,
+    purge,
+    resolved,
+    search,
+)
 from ...admin.restores.trash_restore import TrashSelection, plan, some
 from ...admin.results import TrashEntry
-from ...terminal.console import count, echo, shell_word, table
+from ...terminal.console import confirm, count, echo, shell_word, table
 from ...terminal.exits import Exit, Failure
-from .common import as_duration, print_json, print_lines
+from .common import as_duration, print_json, print_lines, yes_option
 
 _path = click.argument("path", metavar="PATH", type=click.Path(path_type=Path, readable=False))
 
@@ -111,14 +118,18 @@ def restore(path: Path, target: Path | None, within_ms: int | None, everything: 
 
 @trash.command()
 @_path
+@yes_option
 @long_paths.walking()
-def empty(path: Path) -> None:
+def empty(path: Path, yes: bool) -> None:
     """Permanently purge everything that was deleted at or below PATH.
 
-    PATH is the original path in a mount; it need not exist. A purge cannot be undone.
+    PATH is the original path in a mount; it need not exist. A purge cannot be undone, so the
+    command asks for confirmation.
     """
     with _os_errors("the trash cannot be read"):
         found = _search(resolved(path))
+        losses = losses_of_purge(found)
+    confirm(losses, yes=yes)
     purged, kept = purge(found, _progress("purged"))
     click.echo(f"purged {count(purged, 'name')} from the trash")
     if kept or found.denied:

@@ -10,7 +10,7 @@ from ....client.modes import DEFAULT_MODE
 from ....fs.errors import TideError
 from ....fs.imports import on_demand
 from ....fs.limits import MOVE_PAUSE_MS
-from ....fs.messages.volumes import MIRROR_STATE_VOLUME
+from ....fs.messages.volumes import MIRROR_STATE_VOLUME, Settings
 from ....fs.process.quantities import (
     Precision,
     format_duration,
@@ -24,7 +24,7 @@ from ...admin.leader.sources import HELP
 from ...admin.leader.target import Target
 from ...admin.results import Volume
 from ...api.admin.commands import with_session
-from ...terminal.console import table
+from ...terminal.console import confirm, confirmed, table
 from ...terminal.exits import Exit, Failure
 from .common import (
     as_duration,
@@ -33,6 +33,7 @@ from .common import (
     print_json,
     print_lines,
     source_argument,
+    yes_option,
 )
 from .mode_choice import ModeChoice
 from .two_clusters import bandwidth_option, run_with_sites
@@ -238,20 +239,25 @@ def list_(source: str, as_json: bool) -> None:
     help="End the health warning that the volume lacks the backups or the mirror that it had before"
     " `tidefs volume migrate`.",
 )
+@yes_option
 def set_(
-    source: str, name: str, trash_ms: int | None, accept_unprotected: bool, **chosen: Any
+    source: str, name: str, trash_ms: int | None, accept_unprotected: bool, yes: bool, **chosen: Any
 ) -> None:
     """Change the settings of the volume NAME.
 
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
 
-    Omitted settings are unchanged. Replicas are added or deleted in the background.
+    Omitted settings are unchanged. Replicas are added or deleted in the background. The command
+    asks for confirmation if it would delete replicas, or purge files from the trash.
     """
+    seconds = None if trash_ms is None else -(-trash_ms // 1000)  # rounded up: 0 disables the trash
+    lowered = Settings(None, chosen["replicas"], chosen["bytes_max"], chosen["inodes_max"])
+    _confirm_change(source, name, lowered, seconds, yes=yes)
     if accept_unprotected:
         click.echo(run_with_sites(partial(protection.accept_lack, source, name)))
-    if trash_ms is not None:
-        target, seconds = Target(source), -(-trash_ms // 1000)  # rounded up: 0 disables the trash
-        with_session(target, lambda admin: admin.set_trash_retention(name, seconds))
+    if seconds is not None:
+        target = Target(source)
+        with_session(target, lambda admin: admin.set_trash_retention(name, seconds, yes=True))
         retention = format_duration(seconds * 1000, precision=Precision.EXACT)
         how = f"for {retention}" if seconds else "no more"
         click.echo(f"volume {name} keeps deleted files {how}")
@@ -267,15 +273,17 @@ def set_(
 @source_argument
 @_name
 @click.argument("bytes_max", metavar="SIZE", callback=bytes_or_none)
-def quota(source: str, name: str, bytes_max: int) -> None:
+@yes_option
+def quota(source: str, name: str, bytes_max: int, yes: bool) -> None:
     """Set the space quota of the volume NAME.
 
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). SIZE is
     the maximum data in the volume, such as 10GiB, counting one replica; `none` removes the limit.
 
-    A quota below the current usage deletes nothing, but files cannot grow until enough data is
-    deleted.
+    A quota below the current usage deletes no live file, but files cannot grow until enough data
+    is deleted. The command asks for confirmation if the trash would be purged to fit the quota.
     """
+    _confirm_change(source, name, Settings(bytes_max=bytes_max), None, yes=yes)
     _change(source, name, {"bytes_max": bytes_max})
 
 
@@ -301,16 +309,23 @@ def mount(source: str, name: str, path: str | None, nowhere: bool) -> None:
 @click.option(
     "--force", is_flag=True, help="Delete the volume even if it is not empty, with all its files."
 )
-def remove(source: str, name: str, force: bool) -> None:
+@yes_option
+def remove(source: str, name: str, force: bool, yes: bool) -> None:
     """Delete the volume NAME, with its snapshots and its trash.
 
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
 
     The volume must be empty, unless --force is given. With --force, its files are deleted in the
     background; `tidefs volume list` shows how many remain. Volumes nested in it are preserved and
-    become detached.
+    become detached. The command asks for confirmation if the volume has files, snapshots, trash or
+    nested volumes.
     """
-    with_session(Target(source), lambda admin: admin.remove_volume(name, force=force))
+    confirmed(
+        lambda agreed: with_session(
+            Target(source), lambda admin: admin.remove_volume(name, force=force, yes=agreed)
+        ),
+        yes=yes,
+    )
     click.echo(f"volume {name} is " + ("being deleted" if force else "removed"))
     if name == MIRROR_STATE_VOLUME:
         click.echo(
@@ -472,8 +487,18 @@ def _check_location(path: str | None, nowhere: bool) -> None:
         raise Failure(Exit.USAGE, "give either a PATH in the file system or --detached")
 
 
+def _confirm_change(
+    source: str, name: str, settings: Settings, trash_s: int | None, *, yes: bool
+) -> None:
+    """Ask once for all settings, so that a refusal leaves each of them unchanged."""
+    if settings != Settings() or trash_s is not None:
+        work = partial(volumes.losses_of_change, name=name, settings=settings, trash_s=trash_s)
+        confirm(in_session(Target(source), work), yes=yes)
+
+
 def _change(source: str, name: str, settings: dict[str, Any]) -> None:
-    changed = with_session(Target(source), lambda admin: admin.set_volume(name, **settings))
+    target = Target(source)
+    changed = with_session(target, lambda admin: admin.set_volume(name, **settings, yes=True))
     click.echo(_sentence(changed))
 
 

@@ -74,7 +74,7 @@ class Provisioner:
             return volume
         try:
             self._copy(order.source, snapshot, volume, report)
-            return self._admin.set_volume(name, inodes_max=int(VolumeState.READY))
+            return self._admin.set_volume(name, inodes_max=int(VolumeState.READY), yes=True)
         except (CallError, OSError):
             self._discard_unfinished(name)
             raise
@@ -121,14 +121,14 @@ class Provisioner:
 
     def _remove(self, name: str) -> None:
         with suppress(FileNotFoundError):
-            self._admin.remove_volume(name, force=True)
+            self._admin.remove_volume(name, force=True, yes=True)
 
     def expand_volume(self, name: str, capacity: Capacity) -> int:
         """Raise the quota of a volume, and return its size. A quota is never lowered or added."""
         bytes_max = self._catalog.ready(name).bytes_max
         wanted_bytes = capacity.required_bytes or capacity.limit_bytes
         if 0 < bytes_max < wanted_bytes:
-            return self._admin.set_volume(name, bytes_max=wanted_bytes).bytes_max
+            return self._admin.set_volume(name, bytes_max=wanted_bytes, yes=True).bytes_max
         return bytes_max or wanted_bytes
 
     def delete_volume(self, name: str) -> None:
@@ -143,7 +143,7 @@ class Provisioner:
                 " reclaim policy Retain, or use `tidefs volume remove`",
             )
         if self._catalog.state(volume) is not VolumeState.DELETED:
-            self._admin.set_volume(name, inodes_max=int(VolumeState.DELETED))
+            self._admin.set_volume(name, inodes_max=int(VolumeState.DELETED), yes=True)
         if self._admin.list_schedules("/", volume=name):
             self._admin.set_schedule("/", hourly=0, daily=0, volume=name)
         self._remove_if_unneeded(name)
@@ -186,7 +186,7 @@ class Provisioner:
                     " set the deletion policy Retain, or use `tidefs snapshot remove`",
                 )
             with suppress(FileNotFoundError):
-                self._admin.remove_snapshot("/", snapshot.name, volume=snapshot.volume)
+                self._admin.remove_snapshot("/", snapshot.name, volume=snapshot.volume, yes=True)
         self._remove_if_unneeded(snapshot.volume)
 
 

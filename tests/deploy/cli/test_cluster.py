@@ -417,7 +417,13 @@ def test_an_interrupted_command_prints_the_remedy(group_of, wait_until):
     group = group_of(5)
     leader = group.members[0]
     leader.rules[ChangeMembers] = lambda member, request: None
-    arguments = ["cluster", "remove", leader.address, *(one.id for one in group.members[3:])]
+    arguments = [
+        "cluster",
+        "remove",
+        "--yes",
+        leader.address,
+        *(one.id for one in group.members[3:]),
+    ]
     process = subprocess.Popen(
         [sys.executable, "-m", "tidefs.deploy", *arguments],
         stdout=subprocess.PIPE,

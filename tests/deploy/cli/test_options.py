@@ -8,10 +8,12 @@ import trio
 from click.testing import CliRunner
 from tidefs.deploy.admin.mounts import statistics_reader
 from tidefs.deploy.api.admin import commands
+from tidefs.deploy.cli.commands import volume as volume_command
 from tidefs.deploy.cli.dispatch import tidefs
 from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.names import GetNames
+from tidefs.fs.messages.volume_losses import PreviewSettings, VolumeLosses
 from tidefs.fs.messages.volumes import Volume, Volumes
 
 
@@ -31,10 +33,13 @@ def leader(monkeypatch):
         leader.requests.append(request)
         if isinstance(request, GetNames):
             raise TideError(Code.WRONG_ROLE)
+        if isinstance(request, PreviewSettings):
+            return VolumeLosses()
         return Volumes(leader.volumes)
 
     leader = SimpleNamespace(call=call, requests=[], volumes=[volume_at(1, "root", 0)])
-    monkeypatch.setattr(commands, "in_session", lambda target, work: trio.run(work, leader))
+    for module in (commands, volume_command):
+        monkeypatch.setattr(module, "in_session", lambda target, work: trio.run(work, leader))
     return leader
 
 

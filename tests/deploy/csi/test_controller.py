@@ -99,7 +99,7 @@ def test_foreign_volumes_and_snapshots_are_neither_listed_nor_deleted(csi, clust
     assert [one for one in csi.snapshots() if one.startswith("home@")] == [own]
     assert csi.snapshots(snapshot_id="home@monday") == ["home@monday"]
     csi.call("DeleteSnapshot", snapshot_id=own)
-    cluster.remove_snapshot("/", "monday", volume="home")
+    cluster.remove_snapshot("/", "monday", volume="home", yes=True)
     csi.call("DeleteSnapshot", snapshot_id="home@monday")
     assert set(foreign) <= set(living(cluster))
     assert not set(foreign) & set(csi.volumes())

@@ -34,6 +34,12 @@ def change(page, opener, button, **fields):
     expect(submit(page, button, **fields)).to_have_count(0)
 
 
+def agree(page, button):
+    """Press a button, and again after agreeing to the consequences."""
+    submit(page, button).get_by_role("checkbox", name="I agree").check()
+    expect(submit(page, button)).to_have_count(0)
+
+
 def row(page, text):
     return page.locator("tbody tr").filter(has_text=text)
 
@@ -120,17 +126,33 @@ def test_a_volume_is_created_changed_and_deleted(live, dashboard, visit, cluster
     assert (quota.bytes_max, quota.inodes_max) == (2**31, 7)
 
     page.get_by_role("button", name="Delete").click()
-    expect(submit(page, "Delete", name="other")).to_contain_text("The name of the volume is café")
     with tidefs.connect(live.directory) as fs:
-        fs.put("moved/new", b"written after the question")
-        expect(submit(page, "Delete", name="café")).to_contain_text("is not empty")
+        fs.put("moved/new", b"written after the dialog has opened")
+        expect(submit(page, "Delete")).to_contain_text("This deletes 1 file or directory")
+        expect(submit(page, "Delete").get_by_role("checkbox")).to_be_focused()
         assert fs.listdir("moved") == ["new"]
     page.keyboard.press("Escape")
     expect(page.get_by_role("button", name="Delete")).to_be_focused()
     expect(page.locator(".facts")).to_contain_text("2 of 500")
-    change(page, "Delete", "Delete", name="café")
+    page.get_by_role("button", name="Delete").click()
+    agree(page, "Delete")
     expect(row(page, "root")).to_be_visible()
     expect(row(page, "café")).to_have_count(0)
+
+
+def test_an_edit_withdraws_the_consent(live, dashboard, visit, cluster):
+    cluster.create_volume("trashed")
+    with tidefs.connect(live.directory) as fs:
+        fs.put("trashed/file", b"deleted")
+        fs.remove("trashed/file")
+    page = visit(dashboard, "volumes?name=trashed")
+    page.get_by_role("button", name="Trash retention").click()
+    dialog = submit(page, "Change", duration="0")
+    expect(dialog).to_contain_text("This purges 1 deleted file")
+    dialog.get_by_role("checkbox").check()
+    dialog.locator("[name=duration]").fill("0s")
+    expect(dialog.get_by_role("checkbox")).to_have_count(0)
+    agree(page, "Change")
 
 
 @pytest.mark.parametrize(
@@ -195,7 +217,7 @@ def test_the_eviction_of_a_holder_grants_its_lock_to_the_waiter(live, dashboard,
         page.keyboard.press("Enter")
         held.check()
         evict.click()
-        expect(submit(page, "Evict")).to_have_count(0)
+        agree(page, "Evict")
         waiting.result().release()
         with pytest.raises(OSError, match="lock"):
             held.release()

@@ -87,7 +87,7 @@ def test_a_read_error_shortens_the_response(read_only, fs, root):
     fs.truncate("file", 2**30)
     fs.create_snapshot("/", "one")
     with read_only.response("GET", url("download", f"{root}/.snapshots/one/file")) as response:
-        fs.remove_snapshot("/", "one")
+        fs.remove_snapshot("/", "one", yes=True)
         with pytest.raises(http.client.IncompleteRead):
             response.read()
 

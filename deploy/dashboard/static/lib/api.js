@@ -33,7 +33,8 @@ export async function signIn() {
   }
 }
 
-/** Like fetch, with the secret. An Error for a refusal has the HTTP `status`. */
+/** Like fetch, with the secret. An Error for a refusal has the HTTP `status`, and the
+ *  `consequences` of a change that needs confirmation. */
 export async function request(url, options = {}) {
   const headers = { ...options.headers, Authorization: `Bearer ${secret()}` };
   let response;
@@ -44,8 +45,8 @@ export async function request(url, options = {}) {
   }
   if (response.ok) return response;
   const unexpected = `internal error ${response.status}; the dashboard's terminal has details`;
-  const { error } = await response.json().catch(() => ({ error: unexpected }));
-  throw Object.assign(new Error(error), { status: response.status });
+  const { error, consequences } = await response.json().catch(() => ({ error: unexpected }));
+  throw Object.assign(new Error(error), { status: response.status, consequences });
 }
 
 export async function get(path, parameters, signal) {

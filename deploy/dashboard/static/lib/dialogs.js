@@ -27,8 +27,18 @@ export function field(name, label, { hint, choices, value = "", ...attributes } 
   );
 }
 
-/** Shows `content`, and calls `await action(valuesOfFields)` when the user confirms. After an error,
- *  the dialog shows the message and stays open. Resolves to whether the action succeeded. */
+/** What the server has refused to destroy without consent, and the box that gives it. */
+const consentBox = (consequences) =>
+  h(
+    "div",
+    { class: "stack", role: "alert" },
+    consequences.map((line) => notice("warn", line)),
+    h("label", {}, h("input", { type: "checkbox", name: "yes", required: true }), " I agree to these consequences"),
+  );
+
+/** Shows `content`, and calls `await action(valuesOfFields, yes)` when the user confirms. After an
+ *  error, the dialog shows the message or the consequences, and stays open. `yes`: the user has
+ *  agreed to these. Resolves to whether the action succeeded. */
 export function ask({ title, content, confirm, danger = false, action }) {
   const problem = h("div");
   const cancel = button("Cancel", () => dialog.close(), "", { autofocus: danger });
@@ -45,21 +55,27 @@ export function ask({ title, content, confirm, danger = false, action }) {
     event.preventDefault();
     if (isBusy) return;
     setBusy(true);
+    const { yes, ...values } = Object.fromEntries(new FormData(form));
     render(problem);
     try {
-      await action(Object.fromEntries(new FormData(form)));
+      await action(values, Boolean(yes));
       hasSucceeded = true;
       dialog.close();
     } catch (error) {
-      if (dialog.open) render(problem, errorBox(error));
-      else toast(error.message, "bad");
+      if (dialog.open) render(problem, error.consequences ? consentBox(error.consequences) : errorBox(error));
+      else toast(error.consequences ? "nothing was changed" : error.message, "bad");
     }
     setBusy(false);
   }
 
+  /** Consent holds only for the values whose consequences were shown. */
+  function oninput({ target }) {
+    if (target.name !== "yes" && form.elements.yes) render(problem);
+  }
+
   const form = h(
     "form",
-    { onsubmit },
+    { onsubmit, oninput },
     h("h2", { id: "dialog-title" }, title),
     content,
     problem,

@@ -6,12 +6,11 @@ import { h } from "../lib/dom.js";
 import { duration, number, size } from "../lib/format.js";
 import { liveBox } from "../lib/live.js";
 import { pagedTable } from "../lib/table.js";
-import { badge, button, card, facts, heading, name, notice } from "../lib/widgets.js";
+import { badge, button, card, facts, heading, name } from "../lib/widgets.js";
 
 const TONES = { connected: "good", disconnected: "warn", silent: "warn", ending: "bad" };
-const LOSS =
-  "Programs on an evicted mount lose their locks, and may lose writes that are not synced. A running mount opens a" +
-  " new session. If the client does not answer, the eviction lasts until its session lease ends.";
+const AFTERWARDS =
+  "A running mount opens a new session. If the client does not answer, the eviction lasts until its session lease ends.";
 
 /** A process on a host, for a session or a lock. */
 export const processOf = (one) => [h("strong", {}, name(one.host)), " ", h("small", {}, `pid ${one.pid}`)];
@@ -24,8 +23,8 @@ export function evictionColumns() {
 }
 
 function evict(one) {
-  const action = async () => {
-    await post("/api/clients/evict", { session: one.session });
+  const action = async (values, yes) => {
+    await post("/api/clients/evict", { session: one.session, yes });
     toast(`evicted session ${one.session}`);
   };
   const content = [
@@ -33,7 +32,7 @@ function evict(one) {
       ["Host", name(one.host)],
       ["Process", one.pid],
     ]),
-    notice("warn", LOSS),
+    h("p", {}, AFTERWARDS),
   ];
   ask({ title: `Evict session ${one.session}?`, content, confirm: "Evict", danger: true, action });
 }

@@ -3,9 +3,8 @@
 import { get, post } from "../lib/api.js";
 import { ask, field, toast } from "../lib/dialogs.js";
 import { h } from "../lib/dom.js";
-import { count, exactSize, size } from "../lib/format.js";
+import { exactSize } from "../lib/format.js";
 import { link } from "../lib/urls.js";
-import { notice } from "../lib/widgets.js";
 
 const WHOLE = { inputmode: "numeric", pattern: "0*[1-9][0-9]*", title: "A whole number above 0" };
 
@@ -72,8 +71,8 @@ export async function create() {
 
 export async function edit(volume) {
   const texts = textsOf(volume);
-  const action = async (values) => {
-    await post("/api/volumes/set", { name: volume.name, ...edited(values, texts) });
+  const action = async (values, yes) => {
+    await post("/api/volumes/set", { name: volume.name, ...edited(values, texts), yes });
     toast(`changed the volume ${volume.name}`);
   };
   await ask({ title: `Edit the volume ${volume.name}`, content: await settingFields(texts), confirm: "Save", action });
@@ -94,29 +93,20 @@ export function move(volume) {
 }
 
 export function setRetention(volume) {
-  const content = [
-    notice("warn", "with a shorter retention, older files are purged from the trash, and cannot be restored"),
-    field("duration", "Retention", { required: true, hint: "For example 12h or 7d; 0 disables the trash." }),
-  ];
-  const action = async ({ duration }) => {
-    await post("/api/volumes/retention", { name: volume.name, duration: duration.trim() });
+  const hint = "For example 12h or 7d; 0 disables the trash.";
+  const content = field("duration", "Retention", { required: true, hint });
+  const action = async ({ duration }, yes) => {
+    await post("/api/volumes/retention", { name: volume.name, duration: duration.trim(), yes });
     toast(`changed the trash retention of ${volume.name}`);
   };
   ask({ title: `Trash retention of ${volume.name}`, content, confirm: "Change", danger: true, action });
 }
 
 export function remove(volume) {
-  const files = volume.inodes - 1;
-  const contents = files ? `its ${count(files, "file")} (${size(volume.stored_bytes)}), ` : "";
-  const content = [
-    notice("bad", `this deletes the volume with ${contents}its snapshots and its trash. They cannot be restored.`),
-    field("name", "Type the name of the volume to confirm", { required: true }),
-  ];
-  const action = async ({ name }) => {
-    if (name !== volume.name) throw new Error(`the name of the volume is \`${volume.name}\``);
-    // Without `force`, the leader refuses if a volume that was shown as empty has files by now.
-    await post("/api/volumes/remove", { name, force: files > 0 });
-    toast(`deleted the volume ${name}`);
+  const content = h("p", {}, "If the volume has files, snapshots or trash, they are listed before they are deleted.");
+  const action = async (values, yes) => {
+    await post("/api/volumes/remove", { name: volume.name, force: true, yes });
+    toast(`deleted the volume ${volume.name}`);
     location.hash = link("volumes");
   };
   ask({ title: `Delete the volume ${volume.name}?`, content, confirm: "Delete", danger: true, action });

@@ -41,7 +41,6 @@ def connection(nowhere):
         ("remove_snapshot", ["/", "a\0"], {}, "null character"),
         ("set_schedule", ["/"], {}, "nothing to change"),
         ("set_schedule", ["/"], {"daily": 10**6}, "daily must be a whole number"),
-        ("evict_clients", [[1]], {}, "force=True"),
         ("evict_clients", [1], {"force": True}, "a list of session ids"),
         ("evict_clients", [["17"]], {"force": True}, "a session id must be"),
         ("evict_clients", ["17"], {"force": True}, "sessions must be a list"),

@@ -137,14 +137,14 @@ def test_source_snapshot_and_clone_are_deleted_in_any_order(make_cluster):
     servers, files = make_cluster(), {name: FILES[name] for name in "0123"}
     paths = {"source": "/source", "snapshot": "/source/.snapshots/one", "clone": "/copy"}
     with tidefs.connect(servers.directory) as fs, admin.connect(servers.directory) as cluster:
-        cluster.set_trash_retention("root", 0)
+        cluster.set_trash_retention("root", 0, yes=True)
         for order in itertools.permutations(paths):
             put_files(servers, files)
             cluster.create_snapshot("/source", "one")
             cluster.clone("/source", "/copy", snapshot="one")
             for at, deleted in enumerate(order):
                 if deleted == "snapshot":
-                    cluster.remove_snapshot("/source", "one")
+                    cluster.remove_snapshot("/source", "one", yes=True)
                 for name in files if deleted != "snapshot" else ():
                     fs.remove(f"{paths[deleted]}/{name}")
                 call("fsck", servers.directory)

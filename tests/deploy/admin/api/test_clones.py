@@ -244,7 +244,7 @@ def test_a_snapshot_or_a_name_that_is_lost_meanwhile_leaves_no_clone(cluster, li
         (top / "taken").mkdir(exist_ok=True)
 
     def remove(*counts):
-        admin.remove_snapshot(address_of(live), "/source", "one", volume=top.name)
+        admin.remove_snapshot(address_of(live), "/source", "one", volume=top.name, yes=True)
 
     with pytest.raises(FileExistsError):
         cluster.clone("/source", "/taken", volume=top.name, on_progress=take_name)

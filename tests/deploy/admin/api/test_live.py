@@ -54,7 +54,7 @@ def test_volumes_quotas_and_snapshots(make_cluster, capfd):
             (FileNotFoundError, lambda: cluster.create_volume("a", path="/none/a")),
             (FileNotFoundError, lambda: cluster.list_quotas("none")),
             (FileNotFoundError, lambda: cluster.create_snapshot("/none")),
-            (FileNotFoundError, lambda: cluster.remove_snapshot("/", "none")),
+            (FileNotFoundError, lambda: cluster.remove_snapshot("/", "none", yes=True)),
             (FileNotFoundError, lambda: cluster.find_clients("none")),
             (FileNotFoundError, lambda: cluster.list_locks("/none")),
             (FileNotFoundError, lambda: cluster.restore_trash("/none")),
@@ -63,7 +63,7 @@ def test_volumes_quotas_and_snapshots(make_cluster, capfd):
             (ValueError, lambda: cluster.set_volume("home", replicas=99)),
             (ValueError, lambda: cluster.set_quota("home", user=1, bytes_max=1 << 63)),
             (ValueError, lambda: cluster.set_trash_retention("home", (1 << 64) - 1)),
-            (ValueError, lambda: cluster.remove_volume("root", force=True)),
+            (ValueError, lambda: cluster.remove_volume("root", force=True, yes=True)),
             (ValueError, lambda: cluster.create_snapshot("/", "a/b")),
             (ValueError, lambda: cluster.create_snapshot("/", "")),
             (ValueError, lambda: cluster.create_snapshot("/", "x" * 256)),
@@ -79,7 +79,7 @@ def test_volumes_quotas_and_snapshots(make_cluster, capfd):
             cluster.remove_volume("home")
         assert caught.value.errno == errno.ENOTEMPTY
         assert cluster.get_volume("inner").path == "/home/inner"
-        cluster.remove_volume("home", force=True)
+        cluster.remove_volume("home", force=True, yes=True)
         wait_until(lambda: [one.name for one in cluster.list_volumes()] == ["root", "inner"])
 
         made = cluster.create_snapshot("/", "first", volume="inner")
@@ -87,7 +87,7 @@ def test_volumes_quotas_and_snapshots(make_cluster, capfd):
             cluster.create_snapshot("/", "first", volume="inner")
         assert cluster.list_snapshots(volume="inner") == [dataclasses.replace(made, held_bytes=0)]
         assert [(one.path, one.inode) for one in cluster.list_snapshots()] == [("", made.inode)]
-        cluster.remove_snapshot("/", "first", volume="inner")
+        cluster.remove_snapshot("/", "first", volume="inner", yes=True)
         assert cluster.list_snapshots() == []
         change = cluster.set_schedule("/", hourly=2)
         assert cluster.list_schedules() == cluster.list_schedules("/") == [change.schedule]
@@ -105,7 +105,7 @@ def test_threads_share_a_connection_that_leaves_nothing_behind(make_cluster):
         cluster.create_volume(name, detached=True)
         cluster.create_snapshot("/", "first", volume=name)
         assert cluster.status().reachable
-        cluster.remove_volume(name)
+        cluster.remove_volume(name, yes=True)
 
     admin.status(source)
     descriptors = len(os.listdir("/proc/self/fd"))
@@ -198,7 +198,7 @@ def test_tokens_limited_access_and_revocation(stage, monkeypatch):
         assert [one.name for one in cluster.list_snapshots("/")] == ["own"]
         assert cluster.list_trash().entries == ()
         with pytest.raises(PermissionError, match="unlimited access"):
-            cluster.remove_volume("home", force=True)
+            cluster.remove_volume("home", force=True, yes=True)
         with pytest.raises(PermissionError, match="unlimited access"):
             cluster.list_clients()
     assert [one.path for one in admin.list_snapshots(servers.directory)] == ["/home"]
@@ -244,7 +244,7 @@ def test_the_lock_of_a_mount_is_listed_and_released_by_an_eviction(make_cluster)
             assert (lock.paths, lock.kind, lock.state) == (("/file",), "flock", "held")
             [client] = cluster.find_clients(str(lock.session))
             assert (client.pid, client.state) == (mount.pid, "connected")
-            with pytest.raises(ValueError, match="force=True"):
+            with pytest.raises(ValueError, match="yes=True"):
                 cluster.evict_clients([client.session])
             assert cluster.list_locks("/file") == [lock]
             cluster.evict_clients([client.session], force=True)

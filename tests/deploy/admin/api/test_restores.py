@@ -79,7 +79,7 @@ def test_a_cancelled_copy_is_resumed(live, cluster, volume):  # noqa: F811
     names = os.listdir(target)
     assert 5 <= len(names) < 100
     assert all((target / name).read_text() == name for name in names if name.isdigit())
-    assert cluster.copy_snapshot(**arguments, replace=True).files <= 101 - len(names)
+    assert cluster.copy_snapshot(**arguments, replace=True, yes=True).files <= 101 - len(names)
     assert look(target) == look(top)
 
 

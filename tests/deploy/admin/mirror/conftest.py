@@ -37,7 +37,7 @@ def pair(clusters):
         with admin.connect(one.directory) as cluster:
             for volume in cluster.list_volumes()[1:]:
                 if not volume.removed:
-                    cluster.remove_volume(volume.name, force=True)
+                    cluster.remove_volume(volume.name, force=True, yes=True)
             if one is clusters[0]:
                 cluster.create_volume("v")
     return begun(Pair(*clusters, "v"))

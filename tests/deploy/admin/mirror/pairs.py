@@ -67,7 +67,7 @@ class Pair:
 
         def work():
             Counters.count_request = note
-            self.run("--keep=2", **expected)
+            self.run("--keep=2", "--yes", **expected)
 
         child = multiprocessing.get_context("fork").Process(target=work, daemon=True)
         with warnings.catch_warnings(action="ignore"):  # Python 3.12 warns of the idle threads

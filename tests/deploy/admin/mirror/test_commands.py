@@ -12,6 +12,7 @@ import tidefs
 import trio
 from tidefs import admin
 from tidefs.deploy.admin.mirror import contents, rounds, sites, state, worklist
+from tidefs.deploy.cli.commands.mirror import service_arguments
 from tidefs.deploy.terminal.exits import Exit, Failure
 from tidefs.fs.attributes import MODE_XATTR, RESTORE_XATTR
 from tidefs.fs.messages import meta
@@ -70,8 +71,8 @@ def test_retention_spares_what_others_wrote_while_the_target_was_writable(pair):
         changed, lookalike = fs.read_bytes("/d/large"), pair.status()["snapshot"][:-1] + "x"
         for one in (fs, source):
             one.create_snapshot("/", lookalike)
-        pair.run("--keep=1", says="stays until you remove it")
-        pair.run("--keep=1")
+        pair.run("--keep=1", "--yes", says="stays until you remove it")
+        pair.run("--keep=1", "--yes")
         status = pair.status()
         assert snapshots(fs) == [lookalike, *status["retained"], status["snapshot"]]
         assert snapshots(source) == [lookalike, status["snapshot"]]
@@ -95,11 +96,11 @@ def test_a_deleted_common_snapshot_is_not_mistaken_for_its_namesake(pair):
         name = pair.status()["snapshot"]
         pair.make_writable()
         with side() as fs:
-            fs.remove_snapshot("/", name)
+            fs.remove_snapshot("/", name, yes=True)
             fs.put("/new", name.encode())
             fs.create_snapshot("/", name)
             pair.verify(code=1, says="no common snapshot")
-            assert "KiB" not in pair.run("--keep=1", says="was removed: comparing").output
+            assert "KiB" not in pair.run("--keep=1", "--yes", says="was removed: comparing").output
             assert name in snapshots(fs)
         pair.assert_equal()
     assert pair.retained("/new") == [name.encode()]
@@ -127,7 +128,7 @@ def test_failing_back_retains_the_work_that_was_not_mirrored(pair):
 
 def test_a_removed_volume_is_reported_and_not_replaced(pair):
     with pair.unchanged():
-        command("volume", "remove", pair.source.directory, "v", "--force")
+        command("volume", "remove", pair.source.directory, "v", "--force", "--yes")
         pair.run(says="was removed from the source")
         assert pair.status()["state"] == "source-removed"
         command("volume", "create", pair.source.directory, "v")
@@ -238,10 +239,10 @@ def test_a_round_can_stop_after_any_change(pair):
         for changes in itertools.count(1):
             fs.rename("/" + fs.listdir("/")[0], f"/d{changes}")
             before = pair.last_round()
-            if completes(lambda: pair.run("--keep=1"), changes):
+            if completes(lambda: pair.run("--keep=1", "--yes"), changes):
                 break
             assert pair.last_round()[1] in (before[1], look(fs, ""))
-            pair.run("--keep=1")
+            pair.run("--keep=1", "--yes")
             pair.assert_equal()
             assert snapshots(fs) == snapshots(copy) == [pair.status()["snapshot"]]
     assert changes > 20
@@ -252,7 +253,7 @@ def test_a_promotion_can_stop_after_any_change(pair):
     command("quota", "set", pair.source.directory, "v", "--user", 1234, "--files", 7)
     with admin.connect(pair.target.directory) as target:
         for changes in itertools.count(1):
-            target.remove_volume("v", force=True)
+            target.remove_volume("v", force=True, yes=True)
             pair.run()
             pair.make_writable()
             with pair.theirs() as fs:
@@ -313,8 +314,8 @@ def test_a_restored_source_overwrites_nothing_unasked(own_pair, stage, how):
     pair.source.up()
     with pair.unchanged():
         pair.run(code=1, says="was restored")
-    pair.run("--overwrite", "--keep=1", says="comparing all files")
-    pair.run("--keep=1")
+    pair.run("--overwrite", "--keep=1", "--yes", says="comparing all files")
+    pair.run("--keep=1", "--yes")
     pair.assert_equal()
     assert pair.retained("/newer") == [b"newer"]
 
@@ -380,3 +381,19 @@ def test_the_service_has_the_checked_arguments(tmp_path):
     assert ":2 --every=900000ms --bandwidth=0 --volume=home" in unit.read_text().replace('"', "")
     command(*install, "--undo")
     assert not unit.exists()
+
+
+def test_a_lower_keep_asks_before_it_deletes_snapshots(pair):
+    def rounds_kept():
+        with pair.theirs() as fs:
+            return [one.name for one in fs.snapshots("/") if one.name.startswith("mirror-")]
+
+    pair.run("--keep=9")
+    pair.run("--keep=3")
+    before = rounds_kept()
+    pair.run("--keep=1", code=Exit.USAGE, says="snapshots of 2 older rounds of volume v")
+    assert rounds_kept() == before
+    pair.run("--keep=1", "--yes", says="2 older rounds")
+    pair.run("--keep=1")
+    assert len(rounds_kept()) == 1
+    assert "--yes" in service_arguments([*map(str, pair.both), "--every=1h", "--keep=1"])[1]

@@ -222,7 +222,7 @@ def test_the_old_copy_of_a_moved_volume_is_not_served_unnoticed(own_pair, make_c
 
 @smoke
 def test_a_volume_that_was_created_again_is_unprotected_until_its_round(pair):
-    volume("remove", pair.source.directory, "v", "--force")
+    volume("remove", pair.source.directory, "v", "--force", "--yes")
     volume("create", pair.source.directory, "v")
     pair.verify(code=1, says="volume v has no copy")
     pair.run(code=1, says="--overwrite")
@@ -257,16 +257,23 @@ def test_a_volume_without_a_copy_is_named_unless_it_is_excluded(own_pair):
 
 def test_a_removed_snapshot_or_state_is_reported_at_once(pair):
     with pair.theirs() as fs:
-        fs.remove_snapshot("/", pair.status()["snapshot"])
+        fs.remove_snapshot("/", pair.status()["snapshot"], yes=True)
     assert "the snapshot of its last round" in checks(pair.target)["MIRROR_UNPROTECTED"]
     pair.promote(code=1, says="--force")
     pair.run()
-    volume("remove", pair.target.directory, "tidefs-mirror", "--force", says="state of the mirrors")
+    volume(
+        "remove",
+        pair.target.directory,
+        "tidefs-mirror",
+        "--force",
+        "--yes",
+        says="state of the mirrors",
+    )
     assert "tidefs-mirror was removed" in checks(pair.target)["MIRROR_UNPROTECTED"]
     pair.run(code=1, says="has lost the state")
     pair.run("--overwrite")
     assert checks(pair.target) == {}
-    volume("remove", pair.target.directory, "tidefs-mirror", "--force")
+    volume("remove", pair.target.directory, "tidefs-mirror", "--force", "--yes")
     follow(pair.promote(code=1).output, "mirror promote", code=8, says="may lack data")
     assert (is_writable(pair.target), checks(pair.target)) == (True, {})
 
@@ -356,7 +363,7 @@ def test_the_snapshot_of_a_directory_that_a_round_has_removed_is_mounted_by_numb
 
 
 def test_a_round_by_hand_retains_as_many_rounds_as_the_last_one_asked_for(pair):
-    pair.run("--keep=2")
+    pair.run("--keep=2", "--yes")
     pair.run()
     pair.run()
     with pair.theirs() as fs:

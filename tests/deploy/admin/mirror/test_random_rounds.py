@@ -91,7 +91,7 @@ def test_fifty_rounds(pair, seed):
         if number % 7 == 0:
             pair.make_writable()
             change_some(theirs, rng, 4)
-        pair.run("--keep=2")
+        pair.run("--keep=2", "--yes")
         pair.assert_equal(live=False)
         if number % 10 == 0:
             trees = [f"{one}/.snapshots/{pair.status()['snapshot']}/" for one in (ours, theirs)]

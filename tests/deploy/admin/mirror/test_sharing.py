@@ -21,15 +21,15 @@ def test_links_and_renames_add_no_chunk_to_the_target(own_pair):
             fs.mkdir(f"/{day}")
             for name in ("small", "large"):
                 fs.link(f"/d/{name}", f"/{day}/{name}")
-            pair.run("--keep=2")
+            pair.run("--keep=2", "--yes")
         fs.rename("/d", "/e")
-        pair.run("--keep=2")
+        pair.run("--keep=2", "--yes")
         assert chunk_files(pair.target) == before
         pair.assert_equal()
 
         fs.rename("/e/large", "/e/changed")
         overwrite(fs, "/e/changed", 200_000, b"changed")
-        pair.run("--keep=2")
+        pair.run("--keep=2", "--yes")
     assert len(chunk_files(pair.target) - before) == 1
     pair.assert_equal()
     pair.verify()

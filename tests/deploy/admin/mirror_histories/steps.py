@@ -214,7 +214,7 @@ class History:
         if source.is_up:
             await self.users.work(source)
         names = [one.name for one in self.oracle.copies(source)]
-        options = [f"--keep={self._chance.choice((1, 2))}"] * self._happens(0.7)
+        options = [f"--keep={self._chance.choice((1, 2))}", "--yes"] * self._happens(0.7)
         chosen = {}
         if self._happens(0.4 if self._theme == "volumes" else 0.1):
             chosen[self._chance.choice(("names", "excluded"))] = [self._chance.choice(names)]
@@ -245,7 +245,7 @@ class History:
     async def _draw_lost_state(self):
         """The administrator removes the state of a mirror, and then takes the advice."""
         source, target, self._steady = self.primary, self.secondary, None
-        await self._run(["volume", "remove", target, STATE_VOLUME, "--force"])
+        await self._run(["volume", "remove", target, STATE_VOLUME, "--force", "--yes"])
         for cluster in self.clusters:
             self.oracle.mirrors.pop((cluster, target), None)
         await self.promote(target)
@@ -417,7 +417,7 @@ class History:
         self._steady = None
         is_old = ".moved-" in copy.name and not copy.is_active
         contents = copy.contents - copy.live.contents if is_old else copy.contents
-        result = await self._run(["volume", "remove", copy.cluster, copy.name, "--force"])
+        result = await self._run(["volume", "remove", copy.cluster, copy.name, "--force", "--yes"])
         if result.code == Exit.OK:
             self.oracle.note_deletion(contents)
             self.counts["removed volume"] += 1

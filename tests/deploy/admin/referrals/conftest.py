@@ -24,6 +24,6 @@ def sites(clusters):
             if state == "referral":
                 volume("unlink", one, name)
             else:
-                volume("remove", one, name, "--force")
+                volume("remove", one, name, "--force", "--yes")
     create(found[0])
     return found

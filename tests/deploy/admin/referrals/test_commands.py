@@ -118,7 +118,7 @@ def test_what_would_fail_late_is_refused_before_the_copy(sites):
     home, one, two = sites
     volume("create", home, "inner", "--at=/v/d/inner")
     migrate(home, one, "--force", code=1, says="would lose their paths: inner")
-    volume("remove", home, "inner")
+    volume("remove", home, "inner", "--yes")
     command("mirror", "run", home, two, "--volume=v")
     migrate(two, one, "--force", code=1, says="is the target of a mirror")
     volume("migrate", two, "tidefs-mirror", "--to", one, code=1, says="must stay there")

@@ -217,7 +217,7 @@ def test_the_target_warns_until_the_volume_is_protected_again(stage):
     command("mirror", "run", home.directory, member.directory, "--volume=v")
     assert warnings(home) == []
 
-    volume("remove", standby.directory, "v", "--force")
+    volume("remove", standby.directory, "v", "--force", "--yes")
     migrate(home.directory, standby.directory, "--leave-history")
     assert warnings(standby) == ["file backups", "a mirror"]
     volume("set", standby.directory, "v", "--accept-unprotected", says="has ended")

@@ -45,7 +45,9 @@ def everything(cluster):
 
 
 def configure(cluster):
-    volume("set", cluster, "v", "--mode=nfs", "--replicas=1", "--quota=1MiB", "--trash=off")
+    volume(
+        "set", cluster, "v", "--mode=nfs", "--replicas=1", "--quota=1MiB", "--trash=off", "--yes"
+    )
     with admin.connect(cluster) as one, files(cluster) as fs:
         one.set_quota("v", user=os.getuid(), inodes_max=4)
         one.set_schedule("/d", daily=2, volume="v")
