@@ -76,6 +76,7 @@ nav:
           - reference/commands.md
           - reference/mount-options.md
           - reference/configuration.md
+          - reference/confirmations.md
           - reference/exit-codes.md
           - reference/health-checks.md
           - reference/metrics.md
