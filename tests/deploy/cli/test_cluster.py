@@ -434,8 +434,9 @@ def test_an_interrupted_command_prints_the_remedy(group_of, wait_until):
     process.send_signal(signal.SIGINT)
     said, _ = process.communicate(timeout=60)
     assert process.returncode == Exit.INTERRUPTED
-    assert "repeat the command" in said
-    assert len(said.splitlines()) == 1
+    loss, remedy = said.splitlines()
+    assert "instead of 5" in loss
+    assert "repeat the command" in remedy
 
 
 class TestRemove:
@@ -443,7 +444,7 @@ class TestRemove:
 
     def test_two_of_five(self, group_of):
         group = group_of(5)
-        result = run("remove", group, group.members[0].id, group.members[4].id)
+        result = run("remove", group, group.members[0].id, group.members[4].id, "--yes")
         assert result.exit_code == 0, result.output
         assert group.voters == [2, 3, 4]
         assert "if its machine still runs, stop its process" in result.output
@@ -477,7 +478,7 @@ class TestRemove:
     def test_removal_is_idempotent(self, group_of):
         group = group_of(5)
         ids = [one.id for one in group.members[3:]]
-        assert run("remove", group, *ids).exit_code == 0
+        assert run("remove", group, *ids, "--yes").exit_code == 0
         assert run("remove", group, *ids).exit_code == 0
 
 
