@@ -44,4 +44,4 @@ def remove_snapshots(directory: Path) -> None:
     if local_paths.is_directory(directory):
         subject = snapshots.directory_at(directory)
         names = [os.fsdecode(snapshot.name) for snapshot in snapshots.listed(subject).snapshots]
-        snapshots.remove(subject, names)
+        snapshots.remove(subject, names, yes=True)
