@@ -254,11 +254,11 @@ def test_a_shorter_retention_asks_once_it_would_purge_something(scene):
     assert is_intact()
 
 
-def test_a_deletion_that_a_mount_still_buffers_is_counted(scene):
-    (scene.path / "file").write_bytes(DATA)
-    scene.snapshot()
-    (scene.path / "file").unlink()
-    command(*scene.words("volume set {source} {name} --trash off"), code=Exit.USAGE, says=PURGE)
+def test_changes_that_a_mount_still_buffers_are_counted(scene):
+    for number in range(20):
+        (scene.path / str(number)).write_bytes(b"new")
+    words = scene.words("volume remove {source} {name} --force")
+    command(*words, code=Exit.USAGE, says="20 files and directories")
 
 
 def test_a_removal_names_the_volumes_that_it_detaches(scene):
