@@ -136,7 +136,8 @@ class _Batch(NamedTuple):
             )
             for request in self.decision.requests
         ]
-        return changes, [self.records[0].payload]
+        has_payload = any(change.payload_bytes for change in changes)
+        return changes, [self.records[0].payload] if has_payload else []
 
     def give_up(self) -> None:
         """Report that the Commits were not executed, or are in doubt."""
