@@ -216,6 +216,11 @@ def test_the_manual_brings_everything_back(program, cluster, make_cluster, stage
     new.call("fsck", new.directory)
 
 
+def test_only_its_owner_can_read_an_archive(cluster, old, stage):
+    back_up(cluster, f"echo data >{stage}/{{part}}.archive")
+    assert {one.stat().st_mode & 0o777 for one in stage.glob("*.archive")} == {0o600}
+
+
 def test_a_failing_program_leaves_no_record_and_does_not_stop_other_volumes(cluster, old):
     old.create_volume(LONGEST, path="/other")
     old.create_volume("empty", path="/other/empty")

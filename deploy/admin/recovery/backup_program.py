@@ -140,7 +140,7 @@ class BackupProgram:
     async def run_on_volume(self, run: str, volume: str, *mount_options: str) -> None:
         """Run the command in a mount of the volume, and wait until its writes are stored."""
         async with self._mounted(volume, mount_options) as (part, point):
-            _raise_if(await self._run(run, part, point))
+            _raise_if(await self._run(run, part, point, umask=-1))  # -1: the user's
 
     @asynccontextmanager
     async def _mounted(
@@ -162,8 +162,9 @@ class BackupProgram:
             manifest.write(directory / manifest.FILE_NAME, saved)
             _raise_if(await self._run(saved.run, part, directory))
 
-    async def _run(self, run: str, part: str, directory: Path) -> str:
-        """Returns how the program has failed; empty if it has not."""
+    async def _run(self, run: str, part: str, directory: Path, umask: int = 0o077) -> str:
+        """Returns how the program has failed; empty if it has not. An archive has the files of all
+        users, so only its owner may read it."""
         words = [
             argument.replace("{part}", part).replace("{run}", run)
             for argument in resolved(self.command)
@@ -171,7 +172,7 @@ class BackupProgram:
         environment = {**os.environ, "PWD": str(directory)}
         with os_failures(directory):
             done = await trio.run_process(
-                words, stdin=None, cwd=directory, env=environment, check=False
+                words, stdin=None, cwd=directory, env=environment, check=False, umask=umask
             )
         code = done.returncode
         end = f"exited with code {code}" if code > 0 else f"was killed by signal {-code}"
