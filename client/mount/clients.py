@@ -14,6 +14,7 @@ from typing import cast
 import trio
 from msgspec.structs import replace
 
+from ...fs import private_files
 from ...fs.access.keyring import ClientNetwork
 from ...fs.attributes import Attributes
 from ...fs.errors import Code, TideError
@@ -312,7 +313,9 @@ class Clients:
             view = SnapshotView(vfs, snapshot, options.snapshot)
             return view, target._replace(root=snapshot.inode)
         if request.trace_path:  # one vfs serves everything, so that the trace misses nothing
-            file = self._closing.enter_context(open(request.trace_path, "xb", buffering=0))  # noqa: SIM115
+            file = self._closing.enter_context(
+                open(request.trace_path, "xb", 0, opener=private_files.opener)  # noqa: SIM115
+            )
             recorder = CallRecorder(vfs, TraceFile(file, self.ports_in("/").clock))
             target = target._replace(root=request.root, sync_extent=recorder.fsync)
             return cast("FileSystem", recorder), target

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from ...client.mount.sd_notify import extend_start
-from ...fs import linux, local_paths
+from ...fs import linux, local_paths, private_files
 from ...fs.imports import on_demand
 from ...fs.limits import START_TIMEOUT_MS
 from ...fs.ports import ballast
@@ -72,7 +72,7 @@ def spawn(
     It runs in ``directory``, by which ``is_server_process`` identifies it. ``keep``: descriptors
     that it inherits.
     """
-    with os_failures(directory), log.open("ab") as output:
+    with os_failures(directory), open(log, "ab", opener=private_files.opener) as output:
         process = subprocess.Popen(
             command_line(*arguments),
             cwd=directory,

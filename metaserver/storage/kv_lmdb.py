@@ -316,6 +316,7 @@ def _open(directory: str) -> lmdb.Environment:
                 writemap=False,
                 readahead=True,
                 max_dbs=0,
+                mode=0o700,
                 **_format(),
             )
         except lmdb.MemoryError:

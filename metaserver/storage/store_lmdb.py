@@ -13,6 +13,7 @@ from typing import TypeVar
 
 import trio
 
+from ...fs import private_files
 from ...fs.errors import Code, TideError
 from ...fs.ports.disk import Disk, File
 from ...fs.ports.disk_real import translate
@@ -343,7 +344,7 @@ def _nothing() -> None:
 
 def _copy_to(copy: LmdbCopy, path: str) -> None:
     try:
-        with open(path, "wb") as file:
+        with open(path, "wb", opener=private_files.opener) as file:
             copy.write_to(file.fileno())
             os.fdatasync(file.fileno())  # a file that is opened later may miss an error
     except OSError as error:

@@ -81,7 +81,7 @@ def _enter(parent: int, wanted: bytes) -> tuple[int, bytes]:
     """Open or create a subdirectory, under another name if a non-directory has the wanted one."""
     for name in _candidates(wanted):
         with suppress(FileExistsError):
-            os.mkdir(name, dir_fd=parent)
+            os.mkdir(name, 0o700, dir_fd=parent)
             os.fsync(parent)
         try:
             return os.open(name, _DIRECTORY, dir_fd=parent), name
@@ -265,7 +265,7 @@ class Export:
         conflict = self._conflict_of(file)
         redo = None if conflict is None else conflict.redo
         recorded = redo or known
-        mode = 0o600 | (0 if recorded is None else recorded.mode & 0o777)
+        mode = 0o600 | (0 if recorded is None else recorded.mode & stat.S_IRWXU)
         with ExitStack() as stack:
             source = None
             if file.source:
