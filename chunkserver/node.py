@@ -33,6 +33,7 @@ from .generation import load_generation
 from .registration import PendingReports, Reporter
 from .replication.peers import PeerPool
 from .requests import Service
+from .revocations import load_revocations
 from .storage.store import OPEN_FILES_MAX, RunBlocking, Settings, run_inline
 
 log = logging.getLogger(__name__)
@@ -96,6 +97,7 @@ async def _serve(
     fence = await load_term_fence(disks.files)
     floor = await load_write_floor(disks.files)
     generation = await load_generation(disks.files, disks.stores)
+    revocations = await load_revocations(disks.files)
     administration = DiskAdministration(disks, lambda: fence.term, floor.set)
     store = disks.stores
     await administration.add_configured()
@@ -112,6 +114,7 @@ async def _serve(
         fence,
         floor,
         generation,
+        revocations,
         capabilities,
         config.labels,
     )
@@ -131,6 +134,7 @@ async def _serve(
                 fence,
                 floor,
                 generation,
+                revocations,
                 peers,
                 tasks,
                 pending.chunk_changed,

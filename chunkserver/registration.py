@@ -33,6 +33,7 @@ from .disks.disk_set import DiskSet
 from .disks.stores import Stores
 from .fences import TermFence, WriteFloor
 from .generation import Generation
+from .revocations import Revocations
 from .storage.chunk import DamagedError
 from .storage.verification import damaged_blocks
 
@@ -156,6 +157,7 @@ class Reporter:
         fence: TermFence,
         floor: WriteFloor,
         generation: Generation,
+        revocations: Revocations,
         capabilities: CapabilityCheck | None,
         labels: tuple[str, ...],
     ) -> None:
@@ -165,6 +167,7 @@ class Reporter:
         self._pid = pid
         self._floor = floor
         self._generation = generation
+        self._revocations = revocations
         self._capabilities = capabilities
         self._labels = labels
         self._leader: Peer | None = None
@@ -232,6 +235,7 @@ class Reporter:
                 free_bytes,
                 self._labels,
                 release=THIS_RELEASE,
+                revoked=self._revocations.numbers,
             )
             while (answer := await peer.call(request(self._generation.number))).later_generation:
                 await self._generation.catch_up(peer, self._store, answer.later_generation)
@@ -241,6 +245,8 @@ class Reporter:
             self._floor.confirm_leader()
         if self._capabilities is not None:
             self._capabilities.set_keys(answer.keys, answer.retired)
+        if answer.keys is not None:
+            await self._revocations.retain(answer.keys.revoked)
         log.info("registered with %s, which leads in term %d", peer.name, answer.term)
         return _Registration(peer, answer.heartbeat_ms)
 

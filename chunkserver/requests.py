@@ -71,6 +71,7 @@ from .replication.copy_chunk import LARGE_COPIES_MIN, FetchedAhead, copy_chunk, 
 from .replication.peers import PeerPool
 from .replication.write_chain import WriteChain
 from .replication.write_order import WriteOrder
+from .revocations import Revocations
 from .storage.chunk_format import DATA_START, digest_of
 from .storage.origins import read_origin, write_origin
 from .storage.store import stale_version
@@ -99,6 +100,7 @@ class Service:
         fence: TermFence,
         floor: WriteFloor,
         generation: Generation,
+        revocations: Revocations,
         peers: PeerPool,
         tasks: trio.Nursery,
         on_chunk_changed: Callable[[int], None],
@@ -112,6 +114,7 @@ class Service:
         self._fence = fence
         self._floor = floor
         self._generation = generation
+        self._revocations = revocations
         self._peers = peers
         self._write_order = WriteOrder()
         self._on_chunk_changed = on_chunk_changed
@@ -197,6 +200,7 @@ class Service:
     async def _set_keys(self, request: SetKeys) -> None:
         if self._capabilities is not None:
             self._capabilities.set_keys(request.keys, request.retired)
+        await self._revocations.retain(request.keys.revoked)
 
     async def _set_write_floor(self, request: SetWriteFloor) -> None:
         await self._floor.set(request.version)

@@ -87,6 +87,8 @@ ACCESS_NAME_MAX = 64
 """The maximum number of characters in the name of an enrolled machine."""
 ACCESSES_MAX = 4_096  # a lookup by name scans all machines
 """The maximum number of enrolled machines."""
+REVOCATIONS_MAX = 10_000
+"""The number of revoked accesses that the servers remember."""
 
 # --- Chunks ---
 

@@ -36,7 +36,7 @@ from ..storage.scrub import SCRUB
 from ..storage.watermark import WATERMARK
 from .disk_set import DiskSet
 from .open_disk import OpenDisk
-from .server_files import FLOOR, GENERATION, TERM, read_number
+from .server_files import FLOOR, GENERATION, REVOKED, TERM, read_number
 from .stores import combined
 from .table import FIRST_ID, FIRST_PATH, TABLE, UNOPENED, DiskRecord, Label, new_label, read_label
 
@@ -374,7 +374,7 @@ class DiskAdministration:
         disk = self._disks.disk_at(record.path)
         try:
             files = BALLAST, TABLE, TERM, FLOOR, GENERATION, BOOT, RECEIPTS, INDEX, SCRUB, WATERMARK
-            for name in (*files, IDENTITY, JOURNAL, INCOMING, CHUNKS, LOCK):
+            for name in (*files, REVOKED, IDENTITY, JOURNAL, INCOMING, CHUNKS, LOCK):
                 if disk.exists(name):
                     await disk.remove_large(name)
                     await disk.sync_directory("")

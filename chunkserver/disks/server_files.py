@@ -15,8 +15,11 @@ from ...fs.ports.replace_file import replace_file
 TERM = "term"
 FLOOR = "floor"
 GENERATION = "generation"
+REVOKED = "revoked"
 FILE_MAX_BYTES = 1 << 20
 NUMBER_MAX_BYTES = 32
+ID_DIGITS_MAX = 19
+"""A message can carry every number of this length."""
 
 log = logging.getLogger(__name__)
 
@@ -53,6 +56,21 @@ class ServerFiles:
         if found:
             self._current[name] = b"%d\n" % max(found)
         return max(found, default=None)
+
+    async def read_union(self, name: str) -> tuple[int, ...]:
+        """Return the numbers, one in each line, that any readable copy of a file has."""
+        found: dict[int, None] = {}
+
+        async def read_one(disk: Disk) -> None:
+            lines = (await read_file(disk, name) or b"").split()
+            valid = (line for line in lines if line.isdigit() and len(line) <= ID_DIGITS_MAX)
+            found.update(dict.fromkeys(map(int, valid)))
+
+        for error in await _on_all(self._holders(), read_one):
+            log.warning("cannot read a copy of %s: %s", name, error)
+        if found:
+            self._current[name] = b"".join(b"%d\n" % number for number in found)
+        return tuple(found)
 
     async def write(self, name: str, content: bytes) -> None:
         """Replace all copies durably. Raises TideError if no disk stored the content."""

@@ -384,10 +384,11 @@ class GetOrigin(Request[Origin]):
 
 class Keys(Message):
     """The keys of valid capabilities, the newest first. ``servers``: the ids of servers on other
-    machines."""
+    machines. ``revoked``: the numbers of revoked accesses, which the chunkserver stores."""
 
     keys: list[bytes]
     servers: list[int]
+    revoked: tuple[int, ...] = ()
 
 
 @method(0x0224)
@@ -473,6 +474,8 @@ class Register(Request[Registered]):
     """See `chunkserver/generation.py`. None: the leader checks none."""
     release: str = ""
     """That of the sender (`fs/releases.py`)."""
+    revoked: tuple[int, ...] = ()
+    """The stored numbers of ``Keys.revoked``."""
 
 
 class ChunkReport(Message):

@@ -101,6 +101,7 @@ class Capabilities:
         self.keys = Keys(
             [self._randomness.bytes(KEY_BYTES), *still_valid],
             [server for access in living for _, server in access.servers],
+            self._state.tables.accesses.revoked(),
         )
 
     def _pause_s(self, now_s: int) -> float:

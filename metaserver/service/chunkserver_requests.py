@@ -33,6 +33,7 @@ class ChunkserverRequests:
         self._connections = leader.chunks.connections
         self._reverted = leader.reverted_servers
         self._capabilities = leader.capabilities
+        self._revocations = leader.revocations
         self._incidents = leader.incidents
 
     def register(self, request: chunk_messages.Register, caller: Caller) -> Answer:
@@ -45,6 +46,7 @@ class ChunkserverRequests:
                 f"{remote.role} {remote.server:016x} cannot register {place.server:016x}",
             )
         later = self._chunks.register(caller.peer, request)
+        self._revocations.reported(place.server, request.revoked)
         keys = self._capabilities.keys
         retired = self._capabilities.retired
         floor = self._state.write_floor

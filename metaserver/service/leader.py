@@ -57,6 +57,7 @@ from .moves.participant import MoveParticipant
 from .moves.writers import WriterSearch
 from .mutations import Mutations
 from .reachability import Reachability
+from .revocations import LostRevocations
 from .size_propagation import propagate_sizes
 from .snapshot_schedule import SnapshotScheduler
 from .snapshots import SnapshotCreator
@@ -118,6 +119,7 @@ class Leader:
         self.capabilities = Capabilities(
             state, self.chunks.connections, ports.clock, ports.randomness
         )
+        self.revocations = LostRevocations(driver, clock, config.chunkserver_dead)
         self.maintenance = Maintenance(
             config,
             state,
@@ -181,6 +183,7 @@ class Leader:
             nursery.start_soon(self.budgets.run)
             nursery.start_soon(self.chunks.run)
             nursery.start_soon(self.capabilities.run)
+            nursery.start_soon(self.revocations.run)
             nursery.start_soon(self.maintenance.run, self.writers.wake)
             nursery.start_soon(self.windows.run)
             nursery.start_soon(self.volume_remover.run)

@@ -94,6 +94,7 @@ class Service:
         self._chunks = leader.chunks
         self._feeds = leader.feeds
         self._snapshots = leader.snapshots
+        self._revocations = leader.revocations
         self._authorization = authorization = Authorization(leader.state, leader.sessions)
         layouts = Layouts(
             leader.state,
@@ -130,6 +131,8 @@ class Service:
     def handle(self, incoming: Incoming) -> Awaitable[None] | None:
         """Answer a request, now or later."""
         request = incoming.request
+        if self._revocations.doubted:
+            self._revocations.check(incoming.peer.principal, request)
         if self._authorization.limits(incoming.peer) is not None:
             if isinstance(request, meta.Open | meta.GetContent) and (
                 self._authorization.is_write_only(incoming.peer, request.inode)

@@ -274,6 +274,13 @@ class UseToken(Request[Access]):
     token: bytes
 
 
+@method(0x03C0)
+class RepeatRevocations(Request[Done]):
+    """Revoke the accesses with these numbers, except those of machines with a member."""
+
+    numbers: list[int]
+
+
 @method(0x036C)
 class RecordKey(Request[Done]):
     """Store the key or the stage of an identity. During a replacement of the authority, a new key

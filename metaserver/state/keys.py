@@ -54,6 +54,7 @@ The keys that begin with a byte outside ASCII:
 | 0xa5                            | (server, remaining ms) of each maintenance window   |
 | 0xa8                            | RecoveryRecord: see ``tables/recovery.py``          |
 | 0xa9                            | wall-clock time of the last backup, in nanoseconds  |
+| 0xad                            | the numbers of revoked accesses, the oldest first   |
 | 0xae                            | Rotation: see ``accesses.py``                       |
 | 0xaf role, number               | KeyRecord                                           |
 | 0xb2 to 0xb5                    | change feeds: see ``tables/feeds.py``               |
@@ -149,6 +150,7 @@ REPLICA_COUNT_CHOSEN = b"\xa4"
 MAINTENANCE = b"\xa5"
 RECOVERY = b"\xa8"
 LAST_BACKUP = b"\xa9"
+REVOKED = b"\xad"
 ROTATION = b"\xae"
 KEY_RECORD = b"\xaf"
 

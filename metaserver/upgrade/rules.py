@@ -91,6 +91,12 @@ class Rules:
     volume_roles: bool = _since(6)
     """A copy that is reopened after a move is active, not retired."""
 
+    private_trash: bool = _since(7)
+    """A file in the trash keeps its permissions until it changes. Its deleter is not recorded, and
+    whoever may write to its directory may restore or purge it."""
+    revocations: bool = _since(7)
+    """The numbers of revoked accesses are not recorded."""
+
 
 @cache
 def rules_at(version: int, *, is_migrated: bool) -> Rules:

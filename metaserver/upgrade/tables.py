@@ -37,6 +37,12 @@ class ReplayAccesses(Accesses):
     def volume_limit(self, access: Access) -> int:
         return super().volume_limit(access) if self.rules.has_back_references else access.volume
 
+    def revoke(self, access: Access) -> None:
+        if self.rules.revocations:
+            super().revoke(access)
+        else:
+            self.remove(access)
+
 
 class ReplayChunkRetention(ChunkRetention):
     rules: Rules

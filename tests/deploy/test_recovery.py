@@ -377,3 +377,30 @@ def test_up_reports_a_fence_after_the_start_and_a_failed_start(make_cluster, cap
 
 def test_reinvite_refuses_the_placeholder_for_the_name(stage):
     refused(Exit.USAGE, "replace NAME", "cluster", "reinvite", stage, "NAME", "--metaserver")
+
+
+@pytest.mark.ci
+def test_a_revocation_outlives_a_restore(stage):
+    directory, file = stage / "cluster", stage / "backup"
+    call("up", directory, "--chunkservers", 1, "--address", "127.0.0.1")
+
+    def enrolled(name):
+        said = call("access", "add", directory, name, "--read-only").stdout
+        return re.search(r"[a-z0-9]+@[0-9.:,]+", said)[0]
+
+    def lists(machine, source):
+        home = "env", f"XDG_CONFIG_HOME={stage / machine}"
+        return not call("ls", f"tidefs://{source}/", check=False, wrapper=home).returncode
+
+    tokens = {name: enrolled(name) for name in ("stolen", "kept")}
+    assert all(lists(*one) for one in tokens.items())
+    address = tokens["kept"].partition("@")[2]
+    call("backup", "create", directory, file)
+    call("access", "remove", directory, "stolen")
+    wait_until(lambda: [*directory.glob("chunk-*/data/revoked")])
+    call("down", directory)
+    shutil.rmtree(directory / "meta-1" / "data")
+    call("backup", "restore", file, directory, "--yes")
+    assert (lists("stolen", address), lists("kept", address)) == (False, True)
+    assert "stolen" not in call("access", "list", directory).stdout
+    assert lists("stolen", enrolled("stolen"))

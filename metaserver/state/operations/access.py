@@ -1,6 +1,7 @@
 """Operations that authorise machines, and that replace the certificate authority."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 
 from msgspec.structs import replace
 
@@ -17,13 +18,14 @@ from ..entries import (
     BeginReplacement,
     ForceReplacement,
     RecordKey,
+    RepeatRevocations,
     SecureCluster,
     UseToken,
 )
 from ..keys import NUMBER_MAX
 from ..tables.accesses import ROLES, Rotation
 from ..tables.catalog import Tables
-from .registry import Perform, operation
+from .registry import Perform, operation, unconditional
 
 NUMBER_END = 1 << 63
 EXPOSED_NAMES_MAX = 8
@@ -97,6 +99,17 @@ def remove_access(tables: Tables, request: RemoveAccess, payload: Buffer) -> Per
     return perform
 
 
+@unconditional(RepeatRevocations)
+def repeat_revocations(tables: Tables, request: RepeatRevocations, context: Context) -> None:
+    """Apply ``RepeatRevocations``."""
+    for number in request.numbers:
+        if (found := tables.accesses.get(number)) is not None:
+            with suppress(TideError):
+                check_no_member(tables, found)
+                _remove(tables, found)
+    context.effects.append(AccessChanged())
+
+
 @operation(UseToken)
 def use_token(tables: Tables, request: UseToken, payload: Buffer) -> Perform:
     """Apply ``UseToken``."""
@@ -127,7 +140,7 @@ def use_token(tables: Tables, request: UseToken, payload: Buffer) -> Perform:
 
 def _remove(tables: Tables, access: Access) -> None:
     """Remove an access with its keys, and record a machine that knows the authority's key."""
-    tables.accesses.remove(access)
+    tables.accesses.revoke(access)
     records = tables.key_records
     for role, number in [(CLIENT, access.number), *access.servers]:
         records.remove(role, number)
@@ -229,7 +242,7 @@ def begin_replacement(tables: Tables, request: BeginReplacement, payload: Buffer
                 server for server in access.servers if server[0] != METASERVER or server in members
             ]
             if access.token:
-                tables.accesses.remove(access)
+                tables.accesses.revoke(access)
             elif retained != access.servers:
                 tables.accesses.put(replace(access, servers=retained))
         for record in list(records.of(*ROLES)):

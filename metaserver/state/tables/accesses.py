@@ -7,6 +7,7 @@ from ....fs.messages.access import Access
 from ....fs.messages.authority import OWNER_ROLE, KeyRecord, Phase, Succession
 from ....fs.messages.base import Message
 from ....fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
+from ....fs.replicated_limits import REVOCATIONS_MAX
 from .. import keys
 from ..kv import KeyValue
 
@@ -48,6 +49,17 @@ class Accesses:
 
     def remove(self, access: Access) -> None:
         self._kv.delete(keys.numbered(keys.ACCESS, access.number))
+
+    def revoked(self) -> tuple[int, ...]:
+        """The numbers of the latest revoked accesses, the oldest first."""
+        packed = self._kv.get(keys.REVOKED)
+        return () if packed is None else tuple(unpack_stored(packed))
+
+    def revoke(self, access: Access) -> None:
+        """Remove an access, and remember its number."""
+        self.remove(access)
+        others = (number for number in self.revoked() if number != access.number)
+        self._kv.put(keys.REVOKED, pack((*others, access.number)[-REVOCATIONS_MAX:]))
 
     def all(self) -> Iterator[Access]:
         """Every access record, by number."""

@@ -138,6 +138,7 @@ WITHOUT_EVENTS = {
     "RemoveAccess",
     "SecureCluster",
     "UseToken",
+    "RepeatRevocations",
     "RecordKey",
     "BeginReplacement",
     "AdvanceReplacement",

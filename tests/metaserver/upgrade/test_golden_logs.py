@@ -80,7 +80,8 @@ def test_each_checkpoint_is_upgraded_to_a_valid_state(name):
 
 def replay_logs_below(version):
     """Replay the logs. The order only makes a difference show early: digests are slow."""
-    for name in [f"unchecked-version-{version - 1}", *reversed(golden_logs.NAMES)]:
+    first = {f"unchecked-version-{version - 1}", f"version-{version - 1}-by-0.7"}
+    for name in [*sorted(first.intersection(golden_logs.NAMES)), *reversed(golden_logs.NAMES)]:
         replay(load(name), compares_digests=False)
     for name in ["version-3-by-0.7", *golden_logs.NAMES]:
         replay(load(name))
