@@ -143,6 +143,11 @@ def with_mode(acl: Acl, mode: int) -> Acl:
     )
 
 
+def restricted(value: Buffer, mode: int) -> bytes:
+    """The value of an access ACL after chmod(2)."""
+    return encode(with_mode(decode(value), mode))
+
+
 def initial_permissions(
     mode: int, umask: int, inherited: Acl | None, *, is_directory: bool
 ) -> InitialPermissions:

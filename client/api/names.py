@@ -7,6 +7,7 @@ import stat
 from ...fs.attributes import Attributes, Kind
 from ...fs.errors import Code, ErrorData, TideError
 from ...fs.messages.meta import RenameFlags
+from ...fs.messages.trash import Actor
 from ...fs.permissions import WRITE
 from ...fs.replicated_limits import SYMLINK_MAX_BYTES
 from ..servers.future import settled
@@ -81,7 +82,7 @@ async def readlink(tree: ConnectedTree, path: AnyPath) -> str:
     found = place.existing()
     if found.kind is not Kind.SYMLINK:
         raise TideError(Code.INVALID, "not a symbolic link")
-    return os.fsdecode(await settled(place.cluster.vfs.readlink(found.inode)))
+    return os.fsdecode(await settled(place.cluster.vfs.readlink(found.inode, os.geteuid())))
 
 
 async def link(tree: ConnectedTree, source: AnyPath, destination: AnyPath) -> None:
@@ -137,7 +138,7 @@ async def remove_entry(
     """Remove a name that was looked up."""
     await cluster.permissions.check_remove(directory, found, as_directory=as_directory)
     removal = cluster.vfs.rmdir if as_directory else cluster.vfs.unlink
-    await settled(removal(directory.inode, name, os.getpid()))
+    await settled(removal(directory.inode, name, Actor(os.getpid(), os.geteuid())))
 
 
 async def rename(
@@ -165,7 +166,7 @@ async def rename(
     await _check_rename(old, new, moved)
     flags = RenameFlags.NOREPLACE if if_absent else RenameFlags.NONE
     names = old.directory.inode, old.name, new.directory.inode, new.name
-    await settled(old.cluster.vfs.rename(*names, int(flags)))
+    await settled(old.cluster.vfs.rename(*names, int(flags), os.geteuid()))
 
 
 async def _check_same_cluster(

@@ -319,7 +319,8 @@ class _Walk:
             raise TideError(Code.SYMLINK_LOOP)
         if not self._names:
             cluster.permissions.check_follow(directory, link)
-        target = encoded(await settled((self._leased or cluster).vfs.readlink(link.inode)))
+        vfs = (self._leased or cluster).vfs
+        target = encoded(await settled(vfs.readlink(link.inode, os.geteuid())))
         self._has_slash |= not self._names and target.endswith(b"/")
         self._names.extendleft(reversed(_names_in(target)))
         self._ahead.clear()

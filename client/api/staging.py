@@ -24,6 +24,7 @@ from ...fs.errors import Code, ErrorData, TideError
 from ...fs.limits import API_REQUEST_MAX_BYTES
 from ...fs.messages.meta import DiscardUpload, KeepUpload
 from ...fs.messages.replace import Replace
+from ...fs.messages.trash import Actor
 from ..servers.future import settled
 from ..vfs.interface import NewAttributes
 from .async_file import AsyncFile, copy_contents
@@ -225,7 +226,7 @@ class AsyncStagedFile(AsyncFile):
         expected = (0, 0) if self._goal.if_version is None else (old.inode, old.data_version)
         core = self._vfs.core
         request = Replace(self._inode, place.directory.inode, place.name, *expected)
-        reply = await core.meta.call(request)
+        reply = await core.meta.call(request, Actor(uid=os.geteuid()).payload())
         core.metadata.absorb(reply.attributes, own=True)
         core.metadata.lost_name(reply.displaced)
         return reply.attributes

@@ -26,6 +26,7 @@ from ...fs.ids import ROOT
 from ...fs.limits import CACHE_BLOCK_BYTES, NAME_MAX_BYTES
 from ...fs.messages.clones import RELAY_XATTR
 from ...fs.messages.feed import FEED_XATTR
+from ...fs.messages.trash import Actor
 from ..servers.future import settled
 from ..vfs.interface import Caller, FileSystem, Known, LeasedCaches, NewAttributes, OpenedFile
 from .callers import process_of, user_of
@@ -140,6 +141,10 @@ def _caller(context: pyfuse3.RequestContext) -> Caller:
     return Caller(context.uid, context.gid, context.pid, context.umask)
 
 
+def _actor(context: pyfuse3.RequestContext) -> Actor:
+    return Actor(process_of(context.pid), context.uid)
+
+
 class Operations(pyfuse3.Operations):
     """Hands each request of the kernel to the vfs."""
 
@@ -212,11 +217,11 @@ class Operations(pyfuse3.Operations):
 
     @_translated
     async def unlink(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
-        await settled(self._vfs.unlink(self._inode(parent_inode), name, process_of(ctx.pid)))
+        await settled(self._vfs.unlink(self._inode(parent_inode), name, _actor(ctx)))
 
     @_translated
     async def rmdir(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
-        await settled(self._vfs.rmdir(self._inode(parent_inode), name, process_of(ctx.pid)))
+        await settled(self._vfs.rmdir(self._inode(parent_inode), name, _actor(ctx)))
 
     @_translated
     async def rename(
@@ -231,7 +236,7 @@ class Operations(pyfuse3.Operations):
         # Both sides use the flag values of renameat2(2).
         old = self._inode(parent_inode_old)
         new = self._inode(parent_inode_new)
-        await settled(self._vfs.rename(old, name_old, new, name_new, flags))
+        await settled(self._vfs.rename(old, name_old, new, name_new, flags, ctx.uid))
 
     # --- attributes ----------------------------------------------------------------------
 
@@ -258,7 +263,7 @@ class Operations(pyfuse3.Operations):
 
     @_translated
     async def readlink(self, inode: int, ctx: pyfuse3.RequestContext) -> bytes:
-        return await settled(self._vfs.readlink(self._inode(inode)))
+        return await settled(self._vfs.readlink(self._inode(inode), ctx.uid))
 
     @_translated
     async def statfs(self, ctx: pyfuse3.RequestContext) -> pyfuse3.StatvfsData:

@@ -6,7 +6,7 @@ close, which requests are unnecessary, and which fencing token the writes to a f
 """
 
 from bisect import bisect_left, insort
-from collections.abc import Container
+from collections.abc import Collection
 from typing import NamedTuple
 
 from ...fs.messages.locks import LockKind
@@ -48,7 +48,7 @@ class LockTable:
 
     def __init__(self) -> None:
         self._files: dict[int, dict[Holder, _HolderLocks]] = {}
-        self.files: Container[int] = self._files.keys()
+        self.files: Collection[int] = self._files.keys()
         """The files with locks."""
         self._tokens: dict[int, list[tuple[int, Holder]]] = {}
         """By file, the sorted tokens of its holders."""

@@ -23,6 +23,7 @@ from ...fs.attributes import Kind
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.messages.meta import RenameFlags
+from ...fs.messages.trash import NO_USER, NOBODY, Actor
 from ...fs.ports.clock import Clock
 from ...fs.process.quantities import format_size
 from .. import call_trace as trace
@@ -170,16 +171,22 @@ class CallRecorder:
         call = partial(self._vfs.link, inode, parent, name)
         return await self._recorded(NO_INODE, call, trace.Linked(parent, name, inode))
 
-    async def unlink(self, parent: int, name: bytes, process: int = 0) -> None:
-        call = partial(self._vfs.unlink, parent, name, process)
+    async def unlink(self, parent: int, name: bytes, actor: Actor = NOBODY) -> None:
+        call = partial(self._vfs.unlink, parent, name, actor)
         await self._recorded(NO_INODE, call, trace.Removed(parent, name))
 
-    async def rmdir(self, parent: int, name: bytes, process: int = 0) -> None:
-        call = partial(self._vfs.rmdir, parent, name, process)
+    async def rmdir(self, parent: int, name: bytes, actor: Actor = NOBODY) -> None:
+        call = partial(self._vfs.rmdir, parent, name, actor)
         await self._recorded(NO_INODE, call, trace.Removed(parent, name))
 
     async def rename(
-        self, parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int
+        self,
+        parent: int,
+        name: bytes,
+        new_parent: int,
+        new_name: bytes,
+        flags: int,
+        uid: int = NO_USER,
     ) -> None:
         record: Record
         if flags & RenameFlags.WHITEOUT:
@@ -187,7 +194,7 @@ class CallRecorder:
         else:
             exchanges = bool(flags & RenameFlags.EXCHANGE)
             record = trace.Renamed(parent, name, new_parent, new_name, exchanges)
-        call = partial(self._vfs.rename, parent, name, new_parent, new_name, flags)
+        call = partial(self._vfs.rename, parent, name, new_parent, new_name, flags, uid)
         await self._recorded(NO_INODE, call, record)
 
     # --- attributes

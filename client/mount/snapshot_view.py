@@ -28,6 +28,7 @@ from ...fs.ids import ROOT
 from ...fs.limits import LISTED_AT_ONCE_MAX
 from ...fs.messages.meta import DirectoryEntry, Lookup, ReadDirectory, Space
 from ...fs.messages.own_snapshots import OMITTED_XATTR
+from ...fs.messages.trash import NO_USER
 from ...fs.messages.volumes import ListVolumes
 from ...fs.permissions import User
 from ...fs.snapshot_inodes import DIRECTORY, inode_in, is_in_snapshot, split
@@ -220,7 +221,7 @@ class SnapshotView:
             return self._root  # also after the removal: commands stat the mount point
         return then(self._checked(self._vfs.getattr, inode, handle), _for_ever)
 
-    def readlink(self, inode: int) -> MaybeAwaitable[bytes]:
+    def readlink(self, inode: int, uid: int = NO_USER) -> MaybeAwaitable[bytes]:
         return self._checked(self._vfs.readlink, inode)
 
     def getxattr(

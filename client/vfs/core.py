@@ -367,6 +367,7 @@ class Core:
             self.local_changes,
             self.prefetch,
             self._exclusive,
+            self.locks.holdings,
         )
         self.revalidation = None
         if mode.attributes.basis is ValidityBasis.UNTIL:

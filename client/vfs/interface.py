@@ -23,6 +23,7 @@ from ...fs.codec import Buffer
 from ...fs.errors import TideError
 from ...fs.limits import LISTED_AT_ONCE_MAX
 from ...fs.messages.meta import DirectoryEntry, Space
+from ...fs.messages.trash import NO_USER, NOBODY, Actor
 from ...fs.permissions import User
 from ..locks.processes import LockingProcesses
 from ..servers.counters import Counters
@@ -182,7 +183,7 @@ class FileSystem(Protocol):
     def setattr(
         self, inode: int, new: NewAttributes, handle: int | None
     ) -> MaybeAwaitable[Known]: ...
-    def readlink(self, inode: int) -> MaybeAwaitable[bytes]: ...
+    def readlink(self, inode: int, uid: int = NO_USER) -> MaybeAwaitable[bytes]: ...
     def mknod(
         self, parent: int, name: bytes, kind: Kind, mode: int, device: int, caller: Caller
     ) -> MaybeAwaitable[Known]: ...
@@ -193,10 +194,16 @@ class FileSystem(Protocol):
         self, parent: int, name: bytes, target: bytes, caller: Caller
     ) -> MaybeAwaitable[Known]: ...
     def link(self, inode: int, parent: int, name: bytes) -> MaybeAwaitable[Known]: ...
-    def unlink(self, parent: int, name: bytes, process: int = 0) -> MaybeAwaitable[None]: ...
-    def rmdir(self, parent: int, name: bytes, process: int = 0) -> MaybeAwaitable[None]: ...
+    def unlink(self, parent: int, name: bytes, actor: Actor = NOBODY) -> MaybeAwaitable[None]: ...
+    def rmdir(self, parent: int, name: bytes, actor: Actor = NOBODY) -> MaybeAwaitable[None]: ...
     def rename(
-        self, parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int
+        self,
+        parent: int,
+        name: bytes,
+        new_parent: int,
+        new_name: bytes,
+        flags: int,
+        uid: int = NO_USER,
     ) -> MaybeAwaitable[None]: ...
     def open(
         self, inode: int, flags: int, *, kill_privileges: bool = False

@@ -10,7 +10,7 @@ a crash each file is either restored or still in the trash.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -18,6 +18,7 @@ import msgspec
 
 from ...fs import acl
 from ...fs.attributes import Kind, referral_epoch
+from ...fs.companions import main_name
 from ...fs.errors import Code, TideError
 from ...fs.imports import on_demand
 from ...fs.limits import NAME_MAX_BYTES, SYMLINK_MAX_BYTES
@@ -39,10 +40,21 @@ from ...fs.messages.meta import (
     Target,
     Unlink,
 )
-from ...fs.messages.trash import Restore, Restored, RestoredEntries, RestoreEntries, process_payload
+from ...fs.messages.trash import (
+    NO_USER,
+    NOBODY,
+    UNDER_LOCK,
+    Actor,
+    Restore,
+    Restored,
+    RestoredEntries,
+    RestoreEntries,
+)
+from ...fs.permissions import SUPERUSER
 from ...fs.snapshot_inodes import HIDDEN, is_in_trash
 from ..cache.attributes import Cached
 from ..cache.dentries import ABSENT
+from ..locks.manager import Holdings
 from ..modes import Mode, ValidityBasis
 from ..modlog.predict import ExclusiveView, inherited_acls
 from ..servers.future import finally_, then
@@ -72,20 +84,21 @@ class Restoring:
         self._metadata = metadata
         self._kernel = kernel
 
-    async def rename(self, request: Rename) -> None:
+    async def rename(self, request: Rename, payload: Sequence[bytes]) -> None:
         """Move a name from the trash to a directory."""
         try:
-            restored = await self._restore(request)
+            restored = await self._restore(request, payload)
             if restored.attributes.kind is Kind.DIRECTORY:
                 source = request.parent, request.name, restored.source
-                await trash_fill.fill_directory(*source, self._restore_entries, self._meta.call)
+                restore = partial(self._restore_entries, payload)
+                await trash_fill.fill_directory(*source, restore, self._meta.call)
         finally:
             # The kernel moves its dentry, which leads into the trash. After an error it caches the
             # new name as absent.
             if (leased := self._kernel.leased) is not None:
                 leased.expire_names([(request.new_parent, request.new_name)])
 
-    async def _restore(self, request: Rename) -> Restored:
+    async def _restore(self, request: Rename, payload: Sequence[bytes]) -> Restored:
         metadata = self._metadata
         parent = request.new_parent
         name = request.new_name
@@ -100,14 +113,17 @@ class Restoring:
 
         restore = Restore(request.parent, request.name, parent, name, request.flags)
         try:
-            return await metadata.send(parent, restore, learn, [metadata.names.get(parent, name)])
+            also = [metadata.names.get(parent, name)]
+            return await metadata.send(parent, restore, learn, also, payload)
         except TideError as error:
             if error.code in _COPY_INSTEAD:
                 raise TideError(Code.CROSS_DEVICE, error.detail, data=error.data) from None
             raise
 
-    async def _restore_entries(self, request: RestoreEntries) -> RestoredEntries:
-        return await self._metadata.send(request.inode, request, self._learn)
+    async def _restore_entries(
+        self, payload: Sequence[bytes], request: RestoreEntries
+    ) -> RestoredEntries:
+        return await self._metadata.send(request.inode, request, self._learn, (), payload)
 
     def _learn(self, reply: RestoredEntries) -> RestoredEntries:
         for attributes in (reply.directory, *reply.restored):
@@ -131,6 +147,7 @@ class Names:
         local_changes: LocalChanges,
         prefetch: Prefetch,
         exclusive: ExclusiveView,
+        locks: Holdings,
     ) -> None:
         self._meta = meta
         self._mode = mode
@@ -142,6 +159,7 @@ class Names:
         self._local_changes = local_changes
         self._prefetch = prefetch
         self._exclusive = exclusive
+        self._locks = locks
         self._restoring = Restoring(meta, metadata, kernel)
 
     def lookup(self, parent: int, name: bytes) -> MaybeAwaitable[Known]:
@@ -328,7 +346,9 @@ class Names:
             parent, MakeSymlink(parent, name, target, caller.uid, caller.gid), learn
         )
 
-    def readlink(self, inode: int) -> MaybeAwaitable[bytes]:
+    def readlink(self, inode: int, uid: int = NO_USER) -> MaybeAwaitable[bytes]:
+        if is_in_trash(inode):
+            return self._readlink_in_trash(inode, uid)
         cached = self._attributes.get_valid(inode)
         if cached is not None and cached.target is not None:
             self._metadata.was_read(inode)
@@ -342,6 +362,17 @@ class Names:
             return reply.target
 
         return then(self._meta.start(ReadLink(inode)), learn)
+
+    async def _readlink_in_trash(self, inode: int, uid: int) -> bytes:
+        """The kernel checks no permission for readlink(2), and with FUSE_CACHE_SYMLINKS it would
+        give the reply to all users (fuse_get_link in fs/fuse/dir.c)."""
+        link = (await self._meta.call(GetAttributes(inode))).attributes
+        if uid not in (NO_USER, SUPERUSER, link.uid):
+            raise TideError(Code.ACCESS_DENIED, "another user's symbolic link in the trash")
+        target = (await self._meta.call(ReadLink(inode))).target
+        if self._kernel.caches is not None:  # it waits for the page, which the reply unlocks
+            self._kernel.caches.invalidate_inode(inode, attributes_only=False)
+        return target
 
     def _keep_target(self, inode: int, target: bytes) -> None:
         cached = self._attributes.get(inode)
@@ -360,17 +391,25 @@ class Names:
 
     # --- remove
 
-    def unlink(self, parent: int, name: bytes, process: int = 0) -> MaybeAwaitable[None]:
+    def unlink(self, parent: int, name: bytes, actor: Actor = NOBODY) -> MaybeAwaitable[None]:
+        if self._locks.held.files and self._has_locked_main_file(parent, name):
+            actor = actor._replace(process=actor.process | UNDER_LOCK)
         announcing = self._before_removal(parent, name)
         if announcing is None:
-            return self._remove(Unlink(parent, name), process)
-        return then(announcing, lambda _: self._remove(Unlink(parent, name), process))
+            return self._remove(Unlink(parent, name), actor)
+        return then(announcing, lambda _: self._remove(Unlink(parent, name), actor))
 
-    def rmdir(self, parent: int, name: bytes, process: int = 0) -> MaybeAwaitable[None]:
+    def rmdir(self, parent: int, name: bytes, actor: Actor = NOBODY) -> MaybeAwaitable[None]:
         if self._has_entries(parent, name):
             raise TideError(Code.NOT_EMPTY, f"{name!r} in directory {parent}")
         leasing = self._local_changes.before_deletion(parent)
-        return then(leasing, lambda _: self._remove(RemoveDirectory(parent, name), process))
+        return then(leasing, lambda _: self._remove(RemoveDirectory(parent, name), actor))
+
+    def _has_locked_main_file(self, parent: int, name: bytes) -> bool:
+        main = main_name(name)
+        inode = None if main is None else self._names.get(parent, main)
+        held = self._locks.held
+        return isinstance(inode, int) and any(map(held.holds_exclusively, held.holders(inode)))
 
     def _before_removal(self, parent: int, name: bytes) -> MaybeAwaitable[None]:
         is_absent = self._names.get(parent, name) is ABSENT
@@ -393,7 +432,7 @@ class Names:
             and self._exclusive.is_valid()
         )
 
-    def _remove(self, request: Unlink | RemoveDirectory, process: int) -> MaybeAwaitable[None]:
+    def _remove(self, request: Unlink | RemoveDirectory, actor: Actor) -> MaybeAwaitable[None]:
         parent = request.parent
         name = request.name
 
@@ -403,33 +442,40 @@ class Names:
             self._metadata.lost_name(reply.attributes)
 
         also = (self._names.get(parent, name),)
-        return self._local_changes.change(parent, request, learn, also, process_payload(process))
+        return self._local_changes.change(parent, request, learn, also, actor.payload())
 
     def rename(
-        self, parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int
+        self,
+        parent: int,
+        name: bytes,
+        new_parent: int,
+        new_name: bytes,
+        flags: int,
+        uid: int = NO_USER,
     ) -> MaybeAwaitable[None]:
         _check_name(new_name)
         request = Rename(parent, name, new_parent, new_name, flags)
+        payload = Actor(0, uid).payload()
         # A rename removes the file that has the new name, and that file may be open.
         announcing = self._before_removal(new_parent, new_name)
         if announcing is None:
-            return self._rename(request)
-        return then(announcing, lambda _: self._rename(request))
+            return self._rename(request, payload)
+        return then(announcing, lambda _: self._rename(request, payload))
 
-    def _rename(self, request: Rename) -> MaybeAwaitable[None]:
+    def _rename(self, request: Rename, payload: Sequence[bytes]) -> MaybeAwaitable[None]:
         def failed(error: TideError) -> None:
             self._metadata.failed(request.parent, error)
             self._metadata.failed_in(request.new_parent, error)
 
         if is_in_trash(request.parent):
-            return self._restoring.rename(request)
-        reply = self._local_changes.change_locally(request)
+            return self._restoring.rename(request, payload)
+        reply = self._local_changes.change_locally(request, payload)
         if reply is not None:
             self._renamed(request, reply)
             return None
         # As in ``Metadata.send``: another mount may see the rename before its reply arrives here.
         ended = self._renaming(request)
-        done = then(self._meta.start(request), lambda reply: self._renamed(request, reply), failed)
+        done = then(self._meta.start(request, payload), partial(self._renamed, request), failed)
         return finally_(done, ended)
 
     def _renaming(self, request: Rename) -> Callable[[], None]:

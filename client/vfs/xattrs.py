@@ -20,15 +20,16 @@ from ...fs.imports import on_demand
 from ...fs.limits import XATTR_NAME_MAX_BYTES, XATTR_VALUE_MAX_BYTES
 from ...fs.messages.clones import RELAY_XATTR
 from ...fs.messages.feed import FEED_XATTR
-from ...fs.messages.meta import ListXattrs, Node, RemoveXattr, SetXattr
+from ...fs.messages.meta import GetXattr, ListXattrs, Node, RemoveXattr, SetXattr
 from ...fs.messages.names import FoundName, GetNames
 from ...fs.messages.own_snapshots import REQUEST_XATTR
+from ...fs.messages.trash import ACL_XATTR
 from ...fs.permissions import User
 from ..cache.attributes import Cached
 from ..feed.closes import FeedLink
 from ..modes import mode_named
 from ..modlog.predict import ExclusiveView, certainly_lacks, equivalent_mode, stored_access_acl
-from ..servers.future import settled
+from ..servers.future import settled, then
 from ..servers.interface import MetaServers
 from ..servers.maybe_awaitable import MaybeAwaitable
 from .attributes import InodeAttributes
@@ -151,6 +152,8 @@ class ExtendedAttributes:
         return self._stored(inode, name)
 
     def _stored(self, inode: int, name: bytes) -> MaybeAwaitable[bytes]:
+        if name == ACL_XATTR:  # no listing has it, so it bypasses the cache
+            return then(self._meta.start(GetXattr(inode, name)), lambda reply: reply.value)
         cached = self._attributes.get_valid(inode)
         if cached is not None:
             value = cached.xattrs.get(name)

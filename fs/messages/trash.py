@@ -1,7 +1,10 @@
 """Restoring from the trash, and its index (method numbers 0x073.)."""
 
+from typing import NamedTuple
+
 from ..attributes import Attributes
 from ..codec import Buffer
+from ..permissions import SUPERUSER
 from .base import Message, method
 from .meta import Change
 
@@ -9,19 +12,43 @@ INDEX_XATTR = b"user.tidefs.trash."
 """This prefix and a decimal cookie name an extended attribute of each directory in the trash. Its
 value is the packed ``TrashIndex`` of the entries after the cookie. The kernel allows only users who
 may list the directory to read it (xattr(7))."""
+ACL_XATTR = b"user.tidefs.trash.acl"
+"""The access ACL that a restore gives back to a file in the trash."""
+
+NO_USER = -1
+ID_BYTES = 4
+UNDER_LOCK = 1 << 31
+"""A flag in a process id, which is below 2^22 (proc_sys_kernel(5), pid_max): a program on the same
+mount had an exclusive lock on the main file of the deleted companion (`fs/companions.py`)."""
 
 
-_PROCESS_BYTES = 4
+class Actor(NamedTuple):
+    """Who removes, replaces or restores a name. ``process`` 0 and ``uid`` NO_USER: unknown."""
+
+    process: int = 0
+    uid: int = NO_USER
+
+    def payload(self) -> tuple[bytes, ...]:
+        """The payload of the request."""
+        if self.uid != NO_USER:
+            return (self.process.to_bytes(ID_BYTES) + self.uid.to_bytes(ID_BYTES),)
+        return (self.process.to_bytes(ID_BYTES),) if self.process else ()
+
+    @staticmethod
+    def of(payload: Buffer) -> "Actor":
+        """The actor that the payload of a request states."""
+        if len(payload) == 2 * ID_BYTES:
+            return Actor(int.from_bytes(payload[:ID_BYTES]), int.from_bytes(payload[ID_BYTES:]))
+        return Actor(int.from_bytes(payload) if len(payload) == ID_BYTES else 0)
 
 
-def process_payload(process: int) -> tuple[bytes, ...]:
-    """The payload of an Unlink or a RemoveDirectory: the process id of its caller, if known."""
-    return (process.to_bytes(_PROCESS_BYTES, "big"),) if process else ()
+NOBODY = Actor()
 
 
-def process_in(payload: Buffer) -> int:
-    """The process id in such a payload; 0: none."""
-    return int.from_bytes(payload, "big") if len(payload) == _PROCESS_BYTES else 0
+def controls(uid: int, owner: int, deleter: int) -> bool:
+    """Whether a user may restore or purge a file in the trash. A request without a user has the
+    rights of its machine."""
+    return uid in (NO_USER, SUPERUSER, owner, deleter)
 
 
 class IndexEntry(Message):
@@ -31,7 +58,7 @@ class IndexEntry(Message):
     ``deleted_ns``: the cluster's time of the deletion, which only orders and spaces deletions.
     ``is_deleted``: False for a directory that only leads to deleted names. ``is_replaced``: a
     rename has given the name to another inode. ``process``: the id of the deleting process; 0:
-    unknown.
+    unknown. ``mode``: the permissions that a restore gives back.
     """
 
     name: bytes
@@ -42,6 +69,9 @@ class IndexEntry(Message):
     is_replaced: bool
     deleted_ns: int
     process: int = 0
+    owner: int = NO_USER
+    deleter: int = NO_USER
+    mode: int = 0
 
 
 class TrashIndex(Message):
@@ -66,7 +96,8 @@ class Restore(Change[Restored]):
     """rename(2) of a name in the trash to a directory of the same volume. No data is copied.
 
     A directory is created empty: ``RestoreEntries`` fills it. ``flags``: only NOREPLACE.
-    CROSS_DEVICE if the name can only be copied, OVER_QUOTA.
+    CROSS_DEVICE if the name can only be copied, OVER_QUOTA, ACCESS_DENIED unless the ``Actor`` in
+    the payload ``controls`` the file.
     """
 
     parent: int
@@ -91,10 +122,11 @@ class RestoredEntries(Message):
 @method(0x0731)
 class RestoreEntries(Change[RestoredEntries]):
     """Move the next entries after ``cookie`` from a directory in the trash to the directory that
-    its restoration has created. Earlier versions stay in the trash, as do names that exist by now.
+    its restoration has created. Earlier versions stay in the trash, as do names that exist by now,
+    and files that the ``Actor`` in the payload may not restore.
 
-    It completes a ``Restore`` whose permissions were checked, and needs none of its own. INVALID if
-    the directory is not being restored.
+    It completes a ``Restore``, which has checked the permissions of the directories. INVALID if the
+    directory is not being restored.
     """
 
     inode: int

@@ -27,7 +27,7 @@ from .tables.accesses import ROLES, Rotation
 from .tables.catalog import Tables
 from .tables.inode import Inode
 from .tables.recovery import RecoveryRecord
-from .tables.trash_records import Deleted, TrashDirectory
+from .tables.trash_records import TrashDirectory
 
 
 class AuthorityChoice(NamedTuple):
@@ -94,7 +94,6 @@ _VERSIONS = {
     prefix: [kind.__struct_fields__.index(name) for name in names]
     for prefix, kind, names in (
         (keys.INODE, Inode, ("change", "data_version", "content_version")),
-        (keys.TRASH_INODE, Deleted, ("data_version",)),
         (keys.TRASH_DIRECTORY, TrashDirectory, ("source_change", "version")),
     )
 }

@@ -135,6 +135,10 @@ def _get_xattr(request: meta.GetXattr) -> Needs:
     return [Needed(request.inode, Need.VISIBLE if is_public else Need.READ)]
 
 
+def _read_link(request: meta.ReadLink) -> Needs:
+    return [Needed(request.inode, Need.OWN if is_in_trash(request.inode) else Need.VISIBLE)]
+
+
 def _get_layout(request: meta.GetLayout) -> Needs:
     return [Needed(request.inode, Need.WRITE_DATA if request.write else Need.READ)]
 
@@ -166,7 +170,7 @@ def _resume(request: meta.ResumeSession) -> Needs:
 NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     meta.Lookup: _of_parent(Need.SEARCH),
     meta.GetAttributes: _of_inode(Need.VISIBLE),
-    meta.ReadLink: _of_inode(Need.VISIBLE),
+    meta.ReadLink: _read_link,
     meta.ReadDirectory: _of_inode(Need.READ),
     meta.ListXattrs: _of_inode(Need.VISIBLE),
     meta.GetXattr: _get_xattr,

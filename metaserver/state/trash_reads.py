@@ -9,14 +9,15 @@ from typing import Any
 
 import msgspec
 
+from ...fs.acl import ACCESS
 from ...fs.attributes import Attributes
 from ...fs.codec import Buffer, pack
 from ...fs.errors import Code, TideError
 from ...fs.limits import READDIR_ENTRIES_MAX
 from ...fs.messages import meta
 from ...fs.messages.base import Message, Request
-from ...fs.messages.trash import INDEX_XATTR, IndexEntry, TrashIndex
-from ...fs.snapshot_inodes import TRASH, TRASH_ALIAS, TRASH_NAME, split
+from ...fs.messages.trash import ACL_XATTR, INDEX_XATTR, IndexEntry, TrashIndex
+from ...fs.snapshot_inodes import TRASH, TRASH_ALIAS, TRASH_FILES, TRASH_NAME, split
 from . import trash_view
 from .earlier import trash_bin_reads
 from .keys import NUMBER_MAX
@@ -133,7 +134,11 @@ def _xattr(tables: Tables, number: int, name: bytes) -> bytes:
     cookie = name.removeprefix(INDEX_XATTR)
     if cookie != name and cookie.isdigit() and len(cookie) < len(str(NUMBER_MAX)):
         return pack(_index(tables, number, int(cookie)))
-    value = trash_view.xattrs_at(tables, number).get(name)
+    view, own = split(number)
+    if name == ACL_XATTR and view == TRASH_FILES:
+        value = tables.xattrs.get(own, ACCESS)
+    else:
+        value = trash_view.xattrs_at(tables, number).get(name)
     if value is None:
         raise TideError(Code.NO_ATTRIBUTE, f"inode {number}")
     return value
@@ -149,6 +154,7 @@ def _index(tables: Tables, number: int, cookie: int) -> TrashIndex:
     for name, entry in islice(listing, INDEXED_AT_ONCE + 1):
         below = tree.directory(entry.target) if entry.is_directory else None
         deletion = entry if below is None else below
+        restored = below or tables.inodes.require(entry.target)
         entries.append(
             IndexEntry(
                 name,
@@ -159,6 +165,9 @@ def _index(tables: Tables, number: int, cookie: int) -> TrashIndex:
                 entry.is_replaced,
                 deletion.deleted_ns,
                 deletion.process,
+                restored.uid,
+                deletion.deleter,
+                restored.mode,
             )
         )
     return TrashIndex(entries[:INDEXED_AT_ONCE], end=len(entries) <= INDEXED_AT_ONCE)

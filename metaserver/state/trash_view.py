@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from itertools import islice
+from stat import S_IRWXG, S_IRWXO
 
 from msgspec.structs import replace
 
@@ -12,8 +13,6 @@ from ...fs.snapshot_inodes import TRASH, TRASH_DIRECTORIES, TRASH_FILES, inode_i
 from .tables.catalog import Tables
 from .tables.inode import Inode
 from .tables.trash_records import TOP, TrashDirectory, TrashEntry
-
-OWNER_ONLY = 0o700
 
 
 def is_in_tree(tables: Tables, number: int) -> bool:
@@ -87,18 +86,17 @@ def of_top(tables: Tables, volume: int) -> Attributes:
 
 
 def _of_file(tables: Tables, number: int) -> Attributes:
-    """The attributes of a file in the trash. Its ctime is the time of its deletion. If the file has
-    changed since, through another name or while it was open, only its owner has access."""
+    """The attributes of a file in the trash. Its ctime is the time of its deletion, and only its
+    owner has access."""
     tree = tables.trash.tree
     inode = tables.inodes.get(number)
     deleted = tree.deleted(number)
     if inode is None or deleted is None:
         raise _stale()
-    is_unchanged = inode.kind is Kind.SYMLINK or tree.is_unchanged(inode, deleted)
     return replace(
         inode.attributes(),
         inode=inode_in(TRASH_FILES, number),
-        mode=inode.mode if is_unchanged else inode.mode & OWNER_ONLY,
+        mode=tree.shown_mode(inode, deleted),
         links=deleted.names,
         ctime_ns=deleted.wall_ns,
         change=inode.change + deleted.log_index,
@@ -113,8 +111,12 @@ def xattrs_at(tables: Tables, number: int) -> dict[bytes, bytes]:
     if view == TRASH:
         acl = tables.xattrs.of_name(tables.inodes.directory(own), ACCESS)
         return {} if acl is None else {ACCESS: acl}
-    xattrs = dict(tables.xattrs.of(own))
-    if _of_file(tables, own).mode != tables.inodes.require(own).mode:
+    return shown_xattrs(_of_file(tables, own), dict(tables.xattrs.of(own)))
+
+
+def shown_xattrs(shown: Attributes, xattrs: dict[bytes, bytes]) -> dict[bytes, bytes]:
+    """Remove the ACL of a file that is shown with only its owner's permissions."""
+    if shown.kind is not Kind.DIRECTORY and not shown.mode & (S_IRWXG | S_IRWXO):
         xattrs.pop(ACCESS, None)
     return xattrs
 
@@ -135,7 +137,9 @@ def inode_with_acl(tables: Tables, number: int) -> tuple[Inode | None, bytes | N
     view, own = split(number)
     bins = tables.trash.bins
     if (where := bins.numbered(view)) is not None:
-        return bins.inode(where, own), bins.xattrs(where, own).get(ACCESS)
+        if (binned := bins.inode(where, own)) is not None:
+            binned = replace(binned, mode=tables.trash.tree.shown_mode(binned, None))
+        return binned, bins.xattrs(where, own).get(ACCESS)
     if not is_in_tree(tables, number):
         return None, None
     try:

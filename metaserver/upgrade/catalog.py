@@ -24,7 +24,7 @@ from .tables import (
     ReplayVolumeRoles,
     ReplayWriteBackLogs,
 )
-from .trash import ReplayBins, ReplayTrash
+from .trash import ReplayBins, ReplayTrash, ReplayTrashTree
 
 
 class ReplayTables(Tables):
@@ -36,6 +36,7 @@ class ReplayTables(Tables):
     writers_class = ReplayChunkWriters
     retention_class = ReplayChunkRetention
     chunks_class = ReplayChunks
+    tree_class = ReplayTrashTree
     bins_class = ReplayBins
     trash_class = ReplayTrash
     sessions_class = ReplaySessions
@@ -67,6 +68,7 @@ class ReplayTables(Tables):
             self.retention,
             self.sessions,
             self.trash,
+            self.trash.tree,
             self.usage,
             self.volume_roles,
             self.write_back_logs,

@@ -1,13 +1,17 @@
-"""The trash until the migration is complete: deleted names enter hourly bins."""
+"""The trash of older cluster versions: hourly bins, and files that other users can read."""
 
 from ...fs.attributes import Kind
+from ...fs.codec import Buffer
+from ...fs.messages.access import Access
+from ...fs.messages.trash import ID_BYTES, Actor
 from ...fs.snapshot_inodes import NUMBER_END, TRASH
 from ..state.earlier.trash_bins import Bin, Bins
 from ..state.effects import Context
 from ..state.tables.dentries import Dentry
 from ..state.tables.inode import Inode
 from ..state.tables.trash import Trash
-from ..state.tables.trash_records import HOUR_NS
+from ..state.tables.trash_records import HOUR_NS, Deleted
+from ..state.tables.trash_tree import TrashTree
 from .rules import Rules
 
 BINS_MAX = NUMBER_END - TRASH - 1
@@ -46,9 +50,32 @@ class ReplayBins(Bins):
         return created
 
 
+class ReplayTrashTree(TrashTree):
+    rules: Rules
+
+    def shown_mode(self, inode: Inode, deleted: Deleted | None) -> int:
+        if not self.rules.private_trash and (
+            deleted is None
+            or (deleted.permissions, deleted.data_version)
+            == (self._permissions_of(inode), inode.data_version)
+        ):
+            return inode.mode
+        return super().shown_mode(inode, deleted)
+
+    def _first_deletion(self, inode: Inode, context: Context) -> Deleted:
+        if self.rules.private_trash:
+            return super()._first_deletion(inode, context)
+        return Deleted(self._permissions_at_deletion(inode, context), inode.data_version)
+
+
 class ReplayTrash(Trash):
     bins: ReplayBins
     rules: Rules
+
+    def attested(self, payload: Buffer, machine: Access | None) -> Buffer:
+        if self.rules.private_trash:
+            return super().attested(payload, machine)
+        return payload if len(payload) == ID_BYTES else b""
 
     def record_removal(
         self,
@@ -56,18 +83,16 @@ class ReplayTrash(Trash):
         name: bytes,
         dentry: Dentry,
         context: Context,
+        actor: Actor,
         *,
         is_replaced: bool = False,
-        process: int = 0,
     ) -> None:
         volume = directory.volume
         is_retained = self.retention_s(volume) and not self._volumes.get(volume).removed
         if is_retained and not self.rules.trash_tree:
             self.bins.add(directory, name, dentry, context)
         else:
-            super().record_removal(
-                directory, name, dentry, context, is_replaced=is_replaced, process=process
-            )
+            super().record_removal(directory, name, dentry, context, actor, is_replaced=is_replaced)
 
     def take(self, inode: Inode) -> bool:
         """With bins, a file is charged again whenever it is taken."""

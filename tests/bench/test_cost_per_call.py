@@ -29,7 +29,7 @@ CALLS = {
     "scatter": (1533, 618, 280),
     "list": (429, 259, 0),
     "create": (336, 363, 0),
-    "rename": (206, 240, 0),
+    "rename": (214, 247, 0),
     "unlink": (176, 210, 0),
 }
 """The calls of each role for one operation. A commit that raises a figure states the reason."""

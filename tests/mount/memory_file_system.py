@@ -153,7 +153,7 @@ class MemoryFileSystem:
                 node.times[field] = getattr(new, field)
         return self.known(node)
 
-    def readlink(self, inode: int) -> bytes:
+    def readlink(self, inode: int, uid: int = -1) -> bytes:
         return self.nodes[inode].target
 
     def mknod(
@@ -174,17 +174,17 @@ class MemoryFileSystem:
         self.nodes[inode].links += 1
         return self.put(parent, name, self.nodes[inode])
 
-    def unlink(self, parent: int, name: bytes, process: int = 0) -> None:
+    def unlink(self, parent: int, name: bytes, actor=None) -> None:
         self.child(parent, name).links -= 1
         del self.nodes[parent].names[name]
 
-    def rmdir(self, parent: int, name: bytes, process: int = 0) -> None:
+    def rmdir(self, parent: int, name: bytes, actor=None) -> None:
         if self.child(parent, name).names:
             raise TideError(Code.NOT_EMPTY, repr(name))
         self.unlink(parent, name)
 
     def rename(
-        self, parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int
+        self, parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int, uid: int = -1
     ) -> None:
         if flags not in (0, RenameFlags.NOREPLACE, RenameFlags.EXCHANGE):
             raise TideError(Code.INVALID, f"rename flags {flags}")

@@ -13,13 +13,14 @@ from typing import NamedTuple
 
 from ....fs.attributes import Kind
 from ....fs.codec import pack, unpack
+from ....fs.companions import SQLITE_SUFFIXES
 from ....fs.limits import NAME_MAX_BYTES
 from ....metaserver.state import keys
 from ..tree import records
 from ..tree.records import EntryKey
 from ..tree.tree import Tree
 
-SUFFIXES = (b"-wal", b"-shm", b"-journal")
+SUFFIXES = SQLITE_SUFFIXES
 SEPARATORS = b"-."
 """A suffix begins with one of these."""
 LEARNED_MAX = 8

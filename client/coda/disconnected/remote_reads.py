@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -10,6 +10,7 @@ import trio
 from msgspec.structs import astuple, replace
 
 from ....fs.attributes import Attributes
+from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.limits import READDIR_ENTRIES_MAX
 from ....fs.messages.base import Message, Request
@@ -92,7 +93,9 @@ class RemoteReads:
 
     # --- cache misses
 
-    def forward(self, request: Request[Any], error: TideError) -> Awaitable[Any] | None:
+    def forward(
+        self, request: Request[Any], payload: Sequence[Buffer], error: TideError
+    ) -> Awaitable[Any] | None:
         """Send a request that the emulator has refused; None if the error is final. File data is
         never forwarded, because earlier changes may be in the log."""
         if self._connectivity.state is State.DISCONNECTED or isinstance(request, Publish | Commit):
@@ -112,7 +115,7 @@ class RemoteReads:
             return None
         if isinstance(request, ReadDirectory) and self._log.touches(request.inode):
             return self._merged_listing(request)
-        asked: Awaitable[Message] = self._remote.start(self._numbers.to_servers(request))
+        asked: Awaitable[Message] = self._remote.start(self._numbers.to_servers(request), payload)
         return then(asked, self._learner(request))
 
     async def _merged_listing(self, request: Any) -> Any:

@@ -175,7 +175,7 @@ class DisconnectableServers:
                 return self.exclusive.create(request)
             if self.emulates and self._must_wait(request):
                 return self.call(request, payload)
-            return resolved(lambda: self._emulated(request))
+            return resolved(lambda: self._emulated(request, None, payload))
         coming = self._remote.start(self.numbers.to_servers(request), payload)
         return then(coming, self.updates.learner(request), self._instead(request))
 
@@ -236,7 +236,7 @@ class DisconnectableServers:
         if self.emulates and isinstance(request, REQUESTS):
             is_local = self.connectivity.phase.locks_are_local
             return await self.locks.answer(request, is_local=is_local), memoryview(b"")
-        return await settled(self._emulated(request, doubt)), memoryview(b"")
+        return await settled(self._emulated(request, doubt, payload)), memoryview(b"")
 
     def _must_wait(self, request: Request[Any]) -> bool:
         if isinstance(request, DELAYED):
@@ -251,7 +251,9 @@ class DisconnectableServers:
         elif self._must_wait(request):
             await self._reads.validate(request)
 
-    def _emulated(self, request: Request[R], doubt: Doubt | None = None) -> R | Awaitable[R]:
+    def _emulated(
+        self, request: Request[R], doubt: Doubt | None = None, payload: Sequence[Buffer] = ()
+    ) -> R | Awaitable[R]:
         """Serve a request from the emulator, and forward cache misses to the servers if they are
         reachable. ``doubt``: the request is in doubt."""
         if doubt is not None:
@@ -261,7 +263,7 @@ class DisconnectableServers:
         try:
             reply: Any = self._emulator.answer(request, doubt)
         except TideError as error:
-            if (forwarded := self._reads.forward(request, error)) is None:
+            if (forwarded := self._reads.forward(request, payload, error)) is None:
                 raise
             return forwarded
         if isinstance(request, Create):

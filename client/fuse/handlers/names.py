@@ -14,6 +14,7 @@ from ....fs.errors import Code, TideError
 from ....fs.flight_recorder import recorder
 from ....fs.limits import KERNEL_MOVE_TIMEOUT_MS
 from ....fs.messages.meta import RenameFlags
+from ....fs.messages.trash import Actor
 from ...servers.future import finally_, settled, then
 from ...servers.maybe_awaitable import MaybeAwaitable
 from ...vfs.interface import Caller, Known
@@ -128,7 +129,7 @@ class NameHandlers:
         self._served.forget_nodes(arguments[0])
 
     def readlink(self, header: Header, arguments: Arguments) -> MaybeAwaitable[bytes]:
-        return self._vfs.readlink(header[NODEID])
+        return self._vfs.readlink(header[NODEID], header[UID])
 
     # --- create
 
@@ -185,12 +186,14 @@ class NameHandlers:
     def unlink(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
         name = (header[NODEID], arguments[0])
         thread = header[PID]
-        return self._remove(thread, (name,), self._vfs.unlink, *name, process_of(thread))
+        actor = Actor(process_of(thread), header[UID])
+        return self._remove(thread, (name,), self._vfs.unlink, *name, actor)
 
     def rmdir(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
         name = (header[NODEID], arguments[0])
         thread = header[PID]
-        return self._remove(thread, (name,), self._vfs.rmdir, *name, process_of(thread))
+        actor = Actor(process_of(thread), header[UID])
+        return self._remove(thread, (name,), self._vfs.rmdir, *name, actor)
 
     def rename(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
         new_node, name, new_name = arguments
@@ -200,7 +203,7 @@ class NameHandlers:
         new_node, flags, name, new_name = arguments
         old = (header[NODEID], name)
         new = (self._second_inode(header, new_node), new_name)
-        rename = partial(self._vfs.rename, *old, *new, flags)
+        rename = partial(self._vfs.rename, *old, *new, flags, header[UID])
         is_exchange = bool(flags & RenameFlags.EXCHANGE)
         return self._remove(header[PID], (old, new), rename, is_exchange=is_exchange)
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Any
 
-from ....fs.attributes import Kind
+from ....fs.attributes import Attributes, Kind
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.limits import READDIR_ENTRIES_MAX
@@ -22,7 +22,7 @@ from ..tables.dentries import FIRST_COOKIE, printable
 from ..tables.inode import Inode
 from ..tables.trash_records import hour_name
 from ..trash_contents import read_contents
-from ..trash_view import of_top
+from ..trash_view import of_top, shown_xattrs
 from .trash_bins import Bin, shown_in_bin
 
 
@@ -37,14 +37,16 @@ def read_bin(state: State, request: Request[Any], number: int) -> tuple[Message,
     if isinstance(request, meta.ReadDirectory):
         return _list(state, where, found, request), b""
     if isinstance(request, meta.GetXattr | meta.ListXattrs):
-        return _xattrs(state, where, inode, request), b""
+        return _xattrs(state, where, attributes, request), b""
     return read_contents(state, request, inode, attributes)
 
 
 def _xattrs(
-    state: State, where: Bin, inode: int, request: meta.GetXattr | meta.ListXattrs
+    state: State, where: Bin, shown: Attributes, request: meta.GetXattr | meta.ListXattrs
 ) -> Message:
-    values = {} if inode == where.volume else state.tables.trash.bins.xattrs(where, inode)
+    inode = split(shown.inode)[1]
+    stored = {} if inode == where.volume else state.tables.trash.bins.xattrs(where, inode)
+    values = shown_xattrs(shown, stored)
     if isinstance(request, meta.ListXattrs):
         return meta.Names(sorted(values))
     if request.name not in values:

@@ -28,6 +28,7 @@ from ..kv import KeyValue
 from ..tables.dentries import Dentry, Listed, Names
 from ..tables.inode import Inode, decoded
 from ..tables.inodes import Inodes
+from ..tables.trash_tree import private_mode
 from ..tables.xattrs import Xattrs
 
 EARLIER_MAX = 9
@@ -380,7 +381,7 @@ def shown_in_bin(attributes: Attributes, where: Bin) -> Attributes:
     """As ``in_bin``, with the permissions by which reads are checked: see `trash_bin_reads.py`."""
     if attributes.inode == where.volume:
         attributes = replace(attributes, mode=attributes.mode & 0o700, has_xattrs=False)
-    return in_bin(attributes, where)
+    return in_bin(replace(attributes, mode=private_mode(attributes.kind, attributes.mode)), where)
 
 
 def _numbered(name: bytes, number: int) -> bytes:

@@ -6,6 +6,7 @@ from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message
 from ....fs.messages.meta import Link
 from ....fs.messages.replace import Replace, Replaced
+from ....fs.messages.trash import Actor
 from ..effects import Context
 from ..tables.catalog import Tables
 from ..tables.dentries import printable
@@ -60,7 +61,8 @@ def replace(tables: Tables, request: Replace, payload: Buffer) -> Perform:
 
     def perform(context: Context) -> Message:
         tables.inodes.gain_name(inode, context.time_ns)
-        tables.trash.record_removal(directory, name, dentry, context, is_replaced=True)
+        actor = Actor(uid=Actor.of(payload).uid)
+        tables.trash.record_removal(directory, name, dentry, context, actor, is_replaced=True)
         tables.names.replace(directory, name, dentry, inode, context.time_ns)
         tables.inodes.lose_name(displaced, context)
         for changed in (inode, displaced, directory):

@@ -27,6 +27,9 @@ from ....fs.codec import Buffer, convert
 from ....fs.errors import Code, TideError
 from ....fs.ids import NO_SESSION
 from ....fs.messages.base import Done, Message, Request
+from ....fs.messages.meta import RemoveDirectory, Rename, Unlink
+from ....fs.messages.replace import Replace
+from ....fs.messages.trash import Restore, RestoreEntries
 from ..effects import Context
 from ..rights import check_rights
 from ..tables.catalog import OPERATIONS, Perform, Row, Tables
@@ -42,6 +45,8 @@ __all__ = [
     "session_operation",
     "unconditional",
 ]
+
+_WITH_ACTOR = frozenset({Unlink, RemoveDirectory, Rename, Replace, Restore, RestoreEntries})
 
 Q = TypeVar("Q", bound=Request[Any])
 
@@ -116,6 +121,9 @@ def decide(
     check_not_in_trash(tables, request)
     if tables.volume_states.any or tables.volume_roles.restrict:
         check_change(tables, request, sender or session)
+    if type(request) in _WITH_ACTOR:
+        machine = tables.sessions.machine(sender or session)
+        payload = tables.trash.attested(payload, tables.accesses.get(machine) if machine else None)
     row = tables.operations[request.METHOD]
     if row.of_session is not None:
         return row.of_session(tables, request, session)

@@ -6,6 +6,7 @@ from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message
 from ....fs.messages.meta import Rename, RenameDone, RenameFlags
+from ....fs.messages.trash import Actor
 from ....fs.snapshot_inodes import is_in_trash
 from ..effects import Context
 from ..tables.catalog import Tables
@@ -78,10 +79,16 @@ def rename(tables: Tables, request: Rename, payload: Buffer) -> Perform:
         return lambda context: nothing
     if flags == RenameFlags.EXCHANGE:
         return _exchange(tables, old, new)
-    return _move(tables, old, new, whiteout=bool(flags & RenameFlags.WHITEOUT))
+    return _move(
+        tables,
+        old,
+        new,
+        Actor(uid=Actor.of(payload).uid),
+        whiteout=bool(flags & RenameFlags.WHITEOUT),
+    )
 
 
-def _move(tables: Tables, old: _Entry, new: _Entry, *, whiteout: bool) -> Perform:
+def _move(tables: Tables, old: _Entry, new: _Entry, actor: Actor, *, whiteout: bool) -> Perform:
     old_dentry, moved = old.required()
     new_dentry = new.dentry
     displaced = new.inode
@@ -101,7 +108,7 @@ def _move(tables: Tables, old: _Entry, new: _Entry, *, whiteout: bool) -> Perfor
             tables.names.remove(old.directory, old.name, old_dentry, context.time_ns)
         if new_dentry is not None and displaced is not None:
             tables.trash.record_removal(
-                new.directory, new.name, new_dentry, context, is_replaced=True
+                new.directory, new.name, new_dentry, context, actor, is_replaced=True
             )
             tables.names.replace(new.directory, new.name, new_dentry, moved, context.time_ns)
             tables.inodes.lose_name(displaced, context)

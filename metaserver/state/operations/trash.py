@@ -11,7 +11,14 @@ from ....fs.errors import Code, TideError
 from ....fs.messages.base import Done, Message
 from ....fs.messages.meta import Removed, RenameFlags
 from ....fs.messages.snapshots import SetTrash
-from ....fs.messages.trash import Restore, Restored, RestoredEntries, RestoreEntries
+from ....fs.messages.trash import (
+    Actor,
+    Restore,
+    Restored,
+    RestoredEntries,
+    RestoreEntries,
+    controls,
+)
 from ....fs.replicated_limits import RESTORED_AT_ONCE
 from ....fs.snapshot_inodes import TRASH, is_in_trash, split
 from .. import trash_view
@@ -62,7 +69,9 @@ def purge_hour(tables: Tables, request: PurgeHour, context: Context) -> None:
         tables.trash.tree.purge(request.volume, request.hour, context)
 
 
-def discard(tables: Tables, parent: int, name: bytes, *, is_directory: bool) -> Perform:
+def discard(
+    tables: Tables, parent: int, name: bytes, actor: Actor, *, is_directory: bool
+) -> Perform:
     """Remove a name permanently from a directory in the trash."""
     is_top = split(parent)[0] == TRASH
     if not (is_top or trash_view.is_in_tree(tables, parent)):
@@ -78,6 +87,7 @@ def discard(tables: Tables, parent: int, name: bytes, *, is_directory: bool) -> 
     before = trash_view.attributes_at(tables, trash_view.number_of(entry))
     if is_directory and before.size:
         raise TideError(Code.NOT_EMPTY, where)
+    _check_control(tables, actor, name, entry)
 
     def perform(context: Context) -> Message:
         tree.remove(directory, name, entry, context)
@@ -88,6 +98,21 @@ def discard(tables: Tables, parent: int, name: bytes, *, is_directory: bool) -> 
         return Removed(removed, trash_view.of_directory(tables, directory))
 
     return perform
+
+
+def _controls(tables: Tables, actor: Actor, entry: TrashEntry) -> bool:
+    """A directory has no contents of its own, so the permissions of its parent suffice."""
+    if entry.is_directory:
+        return True
+    return controls(actor.uid, tables.inodes.require(entry.target).uid, entry.deleter)
+
+
+def _check_control(tables: Tables, actor: Actor, name: bytes, entry: TrashEntry) -> None:
+    if not _controls(tables, actor, entry):
+        raise TideError(
+            Code.ACCESS_DENIED,
+            f"user {actor.uid} neither owns nor has deleted {printable(name)} in the trash",
+        )
 
 
 # --- restore -------------------------------------------------------------------------------------
@@ -103,6 +128,8 @@ def restore(tables: Tables, request: Restore, payload: Buffer) -> Perform:
     entry = tables.trash.tree.find(source, request.name)
     if entry is None:
         raise TideError(Code.NO_ENTRY, f"{printable(request.name)} in the trash")
+    actor = Actor(uid=Actor.of(payload).uid)
+    _check_control(tables, actor, request.name, entry)
     directory = tables.inodes.linked_directory(request.new_parent)
     if directory.volume != source.volume:
         raise TideError(Code.CROSS_DEVICE, "the trash belongs to another volume")
@@ -124,7 +151,7 @@ def restore(tables: Tables, request: Restore, payload: Buffer) -> Perform:
         inode = _take_out(tables, source, request.name, entry, context)
         tables.trash.tree.put(source)
         if dentry is not None and displaced is not None:
-            tables.trash.record_removal(directory, name, dentry, context, is_replaced=True)
+            tables.trash.record_removal(directory, name, dentry, context, actor, is_replaced=True)
             tables.names.replace(directory, name, dentry, inode, context.time_ns)
             tables.inodes.lose_name(displaced, context)
             tables.inodes.put(displaced)
@@ -147,10 +174,13 @@ def restore_entries(tables: Tables, request: RestoreEntries, payload: Buffer) ->
     if not source.restored_as or not 0 <= request.cookie <= source.next_cookie:
         raise TideError(Code.INVALID, "this directory in the trash is not being restored")
     directory = tables.inodes.linked_directory(source.restored_as)
+    actor = Actor.of(payload)
     batch = [
         (name, entry)
         for name, entry in next_entries(tables, source, request.cookie)
-        if _is_latest(tables, source, entry) and tables.names.find(directory, name) is None
+        if _is_latest(tables, source, entry)
+        and _controls(tables, actor, entry)
+        and tables.names.find(directory, name) is None
     ]
     for _, entry in batch[:1]:
         _check_limits(tables, entry, directory)

@@ -5,7 +5,7 @@ from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message
 from ....fs.messages.meta import Removed, RemoveDirectory, Unlink
-from ....fs.messages.trash import process_in
+from ....fs.messages.trash import Actor
 from ....fs.snapshot_inodes import is_in_trash
 from ..effects import ChunksDropped, Context
 from ..entries import Reap
@@ -21,7 +21,7 @@ from .trash import discard
 def unlink(tables: Tables, request: Unlink, payload: Buffer) -> Perform:
     """Remove a name. Raises IS_A_DIRECTORY for a directory, as on Linux."""
     if is_in_trash(request.parent):
-        return discard(tables, request.parent, request.name, is_directory=False)
+        return discard(tables, request.parent, request.name, Actor.of(payload), is_directory=False)
     check_name(request.name)
     directory = tables.inodes.linked_directory(request.parent)
     dentry = tables.names.require(directory, request.name)
@@ -39,7 +39,7 @@ def removal(
     """Return the perform phase that removes a name and replies with the new attributes."""
 
     def perform(context: Context) -> Message:
-        tables.trash.record_removal(directory, name, dentry, context, process=process_in(payload))
+        tables.trash.record_removal(directory, name, dentry, context, Actor.of(payload))
         tables.names.remove(directory, name, dentry, context.time_ns)
         tables.inodes.lose_name(inode, context)
         tables.inodes.put(inode)
@@ -53,7 +53,7 @@ def removal(
 def remove_directory(tables: Tables, request: RemoveDirectory, payload: Buffer) -> Perform:
     """Remove a directory. NOT_A_DIRECTORY, NOT_EMPTY, or IN_USE for the root of a volume."""
     if is_in_trash(request.parent):
-        return discard(tables, request.parent, request.name, is_directory=True)
+        return discard(tables, request.parent, request.name, Actor.of(payload), is_directory=True)
     check_name(request.name)
     directory = tables.inodes.linked_directory(request.parent)
     dentry = tables.names.require(directory, request.name)

@@ -71,6 +71,7 @@ class Tables:
     writers_class = ChunkWriters
     retention_class = ChunkRetention
     chunks_class = Chunks
+    tree_class = TrashTree
     bins_class = Bins
     trash_class = Trash
     sessions_class = Sessions
@@ -116,7 +117,7 @@ class Tables:
             chunk_map,
             self.retention,
         )
-        tree = TrashTree(kv, self.totals, self.inodes, self.back_references, self.xattrs)
+        tree = self.tree_class(kv, self.totals, self.inodes, self.back_references, self.xattrs)
         bins = self.bins_class(kv, self.inodes, self.names, self.xattrs)
         self.trash = self.trash_class(kv, self.volumes, self.inodes, tree, bins)
         self.sessions = self.sessions_class(kv)

@@ -10,7 +10,9 @@ stay in ``earlier/trash_bins.py`` until they expire.
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from ....fs.codec import pack, unpack_stored
+from ....fs.codec import Buffer, pack, unpack_stored
+from ....fs.messages.access import ANY_USER, Access
+from ....fs.messages.trash import Actor
 from .. import keys
 from ..earlier.trash_bins import Bins
 from ..effects import Context
@@ -101,21 +103,28 @@ class Trash:
 
     # --- deletions
 
+    def attested(self, payload: Buffer, machine: Access | None) -> Buffer:
+        """The payload that states an ``Actor``. A machine that is limited to a user acts as that
+        user, whatever it states."""
+        if machine is None or machine.uid == ANY_USER:
+            return payload
+        return b"".join(Actor(Actor.of(payload).process, machine.uid).payload())
+
     def record_removal(
         self,
         directory: Inode,
         name: bytes,
         dentry: Dentry,
         context: Context,
+        actor: Actor,
         *,
         is_replaced: bool = False,
-        process: int = 0,
     ) -> None:
         """Record a name that is about to be removed from a directory, or given to another inode."""
         self.bins.record_removal(directory, name, dentry, context)
         if self.retention_s(directory.volume) and not self._volumes.get(directory.volume).removed:
             inode = self._inodes.require(dentry.inode)
-            self.tree.add(directory, name, inode, context, is_replaced=is_replaced, process=process)
+            self.tree.add(directory, name, inode, context, is_replaced=is_replaced, actor=actor)
 
     def take(self, inode: Inode) -> bool:
         """Move an orphan that no session has open to the trash, if the trash has a name for it.

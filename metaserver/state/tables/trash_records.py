@@ -19,6 +19,8 @@ from typing import NamedTuple
 
 import msgspec
 
+from ....fs.codec import pack
+from ....fs.messages.trash import NO_USER
 from .. import keys
 
 NAME = b"n"
@@ -69,6 +71,8 @@ class TrashDirectory(msgspec.Struct):
     """The inode that its entries are being restored to; 0: none."""
     process: int = 0
     """The process that removed the source; 0: unknown."""
+    deleter: int = NO_USER
+    """The user of that process."""
 
 
 class TrashEntry(NamedTuple):
@@ -84,6 +88,14 @@ class TrashEntry(NamedTuple):
     """For an earlier version: the name that was deleted."""
     process: int = 0
     """The process that deleted it; 0: unknown. A directory has it in its own record."""
+    deleter: int = NO_USER
+    """The user who deleted or replaced it. A directory has it in its own record."""
+
+
+def packed(record: TrashDirectory | TrashEntry) -> bytes:
+    """The stored form, which omits an unknown deleter."""
+    fields = record if isinstance(record, TrashEntry) else msgspec.structs.astuple(record)
+    return pack(fields[:-1] if record.deleter == NO_USER else fields)
 
 
 class Hour(NamedTuple):
@@ -97,11 +109,11 @@ class Hour(NamedTuple):
 class Deleted(msgspec.Struct):
     """An inode other than a directory that has names in the trash.
 
-    Permissions and data version are those at the deletion of the first name.
+    Only `metaserver/upgrade/trash.py` uses the permissions and the data version.
     """
 
-    permissions: Permissions
-    data_version: int
+    permissions: Permissions = Permissions(0, 0, 0, b"")
+    data_version: int = 0
     names: int = 0
     wall_ns: int = 0
     """The wall-clock time of the last deletion."""

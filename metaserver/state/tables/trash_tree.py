@@ -3,7 +3,8 @@
 A deletion records its whole path, with the name and the permissions that each directory on it has
 at that moment. These records never follow a later rename or chmod. If a directory has different
 permissions at the next deletion, it gets a second record. So the kernel's ordinary checks along a
-path in the trash allow exactly what they allowed at the moment of the deletion.
+path in the trash show only the names that they showed at the moment of the deletion. The files
+themselves are shown with only their owner's permissions.
 
 The latest deletion has the plain name. An earlier entry with the same name becomes ``NAME.~1~``,
 the next one ``NAME.~2~``, like the numbered backups of cp(1).
@@ -14,7 +15,7 @@ path. The fact is dropped when the record loses its name or its permissions.
 
 from collections.abc import Iterator
 from itertools import islice
-from stat import S_ISVTX
+from stat import S_IRWXU, S_ISVTX
 
 from msgspec.structs import replace
 
@@ -23,6 +24,7 @@ from ....fs.attributes import Kind
 from ....fs.codec import pack, unpack_stored
 from ....fs.messages.clones import MARK_XATTR, UNFINISHED
 from ....fs.messages.modlog import Ancestor
+from ....fs.messages.trash import Actor
 from ....fs.replicated_limits import NAME_MAX_BYTES
 from .. import keys
 from ..effects import Context, Orphaned, UnfinishedCloneTrashed
@@ -37,6 +39,11 @@ from .xattrs import Xattrs
 
 _STEM_MAX_BYTES = NAME_MAX_BYTES - len(b".~%d~" % keys.NUMBER_MAX)
 _ROOT_ONLY = Permissions(0o700, 0, 0, b"")
+
+
+def private_mode(kind: Kind, mode: int) -> int:
+    """The mode that the trash shows. That of a symbolic link has no effect (symlink(7))."""
+    return mode if kind in (Kind.DIRECTORY, Kind.SYMLINK) else mode & S_IRWXU
 
 
 class TrashTree:
@@ -115,11 +122,9 @@ class TrashTree:
         """Whether an inode has a name in the trash."""
         return self._kv.get(records.deleted_key(inode)) is not None
 
-    def is_unchanged(self, inode: Inode, deleted: Deleted) -> bool:
-        """Whether an inode has the data and the permissions that it had at its deletion. Another
-        hard link or an open file may have changed them."""
-        now = self._permissions_of(inode), inode.data_version
-        return now == (deleted.permissions, deleted.data_version)
+    def shown_mode(self, inode: Inode, deleted: Deleted | None) -> int:
+        """The mode of a file in the trash. ``deleted``: None for a name in a bin."""
+        return private_mode(inode.kind, inode.mode)
 
     def directories_of(self, inode: int) -> Iterator[int]:
         """The directory of each name that an inode has in the trash."""
@@ -151,7 +156,7 @@ class TrashTree:
         return Permissions(inode.mode, inode.uid, inode.gid, acl or b"")
 
     def _permissions_at_deletion(self, source: Inode, context: Context) -> Permissions:
-        """Permissions that allow no more than an inode allows now, nor than it allowed when the
+        """Permissions that allow no more than a directory allows now, nor than it allowed when the
         client buffered the deletion. The two differ only if the client has held no lease."""
         permissions = self._permissions_of(source)
         then = context.ancestors.get(source.number) if context.ancestors else None
@@ -178,7 +183,7 @@ class TrashTree:
         context: Context,
         *,
         is_replaced: bool,
-        process: int,
+        actor: Actor,
     ) -> None:
         """Record a name that is about to be removed from a directory."""
         current = self._record_of(directory, context)
@@ -194,10 +199,10 @@ class TrashTree:
             self._save_times(removed, inode, context)
             removed.deleted_ns = deleted_ns
             removed.ctime_ns = context.wall_ns
-            removed.process = process
+            removed.process, removed.deleter = actor
             self.put(removed)
         else:
-            entry = TrashEntry(inode.number, False, 0, deleted_ns, is_replaced, process=process)
+            entry = TrashEntry(inode.number, False, 0, deleted_ns, is_replaced, b"", *actor)
             self._link(inode, current, self._enter(current, name, entry), context)
         self.put(current)
         self._note_deletion(current, context)
@@ -322,7 +327,7 @@ class TrashTree:
     def put(self, directory: TrashDirectory) -> None:
         """Write a directory that has changed."""
         directory.version += 1
-        self._kv.put(records.directory_key(directory.number), pack(directory))
+        self._kv.put(records.directory_key(directory.number), records.packed(directory))
 
     def _enter(self, directory: TrashDirectory, name: bytes, entry: TrashEntry) -> int:
         """Add an entry, and return its cookie. The caller stores the directory."""
@@ -350,19 +355,19 @@ class TrashTree:
         return numbered
 
     def _put_entry(self, directory: TrashDirectory, name: bytes, entry: TrashEntry) -> None:
-        self._kv.put(records.key_in(directory, records.NAME, name), pack(entry))
+        self._kv.put(records.key_in(directory, records.NAME, name), records.packed(entry))
         self._kv.put(records.cookie_key(directory, entry.cookie), name)
 
     def _link(self, inode: Inode, directory: TrashDirectory, cookie: int, context: Context) -> None:
-        deleted = self.deleted(inode.number)
-        deleted = deleted or Deleted(
-            self._permissions_at_deletion(inode, context), inode.data_version
-        )
+        deleted = self.deleted(inode.number) or self._first_deletion(inode, context)
         deleted.names += 1
         deleted.wall_ns = context.wall_ns
         deleted.log_index = context.log_index
         self._kv.put(records.deleted_key(inode.number), pack(deleted))
         self._kv.put(records.link_key(inode.number, directory.number, cookie), b"")
+
+    def _first_deletion(self, inode: Inode, context: Context) -> Deleted:
+        return Deleted()
 
     def _note_deletion(self, directory: TrashDirectory, context: Context) -> None:
         hour = Hour(directory.volume, directory.hour, context.cluster_ns)

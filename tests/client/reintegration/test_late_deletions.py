@@ -8,6 +8,7 @@ from tidefs.fs import acl
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.snapshots import SetTrash
 from tidefs.fs.messages.volumes import CreateVolume, Settings
+from tidefs.metaserver.state import trash_view
 
 from .merge_table import play
 
@@ -27,14 +28,15 @@ async def prepare(anna, mode=0o700):
 
 def modes_in_trash(laptop, path=FILE, volume=ROOT):
     """The modes along a path, beginning with that of the hourly directory."""
-    tree = laptop.cluster.state.tables.trash.tree
+    tables = laptop.cluster.state.tables
+    tree = tables.trash.tree
     (hour,) = tree.hours(volume)
     *names, last = path.encode().split(b"/")[1:]
     found = [tree.directory(hour.number)]
     for name in names:
         found.append(tree.directory(tree.find(found[-1], name).target))
-    deleted = tree.deleted(tree.find(found[-1], last).target)
-    return [one.mode for one in (*found, deleted.permissions)]
+    file = trash_view.number_of(tree.find(found[-1], last))
+    return [one.mode for one in (*found, trash_view.attributes_at(tables, file))]
 
 
 async def admit(laptop, uid):
@@ -59,7 +61,7 @@ async def test_a_directory_is_opened_meanwhile(autojump_clock, two, deletion, ha
             anna.local.log.put(number, replace(change, ancestors=b""))
         await bert.chmod("/top/private", 0o755)
         await anna.come_back()
-        assert modes_in_trash(anna) == [0o755, 0o755, 0o700, 0o755, 0o644]
+        assert modes_in_trash(anna) == [0o755, 0o755, 0o700, 0o755, 0o600]
 
 
 async def test_the_mount_restarts_and_sees_the_new_mode_before_it_sends(autojump_clock, two):
@@ -126,8 +128,8 @@ async def test_own_changes_of_the_ancestors_restrict_nothing(autojump_clock, two
         await play(anna, [("mkdir", "/new"), ("move", "/top/private", "/new/private")])
         await play(anna, [("remove", "/new/private/sub/f"), ("move", "/new/private", "/last")])
         await anna.come_back()
-        assert modes_in_trash(anna, "/top/private/sub/g") == [0o755, 0o755, 0o700, 0o755, 0o644]
-        assert modes_in_trash(anna, "/new/private/sub/f") == [0o755, 0o755, 0o750, 0o755, 0o644]
+        assert modes_in_trash(anna, "/top/private/sub/g") == [0o755, 0o755, 0o700, 0o755, 0o600]
+        assert modes_in_trash(anna, "/new/private/sub/f") == [0o755, 0o755, 0o750, 0o755, 0o600]
 
 
 async def test_the_root_of_a_volume_is_not_restricted(autojump_clock, two):
@@ -138,7 +140,7 @@ async def test_the_root_of_a_volume_is_not_restricted(autojump_clock, two):
         await anna.leave()
         await anna.remove("/v/f")
         await anna.come_back()
-        assert modes_in_trash(anna, "/f", volume) == [0o755, 0o644]
+        assert modes_in_trash(anna, "/f", volume) == [0o755, 0o600]
 
 
 async def test_a_directory_whose_parent_is_not_cached_is_not_restricted(autojump_clock, two):
@@ -150,4 +152,4 @@ async def test_a_directory_whose_parent_is_not_cached_is_not_restricted(autojump
         with patch.object(anna.local.tree, "entry", lambda one: None if one == top else entry(one)):
             await anna.remove(FILE)
         await anna.come_back()
-        assert modes_in_trash(anna) == [0o755, 0o755, 0o700, 0o755, 0o644]
+        assert modes_in_trash(anna) == [0o755, 0o755, 0o700, 0o755, 0o600]

@@ -42,7 +42,7 @@ def test_versions_jump_and_equal_versions_stay_equal(cluster):
     assert 1 << 32 < tables.inodes.require(kept).data_version < 1 << 48
     past = state.at(tables.history.list.numbered(snapshot.number)).tables
     assert past.inodes.require(kept).data_version == tables.inodes.require(kept).data_version
-    assert tree.is_unchanged(tables.inodes.require(deleted), tree.deleted(deleted))
+    assert tree.has_name(deleted)
     assert (tables.servers.group().voters, tables.servers.group().removed) == ([1], [2])
     assert tables.recoveries.holds(state.totals.next_handle - 1)
     assert not tables.recoveries.holds(state.totals.next_handle)

@@ -9,7 +9,7 @@ from tidefs.fs.messages import meta, modlog
 from tidefs.fs.messages.access import Access, AddAccess, RemoveAccess
 from tidefs.fs.messages.base import to_wire
 from tidefs.fs.messages.snapshots import CreateSnapshot, SetTrash
-from tidefs.fs.messages.trash import Restore
+from tidefs.fs.messages.trash import Actor, Restore
 from tidefs.fs.messages.volumes import CreateVolume, Settings
 from tidefs.fs.snapshot_inodes import inode_in
 from tidefs.metaserver.state.entries import Reap, SecureCluster
@@ -102,7 +102,7 @@ def test_sticky_bit_applies_in_the_trash(cluster, ask):
     assert ask(Restore(in_trash, b"file", common, b"mine", 0)) is Code.ACCESS_DENIED
 
 
-def test_acl_applies_in_snapshots_and_in_the_trash(cluster):
+def test_acl_applies_in_snapshots_and_only_the_owner_reads_in_the_trash(cluster):
     cluster.do(SetTrash(0, 100))
     file = cluster.file()
     others = [AclEntry(tag, 4) for tag in (Tag.GROUP_OBJ, Tag.MASK, Tag.OTHER)]
@@ -112,11 +112,28 @@ def test_acl_applies_in_snapshots_and_in_the_trash(cluster):
     cluster.do(meta.Unlink(1, b"file"))
     cluster.do(Reap([file]))
     tables = cluster.state.tables
-    for number in (inode_in(snapshot.number, file), at(cluster, *hours(cluster), b"file")):
-        read = meta.GetContent(number, 0)
-        Rights(tables, Access(8, "other", uid=ANNA + 1)).check(read)
-        with pytest.raises(TideError, match="for user 1000"):
-            Rights(tables, LAPTOP).check(read)
+    other, owner = (Rights(tables, Access(8, "other", uid=uid)) for uid in (ANNA + 1, 1))
+    read = meta.GetContent(inode_in(snapshot.number, file), 0)
+    other.check(read)
+    with pytest.raises(TideError, match="for user 1000"):
+        Rights(tables, LAPTOP).check(read)
+    in_trash = at(cluster, *hours(cluster), b"file")
+    for read in (meta.GetContent(in_trash, 0), meta.ReadLink(in_trash)):
+        owner.check(read)
+        with pytest.raises(TideError, match="for user 1001"):
+            other.check(read)
+
+
+def test_a_machine_deletes_and_restores_as_its_user_whatever_it_states(cluster, ask):
+    cluster.do(SetTrash(0, 100))
+    shared, as_root = cluster.directory(mode=0o777), b"".join(Actor(uid=0).payload())
+    cluster.file(b"by anna", shared), cluster.file(b"by root", shared)
+    ask(meta.Unlink(shared, b"by anna"), as_root)
+    cluster.do(meta.Unlink(shared, b"by root"), as_root)
+    in_trash = at(cluster, *hours(cluster), b"dir")
+    assert ask(Restore(in_trash, b"by root", shared, b"a", 0), as_root) is Code.ACCESS_DENIED
+    assert ask(meta.Unlink(in_trash, b"by root")) is Code.ACCESS_DENIED
+    assert ask(Restore(in_trash, b"by anna", shared, b"b", 0)).attributes.mode == 0o644
 
 
 def test_guessed_trash_inode_bypasses_no_permission_or_volume_limit(cluster):

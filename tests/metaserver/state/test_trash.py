@@ -1,4 +1,4 @@
-"""The trash lists every deletion, with the permissions of that moment, and restores in place."""
+"""The trash lists every deletion, shows a file only to its owner, and restores in place."""
 
 import random
 from collections import Counter
@@ -13,7 +13,14 @@ from tidefs.fs.limits import CHUNK_BYTES
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.modlog import BatchedChange, BeginLog, Reintegrate
 from tidefs.fs.messages.snapshots import SetTrash
-from tidefs.fs.messages.trash import INDEX_XATTR, Restore, RestoreEntries, TrashIndex
+from tidefs.fs.messages.trash import (
+    ACL_XATTR,
+    INDEX_XATTR,
+    Actor,
+    Restore,
+    RestoreEntries,
+    TrashIndex,
+)
 from tidefs.fs.messages.volumes import CreateVolume, RemoveVolume, Settings, SetVolume
 from tidefs.fs.permissions import READ, SEARCH, User, permits
 from tidefs.fs.snapshot_inodes import split
@@ -22,7 +29,7 @@ from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.entries import PurgeHour, Reap, ReserveHandles
 from tidefs.metaserver.state.tables.trash_records import hour_name
 from tidefs.tests.depth import deep
-from tidefs.tests.metaserver.state.trash_bins import ask, grow, look, remove_all
+from tidefs.tests.metaserver.state.trash_bins import as_trashed, ask, grow, look, remove_all
 from tidefs.tests.metaserver.state.trash_steps import at, content_of, hours, listed, settle, write
 from tidefs.tests.mount.posix import a_list
 
@@ -67,7 +74,7 @@ def test_a_removed_tree_is_listed_and_restored_as_it_was(trash, seed):
     remove_all(trash, project)
     trash.do(meta.RemoveDirectory(1, b"project"))
     (hour,) = hours(trash)
-    assert look(trash.state, hour) == seen
+    assert look(trash.state, hour) == as_trashed(seen)
     restored = move_back(trash, hour, b"project", 1, b"project")
     assert look(trash.state, 1) == seen
     assert at(trash, restored, b"file 0") == files[b"file 0"].inode, "the same inode: no copy"
@@ -137,9 +144,7 @@ def test_a_hard_link_is_restored_while_its_file_has_another_name(trash):
     trash.do(meta.Link(file, 1, b"two"))
     trash.do(meta.Unlink(1, b"one"))
     (hour,) = hours(trash)
-    assert listed(trash, hour)[b"one"].mode == 0o644
-    trash.do(meta.Commit(file, 0, None, [meta.Patch(0, 6)], [], 0, False), b"secret")
-    assert listed(trash, hour)[b"one"].mode == 0o600, "written after the deletion"
+    assert listed(trash, hour)[b"one"].mode == 0o600
     move_back(trash, hour, b"one", 1, b"one")
     assert (trash.state.attributes(file).links, trash.state.attributes(file).mode) == (2, 0o644)
 
@@ -292,7 +297,7 @@ def rights_below(cluster, directory, searchers=USERS):
 
 @pytest.mark.full
 @pytest.mark.parametrize("seed", range(deep(6)))
-def test_each_user_lists_and_reads_exactly_what_was_allowed_at_the_deletion(trash, seed):
+def test_users_list_what_was_allowed_at_the_deletion_and_only_owners_read(trash, seed):
     chance, directories, expected = random.Random(seed), [1], Counter()
     for step in range(220):
         here, there = (
@@ -312,7 +317,11 @@ def test_each_user_lists_and_reads_exactly_what_was_allowed_at_the_deletion(tras
         ]
         before = {one[0]: one for _, one in rights_below(trash, 1)}
         trash.apply(chance.choices(changes, (2, 6, 3, 5, 1, 2, 1, 1))[0])
-        expected.update(before[one] for one in trash.state.orphans() if one in before)
+        for inode, listers, readers in (
+            before[one] for one in trash.state.orphans() if one in before
+        ):
+            uid = trash.state.attributes(inode).uid
+            expected[inode, listers, (uid,) if uid in readers else ()] += 1
         settle(trash)
         inodes = trash.state.tables.inodes.all()
         directories = [one.number for one in inodes if one.kind is Kind.DIRECTORY]
@@ -345,8 +354,55 @@ def test_permission_change_within_a_batch_applies_to_later_deletions(trash):
     ]
     made = [BatchedChange(one.METHOD, [*astuple(one)], 0) for one in changes]
     trash.apply(Reintegrate(log, 1, made), session=session, sequence=2)
-    readers = {name: rights[2] for (_, name), rights in rights_below(trash, *hours(trash))}
-    assert readers == {b"public": (1, 2, 3), b"private": (1,)}
+    listers = {name: rights[1] for (_, name), rights in rights_below(trash, *hours(trash))}
+    assert listers == {b"public": (1, 2, 3), b"private": (1,)}
+
+
+def by(uid):
+    return b"".join(Actor(uid=uid).payload())
+
+
+def test_the_acl_is_hidden_and_restored(trash):
+    file = trash.file()
+    trash.do(meta.SetXattr(file, acl.ACCESS, LISTS[1], 0))
+    seen = look(trash.state, 1)
+    trash.do(meta.Unlink(1, b"file"))
+    (hour,) = hours(trash)
+    assert look(trash.state, hour)[b"file"][1::4][:2] == [0o700, {}]
+    assert (
+        ask(trash.state, meta.GetXattr(at(trash, hour, b"file"), ACL_XATTR)).message.value
+        == LISTS[1]
+    )
+    move_back(trash, hour, b"file", 1, b"file")
+    assert look(trash.state, 1) == seen
+
+
+@pytest.mark.parametrize(
+    "deletion", [meta.Unlink(1, b"file"), meta.Rename(1, b"new", 1, b"file", 0)]
+)
+@pytest.mark.parametrize("purges", [False, True])
+@pytest.mark.parametrize("uid", [0, 1, 2], ids=["root", "owner", "deleter"])
+def test_only_root_the_owner_and_the_deleter_restore_or_purge(trash, deletion, purges, uid):
+    trash.file(), trash.file(b"new")
+    trash.do(deletion, by(2))
+    (hour,) = hours(trash)
+    request = meta.Unlink(hour, b"file") if purges else Restore(hour, b"file", 1, b"back", 0)
+    assert trash.refused(request, by(3)) is Code.ACCESS_DENIED
+    trash.do(request, by(uid))
+    assert listed(trash, hour) == {}
+
+
+def test_a_directory_is_restored_without_the_files_of_others(trash):
+    shared = trash.directory(mode=0o777)
+    for uid in (2, 3):
+        trash.file(b"by %d" % uid, shared)
+        trash.do(meta.Unlink(shared, b"by %d" % uid), by(uid))
+    source = trash.do(Restore(*hours(trash), b"dir", 1, b"back", 0), by(3)).source
+    trash.do(RestoreEntries(source, 0), by(3))
+    assert [[*listed(trash, one)] for one in (at(trash, 1, b"back"), source)] == [
+        [b"by 3"],
+        [b"by 2"],
+    ]
 
 
 def test_nothing_is_retained_without_a_setting(new_cluster):

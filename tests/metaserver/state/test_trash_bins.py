@@ -20,7 +20,7 @@ from tidefs.metaserver.state.entries import (
     ReserveHandles,
     UsageChange,
 )
-from tidefs.tests.metaserver.state.trash_bins import ask, grow, look, remove_all
+from tidefs.tests.metaserver.state.trash_bins import as_trashed, ask, grow, look, remove_all
 
 DAY_S = 86_400
 
@@ -64,7 +64,7 @@ def test_removed_tree_appears_unchanged_in_the_trash(trash, seed):
     assert check(trash.state) == []
     (found,) = bins(trash).values()
     assert is_in_trash(found)
-    assert look(trash.state, found) == seen
+    assert look(trash.state, found) == as_trashed(seen)
     assert trash.state.attributes(kept).links == 1
 
 

@@ -30,6 +30,17 @@ def look(state, inode):
     return found
 
 
+def as_trashed(seen):
+    """A result of ``look`` as the trash shows it: files have only their owner's permissions."""
+    shown = {name: [*facts] for name, facts in seen.items()}
+    for facts in shown.values():
+        if facts[0] is Kind.DIRECTORY:
+            facts[-1] = as_trashed(facts[-1])
+        elif facts[0] is not Kind.SYMLINK:
+            facts[1] &= 0o700
+    return shown
+
+
 def remove_all(cluster, directory):
     """Remove the contents as ``rm -r`` does, with no file open."""
     for entry in cluster.state.listing(directory, 0, 1000).entries:

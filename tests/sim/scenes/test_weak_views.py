@@ -5,8 +5,11 @@ import os
 import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order
+from tidefs.client.servers.future import settled
+from tidefs.fs.errors import TideError
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.snapshots import SetTrash
+from tidefs.fs.messages.trash import Actor
 from tidefs.tests.sim.harness.stage import play
 from tidefs.tests.sim.scenes.lost_replies import DOCUMENT, laptop_and_office
 
@@ -24,6 +27,9 @@ def test_a_file_in_the_trash_is_copied_and_removed(has_changes):
         (hour,) = await laptop.entries((b".trash",))
         path = (b".trash", hour.name, *DOCUMENT)
         file = await laptop.open(path, os.O_RDONLY)
+        directory = (await laptop.look(path[:-1])).inode
+        with pytest.raises(TideError, match="neither owns nor has deleted"):
+            await settled(laptop.vfs.unlink(directory, path[-1], Actor(uid=4242)))
         await laptop.unlink(path)
         await trio.sleep(5)
         await file.close()

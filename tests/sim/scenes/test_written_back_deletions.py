@@ -128,7 +128,7 @@ def test_a_deletion_that_outlives_its_leases_keeps_its_permissions(deletion, fau
         await here.sync_directory(())
         assert (await in_trash(there, PRIVATE)).mode == 0o700
         assert (await in_trash(there, PROJECT)).mode == 0o755
-        assert (await in_trash(there, KEYS)).mode == 0o644
+        assert (await in_trash(there, KEYS)).mode == 0o600
 
     play(scene)
 
