@@ -76,12 +76,9 @@ class Node(tree.ModelInode):
 
     permissions: Permissions
     data: bytes = b""
-    writes: int = 0
     snapshots: "dict[str, Node]" = field(default_factory=dict)
     inode: int | None = None
     """The number that the file system has reported. A file keeps it through the trash."""
-    deleted_as: tuple[Permissions, int] | None = None
-    """``permissions`` and ``writes`` of a file when the first of its names entered the trash."""
 
 
 @dataclass(eq=False)
@@ -94,13 +91,19 @@ class Deletion:
     above: Chain
     parents: tuple[Node, ...]
     is_replaced: bool
+    deleter: User = ROOT
 
     @property
     def permissions(self) -> Permissions:
         node = self.node
-        if node.is_directory or node.deleted_as == (node.permissions, node.writes):
+        if node.is_directory:
             return node.permissions
         return node.permissions._replace(mode=node.permissions.mode & 0o700)
+
+    def is_controlled_by(self, user: User) -> bool:
+        """Whether a user may restore or purge the name, given the permission for its directory."""
+        owner = self.node.permissions.uid
+        return self.node.is_directory or user.uid in (ROOT.uid, owner, self.deleter.uid)
 
 
 def volume_of(path: Path) -> Path:
@@ -118,6 +121,8 @@ class Model:
         everybody = Permissions(*ROOT, 0o777)
         self.root = Node(Kind.DIRECTORY, everybody, is_root=True)
         self.root.make(TEAM[0], Node(Kind.DIRECTORY, everybody))
+        self.user = ROOT
+        """Who makes the next change."""
         self.has_trash = False
         self.trash: list[Deletion] = []
         self.trash_directories: set[tuple[Path, Chain]] = set()
@@ -157,13 +162,12 @@ class Model:
         """The deletion of a name, if it happened now."""
         *parents, node = self.along(path)[len(volume_of(path)) :]
         above = tuple(one.permissions for one in parents)
-        return Deletion(path, node, above, tuple(parents), is_replaced)
+        return Deletion(path, node, above, tuple(parents), is_replaced, self.user)
 
     def record(self, deletion: Deletion) -> None:
         if not self.has_trash:
             return
         node = deletion.node
-        node.deleted_as = node.deleted_as or (node.permissions, node.writes)
         self.trash.append(deletion)
         chain = (*deletion.above, node.permissions) if node.is_directory else deletion.above
         start = len(volume_of(deletion.path))
@@ -172,8 +176,6 @@ class Model:
 
     def purge(self, deletion: Deletion) -> None:
         self.trash.remove(deletion)
-        if not any(one.node is deletion.node for one in self.trash):
-            deletion.node.deleted_as = None
 
     def restore(self, deletion: Deletion, path: Path) -> None:
         """A file is linked again; a directory is created anew, without entries."""

@@ -23,16 +23,16 @@ def trash_ignores_a_change_of_permissions(patch):
     patch(TrashTree, "_directory_for", broken)
 
 
-def trash_shows_changed_files_to_everybody(patch):
-    patch(TrashTree, "is_unchanged", lambda *_: True)
+def trash_shows_files_to_everybody(patch):
+    patch(TrashTree, "shown_mode", lambda self, inode, deleted: inode.mode)
 
 
 def trash_omits_replaced_files(patch):
     record_removal = Trash.record_removal
 
-    def broken(*arguments, is_replaced=False, process=0):
+    def broken(*arguments, is_replaced=False):
         if not is_replaced:
-            record_removal(*arguments, process=process)
+            record_removal(*arguments)
 
     patch(Trash, "record_removal", broken)
 
@@ -44,7 +44,7 @@ def snapshots_are_listed_for_everybody(patch):
 
 MUTATIONS = (
     trash_ignores_a_change_of_permissions,
-    trash_shows_changed_files_to_everybody,
+    trash_shows_files_to_everybody,
     trash_omits_replaced_files,
     snapshots_are_listed_for_everybody,
 )

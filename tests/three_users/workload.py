@@ -182,10 +182,12 @@ class Workload:
 
     async def _call_as(self, user: User, call: str, *arguments: object) -> None:
         self._note(user, call, *arguments)
+        self.model.user = user
         await getattr(self._system.process(self._mount, user), call)(*arguments)
 
     async def _command(self, words: str, path: Path, *arguments: str) -> str:
         await self._sync()
+        self.model.user = ROOT
         self._note(ROOT, f"tidefs {words}", path, *arguments)
         return await self._system.command(self._mount, words, path, *arguments)
 
@@ -272,7 +274,6 @@ class Workload:
         offset = self._random.randint(0, len(node.data) + 100)
         await self._call(self._may(WRITE, path), "write", path, offset, data)
         node.data = node.data[:offset].ljust(offset, b"\0") + data + node.data[offset + len(data) :]
-        node.writes += 1
 
     async def _truncate(self) -> None:
         path = self._pick(self._paths(directories=False))
@@ -281,7 +282,6 @@ class Workload:
         size = self._pick([one for one in (0, now // 2, now + 3_000) if one != now])
         await self._call(self._may(WRITE, path), "truncate", path, size)
         node.data = node.data[:size].ljust(size, b"\0")
-        node.writes += 1
 
     async def _link(self) -> None:
         """Link as root: whether other users may link depends on the setting
@@ -430,7 +430,11 @@ class Workload:
         deletion = self._pick([one for one in self.model.trash if not one.node.is_directory])
         place = next(place for place, (_, one) in (await self._trash()).items() if one is deletion)
         chain = (*self.model.chain(volume_of(deletion.path)), *deletion.above)
-        return place, deletion, lambda user: allows(chain, user, WRITE | SEARCH)
+
+        def may(user: User) -> bool:
+            return allows(chain, user, WRITE | SEARCH) and deletion.is_controlled_by(user)
+
+        return place, deletion, may
 
     async def _purge(self) -> None:
         place, deletion, may = await self._deleted_file()
@@ -468,6 +472,8 @@ class Workload:
     def _move_back(self, trash: Trash, place: Path, path: Path) -> None:
         """A directory that was removed gets only the entries that were removed from it."""
         item, deletion = trash[place]
+        if deletion is not None and not deletion.is_controlled_by(self.model.user):
+            return
         if deletion is None:
             self.model.put(path, Node(Kind.DIRECTORY, item.chain[-1]))
         else:

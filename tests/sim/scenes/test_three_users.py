@@ -12,6 +12,7 @@ from tidefs.fs import acl, permissions
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.snapshots import CreateSnapshot, RemoveSnapshot, SetTrash
+from tidefs.fs.messages.trash import Actor
 from tidefs.fs.messages.volumes import CreateVolume, ListVolumes, Settings
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.tests import tiers
@@ -137,10 +138,14 @@ class SimulatedProcess:
         await self._mount.link(raw(path), raw(new_path))
 
     async def rename(self, path, new_path):
-        await self._mount.rename(raw(path), raw(new_path), 0)
+        names = *await self._entry(path), *await self._entry(new_path)
+        await settled(self._kernel.vfs.rename(*names, 0, self._caller.uid))
 
     async def unlink(self, path):
-        await self._mount.unlink(raw(path))
+        await settled(self._kernel.vfs.unlink(*await self._entry(path), Actor(0, self._caller.uid)))
+
+    async def _entry(self, path):
+        return (await self._mount.look(raw(path[:-1]))).inode, path[-1].encode()
 
     async def rmdir(self, path):
         await self._mount.rmdir(raw(path))
