@@ -390,8 +390,10 @@ class TrashListing:
 @dataclass(frozen=True)
 class TrashRestore:
     """The outcome of a restore: ``restored`` names are at ``target``, and ``earlier`` deletions
-    stay in the trash."""
+    stay in the trash. ``skipped``: the journals, lock files and temporary files among these that
+    are restored only by their own path."""
 
     target: str
     restored: int
     earlier: int
+    skipped: tuple[str, ...] = ()

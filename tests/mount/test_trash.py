@@ -5,20 +5,32 @@ import json
 import os
 import shutil
 import sqlite3
+import stat
 import subprocess
+from functools import partial
 from pathlib import Path
 
 import pytest
 from tidefs.deploy.local_cluster.cluster_file import read, write
 from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.live_cluster import call
-from tidefs.tests.mount.posix import as_user
+from tidefs.tests.mount.posix import as_user, mode_of
+from tidefs.tests.waiting import wait_until
 
 from .sample_trees import grow, look
 
 pytestmark = pytest.mark.mount
 
 MIB = 1 << 20
+OWNER, DELETER, OTHER = 1001, 1002, 1003
+
+
+def as_trashed(seen):
+    """A result of ``look`` as the trash shows it: files have only their owner's permissions."""
+    return {
+        name: (mode if stat.S_ISDIR(mode) or stat.S_ISLNK(mode) else mode & ~0o7077, *others)
+        for name, (mode, *others) in seen.items()
+    }
 
 
 def hours(volume):
@@ -28,7 +40,7 @@ def hours(volume):
 
 
 @pytest.fixture
-def thrown_away(wait_until):
+def thrown_away():
     """Return a function that waits for a deletion to reach the trash and returns its path there."""
 
     def found(volume, path, *parts):
@@ -53,7 +65,7 @@ def test_a_removed_project_is_restored_by_mv_on_another_mount(make_cluster, thro
     assert ".trash" not in [one.name for one in there.iterdir()]
 
     found = thrown_away(there, Path("home", "project"), *seen)
-    assert look(found) == seen
+    assert look(found) == as_trashed(seen)
     assert os.statvfs(found).f_blocks == os.statvfs(there).f_blocks
     with pytest.raises(OSError, match=r"Read-only|not permitted"):
         (found / "small").write_text("no")
@@ -75,7 +87,7 @@ def test_a_replaced_file_is_in_the_trash(make_cluster, thrown_away):
     assert thrown_away(point, "report").read_text() == "the work of a week"
 
 
-def test_a_full_volume_empties_its_trash_first(make_cluster, tidefs_command, wait_until):
+def test_a_full_volume_empties_its_trash_first(make_cluster, tidefs_command):
     cluster = make_cluster()
     tidefs_command("volume", "create", cluster.directory, "team", "--quota", "10MiB")
     team = cluster.mount() / "team"
@@ -201,13 +213,14 @@ def test_restore_replaces_nothing_and_empty_purges(standing):
     assert "nothing to restore" in call("trash", "restore", here, check=False).stderr
 
 
-def test_another_user_reads_nothing_that_was_private(standing):
+def test_an_owner_reads_nothing_that_was_in_a_private_directory(standing):
     here, _ = standing.pair()
     here.chmod(0o755)
     (here / "private" / "project").mkdir(parents=True)
     (here / "private").chmod(0o700)
     for path in (here / "private" / "project" / "keys", here / "public"):
         path.write_text(path.name)
+        os.chown(path, 1001, 1001)
         sync(here)
         path.unlink()
     (here / "private" / "project").rename(here / "project")
@@ -221,6 +234,51 @@ def test_another_user_reads_nothing_that_was_private(standing):
 
         assert as_user(1001, 1001, readable) == "public"
         assert sorted(readable().split()) == ["keys", "public"]
+
+
+def in_trash(path):
+    """The place of the last deletion of a path, relative to the root of its mount."""
+    deleted = json.loads(call("trash", "list", path, "--json").stdout)["deleted"]
+    return Path(deleted[-1]["in_trash"]).relative_to(path.parents[1])
+
+
+@pytest.mark.ci
+def test_only_the_owner_reads_a_deleted_file_and_its_deleter_can_put_it_back(pair):
+    here, _ = pair
+    here.chmod(0o777)
+    (here / "file").write_text("secret")
+    (here / "link").symlink_to("secret")
+    for name in ("file", "link"):
+        os.chown(here / name, OWNER, OWNER, follow_symlinks=False)
+    sync(here)
+    with contextlib.chdir(here.parent):
+        assert as_user(DELETER, DELETER, lambda: os.unlink(f"{here.name}/file")) is None
+        (here / "link").unlink()
+        file, link = in_trash(here / "file"), in_trash(here / "link")
+        for show in (file.read_text, lambda: os.readlink(link)):
+            assert as_user(OWNER, OWNER, show) == "secret"
+            wait_until(lambda show=show: as_user(DELETER, DELETER, show) == "EACCES")
+        restore = partial(os.rename, file, f"{here.name}/file")
+        assert [as_user(OTHER, OTHER, one) for one in (restore, file.unlink)] == 2 * ["EACCES"]
+        assert as_user(DELETER, DELETER, restore) is None
+        assert as_user(OTHER, OTHER, Path(here.name, "file").read_text) == "secret"
+
+
+@pytest.mark.ci
+def test_a_restore_elsewhere_stays_as_private_as_its_directory(standing):
+    here, _ = standing.pair()
+    private = here / "private"
+    (private / "tree").mkdir(parents=True)
+    private.chmod(0o700)
+    for name in ("file", "other", "tree/file"):
+        (private / name).write_text(name)
+    sync(private)
+    subprocess.run(["rm", "-r", "file", "other", "tree"], cwd=private, check=True)
+    for name in ("file", "tree"):
+        assert "closed to" in call("trash", "restore", private / name, "--to", here / name).stdout
+    call("trash", "restore", private / "other", "--to", private / "beside")
+    names = "file", "tree", "tree/file", "private/beside"
+    assert [mode_of(here / name) for name in names] == [0o600, 0o700, 0o644, 0o644]
 
 
 @pytest.mark.smoke
@@ -290,6 +348,37 @@ def test_restore_leaves_out_the_journal_that_a_database_has_just_deleted(standin
     assert os.listdir(project) == ["db"]
     with contextlib.closing(sqlite3.connect(project / "db")) as database:
         assert database.execute("select count(*) from t").fetchone() == (2,)
+
+
+@pytest.mark.ci
+def test_no_restore_puts_a_journal_beside_a_live_database(standing):
+    here, _ = standing.pair("--mode", "uncached")
+    with contextlib.closing(sqlite3.connect(here / "db")) as database:
+        database.execute("create table t(x)")
+    for options in ((), ("--within", "1h"), ("--all",)):
+        (here / "notes").write_text("notes")
+        subprocess.run(["rm", here / "notes"], check=True)
+        with contextlib.closing(sqlite3.connect(here / "db")) as database:
+            database.executescript("insert into t values (1)")
+        assert "skipped 1 journal" in call("trash", "restore", here, *options).stdout
+        assert sorted(os.listdir(here)) == ["db", "notes"]
+    assert "restore its own path" in call("trash", "restore", here, check=False).stderr
+    call("trash", "restore", here / "db-journal")
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("mode", ["strict", "uncached"])
+def test_a_tree_returns_with_only_the_companions_that_were_removed_with_it(standing, mode):
+    """The process that has committed also removes the tree, so only its lock tells them apart."""
+    here, _ = standing.pair("--mode", mode)
+    (project := here / "project").mkdir()
+    for name in ("crashed", "crashed-wal"):
+        (project / name).write_text(name)
+    with contextlib.closing(sqlite3.connect(project / "db")) as database:
+        database.execute("create table t(x)")
+    shutil.rmtree(project)
+    call("trash", "restore", project, "--all")
+    assert sorted(os.listdir(project)) == ["crashed", "crashed-wal", "db"]
 
 
 def test_restore_takes_the_deletions_of_one_process_or_of_a_period(standing):

@@ -25,6 +25,7 @@ from ....fs.snapshot_inodes import DIRECTORY, inode_in, split
 from ...terminal.console import count
 from ...terminal.exits import Exit, Failure
 from ..leader.paths import attributes_of
+from ..restores import exposure
 from ..results import Clone, SnapshotCopy
 from ..snapshots import requests
 from .batches import Batches, CloneStep
@@ -136,9 +137,21 @@ class Cloning:
     async def _snapshot(self, name: bytes) -> Attributes:
         return (await self._meta.call(Lookup(inode_in(DIRECTORY, self._source), name))).attributes
 
+    async def _confined(self, top: Attributes) -> Attributes:
+        """The top of the source, with the mode that its clone gets."""
+        mode = exposure.confined_mode(
+            await exposure.guarded(self._meta, top),
+            await exposure.guarded_from(self._meta, self._source),
+            await exposure.guarded_from(self._meta, self._parent),
+            self._user.uid,
+        )
+        if mode != top.mode:
+            self._warn(self._order.confined(mode))
+        return replace(top, mode=mode)
+
     async def _build(self, top: Attributes) -> Clone:
         staging = self._staging
-        tree = SourceTree(self._meta, top)
+        tree = SourceTree(self._meta, await self._confined(top))
         is_privileged = self._user.uid == SUPERUSER
         copier = TreeCopier(
             self._meta,

@@ -87,6 +87,8 @@ class TreeCopier:
         old = self._tree.top
         top, xattrs = self._copies[old.inode], (await self._tree.xattrs([old])).get(old.inode, {})
         acls = {name: xattrs.pop(name) for name in acl.NAMES if name in xattrs}
+        if acl.ACCESS in acls:  # the mode may be stricter than that in the snapshot
+            acls[acl.ACCESS] = acl.restricted(acls[acl.ACCESS], old.mode)
         await self._batches.add(*self._xattrs(top, xattrs, own_mode or old.caching))
         owner = CloneStep(SetAttributes(top, uid=old.uid, gid=old.gid))
         return [owner, *self._xattrs(top, acls, ""), _mode_and_times(top, old)]

@@ -94,6 +94,9 @@ class CloneOrder(NamedTuple):
             code=Code.OVER_QUOTA,
         )
 
+    def confined(self, mode: int) -> str:
+        return f"{self.target} gets mode {mode:o}, because {self.source} is in a private directory"
+
     def waiting(self) -> str:
         return f"waiting for another clone to {self.target} to end, or its session to expire ..."
 

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeAlias
 
 from ....client.fuse.st_ino import LIVE_END, inode_of, member_inode_of
+from ....fs import acl
 from ....fs.permissions import User
 from ....fs.ports.randomness import RealRandomness
 from ....fs.snapshot_inodes import HIDDEN, is_hidden
@@ -40,6 +41,14 @@ class FreeSpace(NamedTuple):
     by_quota: bool
     quota_bytes: int | None = None
     """What the volume's quota leaves, even if the disks are full. None: there is no known limit."""
+
+
+class Granted(NamedTuple):
+    """The permissions of a copy, in place of those that its source shows. ``mode`` restricts
+    ``acl``, as chmod(2) does; an empty ``acl`` stands for that of the source, if any."""
+
+    mode: int
+    acl: bytes = b""
 
 
 class Files(Protocol):
@@ -157,6 +166,7 @@ def copy_file(
     linked: Path | None,
     replace: bool = False,
     as_mv: bool = False,
+    granted: Granted | None = None,
 ) -> None:
     """Copy anything but a directory with its attributes. The copy gets its name when it is
     complete. ``linked``: an earlier copy of the same inode, which gets another name instead.
@@ -168,7 +178,7 @@ def copy_file(
             files.link(unfinished, linked)
         else:
             files.create_copy(unfinished, source, status, durable=as_mv)
-            copy_attributes(files, source, unfinished, status, as_mv=as_mv)
+            copy_attributes(files, source, unfinished, status, as_mv=as_mv, granted=granted)
         files.rename(unfinished, target, replace=replace)
     except BaseException as error:
         files.discard(unfinished)
@@ -177,33 +187,48 @@ def copy_file(
         raise
 
 
-def copy_directory(files: Files, source: Path, target: Path) -> None:
+def copy_directory(
+    files: Files, source: Path, target: Path, granted: Granted | None = None
+) -> None:
     """Create an empty directory with the attributes of ``source``, as mv(1) does."""
     status = files.lstat(source)
     files.mkdir(target, status)
-    copy_attributes(files, source, target, status, as_mv=True)
+    copy_attributes(files, source, target, status, as_mv=True, granted=granted)
 
 
 def copy_attributes(
-    files: Files, source: Path, target: Path, status: Status, *, as_mv: bool = False
+    files: Files,
+    source: Path,
+    target: Path,
+    status: Status,
+    *,
+    as_mv: bool = False,
+    granted: Granted | None = None,
 ) -> None:
     """Copy the owner, extended attributes, mode and times. The ACL and the mode are set after the
     ``user.`` attributes, for which an ordinary user needs write permission."""
+    mode, own_acl = granted or Granted(stat.S_IMODE(status.st_mode))
     if as_mv:
-        for uid, gid in ((-1, status.st_gid), (status.st_uid, -1)):
-            with suppress(PermissionError):  # the copy stays the user's
-                files.chown(target, uid, gid)
+        try:
+            files.chown(target, -1, status.st_gid)
+        except PermissionError:  # the user's group gets no permission that others lack
+            mode &= ~stat.S_IRWXG | (mode & stat.S_IRWXO) << 3
+        with suppress(PermissionError):  # the copy stays the user's
+            files.chown(target, status.st_uid, -1)
     else:
         files.chown(target, status.st_uid, status.st_gid)
     wanted = sorted(files.listxattr(source), key=lambda name: not name.startswith(b"user."))
+    wanted += [acl.ACCESS] if own_acl else []
     for name in [*{*files.listxattr(target)} - {*wanted}, *wanted]:
         try:
-            if name in wanted:
+            if name == acl.ACCESS and name in wanted:
+                value = acl.restricted(own_acl or files.getxattr(source, name), mode)
+                files.setxattr(target, name, value)
+            elif name in wanted:
                 files.setxattr(target, name, files.getxattr(source, name))
             else:
                 files.removexattr(target, name)
         except OSError as error:
             if not (as_mv and error.errno in _NOT_COPYABLE):
                 raise
-    mode = None if stat.S_ISLNK(status.st_mode) else stat.S_IMODE(status.st_mode)
-    files.change(target, mode=mode, times=status)
+    files.change(target, mode=None if stat.S_ISLNK(status.st_mode) else mode, times=status)

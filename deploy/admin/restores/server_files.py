@@ -28,8 +28,8 @@ from ....fs.errors import Code, TideError
 from ....fs.imports import on_demand
 from ....fs.limits import API_REQUEST_MAX_BYTES
 from ....fs.messages import meta
-from ....fs.messages.base import Request
-from ....fs.messages.trash import Restore
+from ....fs.messages.base import Message, Request
+from ....fs.messages.trash import NO_USER, Actor, Restore
 from ....fs.permissions import READ, SEARCH, SUPERUSER, WRITE, User
 from ....fs.snapshot_inodes import is_hidden, is_in_snapshot, is_in_trash
 from ..leader.batching import RequestSender
@@ -169,6 +169,7 @@ class ServerPaths:
 
 P = ParamSpec("P")
 T = TypeVar("T")
+A = TypeVar("A", bound=Message)
 
 
 async def in_thread(work: Callable[[], T]) -> T:
@@ -211,9 +212,16 @@ class ServerFiles:
         self._call = paths.leader.call
         self._checks = paths.permissions
         self._tree = tree
+        self._actor = Actor(uid=NO_USER if self._checks is None else os.geteuid())
 
     def user(self) -> User:
         return User(SUPERUSER, ()) if self._checks is None else rules.current_user()
+
+    async def _call_as_user(self, request: Request[A]) -> A:
+        """Send a request that removes, replaces or restores a name."""
+        if self._tree is None:
+            return await self._call(request)
+        return await self._tree.vfs.core.meta.call(request, self._actor.payload())
 
     def prepare(self, directory: Path) -> Path:
         return TOP
@@ -405,15 +413,15 @@ class ServerFiles:
         new = await self._paths.new_entry(target, replace=replace)
         flags = int(meta.RenameFlags.NONE if replace else meta.RenameFlags.NOREPLACE)
         if not is_in_trash(old[0]):
-            await self._call(meta.Rename(*old, *new, flags))
+            await self._call_as_user(meta.Rename(*old, *new, flags))
             return
-        restored = await self._call(Restore(*old, *new, flags))
+        restored = await self._call_as_user(Restore(*old, *new, flags))
         if restored.attributes.kind is Kind.DIRECTORY:
-            await fill_directory(*old, restored.source, self._call, self._call)
+            await fill_directory(*old, restored.source, self._call_as_user, self._call)
 
     @_blocking
     async def unlink(self, path: Path) -> None:
-        await self._call(meta.Unlink(*await self._paths.old_entry(path)))
+        await self._call_as_user(meta.Unlink(*await self._paths.old_entry(path)))
 
     @_blocking
     async def discard(self, path: Path) -> None:
@@ -423,7 +431,7 @@ class ServerFiles:
 
     @_blocking
     async def rmdir(self, directory: Path) -> None:
-        await self._call(meta.RemoveDirectory(*await self._paths.old_entry(directory)))
+        await self._call_as_user(meta.RemoveDirectory(*await self._paths.old_entry(directory)))
 
     def _owner(self, like: Status) -> tuple[int, int]:
         return (like.st_uid, like.st_gid) if self._checks is None else (os.geteuid(), os.getegid())

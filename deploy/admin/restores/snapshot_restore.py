@@ -18,12 +18,13 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ....client.fuse.st_ino import inode_of
+from ....fs import acl
 from ....fs.attributes import MODE_XATTR
 from ....fs.errors import Code
 from ....fs.permissions import SEARCH, WRITE
 from ....fs.snapshot_inodes import split
 from ...terminal.exits import Exit, Failure
-from .file_operations import Files, Status, copy_attributes, copy_file, status_of
+from .file_operations import Files, Granted, Status, copy_attributes, copy_file, status_of
 
 _WHOLE = Path()
 
@@ -57,10 +58,12 @@ class SnapshotRestorer:
         volumes: Collection[int],
         on_progress: Callable[[int, int], None],
         top_mode: bytes = b"",
+        granted: Granted | None = None,
     ) -> None:
         """``volumes``: the roots of all other volumes. ``on_progress`` is called with the numbers
         of names and bytes restored so far. ``top_mode``: the consistency mode of ``target``, if not
-        that of ``source``."""
+        that of ``source``. Likewise, ``granted`` has its permissions."""
+        self._granted = {_WHOLE: granted}
         self._top_mode = top_mode
         self.files = files
         self.source = source
@@ -124,6 +127,7 @@ class SnapshotRestorer:
             self.source / difference.path,
             self.target / difference.path,
             difference.then,
+            granted=self._granted.get(difference.path),
         )
 
     def directory_of(self, differences: list[DifferingEntry]) -> Path:
@@ -186,7 +190,9 @@ class SnapshotRestorer:
             return True
         live = self.target / difference.path
         in_snapshot = self.source / difference.path
-        if _seen(now) != _seen(then) or self._xattrs(live) != self._xattrs(in_snapshot):
+        mode = (self._granted.get(difference.path) or Granted(stat.S_IMODE(then.st_mode))).mode
+        is_alike = _seen(now) == _seen(then) and stat.S_IMODE(now.st_mode) == mode
+        if not is_alike or self._xattrs(live, mode) != self._xattrs(in_snapshot, mode):
             return False
         if difference.is_directory:
             return files.own_mode(live) == self._wanted_mode(difference.path)
@@ -194,8 +200,12 @@ class SnapshotRestorer:
             return files.readlink(live) == files.readlink(in_snapshot)
         return not stat.S_ISREG(then.st_mode) or files.has_same_data(live, in_snapshot)
 
-    def _xattrs(self, path: Path) -> dict[bytes, bytes]:
-        return {name: self.files.getxattr(path, name) for name in self.files.listxattr(path)}
+    def _xattrs(self, path: Path, mode: int) -> dict[bytes, bytes]:
+        """The extended attributes that an inode would have with this mode."""
+        found = {name: self.files.getxattr(path, name) for name in self.files.listxattr(path)}
+        if acl.ACCESS in found:
+            found[acl.ACCESS] = acl.restricted(found[acl.ACCESS], mode)
+        return found
 
     def _wanted_mode(self, path: Path) -> bytes:
         return (path == _WHOLE and self._top_mode) or self.files.own_mode(self.source / path)
@@ -229,7 +239,16 @@ class SnapshotRestorer:
             target = self.target / difference.path
             if difference.has_live_directory:
                 self._remove(target)
-            copy_file(self.files, source, target, difference.then, linked=linked, replace=replace)
+            granted = self._granted.get(difference.path)
+            copy_file(
+                self.files,
+                source,
+                target,
+                difference.then,
+                linked=linked,
+                replace=replace,
+                granted=granted,
+            )
             self._count(
                 difference.then.st_size
                 if stat.S_ISREG(difference.then.st_mode) and not linked
@@ -307,7 +326,8 @@ def replaces(differences: list[DifferingEntry]) -> bool:
 
 
 def _seen(status: Status) -> tuple[int, ...]:
-    """Return the attributes that must be equal before the contents are worth comparing."""
+    """Return what must be equal, besides the mode, before the contents are worth comparing."""
     size = 0 if stat.S_ISDIR(status.st_mode) else status.st_size
     owner = status.st_uid, status.st_gid
-    return (status.st_mode, *owner, size, status.st_mtime_ns, status.st_nlink, status.st_rdev)
+    kind = stat.S_IFMT(status.st_mode)
+    return (kind, *owner, size, status.st_mtime_ns, status.st_nlink, status.st_rdev)

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from ....fs import local_paths, long_paths
 from ....fs.codec import decode
 from ....fs.errors import TideError
-from ....fs.messages.trash import INDEX_XATTR, IndexEntry, TrashIndex
+from ....fs.messages.trash import INDEX_XATTR, IndexEntry, TrashIndex, controls
 from ....fs.process.quantities import format_size
 from ....fs.snapshot_inodes import TRASH_ALIAS, TRASH_NAME
 from ...terminal import console
@@ -22,6 +22,8 @@ from ..results import TrashEntry, TrashListing
 from .file_operations import Files, exists, is_directory
 from .mount_files import MOUNT
 
+PAUSE_MAX_NS = 30 * 10**9
+"""Within one deletion. Longer than a failover, during which an ``rm -r`` blocks."""
 _GONE = (errno.ENOENT, errno.ESTALE)
 """The errors for a directory that was purged or restored meanwhile."""
 
@@ -34,6 +36,10 @@ class Item(NamedTuple):
     original: Path
     entry: IndexEntry
     parent: "Item | None"
+
+    def is_of(self, uid: int) -> bool:
+        """Whether a user owns the entry, has deleted it, or is root."""
+        return controls(uid, self.entry.owner, self.entry.deleter)
 
 
 class FoundDeletions(NamedTuple):
@@ -144,10 +150,11 @@ def purge_below(path: Path, progress: Callable[[int], None] = lambda count: None
 def listing(
     files: Files, found: FoundDeletions, newest: int | None = None, skip: int = 0
 ) -> TrashListing:
-    """Describe the deleted items of a search: without the ``skip`` newest, and then only the
-    ``newest``."""
+    """Describe the items of a search that the user owns or has deleted: without the ``skip``
+    newest, and then only the ``newest``."""
     entries = []
-    deleted = [item for item in found.items if item.entry.is_deleted]
+    uid = files.user().uid
+    deleted = [item for item in found.items if item.entry.is_deleted and item.is_of(uid)]
     deleted.sort(key=lambda item: item.entry.deleted_ns)
     end = max(0, len(deleted) - skip)
     older = 0 if newest is None else max(0, end - newest)

@@ -2,30 +2,39 @@
 
 One ``rm -r`` may span several hourly directories, and several versions of a directory whose
 permissions changed meanwhile. The tree to restore is the last *series* of deletions: those of one
-process, without a long pause between them. Lock files and journals that a program deleted just
-before stay in the trash, because an old journal would roll a database back.
+process, without a long pause between them. The files of `discarded.py` belong to no series.
 """
 
 import errno
 import os
+import stat
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import chain, takewhile
 from pathlib import Path
 from typing import NamedTuple
 
 from ....fs.errors import Code
 from ....fs.escapes import on_one_line
-from ....fs.messages.trash import IndexEntry
+from ....fs.messages.trash import ACL_XATTR, IndexEntry
 from ....fs.snapshot_inodes import TRASH_ALIAS, TRASH_NAME
 from ...terminal.console import count
 from ...terminal.exits import Exit, Failure
-from .file_operations import Files, copy_attributes, copy_directory, copy_file, exists, is_directory
-from .trash import FoundDeletions, Item, is_trash
+from .discarded import discarded
+from .exposure import Guarded, confined_mode, guarded_at, guarded_from_path, optional_xattr
+from .file_operations import (
+    Files,
+    Granted,
+    copy_attributes,
+    copy_directory,
+    copy_file,
+    exists,
+    is_directory,
+)
+from .trash import PAUSE_MAX_NS, FoundDeletions, Item, is_trash
 
 PATHS_SHOWN = 10
-PAUSE_MAX_S = 30
-"""Longer than a failover, during which an ``rm -r`` blocks."""
 
 
 class TrashSelection(NamedTuple):
@@ -50,10 +59,22 @@ def plan(
     restore."""
     found = search(path)
     last = _last_entry(found.items, path, selection.in_trash)
-    chosen = _select(files, _until(found.items, path, last), path, selection.within_s)
+
+    def choose(items: Sequence[Item]) -> tuple[list[Item], list[Path]]:
+        items = _until(items, path, last)
+        omitted = discarded(files, items, path, partial(_moved, path, target))
+        in_trash = {item.path for item in omitted}
+        others = [item for item in items if item.path not in in_trash]
+        chosen = _select(files, others, path, selection.within_s)
+        return chosen, _skipped(omitted, chosen, files.user().uid, selection.within_s)
+
+    chosen, skipped = choose(found.items)
     if target == path and _create_real_trash(files, chosen):
         found = search(path)
-        chosen = _select(files, _until(found.items, path, last), path, selection.within_s)
+        chosen, skipped = choose(found.items)
+    if skipped and not chosen:
+        cause = f"the trash has nothing to restore at {path}, except {describe_skipped(skipped)}"
+        raise Failure(Exit.FAILURE, cause, code=Code.NO_ENTRY)
     if not chosen:
         message = f"the trash has nothing to restore at {path}: give the original path of the files"
         raise Failure(
@@ -62,7 +83,29 @@ def plan(
             code=Code.NO_ENTRY,
             in_python=f"{message}, as list_trash() shows it",
         )
-    return TreeRestore(files, found, chosen, path, target)
+    return TreeRestore(files, found, chosen, path, target, skipped)
+
+
+def _moved(path: Path, target: Path, original: Path) -> Path:
+    return target / original.relative_to(path)
+
+
+def _skipped(
+    omitted: Sequence[Item], chosen: Sequence[Item], uid: int, within_s: float | None
+) -> list[Path]:
+    """The discarded files that the user could miss: those from the time of the chosen ones on."""
+    first_ns = min((item.entry.deleted_ns for item in chosen), default=0)
+    since_ns = first_ns - max(PAUSE_MAX_NS, (within_s or 0) * 10**9)
+    recent = {
+        item.original for item in omitted if item.entry.deleted_ns >= since_ns and item.is_of(uid)
+    }
+    return sorted(recent - {item.original for item in chosen})
+
+
+def describe_skipped(paths: list[Path]) -> str:
+    """What a restore has skipped, and how to get it."""
+    files = count(len(paths), "journal or temporary file", "journals or temporary files")
+    return f"{files} that could damage a main file: {some(paths)}; to get one, restore its own path"
 
 
 def _last_entry(items: Sequence[Item], path: Path, in_trash: Path | None) -> IndexEntry | None:
@@ -109,6 +152,7 @@ def _select(files: Files, items: Sequence[Item], path: Path, within_s: float | N
         deleted.pop()  # it was restored, or created again
     if not deleted:
         return []
+    deleted = _until_own(deleted, files.user().uid)
     series = _last_series(deleted) if within_s is None else _within(deleted, within_s)
     latest = {item.original: item for item in series}
     superseded = {item.path for item in series if latest[item.original] is not item}
@@ -127,6 +171,18 @@ def _select(files: Files, items: Sequence[Item], path: Path, within_s: float | N
     return sorted(chosen, key=lambda item: item.original)
 
 
+def _until_own(deleted: list[Item], uid: int) -> list[Item]:
+    """Omit the series after the last one that has a name of this user, if there is one."""
+    last = max((at for at, item in enumerate(deleted) if item.is_of(uid)), default=len(deleted) - 1)
+    for at in range(last + 1, len(deleted)):
+        entry = deleted[at].entry
+        if entry.deleted_ns - deleted[last].entry.deleted_ns > PAUSE_MAX_NS:
+            break
+        if entry.process == deleted[last].entry.process:
+            last = at
+    return deleted[: last + 1]
+
+
 def _within(deleted: list[Item], seconds: float) -> list[Item]:
     last_ns = deleted[-1].entry.deleted_ns
     return [item for item in deleted if last_ns - item.entry.deleted_ns <= seconds * 10**9]
@@ -139,7 +195,7 @@ def _last_series(deleted: list[Item]) -> list[Item]:
     processes = set()
     has_files = False
     for item in reversed(deleted):
-        if series[-1].entry.deleted_ns - item.entry.deleted_ns > PAUSE_MAX_S * 10**9:
+        if series[-1].entry.deleted_ns - item.entry.deleted_ns > PAUSE_MAX_NS:
             break
         if not has_files:
             processes.add(item.entry.process)
@@ -200,7 +256,8 @@ class TreeRestore:
     ``restored``: the number of restored items. ``conflicts``: target paths that already exist,
     whose items stay in the trash. ``refused``: paths for which the user lacks permission.
     ``copies``: the files that had to be copied, by their inode in the trash. ``earlier``: the
-    number of deletions that were not selected.
+    number of deletions that were not selected. ``skipped``: the original paths of discarded
+    companions. ``confined``: the target paths that have lost permissions (`exposure.py`).
 
     ``_pending``, ``_entries`` and ``_sources`` have paths in the trash. ``_pending`` begins with
     the selected items, and loses those that move with the rename of a whole directory;
@@ -213,11 +270,25 @@ class TreeRestore:
     """
 
     def __init__(
-        self, files: Files, found: FoundDeletions, chosen: Sequence[Item], path: Path, target: Path
+        self,
+        files: Files,
+        found: FoundDeletions,
+        chosen: Sequence[Item],
+        path: Path,
+        target: Path,
+        skipped: list[Path],
     ) -> None:
         """``found``: all trash entries at and below ``path``, which is restored as ``target``."""
         items = found.items
-        self.earlier = sum(item.entry.is_deleted for item in items) - len(chosen)
+        self._uid = uid = files.user().uid
+        self._pending = {item.path for item in chosen}
+        self.earlier = sum(
+            item.entry.is_deleted and item.is_of(uid) and item.path not in self._pending
+            for item in items
+        )
+        self.skipped = skipped
+        self.confined: list[Path] = []
+        self._guarded: dict[Path, list[Guarded]] = {}
         self.restored = 0
         self.conflicts: list[Path] = []
         self.refused: list[Path] = []
@@ -227,7 +298,6 @@ class TreeRestore:
         self._target = target
         self._files = files
         self._denied = found.denied
-        self._pending = {item.path for item in chosen}
         self._entries: dict[Path, list[Item]] = {}
         for item in items:
             self._entries.setdefault(item.path.parent, []).append(item)
@@ -277,10 +347,10 @@ class TreeRestore:
         if denied := [*self.refused, *self._denied]:
             raise Failure(
                 Exit.PARTIAL,
-                "some names stay in the trash: repeat the command as root",
+                "some names stay in the trash: repeat the command as their owner, or as root",
                 code=Code.ACCESS_DENIED,
-                in_python=f"some names stay in the trash: {some(denied)}; repeat the call on a"
-                " machine with unlimited access",
+                in_python=f"some names stay in the trash: {some(denied)}; repeat the call as"
+                " their owner, or as root on a machine with unlimited access",
             )
 
     def _is_in(self, item: Item) -> bool:
@@ -289,7 +359,32 @@ class TreeRestore:
     def _target_of(self, item: Item) -> Path:
         if not self._is_in(item):
             return item.original
-        return self._target / item.original.relative_to(self._path)
+        return _moved(self._path, self._target, item.original)
+
+    def _confined(self, item: Item, target: Path) -> Granted | None:
+        """The permissions of an item that leaves a private directory; None: it keeps its own."""
+        if self._target == self._path or target.parent in self._created:
+            return None
+        if stat.S_ISLNK(self._files.lstat(item.path).st_mode):
+            return None
+        top = guarded_at(self._files, item.path)
+        if not item.entry.is_directory:
+            top = top._replace(mode=item.entry.mode, acl=self._granted(item).acl)
+        above_source, above_copy = (self._guarded_from(path.parent) for path in (item.path, target))
+        mode = confined_mode(top, above_source, above_copy, self._uid)
+        return None if mode == top.mode else Granted(mode, b"" if top.is_directory else top.acl)
+
+    def _guarded_from(self, directory: Path) -> list[Guarded]:
+        if directory not in self._guarded:
+            self._guarded[directory] = guarded_from_path(self._files, directory)
+        return self._guarded[directory]
+
+    def _granted(self, item: Item) -> Granted:
+        """The permissions that a file had, which the trash does not show."""
+        try:
+            return Granted(item.entry.mode, optional_xattr(self._files, item.path, ACL_XATTR))
+        except PermissionError:  # it is another user's file, which cannot be copied either
+            return Granted(item.entry.mode)
 
     def _make_parents(self, item: Item) -> bool:
         """Create the missing ancestors of an item. Returns False if an existing entry prevents
@@ -305,12 +400,14 @@ class TreeRestore:
 
     def _make_directory(self, item: Item) -> bool:
         target = self._target_of(item)
+        confined = self._confined(item, target)
         try:
-            copy_directory(self._files, item.path, target)
+            copy_directory(self._files, item.path, target, confined)
         except FileExistsError:
             if target not in self.conflicts:
                 self.conflicts.append(target)
             return False
+        self.confined += [target] if confined else []
         self._created.add(target)
         self._moved.discard(target.parent)
         return True
@@ -327,23 +424,33 @@ class TreeRestore:
             self.restored += 1
 
     def _move_file(self, item: Item, target: Path) -> None:
+        confined = self._confined(item, target)
         try:
-            self._files.rename(item.path, target)
+            # A rename would expose the file until a chmod, which would change its other links too.
+            if confined is not None or not self._rename(item.path, target):
+                self._copy(item.path, target, confined or self._granted(item))
         except FileExistsError:
             self.conflicts.append(target)
             return
-        except OSError as error:
-            if error.errno != errno.EXDEV:
-                raise
-            self._copy(item.path, target)
+        self.confined += [target] if confined else []
         self._moved.discard(target.parent)
         self.restored += 1
 
-    def _copy(self, source: Path, target: Path) -> None:
+    def _rename(self, source: Path, target: Path) -> bool:
+        """Returns False if the file can only be copied."""
+        try:
+            self._files.rename(source, target)
+        except OSError as error:
+            if error.errno != errno.EXDEV:
+                raise
+            return False
+        return True
+
+    def _copy(self, source: Path, target: Path, granted: Granted) -> None:
         """Copy and then unlink a file, as mv(1) does after EXDEV."""
         status = self._files.lstat(source)
         linked = self.copies.get(status.st_ino)
-        copy_file(self._files, source, target, status, linked=linked, as_mv=True)
+        copy_file(self._files, source, target, status, linked=linked, as_mv=True, granted=granted)
         self.copies[status.st_ino] = target
         self._files.sync(target.parent)  # until the sync, only the trash has the data durably
         self._files.unlink(source)
@@ -363,6 +470,8 @@ class TreeRestore:
             descendant.path in self._pending for descendant in below
         ):
             return False
+        if self._confined(item, target) is not None:
+            return False
         try:
             self._files.rename(item.path, target)
         except OSError as error:
@@ -375,6 +484,12 @@ class TreeRestore:
         self._created |= directories
         self._moved |= directories
         self._moved.discard(target.parent)
+        if exists(self._files, item.path):  # the servers leave the files of other users there
+            below = [
+                descendant
+                for descendant in below
+                if descendant.entry.is_directory or not exists(self._files, descendant.path)
+            ]
         self._pending -= {descendant.path for descendant in below}
         self.restored += len(below) - 1
         return True

@@ -21,11 +21,11 @@ from ....fs.messages.meta import Lookup
 from ....fs.messages.volumes import ListVolumes
 from ....fs.permissions import SEARCH
 from ....fs.process.quantities import format_size
-from ....fs.snapshot_inodes import DIRECTORY, NAME, inode_in, is_in_snapshot
+from ....fs.snapshot_inodes import DIRECTORY, NAME, inode_in, is_in_snapshot, split
 from ...admin import results
 from ...admin.leader.batching import RequestSender
-from ...admin.restores import steps
-from ...admin.restores.file_operations import is_directory
+from ...admin.restores import exposure, steps
+from ...admin.restores.file_operations import Granted, is_directory
 from ...admin.restores.server_files import TOP, ServerFiles, ServerPaths, in_thread
 from ...admin.restores.snapshot_restore import DifferingEntry, SnapshotRestorer, emptied, replaces
 from ...admin.restores.trash import search
@@ -75,7 +75,8 @@ class SnapshotRestores:
             work = await self._work(root, source.path)
             only = entry
         else:
-            work = await self._work(root / entry, to)
+            granted = await self._confined(root, entry, to)
+            work = await self._work(root / entry, to, granted=granted)
             only = Path()
         target = work.target / only
         saved = None
@@ -100,10 +101,12 @@ class SnapshotRestores:
                 f"the target {to} is not empty: pass replace=True to make it equal to the snapshot",
                 code=Code.NOT_EMPTY,
             )
+        granted = await self._confined(root, Path(), to)
         if not top.size:
             snapshot = await self._paths.known(root)
+            snapshot = replaced(snapshot, mode=granted.mode)
             return await cloning.fill_directory(self._leader, snapshot, top, to, self._on_progress)
-        work = await self._work(root, to, top.caching.encode())
+        work = await self._work(root, to, top.caching.encode(), granted)
         found = await self._compare(work, partial(steps.checked_differences, work))
         require_consent(_losses_of_copy(to, found), yes=yes)
         await in_thread(lambda: steps.restore(work, found, None))
@@ -134,13 +137,32 @@ class SnapshotRestores:
         await self._paths.add_top(root, found.attributes.inode)
         return root
 
-    async def _work(self, source: Path, target: Path, top_mode: bytes = b"") -> SnapshotRestorer:
+    async def _confined(self, root: Path, entry: Path, to: Path) -> Granted:
+        """The permissions for ``entry`` of the snapshot at ``root``, if it is copied to ``to``."""
+        leader = self._leader
+        with os_errors(str(root / entry)):
+            way = [await self._paths.known(root / path) for path in (entry, *entry.parents)]
+        if way[0].kind is Kind.SYMLINK:
+            return Granted(way[0].mode)
+        top, *above = [await exposure.guarded(leader, found) for found in way]
+        above += await exposure.guarded_from(leader, split(way[-1].inode)[1])
+        parent = await _directory(self._paths, to.parent)
+        above_copy = await exposure.guarded_from(leader, parent.inode)
+        if to == TOP:  # it is its own parent, and is about to get other permissions
+            del above_copy[0]
+        return Granted(exposure.confined_mode(top, above, above_copy, self._files.user().uid))
+
+    async def _work(
+        self, source: Path, target: Path, top_mode: bytes = b"", granted: Granted | None = None
+    ) -> SnapshotRestorer:
         volumes = {self._top, *await self._volume_roots()}
         await _directory(self._paths, target.parent)
         with suppress(FileNotFoundError), os_errors(str(target)):
             if (await self._paths.known(source)).kind is Kind.DIRECTORY:
                 volumes.discard((await self._paths.known(target)).inode)
-        return SnapshotRestorer(self._files, source, target, volumes, self._report, top_mode)
+        return SnapshotRestorer(
+            self._files, source, target, volumes, self._report, top_mode, granted
+        )
 
     async def _volume_roots(self) -> set[int]:
         return {volume.root for volume in (await self._leader.call(ListVolumes())).volumes}
@@ -223,7 +245,9 @@ async def restore_deleted(
         work = plan(files, partial(search, files=files), Path(path), Path(target), selection)
         work.run(partial(_report, on_progress))
         work.check_complete()
-        return results.TrashRestore(target, work.restored, work.earlier)
+        return results.TrashRestore(
+            target, work.restored, work.earlier, tuple(map(str, work.skipped))
+        )
 
     return await in_thread(run)
 

@@ -22,7 +22,7 @@ from ...admin.restores.trash import (
     resolved,
     search,
 )
-from ...admin.restores.trash_restore import TrashSelection, plan, some
+from ...admin.restores.trash_restore import TrashSelection, describe_skipped, plan, some
 from ...admin.results import TrashEntry
 from ...terminal.console import confirm, count, echo, shell_word, table
 from ...terminal.exits import Exit, Failure
@@ -47,7 +47,8 @@ def trash() -> None:
 def list_(path: Path, as_json: bool) -> None:
     """List the files that were deleted or replaced at or below PATH, oldest first.
 
-    PATH is the original path in a mount; it need not exist.
+    PATH is the original path in a mount; it need not exist. Users other than root see the files
+    that they own or have deleted.
     """
     with _os_errors("the trash cannot be read"):
         entries = listing(MOUNT, _search(resolved(path))).entries
@@ -88,8 +89,9 @@ def list_(path: Path, as_json: bool) -> None:
 def restore(path: Path, target: Path | None, within_ms: int | None, everything: bool) -> None:
     """Undo the last deletion at PATH: restore the file or tree that one process removed.
 
-    PATH is the original path in a mount; it need not exist. Existing files are never replaced. If
-    the command is interrupted, repeat it.
+    PATH is the original path in a mount; it need not exist. Existing files are never replaced. A
+    journal, lock file or temporary file that was deleted without its main file is restored only if
+    it is PATH. If the command is interrupted, repeat it.
     """
     if everything and within_ms is not None:
         raise click.UsageError("give either --all or --within")
@@ -101,9 +103,13 @@ def restore(path: Path, target: Path | None, within_ms: int | None, everything: 
     with _os_errors("the rest is still in the trash: remove the cause, and repeat the command"):
         work.run(_progress("restored"))
     click.echo(f"restored {count(work.restored, 'name')} at {target}")
-    if work.copies:
+    if work.confined:
+        click.echo(f"closed to other users, as its original directory was: {some(work.confined)}")
+    if work.skipped:
+        click.echo(f"skipped {describe_skipped(work.skipped)}")
+    if copies := len({*work.copies.values()} - {*work.confined}):
         click.echo(
-            f"{count(len(work.copies), 'file was', 'files were')} copied: the target is in another"
+            f"{count(copies, 'file was', 'files were')} copied: the target is in another"
             " file system, volume or mode, or the mount is weakly connected"
         )
     if others := work.earlier:

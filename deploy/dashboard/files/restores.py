@@ -57,7 +57,7 @@ class _Chosen(msgspec.Struct):
 @dataclass
 class RestoreJob:
     """One restore. ``state``: running, done or failed. ``previous``: the snapshot with the replaced
-    files. ``earlier``: the deletions that stay in the trash."""
+    files. ``earlier``: the deletions that stay in the trash. ``skipped``: see ``TrashRestore``."""
 
     id: int
     volume: str | None
@@ -67,6 +67,7 @@ class RestoreJob:
     copied_bytes: int = 0
     previous: str = ""
     earlier: int = 0
+    skipped: tuple[str, ...] = ()
     error: str = ""
 
     def report(self, names: int, copied_bytes: int = 0) -> None:
@@ -124,6 +125,7 @@ class Restores:
             job.target = done.target
             job.names = done.restored
             job.earlier = done.earlier
+            job.skipped = done.skipped
 
         return await self._start(asked.volume, asked.to or asked.path, work)
 

@@ -85,7 +85,7 @@ def test_a_deleted_file_is_restored(visit, dashboard, fs, root):
     button(rows, f"Restore {ODD_SHOWN}").click()
     page.get_by_label("Restore as").press("Enter")
     expect(page.get_by_role("dialog").get_by_role("alert")).to_contain_text("choose another path")
-    page.get_by_label("Restore as").fill(f"{root}/other.2")
+    page.get_by_label("Restore as").fill("other.2")  # in the same directory
     confirm(page)
     assert (fs.read_bytes(ODD), fs.read_bytes("other.2")) == (b"first", b"second version")
 

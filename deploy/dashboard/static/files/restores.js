@@ -21,6 +21,9 @@ function outcome(job) {
     ".",
     job.previous && [" The previous state is in ", linkTo(job.previous), "."],
     job.earlier > 0 && ` ${count(job.earlier, "other deletion stays", "other deletions stay")} in the trash.`,
+    job.skipped?.length > 0 &&
+      ` Skipped ${count(job.skipped.length, "journal or temporary file", "journals or temporary files")},` +
+        ` such as ${printable(job.skipped[0])}: restore one by its own row.`,
   ];
 }
 
@@ -37,6 +40,12 @@ function besides(path, label) {
   const characters = [...(namesOf(path).length ? `${stem}.${label}` : label)];
   while (new Blob([...characters, extension]).size > NAME_BYTES_MAX) characters.shift();
   return pathOf(parentOf(path), characters.join("") + extension);
+}
+
+/** The path that a user has typed in place of `proposed`. A relative one begins in the same directory. */
+function targetPath(text, proposed) {
+  const typed = typedPath(text, proposed);
+  return text.startsWith("/") ? typed : pathOf(parentOf(proposed), typed);
 }
 
 function choice(value, title, hint, checked) {
@@ -71,7 +80,7 @@ function askSnapshot(volume, version, isTaken) {
     ],
     action({ how, to }) {
       const replace = how === "replace";
-      const target = replace ? original : typedPath(to, proposed);
+      const target = replace ? original : targetPath(to, proposed);
       const other = target === original ? null : target;
       return start("snapshot", { volume, directory, snapshot, entry, replace, to: other });
     },
@@ -88,7 +97,7 @@ function askTrash(volume, { path, in_trash, deleted_ns, replaced }) {
       field("to", "Restore as", { value: printable(proposed), required: true, hint: "No existing file is replaced." }),
     ],
     action({ to }) {
-      const target = typedPath(to, proposed);
+      const target = targetPath(to, proposed);
       return start("trash", { volume, path, in_trash, to: target === path ? null : target });
     },
   });

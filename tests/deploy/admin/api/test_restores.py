@@ -2,7 +2,9 @@
 
 import errno
 import os
+import shutil
 import stat
+import subprocess
 
 import pytest
 import tidefs
@@ -227,10 +229,7 @@ def check_permissions_of_ann(cluster, top):
     before = look(top / "bob"), look(top / "open")
     with as_ann():
         listed = cluster.list_trash(path, as_user=True)
-        assert {one.path for one in listed.entries} == {
-            f"{path}/ann/deleted",
-            f"{path}/open/deleted",
-        }
+        assert [one.path for one in listed.entries] == [f"{path}/ann/deleted"]
         assert len(listed.denied) == 1
         with pytest.raises(PermissionError):
             cluster.restore_trash(f"{path}/open/deleted", as_user=True)
@@ -252,6 +251,45 @@ def check_permissions_of_ann(cluster, top):
         "deleted": "old",
     }
     assert (look(top / "bob"), look(top / "open")) == before
+
+
+def test_a_user_restores_only_own_files_from_a_shared_directory(live, volume, monkeypatch):  # noqa: F811
+    monkeypatch.setenv("XDG_CONFIG_HOME", "/nonexistent")  # the keyring of root is private
+    top = volume()
+    top.chmod(0o777)
+    (tree := top / "tree").mkdir()
+    tree.chmod(0o777)
+    for name, owner in (("ann", ANN), ("bob", BOB), ("db", ANN), ("db.lock", ANN)):
+        (tree / name).write_text(name)
+        os.chown(tree / name, owner, owner)
+    subprocess.run(["rm", tree / "db.lock"], check=True)
+    shutil.rmtree(tree)
+    with admin.connect(address_of(live)) as cluster, as_ann():
+        with pytest.raises(PermissionError, match="tree/bob"):
+            cluster.restore_trash("/tree", volume=top.name, as_user=True)
+        assert cluster.list_trash(volume=top.name, as_user=True).entries[0].path == "/tree/db.lock"
+    assert sorted(os.listdir(tree)) == ["ann", "db"]
+
+
+def test_what_leaves_a_private_directory_stays_private(cluster, volume):
+    top = volume()
+    (top / "private/tree").mkdir(parents=True)
+    (top / "private").chmod(0o700)
+    (top / "private/tree/file").write_text("secret")
+    os.setxattr(top / "private/tree", acl.ACCESS, SHARED)
+    (top / "copy").mkdir()
+    cluster.create_snapshot("/private/tree", "s", volume=top.name)
+    of_tree = {"path": "/private/tree", "name": "s", "volume": top.name}
+    for _ in range(2):  # the second call finds nothing to do
+        cluster.restore_snapshot(**of_tree, entry="file", to="/file")
+        cluster.restore_snapshot(**of_tree, to="/tree")
+    cluster.restore_snapshot(**of_tree, to="/private/beside")
+    cluster.copy_snapshot(**of_tree, to="/copy", to_volume=top.name)
+    cluster.clone("/private/tree", "/clone", volume=top.name)
+    cluster.clone("/private/tree", "/private/clone", volume=top.name)
+    names = "file", "tree", "copy", "clone", "private/beside", "private/clone"
+    modes = [stat.S_IMODE((top / name).stat().st_mode) for name in names]
+    assert modes == [0o600, 0o700, 0o700, 0o700, 0o750, 0o750]
 
 
 def test_a_copy_has_the_modes_of_directories_and_retains_that_of_its_volume(cluster, volume):
