@@ -71,10 +71,11 @@ HARMLESS_COMMANDS = {
         umount: --lazy
         disconnect: --weak --json
         reconnect: --plan --json
-        up: --metaservers --chunkservers --replicas --address --foreground --no-create --format
+        up: --metaservers --chunkservers --replicas --address --foreground --no-create
+            --format --repair
         down: --force
         metaserver: --config --format --join
-        chunkserver --config: --config --format
+        chunkserver --config: --config --format --repair
         maintenance start: --for --force
         maintenance stop:
         cluster transfer: --timeout
