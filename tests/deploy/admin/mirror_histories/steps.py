@@ -55,6 +55,13 @@ def play(seed, script=None):
     raise error
 
 
+def has_copied_all(result):
+    """Whether a round lacks at most the volumes of other clusters, which it reports last."""
+    return result.code == Exit.OK or (
+        result.code == Exit.PARTIAL and "other clusters have the files" in result.output
+    )
+
+
 class History:
     def __init__(self, world, seed, log):
         chance = random.Random(seed)
@@ -164,11 +171,11 @@ class History:
         result = await self._contact(words, source, target, names, excluded, kill=kill)
         mirror = self.oracle.mirrors[source, target]
         if is_steady and result.code is not None and not names:
-            require(result.code == Exit.OK, USERS_STOP_NO_MIRROR, "the round has failed")
-        is_complete = result.code == Exit.OK and not (names or mirror.excluded)
+            require(has_copied_all(result), USERS_STOP_NO_MIRROR, "the round has failed")
+        is_complete = has_copied_all(result) and not (names or mirror.excluded)
         is_steady &= self._steady is not None  # a disaster within the command has ended that
         self._steady = (source, target) if is_complete or is_steady else None
-        self.counts["round" if result.code == Exit.OK else "failed round"] += 1
+        self.counts["round" if has_copied_all(result) else "failed round"] += 1
         return result
 
     async def _contact(self, words, source, target, names=(), excluded=(), *, kill=False):
@@ -203,9 +210,9 @@ class History:
         if verb == "verify" and oracle.standbys[target].source is not source:
             return result
         oracle.note_contact(source, target, is_certain=result.code is not None)
-        if result.code == Exit.OK and verb != "verify":
+        if has_copied_all(result) and verb != "verify":
             oracle.note_round(source, target, names, offers)
-        if oracle.is_healthy_standby(target) and (result.code != Exit.OK or self._happens(0.2)):
+        if oracle.is_healthy_standby(target) and (not has_copied_all(result) or self._happens(0.2)):
             await self._rehearse(target)
         return result
 
