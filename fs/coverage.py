@@ -1,8 +1,9 @@
 """Finds the referrals below a directory, and names what a command does not cover."""
 
+import re
 import shlex
 import stat
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import NamedTuple, Protocol, TypeVar
 
 from .errors import Code, TideError
@@ -84,6 +85,25 @@ def json_keys(uncovered: list[NotCovered]) -> dict[str, object]:
 def has_files(volume: Volume) -> bool:
     """Whether this cluster serves the files of a volume. It does so while the volume moves."""
     return volume.state not in (VolumeState.REFERRAL, VolumeState.MOVED)
+
+
+def elsewhere(volumes: Collection[Volume]) -> dict[int, str]:
+    """The names of the volumes whose files are in another cluster, by the root of their referral or
+    retained copy. Such a copy has its volume's name, and an ending (`operations/moves.py`)."""
+    served = {volume.name for volume in volumes if has_files(volume) and not volume.removed}
+    names = {
+        volume.root: volume.name
+        if volume.state is VolumeState.REFERRAL
+        else re.sub(r"\.moved-\d+$", "", volume.name)
+        for volume in volumes
+        if not (has_files(volume) or volume.removed)
+    }
+    return {root: name for root, name in names.items() if name not in served}
+
+
+def exclusion_options(names: Iterable[str]) -> str:
+    """The options with which a backup or a mirror is complete without these volumes."""
+    return " ".join(f"--exclude {shlex.quote(name)}" for name in names)
 
 
 async def omissions(leader: _Leader, volumes: list[Volume], command: str) -> list[str]:

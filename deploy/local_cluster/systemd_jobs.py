@@ -64,21 +64,21 @@ class SystemdJob(NamedTuple):
 
 
 def install_backup_timer(
-    directory: Path | None, source: str, command: list[str], unit_directory: Path
+    directory: Path | None, source: str, arguments: list[str], unit_directory: Path
 ) -> list[str]:
     """Write the units of a daily file backup, and return the messages for the administrator.
-    ``directory``: that of the source, if it has one."""
+    ``directory``: that of the source, if it has one. ``arguments``: those after the source."""
     job = _job_for("backup", source, unit_directory)
     service = unit_directory / job.service
     timer = unit_directory / job.timer
     # The runs of two clusters have the same tags, so each needs its own repository.
     environment = f"/etc/tidefs/backup{job.suffix}.env"
     check_ours(timer)
-    write_unit(service, backup_unit_text(directory, source, command, environment))
+    write_unit(service, backup_unit_text(directory, source, arguments, environment))
     write_unit(timer, BACKUP_TIMER_TEXT)
     return [
         f"wrote {service} and {timer}",
-        *_replaced(job, [source, "--", *command]),
+        *_replaced(job, [source, *arguments]),
         *_others("backup", source, unit_directory),
         f"put the variables of the backup program into {environment}, with mode 600",
         f"start the timer:  systemctl daemon-reload && systemctl enable --now {job.timer}",

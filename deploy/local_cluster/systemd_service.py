@@ -97,7 +97,7 @@ WantedBy=timers.target
 
 
 def backup_unit_text(
-    directory: Path | None, source: str, command: list[str], environment: str
+    directory: Path | None, source: str, arguments: list[str], environment: str
 ) -> str:
     """The service that runs `tidefs backup run`, after the servers in ``directory``, if any."""
     return f"""\
@@ -112,7 +112,7 @@ Type=oneshot
 # Also sets HOME, where backup programs have their caches.
 User=root
 EnvironmentFile=-{environment}
-ExecStart={_exec_start("backup", "run", source, "--", *command)}
+ExecStart={_exec_start("backup", "run", source, *arguments)}
 # A oneshot service has no default limit, and the timer starts no run while one is active
 # (systemd.service(5), systemd.timer(5)).
 TimeoutStartSec=22h

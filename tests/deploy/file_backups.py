@@ -32,4 +32,5 @@ def leftovers(connection):
 
 
 def back_up(cluster, script):
-    return cluster.call("backup", "run", cluster.directory, "--", "sh", "-c", script, check=False)
+    command = "sh", "-c", script, "{part}"
+    return cluster.call("backup", "run", cluster.directory, "--", *command, check=False)

@@ -1,6 +1,7 @@
 """No mistake or failure in a file backup or a restore ends in a false success."""
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -8,12 +9,18 @@ from pathlib import Path
 
 import pytest
 import tidefs
+import trio
 from click.testing import CliRunner
 from tidefs import admin
+from tidefs.client.file_io.backend import fetch_layout
+from tidefs.deploy.admin.mirror.sites import open_site
 from tidefs.deploy.admin.recovery import backup_program, file_backup, file_restore
+from tidefs.deploy.admin.recovery.contents import DIGEST_BYTES, digests_below
 from tidefs.deploy.cli import dispatch as cli
 from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.deploy.terminal.exits import Exit, Failure
+from tidefs.fs.chunk_blocks import BLOCK_BYTES
+from tidefs.fs.limits import CHUNK_BYTES
 from tidefs.tests.deploy.file_backups import back_up, follow, has_failed, leftovers, of_manual
 from tidefs.tests.deploy.recovery_steps import kill
 from tidefs.tests.docs.shell import run_in_shell
@@ -94,6 +101,69 @@ def test_a_restore_is_compared_with_the_manifest(cluster, make_cluster, stage):
     assert_restored(new)
 
 
+def test_a_restore_names_each_file_with_other_contents(cluster, make_cluster, stage):
+    with tidefs.connect(cluster.directory) as fs, fs.open("/sparse", "wb") as file:
+        file.seek(CHUNK_BYTES + 5)
+        file.write(b"end")
+    expect(0, "is complete", *saving(cluster, stage))
+    damage = (
+        "flip() { touch -r $1 @; printf ! | dd of=$1 bs=1 seek=$2 conv=notrunc; touch -r @ $1;"
+        f" rm @; }}; if [ -e thesis ]; then flip thesis 7; else flip deep/large {len(LARGE) - 1};"
+        f" flip sparse {CHUNK_BYTES - 1}; ln -sf deep/LARGE link; fi"
+    )
+    new = make_cluster("new")
+    said = expect(1, "the contents of 3 files differ", *restoring(new, stage, damage))
+    named = re.findall(r"volume \w+: (.*) differs from the manifest", said)
+    assert named == ["/deep/large", "/link", "/sparse", "/thesis"]
+    expect(0, "is restored: 2 volumes\n", *restoring(new, stage))
+
+
+def test_the_digest_of_a_file_does_not_depend_on_how_it_is_stored(cluster):
+    """Each directory gets the same two files in another way."""
+    size = 3 * BLOCK_BYTES + 9
+    contents = {"small": b"data", "large": b"data".ljust(size, b"\0")}
+
+    def written(file, data):
+        file.write(data)
+
+    def sparse(file, data):
+        file.write(data[:4])
+        file.truncate(len(data))
+
+    def cut(file, data):
+        file.write(data + LARGE)
+        file.flush()
+        file.truncate(len(data))
+
+    def abandoned(file, data):
+        cut(file, data)
+        file.flush()
+        trio.run(write_past_the_end, file.name, len(data))
+
+    async def write_past_the_end(path, offset):
+        """As a writer that is killed before its Commit."""
+        async with open_site(str(cluster.directory)) as site:
+            backend = site.tree.vfs.core.backend
+            inode = (await site.tree.resolve(path)).existing().inode
+            [chunk] = (await fetch_layout(backend, inode, 0, 1, write=True)).chunks
+            await backend.chunks.write(chunk, offset, [b"uncommitted"])
+
+    async def digests(path):
+        async with open_site(str(cluster.directory)) as site:
+            inode = (await site.tree.resolve(path)).existing().inode
+            return await digests_below(site.tree.vfs.core.backend, inode)
+
+    found = set()
+    with tidefs.connect(cluster.directory) as fs:
+        for way in (written, sparse, cut, abandoned):
+            fs.mkdir(way.__name__)
+            for name, data in contents.items():
+                with fs.open(f"{way.__name__}/{name}", "wb") as file:
+                    way(file, data)
+            found.add(trio.run(digests, way.__name__))
+    assert [len(digests) for digests in found] == [2 * DIGEST_BYTES]
+
+
 def test_a_wrong_tag_leaves_no_volume_with_the_files_of_another(cluster, make_cluster, stage):
     admin.create_volume(cluster.directory, "twin")
     with tidefs.connect(cluster.directory) as fs:
@@ -147,7 +217,7 @@ def test_a_cluster_is_not_mistaken_for_its_backup(cluster, make_cluster, stage, 
     ("release", "incomplete", "complete"),
     [
         ("0.4", "root has 1 entr", "sizes and mtimes were not compared"),
-        ("0.6", "root has failed: it has 1 entry", "is restored"),
+        ("0.6", "root has failed: it has 1 entry", "contents of the files could not be verified"),
     ],
 )
 def test_a_backup_of_an_earlier_release_is_restored(
@@ -191,10 +261,17 @@ def test_unavailable_data_fails_only_its_volume(cluster, make_cluster, stage, mo
         assert has_failed(connection)
 
 
-def test_a_command_without_part_causes_a_warning(cluster, stage):
+def test_a_run_without_part_is_not_complete(cluster, stage):
     words = "run", cluster.directory, "--", "tar", "-cf", stage / "{run}.tar", "."
-    said = expect(0, "warning: the command has no {part}", *words)
-    assert "complete only if" in said.splitlines()[-1]
+    expect(Exit.PARTIAL, "the command has no {part}", *words)
+
+
+def test_an_excluded_volume_is_named_by_the_backup_and_the_restore(cluster, make_cluster, stage):
+    _, *words = saving(cluster, stage)
+    expect(Exit.USAGE, "cannot be excluded", "run", "--exclude=root", *words)
+    expect(0, "1 volume and the manifest; excluded: home\n", "run", "--exclude=home", *words)
+    assert not (stage / "volume-home").exists()
+    expect(0, "the backup excludes home", *restoring(make_cluster("new"), stage))
 
 
 @needs("borg")
@@ -247,7 +324,7 @@ def test_each_step_of_the_guide_with_each_mistake(cluster, make_cluster, stage, 
     fails(f"RESTIC_PASSWORD=wrong {init}", 1, "already")
 
     with admin.connect(cluster.directory) as old:
-        assert "complete only if" in follow([run.replace("{part},{run}", "nightly")], stage)
+        fails(run.replace("{part},{run}", "nightly"), Exit.PARTIAL, "has no {part}")
         for part in ("volume-root", "manifest"):
             assert ctrl_c(run, part) == Exit.INTERRUPTED
             assert (has_failed(old), leftovers(old)) == (True, [])

@@ -25,6 +25,7 @@ from tidefs.deploy.admin.recovery.file_backup import PREFIX, living_volumes
 from tidefs.deploy.terminal.exits import Exit, Failure
 from tidefs.tests.capabilities import require
 from tidefs.tests.deploy.file_backups import back_up, follow, has_failed, leftovers, of_manual
+from tidefs.tests.docs.shell import run_in_shell
 from tidefs.tests.live_cluster import TIDEFS
 from tidefs.tests.mount.posix import a_list
 from tidefs.tests.mount.sample_trees import look
@@ -292,12 +293,12 @@ def test_volumes_come_and_go_during_a_run(cluster, old, stage):
             old.remove_volume(name, force=True, yes=True)
         old.create_volume("replaced")
         said = run.communicate()[1]
-    assert run.returncode == 0, said
-    assert "gone was removed" in said
+    assert run.returncode == Exit.PARTIAL, said
+    assert "were removed before they were saved: gone, replaced." in said
     assert "replaced is newer" in said
     saved = manifest.read(stage / "manifest/manifest.json")
     assert [one.name for one in saved.volumes] == ["root", "home"]
-    assert (is_recorded(old), leftovers(old)) == (True, [])
+    assert (is_recorded(old), leftovers(old)) == (False, [])
 
 
 def test_a_restore_refuses_existing_volumes_and_resumes(cluster, old, make_cluster, stage):
@@ -364,8 +365,9 @@ def test_the_timer_of_the_manual(cluster, stage):
     units = stage / "units"
     units.mkdir()
     install = of_manual("Every day")[0].replace("--backup", "--unit-directory units --backup")
-    assert "has no {part}" in follow([install.replace("{part},", "")], stage)
-    assert "warning" not in follow([install], stage)
+    [(_, code, said)] = run_in_shell([install.replace("{part},", "")], stage)
+    assert (code, "has no {part}" in said, os.listdir(units)) == (Exit.USAGE, True, [])
+    follow([install.replace(" -- ", " --exclude scratch -- ")], stage)
     assert "\nTimeoutStartSec=22h\n" in (units / "backup-tidefs.service").read_text()
     assert "backup-tidefs" not in follow(["systemd-analyze verify units/*"], stage)
     start = re.search("ExecStart=(.*)", (units / "backup-tidefs.service").read_text())[1]
@@ -373,6 +375,7 @@ def test_the_timer_of_the_manual(cluster, stage):
         "backup",
         "run",
         str(cluster.directory),
+        "--exclude=scratch",
         "--",
         shutil.which("restic"),
         "backup",

@@ -73,6 +73,11 @@ def remedy(text, path):
     return shlex.split(found)
 
 
+def exclusions(text):
+    """The options with which a backup or a mirror counts as complete."""
+    return shlex.split(re.search("`(--exclude .*)`", text)[1])
+
+
 def assert_linked(cluster):
     with tidefs.connect(cluster.directory) as fs:
         assert fs.read_bytes(f"{PATH}/file") == b"there"
@@ -172,7 +177,9 @@ def test_a_backup_names_the_referrals_and_a_restore_links_them(home, member, mak
     words = "volume", "migrate", home.directory, "late", "--to", member.directory, "--leave-history"
     script = f"[ {{part}} != volume-root ] || (cd /; {shlex.join([*TIDEFS, *map(str, words)])})"
     script += f" && tar -cf {stage}/{{part}} ."
-    said = call("backup", "run", home.directory, "--", "sh", "-c", script).stderr
+    done = call("backup", "run", home.directory, "--", "sh", "-c", script, check=False)
+    said = done.stderr
+    assert (done.returncode, exclusions(said)[1::2]) == (Exit.PARTIAL, ["late", "linked", "moved"])
     assert remedy(said, PATH)[:3] == ["backup", "run", volume(home, "linked").member_cluster]
     assert "volume moved.moved-1 is skipped" in said
     assert "volume late has moved" in said
@@ -183,18 +190,25 @@ def test_a_backup_names_the_referrals_and_a_restore_links_them(home, member, mak
     assert "the referral linked is restored" in call("backup", "restore-files", *words).stderr
     assert_linked(new)
     assert (volume(new, "late").state, volume(new, "late").path) == ("referral", "/late")
+    done = call("backup", "run", home.directory, *exclusions(said), "--", "true", "{part}")
+    assert done.stderr.endswith("and the manifest; excluded: late, linked, moved\n")
 
 
 def test_a_mirror_names_the_referrals_and_a_promotion_links_them(home, member, make_cluster):
     copy = make_cluster("copy")
     both = home.directory, copy.directory
     admin.create_volume(home.directory, "leaves")
-    for said in (call("mirror", "run", *both).stderr, call("mirror", "verify", *both).stdout):
-        assert remedy(said, PATH)[0] == "mirror"
+    for verb in ("run", "verify"):
+        done = call("mirror", verb, *both, check=False)
+        said = done.stdout + done.stderr
+        assert (done.returncode, remedy(said, PATH)[0]) == (Exit.PARTIAL, "mirror")
         assert "volume moved.moved-1 is skipped" in said
+    call("mirror", "run", *both, *exclusions(said))
+    call("mirror", "verify", *both)
     migrate(home, "leaves", member, "--leave-history")
-    said = call("mirror", "run", *both, "--volume", "leaves").stderr
-    assert "volume leaves is in another cluster now" in said
+    done = call("mirror", "run", *both, "--volume", "leaves", check=False)
+    assert done.returncode == Exit.PARTIAL
+    assert "volume leaves is in another cluster now" in done.stderr
     assert re.search("leaves +source-moved", call("mirror", "status", copy.directory).stdout)
     call("mirror", "promote", copy.directory)
     assert_linked(copy)

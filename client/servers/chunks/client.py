@@ -54,6 +54,7 @@ class ChunkClient:
         self.read = reader.read
         self.start_read = reader.start_read
         self.checksums = reader.checksums
+        self.checksums_below = reader.checksums_below
         self.fingerprints = reader.fingerprints
         self.stored_ranges = reader.stored_ranges
         self.write = writer.write

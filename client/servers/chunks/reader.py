@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
-from ....fs.chunk_blocks import BLOCK_BYTES
+from ....fs.chunk_blocks import BLOCK_BYTES, block_sum, blocks_below
 from ....fs.codec import Buffer
 from ....fs.errors import TABLE, Code, TideError
 from ....fs.imports import on_demand
@@ -111,9 +111,17 @@ class ChunkReader:
     async def checksums(self, location: ChunkLocation) -> array[int]:
         """The current checksums of the whole blocks of a chunk."""
         reply, payload = await self._fetch_checksums(location)
-        table = array("Q")
-        table.frombytes(payload[: len(payload) - len(payload) % table.itemsize])
-        return table[: reply.length // BLOCK_BYTES]
+        return _table_of(payload)[: reply.length // BLOCK_BYTES]
+
+    async def checksums_below(self, location: ChunkLocation, length: int) -> array[int]:
+        """The checksums that a chunk would have if it ended after at most ``length`` bytes. The
+        last block is read only if it has data beyond that, as after a write without a Commit."""
+        reply, payload = await self._fetch_checksums(location)
+        table = _table_of(payload)[: blocks_below(length)]
+        last, rest = divmod(length, BLOCK_BYTES)
+        if rest and reply.length > length and last < len(table):
+            table[last] = block_sum(b"".join(await self._fetch(location, length - rest, rest)))
+        return table
 
     async def _fetch_checksums(self, location: ChunkLocation) -> tuple[ChunkFile, memoryview]:
         request = LocateChunk(
@@ -296,6 +304,12 @@ class ChunkReader:
             return (await first_success(attempts, self._hedge_ms(hedge_ms, replicas)))[1]
         except AllFailedError as all_failed:
             raise _read_failure(location, all_failed.errors) from None
+
+
+def _table_of(payload: memoryview) -> array[int]:
+    table = array("Q")
+    table.frombytes(payload[: len(payload) - len(payload) % table.itemsize])
+    return table
 
 
 def _exactly(length: int, data: memoryview) -> list[Buffer]:

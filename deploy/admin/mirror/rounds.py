@@ -6,7 +6,7 @@ from typing import NamedTuple
 import trio
 
 from ....fs.consent import require_consent
-from ....fs.coverage import omissions
+from ....fs.coverage import elsewhere, omissions
 from ....fs.errors import TideError
 from ....fs.messages.roles import SetRole
 from ....fs.messages.volumes import MountVolume, Role, Volume, VolumeState
@@ -21,7 +21,7 @@ from .intent import Intent
 from .life_cycle import Finding, Phase, Standing, is_superseded
 from .prospects import end_of, mirrors_in, publish, record_intent
 from .sites import VolumeView, authority_at, contact_at, open_site
-from .source_volumes import intent_for, is_left_over, observe
+from .source_volumes import check_covered, intent_for, is_left_over, observe
 from .state import MirrorSnapshotId, MirrorState, States
 from .volume import MirrorOptions, PlannedRound, VolumeMirror
 
@@ -205,6 +205,7 @@ class _Round:
             raise Failure(
                 Exit.PARTIAL, f"a promotion would not fully serve these volumes: {listed}"
             )
+        check_covered(self._source, self._intent, names)
 
     async def _losses_of_keep(self) -> list[str]:
         """The snapshots that the next round of each volume deletes only because of --keep."""
@@ -223,6 +224,7 @@ class _Round:
         source = self._source
         # A service must survive the removal of a volume that it excludes.
         given = {*self._options.names, *self._options.excluded} - {*self._intent.excluded}
+        given -= {*elsewhere(source.volumes.values()).values()} & {*self._options.excluded}
         if unknown := given - {*source.volumes} - {*self._target.volumes}:
             raise Failure(
                 Exit.USAGE,

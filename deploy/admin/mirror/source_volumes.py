@@ -1,10 +1,14 @@
 """Reads which volumes a source serves, and records that in the intent."""
 
-from ....fs.coverage import has_files
+from collections.abc import Sequence
+
+from ....fs.coverage import elsewhere, exclusion_options, has_files
 from ....fs.messages.referrals import COPY_ENDING, STATE_ENDING
 from ....fs.messages.volumes import Role, Volume, VolumeState
+from ...terminal.exits import Exit, Failure
 from ..recovery.file_backup import has_moved
 from ..recovery.volume_settings import ClusterSettings, read_settings
+from ..snapshots.requests import some
 from .intent import Intent
 from .life_cycle import Phase, Standing
 from .state import States, has_states
@@ -43,6 +47,22 @@ async def served_by(source: States, intent: Intent) -> dict[str, Volume]:
     return {
         name: volume for name, volume in volumes.items() if has_files(volume) and is_served(volume)
     }
+
+
+def check_covered(source: States, intent: Intent, names: Sequence[str] = ()) -> None:
+    """Failure(PARTIAL) if a wanted volume is in another cluster. ``names``: check only these."""
+    omitted = sorted(
+        name
+        for name in {*elsewhere(source.volumes.values()).values()}
+        if intent.wants(name) and (not names or name in names)
+    )
+    if omitted:
+        raise Failure(
+            Exit.PARTIAL,
+            f"the mirror is incomplete; other clusters have the files of these volumes:"
+            f" {some(omitted)}. Mirror those clusters too, and run `tidefs mirror run` once with"
+            f" `{exclusion_options(omitted)}`",
+        )
 
 
 async def observe(source: States, intent: Intent) -> tuple[dict[str, Volume], ClusterSettings]:

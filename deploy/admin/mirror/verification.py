@@ -10,7 +10,7 @@ from .contact import meet
 from .failures import WrongDirection, volume_step
 from .prospects import mirrors_in, not_a_target, publish, record_intent
 from .sites import VolumeView, open_site
-from .source_volumes import intent_for, observe
+from .source_volumes import check_covered, intent_for, observe
 from .volume import VolumeMirror
 from .walk import Walk
 from .worklist import open_worklist
@@ -50,6 +50,7 @@ async def verify(source: str, target: str, say: Callable[[str], None]) -> None:
             raise Failure(
                 Exit.FAILURE, f"these volumes have failed verification: {some([*failed])}"
             )
+        check_covered(origins, intent)
 
 
 async def _verify(mirror: VolumeMirror, source: VolumeView, say: Callable[[str], None]) -> None:

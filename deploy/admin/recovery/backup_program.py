@@ -31,6 +31,11 @@ FAILED_POLLS_MAX = 10
 """Each unavailable file delays the program by the timeout of the mount. It may skip a few, to save
 the rest of the volume. Polls are counted because read-ahead fails many requests at once."""
 
+NO_PART = (
+    "the command has no {part}. It runs once for each volume and for the manifest, so each may"
+    " overwrite the previous one: put {part} into the name or tag of the archive"
+)
+
 _BORG_WARNING = 1
 """borg(1), "Return codes". A file that borg could not read or write causes only a warning."""
 
@@ -55,17 +60,6 @@ def _check_spelling(command: Sequence[str]) -> None:
 def names_part(command: Sequence[str]) -> bool:
     """Whether the arguments differ for each part."""
     return any("{part}" in word for word in command)
-
-
-def warn_without_part(command: Sequence[str]) -> bool:
-    """Returns whether it has warned. A program may tell the parts apart by their directories."""
-    if names_part(command):
-        return False
-    echo(
-        "warning: the command has no {part}. It runs once for each volume and for the manifest, so"
-        " each may overwrite the previous one: put {part} into the name or tag of the archive"
-    )
-    return True
 
 
 @asynccontextmanager

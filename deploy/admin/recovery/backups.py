@@ -105,15 +105,15 @@ async def verify(path: Path) -> Backup:
 # --- writing -------------------------------------------------------------------------------------
 
 
-def create(target: Target, path: Path) -> Backup:
-    """Replace the file atomically by a verified backup."""
+def create(target: Target, path: Path) -> tuple[Backup, bool]:
+    """Replace the file atomically by a verified backup. Also returns whether it pins its chunks."""
     _check_replaceable(path)
     with os_failures(path):
         descriptor, name = tempfile.mkstemp(".partial", ".tidefs-backup.", path.parent)
     partial = Path(name)
     file = RealFile(descriptor, name, Device())
 
-    async def work(client: RpcClient) -> Backup:
+    async def work(client: RpcClient) -> tuple[Backup, bool]:
         observer = target.observer(client)
         run = await _write_with_retries(observer, file)
         backup = await verify(partial)
@@ -121,12 +121,8 @@ def create(target: Target, path: Path) -> Backup:
         disk.rename(partial.name, path.name)
         await disk.sync_directory("")
         await _record(observer, run)
-        if all(pin.run != run for pin in backup.tables.pins.live):
-            echo(
-                "this backup does not pin its chunks, so a restore may lose files that change"
-                " later: see docs/recipes/back-up.md"
-            )
-        return backup._replace(path=path)
+        is_pinned = any(pin.run == run for pin in backup.tables.pins.live)
+        return backup._replace(path=path), is_pinned
 
     try:
         return run_with_client(target.connection_settings, work)

@@ -6,14 +6,15 @@ which no program can request through a mount. A backup saves its manifest last.
 
 import os
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import asynccontextmanager
 from typing import TypeVar
 
 import trio
 
+from ....client.file_io.backend import Backend
 from ....fs.attributes import BACKUP_XATTR, FAILED_BACKUP_XATTR, LACKS_BACKUP_XATTR, RESTORE_XATTR
-from ....fs.coverage import has_files, omissions
+from ....fs.coverage import elsewhere, exclusion_options, has_files, omissions
 from ....fs.errors import Code, TideError
 from ....fs.escapes import on_one_line
 from ....fs.ids import ROOT
@@ -23,7 +24,7 @@ from ....fs.messages.base import Message, Request
 from ....fs.messages.locks import ListLocks, LockKind, SetLock
 from ....fs.messages.meta import GetXattr, SetXattr
 from ....fs.messages.snapshots import ListSnapshots, RemoveSnapshot, Snapshot
-from ....fs.messages.volumes import ListVolumes, Volume, VolumeState
+from ....fs.messages.volumes import ROOT_VOLUME, ListVolumes, Volume, VolumeState
 from ....fs.snapshot_inodes import inode_in
 from ...terminal.console import count, echo
 from ...terminal.exits import Exit, Failure
@@ -32,12 +33,14 @@ from ..leader.session import Session
 from ..snapshots import requests as snapshot_requests
 from ..tasks import interruptible
 from .backup_program import (
+    NO_PART,
     BackupProgram,
+    names_part,
     reporting_wait,
     resolved,
-    warn_without_part,
     with_progress,
 )
+from .contents import digests_below
 from .inventory import inventory_of
 from .manifest import Manifest, SavedVolume
 from .volume_settings import read_settings
@@ -104,18 +107,31 @@ PREFIX = ".tidefs-backup-"
 class FileBackup:
     """One run, under the backup lock."""
 
-    def __init__(self, leader: RequestSender, program: BackupProgram, cluster: str) -> None:
+    def __init__(
+        self,
+        leader: RequestSender,
+        backend: Backend,
+        program: BackupProgram,
+        cluster: str,
+        excluded: Collection[str],
+    ) -> None:
+        """``excluded``: the volumes and referrals that the backup may lack."""
         self._leader = leader
+        self._backend = backend
+        self._excluded = excluded
         self._program = program
         self._cluster = cluster
         self._volumes: dict[str, Volume] = {}
         self._failed: list[str] = []
         self._omitted: dict[int, Volume] = {}
-        """The referrals and retained copies that have been named."""
+        """The referrals, retained copies and excluded volumes that have been named."""
+        self._elsewhere: set[str] = set()
+        """The names of the volumes that another cluster serves."""
+        self._removed: list[str] = []
         self._has_new_referrals = False
 
     async def run(self) -> None:
-        """Raise Failure unless all volumes and the manifest are saved."""
+        """Raise Failure unless the manifest and all volumes that are not excluded are saved."""
         if mark := await xattr_of(self._leader, ROOT, RESTORE_XATTR):
             raise Failure(
                 Exit.BUSY,
@@ -140,8 +156,12 @@ class FileBackup:
             raise
 
     async def _back_up(self, run: str) -> None:
-        lacks_part = warn_without_part(self._program.command)
         self._volumes = await self._list_volumes()
+        excluded = [
+            volume.name
+            for volume in self._omitted.values()
+            if has_files(volume) and volume.name in self._excluded
+        ]
         echo(f"run {run}: creating snapshots of {count(len(self._volumes), 'volume')}")
         snapshots: dict[int, Snapshot] = {}
         arrived: list[int] = []
@@ -161,6 +181,7 @@ class FileBackup:
                 saved_volume.inventory = await inventory_of(self._leader, top)
                 if saved_volume.root.entries:  # restic fails in an empty directory
                     await self._program.run_on_snapshot(run, saved_volume.name, PREFIX + run)
+                saved_volume.inventory.contents = await digests_below(self._backend, top)
                 await self._leader.call(RemoveSnapshot(volume.root, snapshot.name))
         part = "partial-manifest" if self._failed else "manifest"
         echo(f"backing up the {part}")
@@ -169,28 +190,44 @@ class FileBackup:
             await self._read_referrals(saved)
         try:
             async with reporting_wait(f"the {part}"):
-                manifest = Manifest(self._cluster, run, saved, self._failed)
+                manifest = Manifest(self._cluster, run, saved, self._failed, excluded)
                 await self._program.run_on_manifest(part, manifest)
         except Failure as error:
             raise Failure(Exit.FAILURE, f"the backup has failed: {part}: {error}") from None
         if self._failed:
             names = snapshot_requests.some(self._failed)
             raise Failure(Exit.PARTIAL, f"the backup is incomplete; these volumes failed: {names}")
-        await self._leader.call(SetXattr(ROOT, BACKUP_XATTR, b"%d" % snapshots[ROOT].made_ns, 0))
-        await remove_xattr(self._leader, ROOT, FAILED_BACKUP_XATTR)
+        if not names_part(self._program.command):
+            raise Failure(Exit.PARTIAL, f"the backup may be incomplete: {NO_PART}")
         for name, volume in (await self._list_volumes()).items():
             if volume.root in arrived and volume.state is VolumeState.ACTIVE:
                 await self._end_warning(volume)
             if volume.root not in snapshots:
                 echo(f"volume {name} is newer than this backup: the next run includes it")
-        doubt = (
-            " only if the command, which has no {part}, has kept each part" if lacks_part else ""
-        )
-        others = sum(len(saved_volume.referrals) for saved_volume in saved)
+        self._check_omissions({saved_volume.name for saved_volume in saved})
+        await self._leader.call(SetXattr(ROOT, BACKUP_XATTR, b"%d" % snapshots[ROOT].made_ns, 0))
+        await remove_xattr(self._leader, ROOT, FAILED_BACKUP_XATTR)
+        lacking = sorted({*excluded, *self._elsewhere.intersection(self._excluded)})
         echo(
-            f"run {run} is complete{doubt}: {count(len(saved), 'volume')} and the manifest"
-            + (f", without the files below {count(others, 'referral')}" if others else "")
+            f"run {run} is complete: {count(len(saved), 'volume')} and the manifest"
+            + (f"; excluded: {snapshot_requests.some(lacking)}" if lacking else "")
         )
+
+    def _check_omissions(self, saved: set[str]) -> None:
+        """Raise Failure if the backup lacks a volume that is not excluded."""
+        causes = []
+        if names := sorted(self._elsewhere - saved - {*self._excluded}):
+            causes.append(
+                f"other clusters have the files of these volumes: {snapshot_requests.some(names)}."
+                f" Back up those clusters too, and add `{exclusion_options(names)}` to this command"
+            )
+        if self._removed:
+            causes.append(
+                "these volumes were removed before they were saved:"
+                f" {snapshot_requests.some(self._removed)}. Repeat the command"
+            )
+        if causes:
+            raise Failure(Exit.PARTIAL, f"the backup is incomplete; {'. Also, '.join(causes)}")
 
     async def _end_warning(self, volume: Volume) -> None:
         """Record that a volume has been saved since a move brought it here."""
@@ -201,17 +238,25 @@ class FileBackup:
                 raise
 
     async def _list_volumes(self) -> dict[str, Volume]:
-        """The volumes whose files can be saved. Each of the others is named once."""
+        """The volumes to save. Each of the others is named once."""
         found = await living_volumes(self._leader)
+        moved = elsewhere(found.values())
+        self._elsewhere.update(moved.values())
+        wanted = {
+            name: volume
+            for name, volume in found.items()
+            if has_files(volume) and name not in self._excluded
+        }
         new = [
             volume
-            for volume in found.values()
-            if not (has_files(volume) or volume.root in self._omitted)
+            for name, volume in found.items()
+            if not (name in wanted or volume.root in self._omitted)
         ]
         self._omitted |= {volume.root: volume for volume in new}
-        for line in await omissions(self._leader, new, "backup run {cluster} -- COMMAND..."):
+        named = [volume for volume in new if moved.get(volume.root) not in self._excluded]
+        for line in await omissions(self._leader, named, "backup run {cluster} -- COMMAND..."):
             echo(line)
-        return {name: volume for name, volume in found.items() if has_files(volume)}
+        return wanted
 
     async def _read_referrals(self, saved: list[SavedVolume]) -> None:
         """Record the referrals that have replaced volumes which this run could not save."""
@@ -228,8 +273,8 @@ class FileBackup:
 
     @asynccontextmanager
     async def _step(self, volume: Volume) -> AsyncIterator[None]:
-        """A failure does not stop the other volumes, and does not count for a volume that was
-        removed or has moved."""
+        """A failure does not stop the other volumes, and a volume that was removed or has moved
+        is omitted."""
         try:
             async with reporting_wait(f"volume {volume.name}"):
                 yield
@@ -239,12 +284,14 @@ class FileBackup:
             if now is not None and has_moved(now, volume.name):
                 echo(f"volume {volume.name} has moved to another cluster meanwhile, and is omitted")
                 del self._volumes[volume.name]
+                self._elsewhere.add(volume.name)
                 self._has_new_referrals = True
             elif now is not None:
                 echo(f"volume {volume.name} has failed: {error}")
                 self._failed.append(volume.name)
             else:
                 echo(f"volume {volume.name} was removed meanwhile, and is omitted")
+                self._removed.append(volume.name)
                 del self._volumes[volume.name]
 
     async def _describe_all(self, snapshots: dict[int, Snapshot]) -> list[SavedVolume]:
@@ -266,6 +313,15 @@ class FileBackup:
             except TideError as error:
                 if error.code not in (Code.NO_ENTRY, Code.STALE_HANDLE):
                     raise
+
+
+def check_exclusions(names: Collection[str]) -> None:
+    """Failure(USAGE) for names that ``--exclude`` does not accept. A name may be unknown, so that a
+    timer survives the removal of a volume."""
+    if ROOT_VOLUME in names:
+        raise Failure(
+            Exit.USAGE, f"the volume {ROOT_VOLUME} cannot be excluded: a restore needs it"
+        )
 
 
 async def living_volumes(leader: RequestSender) -> dict[str, Volume]:

@@ -11,6 +11,7 @@ from collections.abc import Collection
 from enum import StrEnum
 from functools import partial
 
+from ....client.file_io.backend import Backend
 from ....fs.attributes import RESTORE_XATTR, UNLISTED_XATTRS, Attributes, Kind
 from ....fs.errors import TideError
 from ....fs.escapes import on_one_line
@@ -21,7 +22,7 @@ from ....fs.messages.volumes import CreateVolume, Settings, SetVolume, Volume
 from ...terminal.console import count, echo
 from ...terminal.exits import Exit, Failure
 from ..leader.batching import RequestSender
-from ..leader.paths import attributes_of
+from ..leader.paths import attributes_of, shown
 from ..snapshots import requests as snapshot_requests
 from ..snapshots.requests import some
 from ..tasks import run_all
@@ -32,6 +33,7 @@ from .backup_program import (
     resolved,
     with_progress,
 )
+from .contents import differing_paths
 from .file_backup import living_volumes, remove_xattr, timestamp, xattr_of
 from .inventory import inventory_of, walk
 from .manifest import Manifest, SavedVolume
@@ -39,6 +41,11 @@ from .volume_settings import SettingsRestore
 
 _MOUNT_OPTIONS = "--mode=strict", "-onoatime"
 """The mode overrides those of restored directories, between which link(2) would fail."""
+
+_UNVERIFIED = (
+    ". The contents of the files could not be verified, because a backup from before release 0.8"
+    " has no digests of them"
+)
 
 
 class Stage(StrEnum):
@@ -56,6 +63,7 @@ class FileRestore:
     def __init__(
         self,
         leader: RequestSender,
+        backend: Backend,
         program: BackupProgram,
         cluster: str,
         manifest: Manifest,
@@ -64,6 +72,7 @@ class FileRestore:
         """``accepted``: the volumes to keep as an earlier attempt has left them."""
         self._leader = leader
         self._call = leader.call
+        self._backend = backend
         self._program = program
         self._cluster = cluster
         self._manifest = manifest
@@ -119,11 +128,13 @@ class FileRestore:
     def _report(self) -> None:
         """State what was compared. Failure(PARTIAL) if something is missing."""
         saved = self._manifest.volumes
-        if any(volume.inventory is None for volume in saved):
+        inventories = [one.inventory for one in saved if one.name not in self._manifest.failed]
+        if None in inventories:
             echo(
                 "warning: names, sizes and mtimes were not compared: a manifest of release 0.4 has"
                 " only the number of entries in the root of each volume"
             )
+        is_verified = all(one is not None and one.contents is not None for one in inventories)
         if doubtful := [name for name in self._manifest.failed if name not in self._accepted]:
             raise Failure(
                 Exit.PARTIAL,
@@ -136,11 +147,14 @@ class FileRestore:
                 "the files are restored, but not the settings above: use `tidefs volume mount` or"
                 " `tidefs snapshot keep`",
             )
+        excluded = self._manifest.excluded
         accepted = f"; accepted without comparison: {some(sorted(self._accepted))}"
         echo(
             f"run {self._manifest.run} is restored: {count(len(saved), 'volume')}"
             + (accepted if self._accepted else "")
+            + (f"; the backup excludes {some(excluded)}" if excluded else "")
             + (", without any file" if self._has_no_files() else "")
+            + ("" if is_verified else _UNVERIFIED)
         )
 
     def _has_no_files(self) -> bool:
@@ -223,11 +237,22 @@ class FileRestore:
 
     async def _difference(self, root: int, saved: SavedVolume) -> str:
         if saved.inventory is not None:
-            return (await inventory_of(self._leader, root)).difference(saved.inventory)
+            difference = (await inventory_of(self._leader, root)).difference(saved.inventory)
+            contents = await self._compare_contents(root, saved.name, saved.inventory.contents)
+            return difference or contents
         if (entries := (await attributes_of(self._leader, root)).size) == saved.root.entries:
             return ""
         found = count(entries, "entry", "entries")
         return f"its root has {found}, but the manifest has {saved.root.entries:,}"
+
+    async def _compare_contents(self, root: int, volume: str, expected: bytes | None) -> str:
+        """Print each file that is not as it was saved, and return a summary; empty if all are."""
+        paths = [] if expected is None else await differing_paths(self._backend, root, expected)
+        for path in paths:
+            echo(f"volume {volume}: {on_one_line(shown(path))} differs from the manifest")
+        if not paths:
+            return ""
+        return f"the contents of {count(len(paths), 'file')} differ from those that were saved"
 
     async def _set_aside(self, root: int) -> None:
         """Empty a volume: no program removes the wrong files of an earlier attempt, and restic 0.14

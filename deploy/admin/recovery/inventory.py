@@ -1,7 +1,7 @@
 """Summarises the tree of a volume from its metadata, so that a restore can be compared with it."""
 
 import hashlib
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 
 from msgspec import Struct
@@ -12,6 +12,9 @@ from ..leader.batching import RequestSender
 from ..leader.paths import entries_of
 from ..tasks import JOBS_AT_ONCE, run_all
 
+Entry = tuple[int, bytes, Attributes]
+"""The parent, the path and the attributes."""
+
 
 class Inventory(Struct):
     """What is below a directory. docs/spec/formats.md defines the digests."""
@@ -20,6 +23,8 @@ class Inventory(Struct):
     size_bytes: int
     names_digest: str
     mtimes_digest: str
+    contents: bytes | None = None
+    """See ``contents.digests_below``. None before release 0.8, and if the volume has failed."""
 
     def __str__(self) -> str:
         return f"{count(self.entries, 'entry', 'entries')} with {count(self.size_bytes, 'byte')}"
@@ -64,14 +69,29 @@ async def walk(
     leader: RequestSender, root: int, visit: Callable[[int, bytes, Attributes], None]
 ) -> None:
     """Call ``visit`` with the parent, path and attributes of each entry, parents first."""
+
+    async def visit_all(entries: list[Entry]) -> None:
+        for entry in entries:
+            visit(*entry)
+
+    await walk_in_batches(leader, root, visit_all)
+
+
+async def walk_in_batches(
+    leader: RequestSender, root: int, visit: Callable[[list[Entry]], Awaitable[None]]
+) -> None:
+    """Call ``visit`` with the entries of a few directories at a time, parents first."""
     pending = [(root, b"")]
+    entries: list[Entry] = []
 
     async def read(directory: int, above: bytes) -> None:
         for name, attributes in (await entries_of(leader, directory)).items():
             path = b"%s/%s" % (above, name)
-            visit(directory, path, attributes)
+            entries.append((directory, path, attributes))
             if attributes.kind is Kind.DIRECTORY:
                 pending.append((attributes.inode, path))
 
     while pending:
+        entries = []
         await run_all([partial(read, *pending.pop()) for _ in pending[:JOBS_AT_ONCE]])
+        await visit(entries)

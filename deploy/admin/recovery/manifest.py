@@ -96,6 +96,8 @@ class Manifest(Struct):
     volumes: list[SavedVolume]
     failed: list[Word] = msgspec.field(default_factory=list)
     """The volumes whose backup has failed. ``volumes`` lacks those without a snapshot."""
+    excluded: list[Word] = msgspec.field(default_factory=list)
+    """The volumes with files in the cluster that the run was told to omit."""
 
 
 class _File(Struct):

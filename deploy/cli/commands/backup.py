@@ -1,14 +1,19 @@
 """``tidefs backup``: back up the files or the metadata of a running cluster, and restore them."""
 
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import click
 import trio
 
+from ....client.file_io.backend import Backend
 from ....client.mount.status_file import log_name, runtime_directory
+from ....fs.limits import SOFT_TIMEOUT_MS
 from ....fs.messages.hello import CHUNKSERVER
 from ....fs.messages.meta import GetStatus
 from ....fs.messages.recovery import RECOVERY_HOLD, AcceptRecovery
+from ...admin.connection import open_connection
 from ...admin.leader.leader_client import LeaderClient
 from ...admin.leader.rpc_client import run_with_client
 from ...admin.leader.session import Session, in_session
@@ -16,11 +21,12 @@ from ...admin.leader.sources import HELP
 from ...admin.leader.target import Target
 from ...admin.recovery import backups, manifest, recovering
 from ...admin.recovery.backup_program import BackupProgram
-from ...admin.recovery.file_backup import BackupLock, FileBackup
+from ...admin.recovery.file_backup import BackupLock, FileBackup, check_exclusions
 from ...admin.recovery.file_restore import FileRestore
 from ...local_cluster.access import check_own_address
 from ...machine import probes
 from ...terminal.console import confirm, confirmed, count
+from ...terminal.exits import Exit, Failure
 from .common import yes_option
 from .mount_process import serve_in_background
 from .recover import config_instead_of_directory, directory_or_config
@@ -43,7 +49,15 @@ def backup() -> None:
 @backup.command(short_help="Back up the files of all volumes with a backup program")
 @_source
 @_command
-def run(source: str, command: tuple[str, ...]) -> None:
+@click.option(
+    "--exclude",
+    "excluded",
+    metavar="VOLUME",
+    multiple=True,
+    help="Omit this volume or referral, and count the backup as complete without it. Can be"
+    " repeated.",
+)
+def run(source: str, command: tuple[str, ...], excluded: tuple[str, ...]) -> None:
     """Create a snapshot of every volume, and run COMMAND in each, then on their manifest.
 
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
@@ -51,10 +65,11 @@ def run(source: str, command: tuple[str, ...]) -> None:
     COMMAND must save its working directory, as `restic backup --tag {part},{run} .` does. In its
     arguments, {part} becomes volume-NAME or manifest, and {run} becomes the name of this run.
 
-    Exit code 8: some volumes have failed. Exit code 4: another backup or restore is running, or a
-    restore is unfinished.
+    Exit code 8: some volumes have failed or are omitted, as those in other clusters are, or COMMAND
+    has no {part}. Exit code 4: another backup or restore is running, or a restore is unfinished.
     """
-    _run_program(Target(source), command, None)
+    check_exclusions(excluded)
+    _run_program(Target(source), command, partial(FileBackup, excluded=excluded))
 
 
 @backup.command("restore-files", short_help="Restore a file backup into a new cluster")
@@ -79,19 +94,19 @@ def restore_files(
 
     COMMAND must restore the part {part} of the run {run} into its working directory, as
     `restic restore latest --tag {part},{run} --target .` does. A volume fails unless the names,
-    types, sizes and mtimes of its files then match MANIFEST.
+    types, sizes, mtimes and contents of its files then match MANIFEST.
 
     After a failure, repeat the command. It skips the restored volumes, and empties the others after
     creating a snapshot of them.
     """
-    _run_program(Target(source), command, manifest.read(file), accepted)
+    job = partial(FileRestore, manifest=manifest.read(file), accepted=accepted)
+    _run_program(Target(source), command, job)
 
 
 def _run_program(
     target: Target,
     command: tuple[str, ...],
-    restored: manifest.Manifest | None,
-    accepted: tuple[str, ...] = (),
+    job: Callable[[BackupLock, Backend, BackupProgram, str], FileBackup | FileRestore],
 ) -> None:
     def mount(point: str, options: list[str]) -> None:
         serve_in_background([target.source, point, *options], runtime_directory() / log_name(point))
@@ -100,12 +115,12 @@ def _run_program(
         lock = BackupLock(session)
         program = BackupProgram(command, mount, session.cluster)
         with program.directory_claimed():
-            if restored is None:
-                await lock.hold_during(FileBackup(lock, program, session.cluster).run)
-            else:
-                await lock.hold_during(
-                    FileRestore(lock, program, session.cluster, restored, accepted).run
-                )
+            async with (
+                open_connection(target, timeout=SOFT_TIMEOUT_MS / 1000) as connection,
+                connection.files() as tree,
+            ):
+                backend = tree.vfs.core.backend
+                await lock.hold_during(job(lock, backend, program, session.cluster).run)
 
     probes.refuse_mounts(probes.fuse_prerequisites())
     in_session(target, work)
@@ -121,8 +136,17 @@ def create(source: str, file: Path) -> None:
 
     FILE is created with mode 600. It replaces an existing backup only after it has been written
     completely and verified.
+
+    Exit code 8: FILE is saved, but does not pin the chunks of its files.
     """
-    click.echo(f"{file}: saved {backups.create(Target(source), file).describe()}")
+    saved, is_pinned = backups.create(Target(source), file)
+    click.echo(f"{file}: saved {saved.describe()}")
+    if not is_pinned:
+        raise Failure(
+            Exit.PARTIAL,
+            "this backup does not pin its chunks, so a restore may lose files that change later."
+            " Remove the cause that `tidefs status` names, and repeat the command",
+        )
 
 
 @backup.command(short_help="Free the chunks that only the last metadata backup holds")

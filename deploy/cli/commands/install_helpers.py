@@ -8,7 +8,8 @@ from click.core import ParameterSource
 
 from ....fs import local_paths
 from ...admin.leader.target import Target, source_without_cluster
-from ...admin.recovery.backup_program import resolved, warn_without_part
+from ...admin.recovery.backup_program import NO_PART, names_part, resolved
+from ...admin.recovery.file_backup import check_exclusions
 from ...local_cluster.cluster_directory import os_failures
 from ...local_cluster.systemd_jobs import (
     install_backup_timer,
@@ -71,6 +72,13 @@ derives the helper name from that type."""
     " COMMAND` every day.",
 )
 @click.option(
+    "--exclude",
+    "excluded",
+    metavar="VOLUME",
+    multiple=True,
+    help="With --backup: omit this volume or referral from the backup. Can be repeated.",
+)
+@click.option(
     "--mirror",
     is_flag=True,
     help="Instead of the links, write a systemd service that runs `tidefs mirror run` with the"
@@ -90,6 +98,7 @@ def install_helpers(
     cluster: Path | None,
     sleep: bool,
     source: str | None,
+    excluded: tuple[str, ...],
     mirror: bool,
     command: tuple[str, ...],
     unit_directory: Path | None,
@@ -111,6 +120,8 @@ def install_helpers(
         source is not None and not (command or undo)
     ):
         raise click.UsageError("give --backup SOURCE and -- COMMAND together")
+    if excluded and source is None:
+        raise click.UsageError("--exclude needs --backup; for a mirror, give it after --")
     if cluster is None and not (sleep or mirror) and source is None:
         if unit_directory is not None:
             raise click.UsageError(
@@ -135,10 +146,19 @@ def install_helpers(
     if source is not None and undo:
         click.echo("\n".join(remove_backup_timer(source_without_cluster(source), units)))
     elif source is not None:
-        warn_without_part(command)
-        target = Target(source)
-        local = None if target.cluster is None else target.cluster.directory
-        click.echo("\n".join(install_backup_timer(local, target.source, resolved(command), units)))
+        click.echo("\n".join(_install_backup(source, excluded, command, units)))
+
+
+def _install_backup(
+    source: str, excluded: tuple[str, ...], command: tuple[str, ...], units: Path
+) -> list[str]:
+    check_exclusions(excluded)
+    arguments = [*(f"--exclude={name}" for name in excluded), "--", *resolved(command)]
+    if not names_part(command):
+        raise Failure(Exit.USAGE, NO_PART)
+    target = Target(source)
+    local = None if target.cluster is None else target.cluster.directory
+    return install_backup_timer(local, target.source, arguments, units)
 
 
 def _change_links(directory: Path, *, undo: bool) -> None:
