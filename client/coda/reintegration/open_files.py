@@ -7,6 +7,11 @@ are checked when they are published (`client/coda/contents/base_versions.py`).
 
 from __future__ import annotations
 
+from ....fs.attributes import Attributes
+from ....fs.errors import Code, TideError
+from ....fs.limits import MERGED_MAX_BYTES
+from ....fs.messages.meta import GetAttributes
+from ...merge.appends import Shape, appends_commute
 from ...wholefile.store import Containers
 from ..disconnected.file_sets import FileSet
 from ..disconnected.local import Local
@@ -15,6 +20,10 @@ from ..planner.draft import is_unchanged
 from ..planner.units import LocalState
 from .queries import Queries
 from .sender import Sender
+from .upload import Uploads
+
+READ_ATTEMPTS = 8
+"""Other clients may append to a file while it is read."""
 
 
 class OpenFileReview:
@@ -61,7 +70,7 @@ class OpenFileReview:
     def _refused_locks(self) -> set[int]:
         return set(filter(self._locks.is_held_locally, self._locks.refused))
 
-    async def run(self, queries: Queries, sender: Sender) -> None:
+    async def run(self, queries: Queries, sender: Sender, uploads: Uploads) -> None:
         """Review the pending files. This may add changes to the log."""
         pending = self.pending()
         reviewed = self._reviewed
@@ -73,15 +82,46 @@ class OpenFileReview:
         now = await queries.attributes({numbers.to_remote(inode): inode for inode in written})
         for inode in written:
             remote = now.get(inode)
-            is_gone = remote is None or not remote.links
-            # Writes under a lock would be dropped if another client holds the lock by now.
-            is_safe = (
-                remote is not None
-                and is_unchanged(
-                    LocalState(self._local), self._containers.newest(inode), inode, remote
-                )
-                and not self._locks.is_held_locally(inode)
-            )
-            if is_gone or not is_safe:
-                await log_writes(inode, appends=is_gone or inode in self._refused_locks())
+            if remote is None or not remote.links or inode in self._refused_locks():
+                await log_writes(inode, appends=True)
+            elif not is_unchanged(
+                LocalState(self._local), self._containers.newest(inode), inode, remote
+            ):
+                may_follow = await self._may_follow(queries, uploads, inode, remote)
+                await log_writes(inode, appends=not may_follow)
+            elif self._locks.is_held_locally(inode):
+                # Writes under a lock would be dropped if another client holds the lock by now.
+                await log_writes(inode, appends=False)
         reviewed.update(pending)
+
+    async def _may_follow(
+        self, queries: Queries, uploads: Uploads, inode: int, remote: Attributes
+    ) -> bool:
+        """Whether the unsent appends to a file commute with what others have written."""
+        container = self._containers.newest(inode)
+        if container is None or not (appended := self._containers.unsent_appends.of(container)):
+            return False
+        start, end = appended.start, container.size
+        try:
+            base_end = Shape.of(await uploads.read_local(inode, max(0, start - 1), start))
+            first = max(start, end - MERGED_MAX_BYTES)
+            ours = Shape.of(await uploads.read_local(inode, first, end))
+            theirs = await _their_addition(queries, uploads, remote, start)
+        except TideError:  # the log retains both versions
+            return False
+        return appends_commute(base_end, ours, theirs)
+
+
+async def _their_addition(
+    queries: Queries, uploads: Uploads, remote: Attributes, start: int
+) -> Shape:
+    """Unless the remote file has grown beyond ``start``, all of it counts as added."""
+    for _ in range(READ_ATTEMPTS):
+        first = max(start if remote.size > start else 0, remote.size - MERGED_MAX_BYTES)
+        try:
+            return Shape.of(await uploads.read_remote(remote, first))
+        except TideError as error:
+            if error.code is not Code.LAYOUT_CHANGED:
+                raise
+        remote = (await queries.meta.call(GetAttributes(remote.inode))).attributes
+    return Shape.OTHER

@@ -202,7 +202,7 @@ class Reintegration:
                 if not self._log:
                     # Open files can have unlogged writes, whose conflicts must be known before the
                     # mount connects.
-                    await self.review.run(queries, sender)
+                    await self.review.run(queries, sender, uploads)
                 if is_busy:
                     # Remote changes that were hidden for the sake of sent changes can be shown now.
                     self._revalidation.unpin()

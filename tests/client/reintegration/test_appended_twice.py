@@ -93,32 +93,30 @@ def test_the_rest_of_a_line_does_not_follow_another_append():
     play(scene)
 
 
-LARGE_TAIL = pytest.mark.xfail(strict=True, reason="the tail of a large file bypasses the log")
-
-
+@pytest.mark.parametrize("size", [4, switch.LOGGED_APPEND_MAX_BYTES])
 @pytest.mark.parametrize(
-    ("size", "ours", "merges"),
+    ("end", "ours", "theirs", "merges"),
     [
-        (4, b"1\n", True),
-        (4, b"\0", False),
-        (switch.LOGGED_APPEND_MAX_BYTES, b"1\n", True),
-        pytest.param(switch.LOGGED_APPEND_MAX_BYTES, b"\0", False, marks=LARGE_TAIL),
+        (b"\n", b"1\n", b"2\n", True),
+        (b"\n", b"\0", b"2\n", False),
+        (b"\n", b"1\n", b"\0\n", False),
+        (b".", b"1\n", b"2\n", False),
     ],
 )
-def test_offline_appends_to_a_file_that_stays_open(size, ours, merges):
+def test_offline_appends_to_a_file_that_stays_open(size, end, ours, theirs, merges):
     async def scene(stage):
-        old = b"\n".rjust(size)
+        old = end.rjust(size)
         laptop, office = await laptop_and_office(stage, old)
         order = stage.cluster.mounts["laptop"].disconnection.order
         order(Order.DISCONNECT)
         file = await written(laptop, ours)
-        await write(office, b"2\n")
+        await write(office, theirs)
         order(Order.NONE)
         await met_servers(stage.cluster, "laptop")
         await file.close()
         await met_servers(stage.cluster, "laptop")
         added = [content.removeprefix(old) for content in await all_contents(office)]
-        assert added == ([b"2\n" + ours] if merges else [b"2\n", ours])
+        assert added == ([theirs + ours] if merges else [theirs, ours])
 
     play(scene)
 
