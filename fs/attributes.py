@@ -10,6 +10,8 @@ MODE_XATTR = b"user.tidefs.mode"
 ``Attributes``, and not stored with the other extended attributes."""
 OWN_MODE_XATTR = b"system.tidefs.mode"
 """Virtual: the mode that was set for the directory itself, or an empty value."""
+PASSTHROUGH_XATTR = b"system.tidefs.passthrough"
+"""Virtual: 1 if the mount uses FUSE passthrough, and therefore stays read-only; otherwise 0."""
 SHARING_XATTR = b"system.tidefs.sharing"
 """Virtual: the mode that serves the inode, if copy_file_range(2) within that mode shares the data
 of snapshots. Otherwise the attribute is missing."""

@@ -11,8 +11,9 @@ has no name to look up. If it is read-only, its second attempt gets the same bac
 others, but the client serves its read(2).
 
 A backed file misses the stores to a mapping of another node until they are written back, and its
-own mappings outlive its RELEASE. So only read-only mounts use passthrough. Without it, readers and
-writers of one version share a node, and only a later version gets another.
+own mappings outlive its RELEASE. So only a mount that starts read-only uses passthrough, and it
+never opens a file for writing. Without passthrough, readers and writers of one version share a
+node, and only a later version gets another.
 """
 
 from __future__ import annotations
@@ -103,13 +104,17 @@ class Passthrough:
         self._reopening: set[int] = set()
         """Threads whose open(2) is restarted with another node."""
 
+    def check_writable(self) -> None:
+        """Raise READ_ONLY if the mount uses passthrough. ``mount -i -o remount,rw`` makes the
+        kernel's mount writable without asking the client."""
+        if self._caches.reads_files:
+            raise TideError(Code.READ_ONLY, "a mount that uses passthrough stays read-only")
+
     def refuse_other(self, header: Header) -> None:
         """Raise STALE_HANDLE if an open that writes or truncates needs another node."""
-        self.enabled = False  # the mount may have been remounted writable
+        self.check_writable()
         use = self._uses.get(node_of(header))
-        if use is None or use.suits(None):
-            return
-        if use.backing is not None or header[PID] not in self._reopening:
+        if use is not None and not use.suits(None) and header[PID] not in self._reopening:
             self._use_other_node(header, None)
 
     def opened(self, header: Header, opened: OpenedFile) -> OpenedFile:
@@ -139,7 +144,6 @@ class Passthrough:
 
     def created(self, both: tuple[Known, OpenedFile]) -> tuple[Known, OpenedFile]:
         """The reply to a create, which may have found an existing file."""
-        self.enabled = False
         known, opened = both
         inode = known.attributes.inode
         use = self._uses.get(self._nodes.of(inode))
@@ -217,7 +221,8 @@ class Passthrough:
             )
             for node, use in self._uses.items()
         ]
-        return PassthroughRecord(self.enabled, uses, [*self._unused.values()], [*self._reopening])
+        unused = [*self._unused.values()]
+        return PassthroughRecord(self._caches.reads_files, uses, unused, [*self._reopening])
 
     def inherit(
         self,
@@ -227,7 +232,7 @@ class Passthrough:
     ) -> None:
         """Adopt the backed files of a predecessor. ``files`` is keyed by path, and ``opened`` by
         handle."""
-        self.enabled = self.enabled and record.enabled
+        self.enabled = self._caches.reads_files = record.enabled
         self._reopening = set(record.reopening)
         for inherited in record.uses:
             backing = None if inherited.path is None else files.get(inherited.path) or _Deleted()

@@ -310,6 +310,7 @@ class Core:
             self.locks.holdings.held,
             environment.overview,
             file_cache,
+            self.kernel,
         )
         sizes = TreeSizeXattrs(
             meta,

@@ -8,6 +8,7 @@ They are neither stored nor listed, so that no copy of a file includes them.
     user.tidefs.why     what the mount has cached of the file, and why it is valid (JSON)
 
 A restore reads SHARING_XATTR and QUOTA_XATTR (`fs/attributes.py`) to learn which space it needs.
+A remount reads PASSTHROUGH_XATTR.
 
 A directory also has its recursive size:
 
@@ -29,7 +30,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 import msgspec
 from msgspec.structs import asdict, replace
 
-from ...fs.attributes import MODE_XATTR, QUOTA_XATTR, SHARING_XATTR
+from ...fs.attributes import MODE_XATTR, PASSTHROUGH_XATTR, QUOTA_XATTR, SHARING_XATTR
 from ...fs.errors import Code, TideError
 from ...fs.imports import on_demand
 from ...fs.messages.locks import LockKind
@@ -45,6 +46,7 @@ from ..modlog.write_back import WriteBack
 from ..servers.interface import MetaServers
 from ..servers.maybe_awaitable import MaybeAwaitable
 from .emulation import Emulation
+from .kernel import Kernel
 from .metadata import FileCache, Metadata
 from .open_files import OpenFiles
 
@@ -166,6 +168,7 @@ class MountXattrs:
         locks: LockTable,
         overview: OfflineReports | None,
         file_cache: FileCache | None,
+        kernel: Kernel,
     ) -> None:
         self._meta = meta
         self._clock = clock
@@ -180,6 +183,7 @@ class MountXattrs:
         self.values: dict[bytes, Callable[[int], MaybeAwaitable[bytes]]] = {
             FENCE_XATTR: self._fence,
             MODE_XATTR: lambda inode: mode.name.encode(),
+            PASSTHROUGH_XATTR: lambda inode: b"%d" % kernel.reads_files,
             QUOTA_XATTR: self._quota,
             SHARING_XATTR: self._sharing,
             STATS_XATTR: lambda inode: _json(self._stats()),

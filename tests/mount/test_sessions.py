@@ -9,6 +9,8 @@ import signal
 import subprocess
 
 import pytest
+from tidefs.client.fuse import mountinfo
+from tidefs.client.fuse.attach import set_read_only
 from tidefs.fs import linux
 from tidefs.tests.mount.round_trips import round_trips
 
@@ -159,10 +161,30 @@ def test_read_only_opens_cause_no_read_requests(mount, wait_until):
     with open_to_read(point / "file") as file:
         assert mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)[:] == data
     assert requests(point).get("read", 0) == before
-    mount.cluster.call("mount", "-oremount,rw", mount.cluster.directory, point)
-    (point / "other").write_bytes(data)
-    assert (point / "other").read_bytes() == data
-    assert requests(point)["read"] > before
+
+
+@pytest.mark.requires("mounts")
+def test_no_remount_gives_a_passthrough_reader_a_local_writer(mount, wait_until):
+    point, other = mount("one", "-oro"), mount("two")
+    (other / "file").write_bytes(b"old")
+    wait_until(lambda: is_passed_through(point, "file"))
+    remount = "mount", "-oremount,rw", mount.cluster.directory
+    done = mount.cluster.call(*remount, point, check=False)
+    assert (done.returncode, "mount it again without `ro`" in done.stderr) == (2, True)
+    set_read_only(mountinfo.find(str(point))[1], read_only=False)  # as `mount -i` does
+    with open_to_read(point / "file") as reader:
+        for path, flags in [
+            (point / "file", os.O_RDWR),
+            (f"/proc/self/fd/{reader.fileno()}", os.O_WRONLY),
+            (point / "new", os.O_CREAT),
+            (point, os.O_TMPFILE | os.O_RDWR),
+        ]:
+            with pytest.raises(OSError, match="Read-only"):
+                os.close(os.open(path, flags))
+    mount.cluster.call("mount", "-oremount,ro", mount.cluster.directory, other)
+    mount.cluster.call(*remount, other)
+    (other / "file").write_bytes(b"new")
+    assert (point / "file").read_bytes() == b"new"
 
 
 @pytest.mark.parametrize("access", [pytest.param("ro", marks=pytest.mark.requires("root")), "rw"])

@@ -80,6 +80,8 @@ class FileHandlers:
         self, header: Header, arguments: Arguments
     ) -> MaybeAwaitable[tuple[Known, OpenedFile]]:
         flags, mode, umask, more_flags, name = arguments
+        if self._passthrough is not None:
+            self._passthrough.check_writable()
         caller = Caller(header[UID], header[GID], header[PID], umask)
         what = header[NODEID], name, stat.S_IMODE(mode), flags, caller
         if self._coherence is None:
@@ -94,6 +96,8 @@ class FileHandlers:
         self, header: Header, arguments: Arguments
     ) -> MaybeAwaitable[tuple[Known, OpenedFile]]:
         flags, mode, umask, _, _ = arguments
+        if self._passthrough is not None:
+            self._passthrough.check_writable()
         caller = Caller(header[UID], header[GID], header[PID], umask)
         creating = self._vfs.tmpfile(header[NODEID], stat.S_IMODE(mode), flags, caller)
         return after(creating, self._created, header, arguments)

@@ -8,6 +8,7 @@ from ....client.fuse import mountinfo
 from ....client.fuse.attach import set_read_only
 from ....client.mount.snapshot_xattr import snapshot_shown
 from ....fs.access.keyring import Keyring, keyring_directory
+from ....fs.attributes import PASSTHROUGH_XATTR
 from ...terminal.console import echo
 from ...terminal.exits import Exit, Failure
 
@@ -53,8 +54,8 @@ def remount(mount_point: str, options: Sequence[str], *, check_only: bool = Fals
 
 
 def _check_may_write(mount: mountinfo.Mount) -> None:
-    """Failure(USAGE) if the mount cannot be writable: it shows a snapshot, or has read-only
-    access."""
+    """Failure(USAGE) if the mount cannot be writable: it shows a snapshot, has read-only access, or
+    uses passthrough."""
     if snapshot := snapshot_shown(mount.point):
         raise Failure(
             Exit.USAGE, f"{mount.point} shows the snapshot {snapshot}, which is read-only"
@@ -66,3 +67,17 @@ def _check_may_write(mount: mountinfo.Mount) -> None:
             f"{mount.point} stays read-only: this machine has read-only access; `tidefs access add`"
             " on a server changes that",
         )
+    if _uses_passthrough(mount.point):
+        raise Failure(
+            Exit.USAGE,
+            f"{mount.point} stays read-only: the kernel reads its cached files directly, and would"
+            " miss writes. Unmount it, and mount it again without `ro`",
+        )
+
+
+def _uses_passthrough(point: str) -> bool:
+    """False if the client does not tell. With passthrough, it refuses each writer itself."""
+    try:
+        return os.getxattr(point, PASSTHROUGH_XATTR) == b"1"
+    except OSError:
+        return False
