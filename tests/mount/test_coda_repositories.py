@@ -27,8 +27,9 @@ class Git:
     history = "git log --format=%s"
     last_files = "git show --name-only --format="
     merge = (
-        "git fetch {copy} '+refs/*:refs/laptop/*'; git rev-parse --verify laptop/heads/main;"
-        " git add -A; git stash; git pull --no-rebase --no-edit {copy} main && git stash pop"
+        "git fetch --no-recurse-submodules {copy} '+refs/*:refs/laptop/*';"
+        " git rev-parse --verify laptop/heads/main; git add -A; git stash;"
+        " git pull --no-rebase --no-recurse-submodules --no-edit {copy} main && git stash pop"
     )
 
 
@@ -100,6 +101,15 @@ def resolve(sites, conflict, *words, mount=None, check=True):
     return sites.cluster.call("conflicts", "resolve", point, number, *words, check=check)
 
 
+def save_commits(sites, conflict, *words, mount=None):
+    """Run the commands with which a resolution is refused."""
+    done = resolve(sites, conflict, *words, mount=mount, check=False)
+    refusal, *commands = done.stderr.splitlines()
+    assert (done.returncode, "the only copy of commits" in refusal) == (1, True), done.stderr
+    for command in commands:
+        shell(sites.office.parent, command.replace("ELSEWHERE", "elsewhere"))
+
+
 @pytest.mark.parametrize(
     "tool",
     [pytest.param(Git, marks=pytest.mark.ci), Mercurial, Subversion],
@@ -127,6 +137,91 @@ def test_a_repository_stays_usable(sites, stage, tool):
     resolve(sites, conflict, "remote")
     assert not list((office / "both" / tool.control).glob("*conflict*"))
     assert_usable(tool, laptop / "both", ["base", "laptop", "office"])
+
+
+def test_a_resolution_deletes_no_work_that_the_recipe_has_missed(sites, stage):
+    require(programs=["git"])
+    laptop, office = sites.laptop / "r", sites.office / "r"
+    add = f"git -c protocol.file.allow=always submodule -q add {stage}/library"
+    begin(Git, stage / "library", stage)
+    begin(Git, office, stage)
+    shell(office, f"{add} old; git commit -qm old")
+    sites.leave()
+    commit(Git, office, "office")
+    shell(laptop, f"{add} new; git worktree add -q --detach ../tree")
+    shell(laptop, "for n in 1 2; do echo $n >>base; git stash -q; done")
+    for directory in (laptop / "old", laptop / "new", sites.laptop / "tree"):
+        commit(Git, directory, "work")
+    shell(
+        laptop,
+        "git commit -qam laptop; mkdir -p .git/lfs/objects/ab; echo 1 >.git/lfs/objects/ab/c",
+    )
+    wanted = {
+        (place, shell(laptop, f"git -C {source} rev-parse {name}").strip())
+        for place, source, name in [
+            (".", ".", "stash@{1}"),
+            (".", "../tree", "HEAD"),
+            ("old", "old", "HEAD"),
+            ("new", "new", "HEAD"),
+        ]
+    }
+    assert sites.come_back() == ["/r/.git"]
+    (conflict,) = conflicts(sites).values()
+    copy = f"{sites.laptop}{conflict['ours']}"
+    shell(laptop, f"git fetch -q --no-recurse-submodules {copy} '+refs/*:refs/laptop/*'")
+    save_commits(sites, conflict, "remote", "--force")
+    resolve(sites, conflict, "remote")
+    assert not list((office / ".git").glob("*conflict*"))
+    for place, wanted_commit in wanted:
+        shell(office / place, f"git gc -q --prune=now; git show -q {wanted_commit}")
+    assert (office / ".git/lfs/objects/ab/c").read_text() == "1\n"
+
+
+@pytest.mark.parametrize("tool", [Git, Mercurial], ids=lambda tool: tool.program)
+def test_neither_version_is_deleted_with_its_commits(sites, stage, tool):
+    require(programs=[tool.program])
+    shelve = "echo more >>base; " + ("git stash" if tool is Git else "hg shelve")
+    for choice in ("local", "remote"):
+        begin(tool, sites.office / choice, stage)
+    sites.leave()
+    for point in (sites.laptop, sites.office):
+        for choice in ("local", "remote"):
+            commit(tool, point / choice, point.name)
+            shell(point / choice, shelve)
+    (sites.office / "nested").write_text("a file")
+    (sites.laptop / "nested").mkdir()
+    begin(tool, sites.laptop / "nested/r", stage)
+    sites.come_back()
+    listed = conflicts(sites)
+    for choice in ("local", "remote"):
+        save_commits(sites, listed[f"/{choice}/{tool.control}"], choice, "--force")
+        resolve(sites, listed[f"/{choice}/{tool.control}"], choice, "--force")
+        everything = "git log --all" if tool is Git else "hg log; hg shelve --list"
+        said = shell(sites.office / choice, everything)
+        assert ("laptop" in said, "office" in said) == (True, True), said
+        assert said.count("WIP on" if tool is Git else "changes to:") == 2, said
+    save_commits(sites, listed["/nested"], "remote")
+    resolve(sites, listed["/nested"], "remote", "--force")
+
+
+@pytest.mark.parametrize("choice", ["local", "remote"])
+def test_the_conflict_of_a_single_reference_loses_no_commit(sites, stage, choice):
+    """The root of a volume merges file by file."""
+    require(programs=["git"])
+    sites.cluster.call("volume", "create", sites.cluster.directory, "bare")
+    begin(Git, stage / "work", stage)
+    shell(stage, f"git clone -q --bare --template= --no-local work {sites.office}/bare")
+    sites.leave()
+    for point in (sites.laptop, sites.office):
+        shell(stage, f"git clone -q --no-local {point}/bare of-{point.name}")
+        commit(Git, stage / f"of-{point.name}", point.name)
+        shell(stage / f"of-{point.name}", "git push -q")
+    assert sites.come_back() == ["/bare/refs/heads/main"]
+    (conflict,) = conflicts(sites).values()
+    save_commits(sites, conflict, choice)
+    resolve(sites, conflict, choice)
+    kept = shell(sites.office / "bare", "git log --all --format=%s")
+    assert sorted(kept.split()) == ["base", "laptop", "office"]
 
 
 def test_git_on_a_weak_link_and_on_the_next_trip(sites, stage):
@@ -238,9 +333,11 @@ def test_a_bare_repository_on_two_laptops_of_one_name(sites, stage):
     assert sites.come_back() == ["/r.git"]
     sites.cluster.call("reconnect", second)
     assert_has(sites.office / "r.git", stage, ["base", "office"])
-    resolve(sites, conflicts(sites)["/r.git"], "local")
+    save_commits(sites, conflicts(sites)["/r.git"], "local")
+    resolve(sites, conflicts(sites)["/r.git"], "local", "--force")
     assert_has(sites.office / "r.git", stage, ["base", "laptop"])
     (conflict,) = conflicts(sites, second).values()
     assert_has(f"{sites.office}{conflict['ours']}", stage, ["base", "second"])
+    save_commits(sites, conflict, "remote", "--force", mount=second)
     resolve(sites, conflict, "remote", "--force", mount=second)
     assert not list(sites.office.rglob("*conflict*"))

@@ -32,6 +32,7 @@ from ...terminal.console import echo
 from ...terminal.exits import Exit, Failure
 from ..leader.paths import shown
 from .conflict_files import ConflictFiles
+from .sole_commits import UncheckedError, losses
 
 LOCAL = "local"
 REMOTE = "remote"
@@ -159,6 +160,8 @@ class Resolution:
         if copy.inode or changes:
             self._check_unchanged()
         self._check_idle(copy)
+        if copy.kind == Kind.FILE:
+            self._check_commits([copy], self._name, REMOTE)
         if copy == state.name:
             self._files.change_names([*changes, *self._removal(copy, BOTH)], self._inspected)
             return f"{self._name} is removed"
@@ -187,7 +190,36 @@ class Resolution:
         inspected = self._inspected
         del self._state
         self._check_unchanged()
+        self._check_commits(tree, self._name, REMOTE)
         self._files.remove_tree(tree, inspected)
+
+    def _check_commits(self, tree: list[Located], kept: Path, then: str) -> None:
+        """Fail, even with ``force``, if a result of ``list_tree`` has the only copy of a commit."""
+        paths = [self._files.path(entry) for entry in tree]
+        try:
+            found = losses(paths[0], paths, kept)
+        except UncheckedError as error:
+            raise self._unresolved(
+                f"{paths[0]} may have the only copy of a commit, and cannot be checked: {error}."
+                " Remove the cause, or move that directory away",
+                f"{then}, or after a move {BOTH}",
+            ) from None
+        if not found:
+            return
+        steps = [
+            command
+            for loss in found
+            for command in loss.commands or [f"mv {shlex.quote(str(loss.repository))} ELSEWHERE"]
+        ]
+        if not all(loss.commands for loss in found):
+            then = f"{then.removesuffix(' --force')} --force, or {BOTH} if nothing is left"
+        failure = self._unresolved(
+            "this would delete the only copy of commits or their files, in"
+            f" {', '.join(str(loss.repository) for loss in found)}. Save them with the commands"
+            " below",
+            then,
+        )
+        raise Failure(Exit.FAILURE, "\n  ".join([failure.message, *map(shown, steps)]))
 
     def _lost_copy(self) -> Failure:
         return self._unresolved(
@@ -265,6 +297,8 @@ class Resolution:
         self._check_found(name)
         self._check_unchanged()
         self._check_idle(copy)
+        if name.kind == Kind.FILE:
+            self._check_commits([name], files.path(copy), LOCAL)
         before = self._their_companions()
         after = [NameChange(companion.ours, _vacated(companion.theirs)) for companion in moved]
         if state.wrapper is not None and name.kind == Kind.DIRECTORY:
@@ -292,6 +326,11 @@ class Resolution:
                 f"{REMOTE}, {BOTH}, or {LOCAL} --force",
             )
         wrappers = [child for child in self._files.children(name) if is_wrapper(child.name)]
+        retained = tuple(child.path + b"/" for child in wrappers)
+        again = f"{LOCAL} --force"
+        tree = self._files.list_tree(name)
+        doomed = [entry for entry in tree if not entry.path.startswith(retained)]
+        self._check_commits(doomed, self._files.path(copy), again)
         parent = name.path.removesuffix(name.name)
         aside = replace(name, path=parent + wrapper.name, name=wrapper.name)
         changes = [NameChange(name, _vacated(aside)), NameChange(copy, _vacated(name))]
@@ -303,7 +342,9 @@ class Resolution:
         if wrapper.directory == name.inode:
             wrapper = replace(wrapper, directory=copy.inode)
         self._remove_wrapper(wrapper)
-        self._files.remove_tree(self._files.list_tree(aside), ())
+        tree = self._files.list_tree(aside)
+        self._check_commits(tree, self._files.path(name), again)  # those made since the first check
+        self._files.remove_tree(tree, ())
 
     def _keeps_inode(self, copy: Located) -> bool:
         """Whether ``local`` must replace the contents of the remote file and preserve its inode."""
@@ -335,6 +376,8 @@ class Resolution:
             )
         self._check_unchanged()
         self._check_idle(name)
+        if name.kind == Kind.FILE:
+            self._check_commits([name], self._name, LOCAL)
         self._files.change_names(
             self._removal(name, BOTH) + self._their_companions(), self._inspected
         )

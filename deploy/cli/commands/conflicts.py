@@ -191,6 +191,9 @@ def resolve(mount_point: str, which: tuple[str, ...], program: str | None, force
     conflicts diff`, and then use --force or `both`. For a change that the servers refused, keeping
     the local version applies the change again. `all local` also tries paused changes again.
 
+    Even with --force, the command never deletes the only copy of a commit of Git or Mercurial. It
+    prints the commands that copy such commits into the version that stays.
+
     The COMMAND of --with receives three paths: the local version, the base (their common ancestor)
     and the remote version. It must write the result to the first path and exit with 0; otherwise
     nothing is changed. Without a base, the second file is empty, and most merges fail. There is no
