@@ -58,7 +58,12 @@ def seek_target(offset: int, whence: int, position: int, size: int, name: str) -
 
 
 class AsyncFile(trio.abc.AsyncResource):
-    """An open file. Tasks that share it should use the methods that take an offset."""
+    """An open file. Tasks that share it should use the methods that take an offset.
+
+    A coherent file sees what a mount in mode ``strict`` sees, but holds no lease for which others
+    could wait. Each read first requests the attributes, which recalls the buffered writes of mounts
+    and drops outdated data. Each write is committed before it returns.
+    """
 
     _is_atomic = False
 
@@ -70,8 +75,11 @@ class AsyncFile(trio.abc.AsyncResource):
         handle: int,
         flags: int,
         name: str,
+        *,
+        is_coherent: bool = False,
     ) -> None:
         self.name = name
+        self._is_coherent = is_coherent
         self.closed = False
         self.is_readable = flags & os.O_ACCMODE != os.O_WRONLY
         self.is_writable = flags & os.O_ACCMODE != os.O_RDONLY
@@ -127,6 +135,8 @@ class AsyncFile(trio.abc.AsyncResource):
         done = 0
         self._check(reads=True)
         with os_errors(self.name):
+            if self._is_coherent:
+                await settled(self._vfs.getattr(self._inode, self._handle))
             while done < size:
                 await trio.lowlevel.checkpoint()  # lets the read-ahead proceed
                 self._check()
@@ -163,7 +173,8 @@ class AsyncFile(trio.abc.AsyncResource):
         view = view_of(data).cast("B")
         async with self._changing():
             await self._write(offset, view)
-            if self._appends and self._vfs.core.backend.buffers:  # a pause ends the append lock
+            # A pause ends the append lock.
+            if self._is_coherent or (self._appends and self._vfs.core.backend.buffers):
                 await settled(self._vfs.flush(self._handle, PROCESS))
         return self._file.size if self._appends else offset + len(view)
 

@@ -10,6 +10,7 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import NAME_MAX_BYTES, XATTR_NAME_MAX_BYTES
 from ...fs.permissions import READ, WRITE
 from ..fuse.translation import STATFS_UNIT_BYTES, statfs_figures
+from ..modes import DEFAULT_MODE
 from ..servers.future import settled
 from ..vfs.interface import NewAttributes
 from .paths import MISSING, AnyPath, ResolvedPath
@@ -143,7 +144,7 @@ async def getxattr(tree: ConnectedTree, path: AnyPath, attribute: str | bytes) -
     found = place.existing()
     await place.cluster.permissions.check_xattr(READ, found, name)
     if name == MODE_XATTR:
-        return tree.mode_at(place).encode()
+        return (tree.mode_at(place) or DEFAULT_MODE).encode()
     return await settled(place.cluster.vfs.getxattr(found.inode, name))
 
 

@@ -284,6 +284,8 @@ def with_layers(
         kind: Any = _Writer
         if raw.readable():
             kind = _Updater if raw.writable() else io.BufferedReader
+        else:  # the write-behind extends the buffer: a commit for each block would stall a stream
+            raw._file._is_coherent = False
         layers.insert(0, kind(raw, buffering if buffering > LINE_BUFFERED else default))
     if "b" not in raw.mode:
         text: Any = io.TextIOWrapper(

@@ -25,8 +25,9 @@ for it."""
 
 def api_mode(name: str) -> Mode:
     """The mode in which files of the named mode are opened. A connection never works offline, and a
-    connected ``coda`` client behaves like ``afs``."""
-    if name == CLOSE_TO_OPEN.name:
+    connected ``coda`` client behaves like ``afs``. A file without a mode needs no leases: see
+    ``AsyncFile``."""
+    if name in ("", CLOSE_TO_OPEN.name):
         return CLOSE_TO_OPEN
     mode = mode_named(name)
     return MODES["afs"] if mode.disconnects else mode

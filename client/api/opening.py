@@ -120,7 +120,8 @@ async def _open_inode(
             opened = await settled(vfs.open(inode, flags, kill_privileges=not is_superuser()))
     else:
         opened = await settled(vfs.open(inode, flags))
-    return AsyncFile(tree, place.cluster, vfs, opened.handle, flags, name)
+    is_coherent = not tree.mode_at(place) and not is_in_snapshot(inode)
+    return AsyncFile(tree, place.cluster, vfs, opened.handle, flags, name, is_coherent=is_coherent)
 
 
 async def _create(
@@ -135,13 +136,15 @@ async def _create(
         made = await settled(place.cluster.vfs.mknod(*what, Kind.FILE, mode, 0, caller))
         return await _open_inode(tree, place, made.attributes.inode, flags & ~os.O_TRUNC, name)
     _, opened = await settled(vfs.create(*what, mode, flags | os.O_EXCL, caller))
-    return AsyncFile(tree, place.cluster, vfs, opened.handle, flags, name)
+    is_coherent = not tree.mode_at(place)
+    return AsyncFile(tree, place.cluster, vfs, opened.handle, flags, name, is_coherent=is_coherent)
 
 
 async def read_range(tree: ConnectedTree, path: AnyPath, offset: int, length: int = -1) -> bytes:
     """Read ``length`` bytes at ``offset``, or fewer at the end of the file; with -1, all up to the
     end."""
     async with await open_path(tree, path, os.O_RDONLY) as file:
+        file._is_coherent = False  # the open, within this call, has found the current version
         return await file.read_at(offset, length)
 
 

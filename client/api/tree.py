@@ -52,7 +52,7 @@ class ConnectedTree:
         self.is_closed = False
         self._walker = Walker(clusters, follows=view.follow_symlinks)
         self._forced_mode = view.mode
-        self._root_mode = CLOSE_TO_OPEN.name
+        self._root_mode = ""
         self._find_root: Callable[[], Awaitable[ResolvedPath]] | None = None
 
     def retain_anchors(self) -> None:
@@ -82,7 +82,7 @@ class ConnectedTree:
 
     def _set_root(self, place: ResolvedPath) -> None:
         self.root = PathRoot(place.cluster, place.existing().inode)
-        self._root_mode = _mode_set_at(place._replace(found=None)) or CLOSE_TO_OPEN.name
+        self._root_mode = _mode_set_at(place._replace(found=None))
 
     async def walk(self, path: AnyPath, follow: Follow = Follow.ALWAYS) -> ResolvedPath:
         """Resolve a path. Only its last name may be missing."""
@@ -115,7 +115,7 @@ class ConnectedTree:
         return place
 
     def mode_at(self, place: ResolvedPath) -> str:
-        """The name of the consistency mode in effect (`docs/spec/modes.md`)."""
+        """The name of the consistency mode that is set (`docs/spec/modes.md`); empty if none is."""
         return self._forced_mode or _mode_set_at(place) or self._root_mode
 
     async def close(self) -> None:

@@ -143,6 +143,26 @@ def test_the_mode_of_a_directory_applies_unless_one_is_given(fs, connect, live, 
                 assert fs.read_bytes("shared/deep/file") == seen
 
 
+@pytest.mark.mount
+@pytest.mark.parametrize("old", [b"small", DATA], ids=["inline", "chunks"])
+def test_open_files_of_a_default_connection_and_a_default_mount_agree(fs, live, root, old):
+    with (
+        open(f"{live.mount(f'mount-{len(old)}')}{root}/file", "w+b", 0) as mounted,
+        fs.open("file", "r+b", 0) as connected,
+    ):
+        model = bytearray()
+        for step, data in enumerate([old, b"1", b"2", b"3", b"4", b"5"]):
+            writer, reader = (connected, mounted) if step % 2 else (mounted, connected)
+            at = len(model) if step < 3 else step
+            writer.seek(at)
+            writer.write(data)
+            model[at : at + len(data)] = data
+            reader.seek(0)
+            assert reader.read() == model, step
+            assert (fs.read_bytes("file"), fs.stat("file").st_size) == (model, len(model))
+        assert fs._connected().fs._tree.clients.opened("strict") is None, "it holds no leases"
+
+
 def test_a_reader_of_a_replaced_file_reads_the_old_contents(fs, connect):
     fs.put("file", io.BytesIO(DATA))
     with connect().open("file", "rb", 0) as reader:
