@@ -799,6 +799,8 @@ API_STREAM_MIN_BYTES = 16 * MIB
 """The Python API reads a file of at least this size past its cache, if the reads are sequential."""
 API_READ_BUFFER_BYTES = 256 * KIB
 """The default buffer size of a file that the Python API opens for reading."""
+API_READ_WINDOW_BYTES = 4 * MIB
+"""How far a buffered sequential reader of the Python API continues without asking the leader."""
 API_WRITE_BUFFER_BYTES = 512 * KIB
 """The default buffer size of a file that the Python API opens only for writing. A larger write is
 not copied into the buffer."""

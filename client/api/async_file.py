@@ -80,6 +80,10 @@ class AsyncFile(trio.abc.AsyncResource):
     ) -> None:
         self.name = name
         self._is_coherent = is_coherent
+        self._window_bytes = 0
+        """For a buffered reader: how much of the read-ahead counts as a part of its buffer."""
+        self._window = range(0)
+        """The rest of that part, from the end of the last read."""
         self.closed = False
         self.is_readable = flags & os.O_ACCMODE != os.O_WRONLY
         self.is_writable = flags & os.O_ACCMODE != os.O_RDONLY
@@ -136,7 +140,7 @@ class AsyncFile(trio.abc.AsyncResource):
         self._check(reads=True)
         with os_errors(self.name):
             if self._is_coherent:
-                await settled(self._vfs.getattr(self._inode, self._handle))
+                await self._revalidate(offset, size)
             while done < size:
                 await trio.lowlevel.checkpoint()  # lets the read-ahead proceed
                 self._check()
@@ -148,6 +152,13 @@ class AsyncFile(trio.abc.AsyncResource):
                 take(done, piece)
                 done += len(piece)
         return done
+
+    async def _revalidate(self, offset: int, size: int) -> None:
+        end = self._window.stop
+        if offset != self._window.start or offset + size > end:
+            await settled(self._vfs.getattr(self._inode, self._handle))
+            end = min(offset + self._window_bytes, self._file.size)
+        self._window = range(offset + size, end)
 
     async def read_at(self, offset: int, size: int = -1) -> bytes:
         """Read ``size`` bytes, or fewer at the end of the file; with -1, all up to the end."""

@@ -10,7 +10,7 @@ from collections import deque
 from types import TracebackType
 from typing import IO, TYPE_CHECKING, Any, Self, cast
 
-from ...fs.limits import API_READ_BUFFER_BYTES, API_WRITE_BUFFER_BYTES
+from ...fs.limits import API_READ_BUFFER_BYTES, API_READ_WINDOW_BYTES, API_WRITE_BUFFER_BYTES
 from .async_file import AsyncFile, seek_target
 from .connection import BlockingConnection
 from .errors import is_error
@@ -282,8 +282,11 @@ def with_layers(
     if buffering:
         default = API_READ_BUFFER_BYTES if raw.readable() else API_WRITE_BUFFER_BYTES
         kind: Any = _Writer
-        if raw.readable():
-            kind = _Updater if raw.writable() else io.BufferedReader
+        if raw.readable() and raw.writable():
+            kind = _Updater
+        elif raw.readable():
+            kind = io.BufferedReader
+            raw._file._window_bytes = API_READ_WINDOW_BYTES
         else:  # the write-behind extends the buffer: a commit for each block would stall a stream
             raw._file._is_coherent = False
         layers.insert(0, kind(raw, buffering if buffering > LINE_BUFFERED else default))

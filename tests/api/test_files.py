@@ -160,6 +160,10 @@ def test_open_files_of_a_default_connection_and_a_default_mount_agree(fs, live, 
             reader.seek(0)
             assert reader.read() == model, step
             assert (fs.read_bytes("file"), fs.stat("file").st_size) == (model, len(model))
+        with fs.open("file", "rb") as follower:
+            assert follower.read(len(model)) == model
+            os.pwrite(mounted.fileno(), b"more", len(model))
+            assert follower.read(4) == b"more"
         assert fs._connected().fs._tree.clients.opened("strict") is None, "it holds no leases"
 
 

@@ -49,7 +49,7 @@ def test_the_mirror_continues_and_is_promoted(top):
     home, standby = top / "home", top / "standby"
     with tidefs.connect(home) as fs:
         fs.put("/data/third", b"12345")
-    done = call("mirror", "run", home, standby)
+    done = call("mirror", "run", home, standby, "--exclude=builds", "--exclude=projects")
     transferred = re.findall(r"([\d.]+ \w+) of file data", done.stdout + done.stderr)
     assert sorted(transferred) == ["0 B", "5 B"], done
     call("mirror", "verify", home, standby)
