@@ -136,7 +136,7 @@ def test_a_holder_that_has_lost_its_lock_changes_nothing(mode, fs, connect, live
 
 
 def test_writes_under_a_lock_are_committed_with_it_or_never(fs, connect, live):
-    holder = connect()
+    holder = connect(mode="nfs")
     file = holder.open("data", "wb", 0)
     with holder.lock("lock"):
         file.write(b"kept")
