@@ -19,7 +19,7 @@ from ....client.coda.disconnected.control_directories import BARE_ENTRIES
 from ....fs import local_paths
 
 _LFS_OBJECTS = "lfs/objects"
-"""Each file there is named by its digest (docs/spec.md of Git LFS)."""
+"""Each file there is named by its digest (the specification of Git LFS)."""
 _REFERENCES = ("refs/", "packed-refs", "HEAD")
 """The beginnings of the paths of references and their conflict copies (gitrepository-layout(5))."""
 _OBJECT_ID = re.compile(rb"^\^?([0-9a-f]{40,64})\b", re.MULTILINE)
@@ -61,7 +61,9 @@ def losses(doomed: Path, entries: Collection[Path], kept: Path) -> list[Loss]:
         commands = [*(_save_git if is_git else _save_mercurial)(path, files, other)]
         if commands and not _is_repository(other):
             whole.append(path)
-            is_free = local_paths.is_directory(kept) and not os.path.lexists(other)
+            is_free = local_paths.is_directory(kept) and not local_paths.exists(
+                other, follow_symlinks=False
+            )
             commands = [_copy(path, other)] if is_free else []
         elif not commands:
             continue
