@@ -63,7 +63,7 @@ HARMLESS_COMMANDS = {
         bench: --compare --json --duration --rounds --only --quick --long --remount
             --compare-remount --drop-caches --label
         changes: --since --until --json --files0
-        backup run:
+        backup run: --exclude
     """,
     "starts or stops processes; data and unsent changes stay, and no --format erases a disk": """
         mount: --mode --volume --snapshot -o --takeover --foreground --ready-descriptor --root
@@ -121,6 +121,7 @@ HARMLESS_COMMANDS = {
     """,
     "sets up or runs a service, whose purpose is to act unattended as it is configured": """
         install-helpers: --directory --systemd --sleep --backup --mirror --unit-directory --undo
+            --exclude
         csi: --role --endpoint --driver-name --node-id --mount-service --cache-dir
             --disk-cache-size --ready-file --stop-timeout --log-level
     """,
