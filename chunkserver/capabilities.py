@@ -45,7 +45,7 @@ class CapabilityCheck:
         self._last_contact_s = -math.inf
 
     def set_keys(self, keys: Keys | None, retired: Sequence[bytes] = ()) -> None:
-        """Store the leader's keys. ``keys`` is None in an unsecured cluster."""
+        """Store the leader's keys. ``keys`` is None until the cluster has an authority."""
         self._keys = keys
         self._retired = retired
         self.still_valid()
@@ -80,7 +80,7 @@ class CapabilityCheck:
         keys = self._keys
         if keys is None:
             if number == OWNER:
-                return  # mutual TLS is being enabled
+                return  # the first leader is importing the authority
             raise TideError(Code.UNAVAILABLE, "this chunkserver has not received the leader's keys")
         if isinstance(request, ReadChunk | LocateChunk | GetFingerprints | GetChunkRanges):
             self._require(keys, request.capability, request.handle, TO_READ)

@@ -10,6 +10,7 @@ import trio
 from ..fs.access.guard import AccessGuard
 from ..fs.access.identity_network import IdentityNetwork
 from ..fs.access.renewer import Renewer
+from ..fs.discovery.members import UNIX
 from ..fs.errors import TideError, first_error
 from ..fs.ids import ServerId, server_name
 from ..fs.messages.hello import CHUNKSERVER
@@ -152,7 +153,10 @@ async def _serve(
                 renewer = Renewer(ports.network, ports.randomness)
                 tasks.start_soon(renewer.run, ports, config.metaservers)
             for listener in listeners:
-                tasks.start_soon(serve, ports, listener, identity, handler, tasks, opened)
+                if listener.address.startswith(UNIX):  # its peers have no identity to check
+                    tasks.start_soon(serve, ports, listener, identity, service.handle, tasks)
+                else:
+                    tasks.start_soon(serve, ports, listener, identity, handler, tasks, opened)
             tasks.start_soon(generation.run, pending.wake)
             tasks.start_soon(reporter.run, location, service.handle)
             tasks.start_soon(peers.watch.run, reporter.check_others)

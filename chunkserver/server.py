@@ -9,7 +9,7 @@ import trio
 from msgspec.structs import replace
 
 from ..fs import local_paths
-from ..fs.access.serving import secured
+from ..fs.access.serving import check_no_tcp, secured
 from ..fs.errors import TideError, first_error
 from ..fs.messages.hello import CHUNKSERVER
 from ..fs.ports.directories_real import RealDirectories
@@ -88,6 +88,8 @@ async def _run_server(config_path: str) -> None:
     """Serve until SIGTERM or SIGINT. Raises TideError if the server cannot run."""
     config = load(config_path, ChunkserverConfig)
     config.check(config_path)
+    if not config.identity:
+        check_no_tcp(config_path, [*config.listen, *config.metaservers])
     set_up_diagnostics(config.log_level)
     tune_memory()
     raise_file_limit()

@@ -452,7 +452,7 @@ GROUPS = (
                 "AUTHORITY_EXPOSED",
                 NOTICE,
                 "A machine with a metaserver has lost its access, but still knows the authority's"
-                " key. The machine on which the cluster was secured also knows the key, but this"
+                " key. The machine on which the cluster was created also knows the key, but this"
                 " check does not detect its retirement",
                 "Run `tidefs access replace-authority`",
             ),

@@ -13,6 +13,7 @@ import trio
 
 from ..fs.access.guard import AccessGuard
 from ..fs.access.identity_files import AuthorityFiles
+from ..fs.discovery.members import UNIX
 from ..fs.discovery.members_file import MembersFile
 from ..fs.errors import Code, TideError
 from ..fs.messages.hello import METASERVER
@@ -63,7 +64,7 @@ async def run_node(
     """Serve until ``stopping`` is set (a leader then hands over first), or until cancelled.
 
     The task reports its addresses as soon as it listens, whichever member leads. The only member of
-    a group has had time to become leader by then. ``access`` is None in an unsecured cluster.
+    a group has had time to become leader by then. ``access`` is None without an identity.
 
     Raises TideError: FOREIGN_FOLDER or CORRUPT for the contents of the data directory, INVALID for
     an address that cannot be listened on, DEVICE_ERROR if the disk of the log fails.
@@ -277,7 +278,7 @@ class _Node:
     async def _serve(self, listener: Listener) -> None:
         handler: Handler = self._router.handle
         opened: Callable[[Peer], None] = self._opened
-        if self._guard is not None:
+        if self._guard is not None and not listener.address.startswith(UNIX):
             handler = self._guard.wrap_handler(handler)
             opened = self._guard.wrap_on_open(opened)
         await serve(self._ports, listener, self._identity, handler, self._nursery, opened)

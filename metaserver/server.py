@@ -6,7 +6,7 @@ from functools import partial
 import click
 import trio
 
-from ..fs.access.serving import secured
+from ..fs.access.serving import check_no_tcp, secured
 from ..fs.errors import TideError, first_error
 from ..fs.log import set_up
 from ..fs.messages.hello import METASERVER
@@ -94,6 +94,9 @@ async def _run_server(config_path: str) -> None:
     """Serve until SIGTERM or SIGINT. Raises TideError if the server cannot run."""
     config = load(config_path, MetaserverConfig)
     config.check(config_path)
+    if not config.identity:
+        others = [address for member in config.members for address in member.addresses]
+        check_no_tcp(config_path, [*config.listen, *others])
     set_up_diagnostics(config.log_level)
     tune_memory()
     raise_file_limit()

@@ -131,7 +131,7 @@ class Clusters:
         assert opener is not None
         contact = location.contact
         addresses = frozenset(location.contact.addresses)
-        opening = self._openings[contact.cluster, contact.is_secured, contact.directory, addresses]
+        opening = self._openings[contact.cluster, contact.directory, addresses]
         opened = opening.opened or await opening.wait(
             lambda: opener(self._nursery, location, fence)
         )

@@ -5,7 +5,9 @@ The access of other machines is recorded in the replicated state, not here.
 
 import os
 import socket
+import stat
 from collections.abc import Sequence
+from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
 
@@ -18,11 +20,13 @@ from ...fs.access.identity_files import (
     AUTHORITY_KEY,
     CERTIFICATE,
     COMMAND_IDENTITIES,
+    IDENTITY,
     KEY,
     AuthorityFiles,
     IdentityFiles,
 )
-from ...fs.access.keyring import IDENTITY, credentials_in
+from ...fs.access.keyring import credentials_in
+from ...fs.access.local_identity import SOCKETS
 from ...fs.access.tokens import identify as request_identity
 from ...fs.errors import TideError
 from ...fs.messages.access import OWNER
@@ -44,6 +48,7 @@ from ...fs.tls.certificates import (
 from ...fs.tls.network import Credentials
 from ..terminal.console import shell_word
 from ..terminal.exits import Exit, Failure
+from .cluster_directory import WRITING_BY_OTHERS, withdraw
 from .cluster_file import ClusterFile, Member, write
 
 ACCESS = "access"
@@ -104,11 +109,14 @@ def check_own_address(host: str, what: str = "--address") -> None:
         )
 
 
-def secure(directory: Path, file: ClusterFile, address: str) -> ClusterFile:
-    """Secure the cluster: from their next start, its servers listen on ``address`` and require
-    TLS."""
-    changed = replace(file, secured=True, address=address)
-    create_authority(directory, changed.cluster)
+def secure(directory: Path, file: ClusterFile) -> ClusterFile:
+    """Create the authority of a cluster directory, and close the directory to other users. Writing
+    ``cluster.toml`` is the commit point; all earlier steps can be repeated."""
+    withdraw(directory, WRITING_BY_OTHERS)
+    for name in (SOCKETS, *(member.name for member in file.members)):
+        withdraw(directory / name, stat.S_IRWXG | stat.S_IRWXO)
+    create_authority(directory, file.cluster)
+    changed = replace(file, secured=True)
     write(directory, changed)
     return changed
 
@@ -139,9 +147,17 @@ def identify_owner(directory: Path, cluster: str, sockets: Path) -> None:
         own = (joined / CERTIFICATE).read_bytes(), (joined / KEY).read_bytes()
     if own is not None:
         store_identity(sockets, *own)
-    write_secrets(identity_directory, [(AUTHORITY, authority(directory).encode())])
+    _update_secret(identity_directory / AUTHORITY, authority(directory).encode())
     listed = b"\0".join([os.fsencode(cluster), os.fsencode(identity_directory.absolute())])
-    write_secrets(directory / ACCESS, [(COMMAND_IDENTITIES, listed)])
+    _update_secret(directory / ACCESS / COMMAND_IDENTITIES, listed)
+
+
+def _update_secret(path: Path, content: bytes) -> None:
+    """Write a file unless it has this content, so that a restart needs no space and no sync."""
+    with suppress(OSError):
+        if path.read_bytes() == content:
+            return
+    write_secrets(path.parent, [(path.name, content)])
 
 
 def _needed(

@@ -15,7 +15,8 @@ import msgspec
 
 from ...client.mount.status_file import runtime_directory
 from ...fs import local_paths
-from ...fs.access.keyring import IDENTITY
+from ...fs.access.identity_files import IDENTITY
+from ...fs.access.local_identity import SOCKETS
 from ...fs.discovery.members_file import read_known_members
 from ...fs.errors import Code, TideError
 from ...fs.imports import on_demand
@@ -30,11 +31,13 @@ from ..terminal.console import shell_word
 from ..terminal.exits import Exit, Failure
 from . import access, data_directories
 from .cluster_directory import (
+    WRITING_BY_OTHERS,
     Echo,
     check_owner,
     find_cluster,
     os_failures,
     other_owner,
+    withdraw,
     write_safely,
 )
 from .cluster_file import ClusterFile, Member, Shape, compose, read, write
@@ -117,16 +120,12 @@ class Cluster:
         return local + self.remote_addresses()
 
     @property
-    def memory_directory(self) -> Path | None:
-        """The directory with the remembered members. None for an unsecured cluster: without TLS, a
-        client could not distinguish a member from a server of another cluster at a remembered
-        address."""
-        return self.directory / access.ACCESS if self.file.secured else None
+    def memory_directory(self) -> Path:
+        """The directory with the remembered members."""
+        return self.directory / access.ACCESS
 
     def remembered(self) -> KnownMembers:
         """The members that the servers, mounts and commands of this machine have learned."""
-        if self.memory_directory is None:
-            return KnownMembers()
         data = [
             self.member_directory(member) / data_directories.DATA
             for member in self.file.of(CHUNKSERVER)
@@ -167,18 +166,26 @@ class Cluster:
             self.identify_commands()
 
     def identify_commands(self) -> None:
-        """Update the identity beside the sockets, if the cluster has an authority."""
-        if self.file.secured:
-            check_owner(self.directory)
-            self.make_socket_directory()
-            with os_failures(self.directory):
-                access.identify_owner(self.directory, self.file.cluster, self.socket_directory())
+        """Update the identity beside the sockets. A directory without an authority is secured
+        first: a new one, or one of release 0.7 or earlier. For that, it must be locked."""
+        check_owner(self.directory)
+        self.make_socket_directory()
+        with os_failures(self.directory):
+            if not self.file.secured:
+                self.file = access.secure(self.directory, self.file)
+            access.identify_owner(self.directory, self.file.cluster, self.socket_directory())
 
     def save(self, members: Sequence[Member]) -> None:
         """Write ``cluster.toml`` with a new list of members."""
         file = self.file.with_members(members)
         if not file.of(METASERVER):
             file = msgspec.structs.replace(file, elsewhere=self.remote_addresses())
+        write(self.directory, file)
+        self.file = file
+
+    def set_address(self, address: str, members: Sequence[Member]) -> None:
+        """Write ``cluster.toml`` with the address and the ports for the next start."""
+        file = msgspec.structs.replace(self.file.with_members(members), address=address)
         write(self.directory, file)
         self.file = file
 
@@ -210,16 +217,15 @@ class Cluster:
                 message = f"{self.member_directory(member)}: {error.detail}"
                 raise Failure(Exit.FAILURE, message, code=error.code) from None
 
-    def running_with_old_access(self) -> list[str]:
-        """The running members of a secured cluster that were started without TLS, or on other
-        addresses."""
+    def running_on_old_addresses(self) -> list[str]:
+        """The running members that were started on other addresses."""
         running = self.running()
         found = []
         for member in (member for member in self.file.members if member.name in running):
             config = {}
             with suppress(OSError, ValueError):
                 config = tomllib.loads((self.member_directory(member) / "config.toml").read_text())
-            if "identity" not in config or config.get("listen") != self.listen_addresses(member):
+            if config.get("listen") != self.listen_addresses(member):
                 found.append(member.name)
         return found
 
@@ -316,9 +322,7 @@ class Cluster:
 
     def launch(self, missing: list[Member]) -> list[Spawned]:
         """Start the processes of members that do not run, without waiting for them."""
-        self.make_socket_directory()
-        if self.file.secured:
-            access.identify_owner(self.directory, self.file.cluster, self.socket_directory())
+        self.identify_commands()
         starting: list[Spawned] = []
         for member in missing:
             own_directory = self.member_directory(member)
@@ -326,9 +330,8 @@ class Cluster:
                 own_directory.mkdir(mode=0o700, exist_ok=True)
             # The member's directory may be on another disk than the ballast of the cluster.
             ballast.shrink_if_full(str(own_directory / data_directories.DATA))
-            if self.file.secured:
-                with os_failures(own_directory, f"move {own_directory / IDENTITY} away"):
-                    access.identify(self.directory, self.file.cluster, member)
+            with os_failures(own_directory, f"move {own_directory / IDENTITY} away"):
+                access.identify(self.directory, self.file.cluster, member)
             write_safely(own_directory / "config.toml", self._config(member))
             starting.append(spawn_server(member.role, member.name, own_directory))
         return starting
@@ -352,7 +355,15 @@ class Cluster:
 
     def _lacks_identity(self, member: Member) -> Failure | None:
         """Fetch the identity of a member if it has none; a Failure when that is not possible."""
-        if self.file.secured and (addresses := self._network_addresses()):
+        if not self.file.secured and not access.authority(self.directory):
+            if self.file.of(METASERVER):
+                return None  # the start creates the authority
+            return Failure(
+                Exit.MISSING_PREREQUISITE,
+                f"{member.name} needs an identity from the metaservers of another directory:"
+                f" `tidefs cluster rejoin {shell_word(self.directory)} HOST:PORT` says how",
+            )
+        if addresses := self._network_addresses():
             try:
                 with os_failures(self.directory):
                     access.fetch_identity(self.directory, self.file.cluster, member, addresses)
@@ -463,7 +474,7 @@ class Cluster:
 
     def socket_directory(self) -> Path:
         """The directory with the sockets: ``run``, or the target of that link."""
-        run = self.directory / "run"
+        run = self.directory / SOCKETS
         with os_failures(self.directory):
             return Path(os.readlink(run)) if local_paths.is_symlink(run) else run
 
@@ -475,7 +486,7 @@ class Cluster:
     def make_socket_directory(self) -> None:
         """Create ``run``. If its path is too long for a socket, create it as a link to a shorter
         path."""
-        run = self.directory / "run"
+        run = self.directory / SOCKETS
         longest = max((len(member.name) for member in self.file.members), default=0) + len(".sock")
         with os_failures(self.directory):
             if local_paths.is_symlink(run) and not local_paths.is_directory(
@@ -508,7 +519,9 @@ class Cluster:
 
     def _remove_short_directory(self) -> None:
         """Remove the socket directory if it is outside of the directory of the cluster."""
-        if self.socket_directory() != self.directory / "run":
+        if self.socket_directory() != self.directory / SOCKETS:
+            if not self.has_remote():  # otherwise commands need it while no local server runs
+                shutil.rmtree(self.identity, ignore_errors=True)
             with suppress(OSError):
                 self.socket_directory().rmdir()
 
@@ -540,10 +553,9 @@ class Cluster:
             "listen": self.listen_addresses(member),
             "log_level": self.file.log_level,
             "ready_file": str(own_directory / "ready"),
+            "identity": str(own_directory / IDENTITY),
+            "access": str(self.directory / access.ACCESS),
         }
-        if self.file.secured:
-            values["identity"] = str(own_directory / IDENTITY)
-            values["access"] = str(self.directory / access.ACCESS)
         if member.role == METASERVER:
             values["replicas"] = self.file.replicas
             values["root_uid"], values["root_gid"] = os.geteuid(), os.getegid()
@@ -589,6 +601,7 @@ def make_directory(directory: Path) -> Path:
     if not find_cluster(directory):
         with os_failures(directory):
             directory.mkdir(mode=0o700, exist_ok=True)
+            withdraw(directory, WRITING_BY_OTHERS)
     return directory
 
 

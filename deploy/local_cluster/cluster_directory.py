@@ -10,7 +10,7 @@
     DIR/meta-1/             a member: config.toml, data/, log, pid, ready
     DIR/chunk-1/ ...
     DIR/access/             certificates, see access.py, and the remembered members
-    DIR/run/                the sockets of the servers, or a link to their directory
+    DIR/run/                the sockets and the owner's identity, or a link to their directory
     DIR/mounts/             the processes that use the cluster, see mount_refs.py
     DIR/keep                exists while the cluster runs because of `tidefs up`, see mount_refs.py
     DIR/new-ID/             the directory of a new metaserver, see data_directories.py
@@ -24,6 +24,7 @@ import fcntl
 import os
 import pwd
 import re
+import stat
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -45,6 +46,9 @@ LOCK_FILE = "lock"
 MEMBERS_LOCK_FILE = "lock.members"
 NEW_DIRECTORY = re.compile("new-[0-9a-f]{16}")
 """The directory of a metaserver that is not in the cluster yet."""
+
+WRITING_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
+"""Whoever can write a cluster directory can replace its sockets and its configuration."""
 
 Echo = Callable[[str], None]
 """Prints a progress message."""
@@ -157,6 +161,13 @@ def check_owner(directory: Path) -> None:
     )
 
 
+def withdraw(path: Path, permissions: int) -> None:
+    """Remove permissions from a path, if it exists and this user can change its mode."""
+    with suppress(FileNotFoundError, PermissionError):
+        if (mode := stat.S_IMODE(path.stat().st_mode)) & permissions:
+            path.chmod(mode & ~permissions)
+
+
 def _open_lock(directory: Path, file: str) -> int:
     """Open a lock file. A new one belongs to the owner of the cluster."""
     path = directory / file
@@ -209,7 +220,7 @@ def locked_if_free(directory: Path, file: str) -> Iterator[bool]:
 
 def write_safely(path: Path, text: str) -> None:
     """Replace a file durably: a crash leaves the old one or the new one."""
-    disk = RealDisk(str(path.parent), file_mode=0o666)
+    disk = RealDisk(str(path.parent), file_mode=0o644)
     try:
         trio.run(replace_file, disk, path.name, [text.encode()])
     except TideError as error:

@@ -68,7 +68,7 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     chunkserver: dict[str, str | int] = {}
     """Additional configuration of each chunkserver."""
     secured: bool = False
-    """Whether the ports require mutual TLS: see `access.py`."""
+    """Whether the directory has its authority; the first start creates it (`access.py`)."""
     address: str = ""
     """The address at which other machines reach this one; empty: the ports are for local use
     only."""

@@ -1,4 +1,4 @@
-"""Decides who may use a secured cluster, and stores the credentials with which a machine proves it.
+"""Decides who may use a cluster, and stores the credentials with which a machine proves it.
 
 A machine enrols with a single-use token, and then holds an identity: a key and a certificate. A
 peer without a certificate can only request one. Over the network, a client or a chunkserver may

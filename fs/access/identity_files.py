@@ -5,7 +5,7 @@
     key.pem           never changed by a renewal
     certificate.pem
     authority.pem     the trusted authorities, oldest first; may be in another directory
-    authority.key     the authority's private key, on the machine that secured the cluster
+    authority.key     the authority's private key, on the machine that created the cluster
     pins              beside authority.pem: an authority fingerprint, then ``TrustState.pins`` (hex)
 
 Each file is replaced atomically. Every mixture of old and new files is a valid identity, or one
@@ -51,6 +51,8 @@ class AuthorityFiles:
             file.close()
 
 
+IDENTITY = "identity"
+"""The name of an identity's directory within a cluster directory."""
 CERTIFICATE = "certificate.pem"
 KEY = "key.pem"
 PINS = "pins"

@@ -41,8 +41,6 @@ class IdentityNetwork:
         """``ports`` have no TLS. For ``refusal``, see ``TlsNetwork``. With ``is_fixed``, the files
         may renew the identity, but not replace it by another. Raises BAD_CONFIG."""
         self.files = files
-        self.plain = ports.network
-        """The network without TLS."""
         self.admits: Callable[[ParsedCertificate], bool] = lambda other: True
         """An additional condition that the peer's certificate must meet."""
         self.metaservers: dict[str, None] = {}
@@ -178,5 +176,6 @@ async def renew_directory(ports: Ports, directory: Path, addresses: Sequence[str
 
 
 def without_tls(network: Network) -> Network:
-    """Return the underlying network without TLS, for a listener that does not serve RPC."""
+    """Return the underlying network without TLS: for a listener that does not serve RPC, or for
+    other credentials."""
     return network._ports.network if isinstance(network, IdentityNetwork) else network

@@ -30,15 +30,21 @@ from ..ports import Ports
 from ..ports.network import Listener, Stream
 from ..ports.replace_file import replace_file_blocking
 from ..ports.resolver import not_counted
-from ..tls.certificates import load_cryptography
-from ..tls.network import NEW_IDENTITY, Credentials
+from ..tls.certificates import holder_of
+from ..tls.network import NEW_IDENTITY, Credentials, TlsNetwork
+from ..tls.stream import TlsStream
 from .identity_files import IdentityFiles
 from .identity_network import IdentityNetwork
+from .local_identity import LocalIdentity, local_identity_for
 from .renewer import Renewer
 
 DIRECTORY = "tidefs/identities"
 LIMITS = "limits"
-IDENTITY = "identity"
+NOT_ENROLLED = (
+    "this server accepts only its owner and enrolled machines: ask for a token, which"
+    " `tidefs access add` prints; an enrolled machine must use the same server address as when it"
+    " enrolled"
+)
 
 
 def keyring_directory() -> Path:
@@ -76,10 +82,14 @@ class Keyring:
         """Return the restrictions on this machine in the cluster at one of these addresses."""
         return limits_in(self.directory_for(addresses))
 
+    def has(self, cluster: str) -> bool:
+        """Whether the keyring has a directory for the cluster with this id."""
+        return local_paths.exists(self._directory / os.path.basename(cluster), if_unknown=True)
+
     def access_of(self, directory: Path | None) -> int:
         """The access number of the identity in a directory of this keyring; OWNER for any other
-        directory. Raises BAD_CONFIG."""
-        if directory is None or directory.parent != self._directory:
+        directory, and for a missing one. Raises BAD_CONFIG."""
+        if directory is None or directory.parent != self._directory or not self.has(directory.name):
             return OWNER
         return IdentityFiles(directory, directory).read().own().principal.number
 
@@ -151,24 +161,23 @@ def credentials_in(directory: Path, authority: str = "") -> Credentials:
 
 
 class ClientNetwork:
-    """The network of a client. Once it finds an identity for an address, it uses TLS for all TCP
-    addresses, because a process uses only one cluster.
+    """The network of a client. It uses TCP only with TLS. The first identity that it finds serves
+    for all addresses, because a process uses only one cluster.
 
     A client with the identity of an access uses no other credentials, which would escape the limits
     and the revocation of that access: neither a Unix socket, nor the identity of a later token.
     """
 
     def __init__(self, ports: Ports, keyring: Keyring, own: Path | None) -> None:
-        """``own``: the directory that holds, or will hold, the identity. None: use the keyring."""
+        """``own``: the directory that holds, or will hold, the identity. None: use the keyring.
+        Without either, the owner of a cluster directory uses its identity."""
         self._ports = ports
         self._inner = ports.network
         self._keyring = keyring
         self._own = own
         self._secure: IdentityNetwork | None = None
-        self._secured = trio.Event()
+        self._needs_renewal = trio.Event()
         self._is_enrolled = False
-        if own is not None and local_paths.exists(own, if_unknown=False):
-            load_cryptography()
 
     async def connect(self, address: str) -> Stream:
         if not address.startswith("tcp:"):
@@ -176,19 +185,25 @@ class ClientNetwork:
                 raise TideError(
                     Code.DISCONNECTED, f"{address}: a client that a token enrolled uses only TCP"
                 )
-        elif self._secure is None and (found := self._find(address)) is not None:
-            directory = Path(found.certificate).parent
-            self._is_enrolled = self._keyring.is_of_access(directory)
-            files = IdentityFiles(directory, directory)
+            return await self._inner.connect(address)
+        if self._secure is None:
+            files = self._stored(address) or await self._local(address)
             with not_counted(CONNECT_TIMEOUT_MS):  # this may import the cryptography library
-                self._secure = IdentityNetwork(self._ports, files, is_fixed=self._is_enrolled)
-            self._secured.set()
-        return await (self._secure or self._inner).connect(address)
+                self._use(files)
+        assert self._secure is not None
+        return await self._secure.connect(address)
+
+    def _use(self, files: IdentityFiles) -> None:
+        if self._secure is None:  # another task may have been faster
+            self._is_enrolled = self._keyring.is_of_access(files.directory)
+            self._secure = IdentityNetwork(self._ports, files, is_fixed=self._is_enrolled)
+            if not isinstance(files, LocalIdentity):
+                self._needs_renewal.set()
 
     async def keep_renewed(self, addresses: Sequence[str]) -> None:
-        """Once an identity is in use, renew it whenever the authority is replaced. Never
+        """Once a stored identity is in use, renew it whenever the authority is replaced. Never
         returns."""
-        await self._secured.wait()
+        await self._needs_renewal.wait()
         assert self._secure is not None
         renewer = Renewer(self._secure, self._ports.randomness)
         await renewer.run(self._ports._replace(network=self), addresses)
@@ -196,10 +211,31 @@ class ClientNetwork:
     async def listen(self, address: str) -> Listener:
         return await self._inner.listen(address)
 
-    def _find(self, address: str) -> Credentials | None:
-        if self._own is not None:
-            return credentials_in(self._own) if local_paths.exists(self._own) else None
-        return self._keyring.find(address)
+    def _stored(self, address: str) -> IdentityFiles | None:
+        directory = self._own or self._keyring.directory_for([address])
+        if directory is None or not local_paths.exists(directory):
+            return None
+        credentials_in(directory)  # checks the permissions of the key
+        return IdentityFiles(directory, directory)
+
+    async def _local(self, address: str) -> IdentityFiles:
+        """The identity of the local cluster directory to which the server at an address belongs.
+        Raises ACCESS_DENIED if this user has none, and DISCONNECTED if no server answers."""
+        stream = await TlsNetwork(self._inner, Credentials("", "", "")).connect(address)
+        assert isinstance(stream, TlsStream)
+        certificate = stream.certificate()
+        stream.close()
+        files = None
+        with not_counted(CONNECT_TIMEOUT_MS):
+            if (server := holder_of(certificate)) is None:
+                raise TideError(Code.DISCONNECTED, f"{address} is not a TideFS server")
+            if not self._keyring.has(server.cluster):
+                files = await trio.to_thread.run_sync(
+                    local_identity_for, certificate, abandon_on_cancel=True
+                )
+        if files is None:
+            raise TideError(Code.ACCESS_DENIED, NOT_ENROLLED)
+        return files
 
 
 def client_network(ports: Ports, own: Path | None = None) -> ClientNetwork:

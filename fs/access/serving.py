@@ -1,7 +1,8 @@
-"""Sets up mutual TLS for a server of a secured cluster."""
+"""Sets up mutual TLS for a server. A server without an identity can use only Unix sockets."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from pathlib import Path
 
 from ..errors import Code, TideError
@@ -16,9 +17,20 @@ from .keyring import credentials_in
 
 TLS_REQUIRED = Refusal(
     Code.ACCESS_DENIED,
-    "this server accepts only enrolled machines: ask for a token, which `tidefs access add` prints;"
-    " an enrolled machine must use the same server address as when it enrolled",
+    "this server requires TLS: use the same release as the server, and a token from `tidefs access"
+    " add` unless you own the cluster",
 )
+
+
+def check_no_tcp(config_path: str, addresses: Iterable[str]) -> None:
+    """For a server without an identity: raise BAD_CONFIG if one of its addresses is on TCP."""
+    for address in addresses:
+        if address.startswith("tcp:"):
+            raise TideError(
+                Code.BAD_CONFIG,
+                f"{config_path}: a server needs an identity to use {address}: run `tidefs access"
+                " issue DIR CONFIG...` with the files of all servers, and set the key identity",
+            )
 
 
 def secured(ports: Ports, identity: str, access: str, disk: Disk) -> tuple[Ports, AuthorityFiles]:

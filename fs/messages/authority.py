@@ -6,7 +6,7 @@ from .base import Done, Message, Request, method
 
 OWNER_ROLE = "owner"
 """The role in the ``KeyRecord`` of an identity that has no access record: that of the directory in
-which the cluster was secured, or one from `tidefs access issue`."""
+which the cluster was created, or one from `tidefs access issue`."""
 KEY_ID_BYTES = 16
 
 

@@ -100,8 +100,8 @@ class Content(Message):
 class Layout(Message):
     """The existing chunks of a file in the requested range. Missing chunks are holes.
 
-    ``capabilities``: one for each chunk (`fs/access/capabilities.py`); none in an unsecured
-    cluster.
+    ``capabilities``: one for each chunk (`fs/access/capabilities.py`); none without an
+    authority.
     """
 
     attributes: Attributes

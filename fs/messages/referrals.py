@@ -16,7 +16,8 @@ MEMBER_XATTR = b"user.tidefs.member"
 
 class Contact(Message):
     """How a cluster is reached. ``addresses``: of its metaservers. ``directory``: its cluster
-    directory, through which its owner reaches it on that machine; may be empty."""
+    directory, through which its owner reaches it on that machine; may be empty. ``is_secured``:
+    whether it had TLS ports when the contact was recorded."""
 
     cluster: str
     addresses: list[str]
@@ -180,7 +181,7 @@ class ReportMove(Request[MoveProgress]):
 
 
 class Coordinator(Message):
-    """A move and its home cluster. ``authority``: that cluster's certificates, if it is secured."""
+    """A move and its home cluster. ``authority``: that cluster's certificates, if it has any."""
 
     id: bytes
     contact: Contact

@@ -43,11 +43,6 @@ class Authority(NamedTuple):
     key: bytes
 
 
-def load_cryptography() -> None:
-    """Import the library now, so that the import does not count against a later timeout."""
-    _ = x509.Certificate, serialization.Encoding
-
-
 def new_key() -> bytes:
     """Generate a private key, in PEM."""
     return ec.generate_private_key(ec.SECP256R1()).private_bytes(

@@ -130,7 +130,8 @@ class TlsNetwork:
             stream.close()
             raise TideError(
                 Code.DISCONNECTED,
-                f"{error.detail}, though this machine has an identity for it: check the address",
+                f"{error.detail}: check the address. If the server has release 0.7 or earlier,"
+                " upgrade it",
             ) from None
         except BaseException:
             stream.close()

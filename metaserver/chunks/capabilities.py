@@ -28,7 +28,7 @@ EXPIRY_CHECK_S = 60
 
 
 class Capabilities:
-    """The capability keys of one leader. An unsecured cluster has none."""
+    """The capability keys of one leader. There are none without an authority."""
 
     def __init__(
         self,
@@ -50,7 +50,7 @@ class Capabilities:
             self._generate_keys([])
 
     def issue(self, locations: Sequence[ChunkLocation], right: Right) -> list[bytes]:
-        """Issue one capability for each chunk; none in an unsecured cluster."""
+        """Issue one capability for each chunk; none without an authority."""
         if self.keys is None:
             return []
         key = self.keys.keys[0]

@@ -1,7 +1,7 @@
 """Decides which machines may use the cluster, and issues their identities.
 
-The state stores the machines and the certificate authority. Before ``tidefs access enable`` it has
-neither; afterwards the first leader imports the authority from its files.
+The state stores the machines and the certificate authority. The first leader with an identity
+imports the authority from its files.
 """
 
 from __future__ import annotations

@@ -200,7 +200,7 @@ NAMED_MAX = 8
 def trust_in(state: State, rotation: Rotation) -> Trust:
     """The trust settings that all processes must accept. The cluster must have an authority."""
     authority = state.authority()
-    assert authority is not None, "only a secured cluster has identities"
+    assert authority is not None, "only a cluster with an authority has identities"
     successor = [rotation.successions[-1].certificate] if rotation.next_key else []
     return Trust(rotation.phase, [authority[0], *successor], list(rotation.pins))
 

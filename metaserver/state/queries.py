@@ -386,8 +386,7 @@ class Queries:
         return self.tables.sessions.slot(session, slot)
 
     def authority(self) -> tuple[bytes, bytes] | None:
-        """The certificate and the key of the cluster's authority; None: the cluster is
-        unsecured."""
+        """The certificate and the key of the cluster's authority; None: it has none yet."""
         return self.tables.accesses.authority()
 
     def access(self, number: int) -> Access | None:

@@ -98,20 +98,23 @@ def with_leader(target: Target, work: Callable[[Session], Awaitable[T]]) -> T:
         return in_session(target, work)
 
 
-def check_secured(target: Target) -> None:
-    """Raise Failure if the cluster is unsecured, or if this user has no identity for it."""
-    if authority_of(target):
-        return
-    if target.cluster is None:
+def check_identity(target: Target) -> None:
+    """Raise Failure if SOURCE consists of addresses for which this user stores no identity."""
+    if target.cluster is None and not authority_of(target):
         raise Failure(
             Exit.FAILURE,
-            f"you have no identity for {target.name}: give the cluster directory, or secure a"
-            " cluster that has no directory with `tidefs access issue`",
+            f"you have no identity for {target.name}: give the cluster directory. For a cluster"
+            " without one, run the command as the user who ran `tidefs access issue`",
         )
-    raise Failure(
-        Exit.FAILURE,
-        f"anyone who can reach its ports can use {target.name}: secure it first, with `tidefs"
-        f" access enable {target.name} --address HOST`",
+
+
+def reach_limit(target: Target) -> str:
+    """The cause and remedy if other machines cannot reach a cluster directory; otherwise empty."""
+    if target.cluster is None or target.cluster.file.address:
+        return ""
+    return (
+        f"only this machine can reach {target.name}: for other machines, first run `tidefs access"
+        f" enable {shell_word(target.name)} --address HOST`"
     )
 
 
@@ -123,7 +126,7 @@ def check_has_ports(target: Target) -> None:
 def public_source(target: Target) -> str:
     """Return the SOURCE at which other machines reach the cluster. Raises Failure if there is
     none."""
-    check_secured(target)
+    check_identity(target)
     found = [address for address in target.metaserver_addresses() if address.startswith(_TCP)]
     if not found:
         raise Failure(

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from ....fs import local_paths
 from ....fs.access.keyring import Keyring, Limits, keyring_directory, limits_in
+from ....fs.access.local_identity import local_identities
 from ....fs.errors import Code, TideError
 from ....fs.messages.access import ANY_USER
 from ....fs.messages.hello import METASERVER
@@ -42,7 +43,7 @@ def applicant_with(identity: Path | None) -> Applicant:
     return Applicant(is_enrolled=True, limits=limits_in(identity))
 
 
-def contact_of(target: Target, status: Status, *, is_secured: bool) -> Contact:
+def contact_of(target: Target, status: Status) -> Contact:
     """The addresses of all metaservers, and those of the command line, which may be aliases.
 
     A wildcard stands for the server's host name. Loopback addresses are used only if there are no
@@ -59,7 +60,7 @@ def contact_of(target: Target, status: Status, *, is_secured: bool) -> Contact:
     over_tcp = [address for address in found if parse_address(address).host]
     addresses = [*filter(_is_public, found)] or over_tcp or found
     directory = "" if target.cluster is None else str(target.cluster.directory)
-    return Contact(status.cluster, addresses, is_secured and bool(over_tcp), directory)
+    return Contact(status.cluster, addresses, bool(over_tcp), directory)
 
 
 def _without_wildcard(address: str, host: str) -> str:
@@ -108,13 +109,19 @@ def member_target(contact: Contact, applicant: Applicant = OWNER, volume: str = 
             f" directory: {_publishing(contact)}",
         )
     identity = keyring_directory() / os.path.basename(contact.cluster)
-    if contact.is_secured and not local_paths.exists(identity / "key.pem", if_unknown=True):
+    is_stored = local_paths.exists(identity / "key.pem", if_unknown=True)
+    if remote and not is_stored and (applicant.is_enrolled or not _may_be_own(contact)):
         raise TideError(Code.ACCESS_DENIED, lacks_access(contact, applicant, volume))
     try:
         pinned = ConnectionSettings(contact.cluster, identity)
         return Target(",".join(remote or contact.addresses), pinned)
     except Failure as failure:
         raise TideError(Code.INVALID, f"a referral: {failure.message}") from None
+
+
+def _may_be_own(contact: Contact) -> bool:
+    """Whether this user may own the cluster. If one on loopback is stopped, that shows later."""
+    return not any(map(_is_public, contact.addresses)) or any(local_identities(contact.cluster))
 
 
 def granting(contact: Contact, *options: str) -> str:

@@ -91,8 +91,8 @@ class Target:
         )
 
     def memory(self) -> MembersFile | None:
-        """Return the store of remembered members; None if the cluster is unsecured, or its
-        directory belongs to another user."""
+        """Return the store of remembered members; None if this user stores no identity for
+        the addresses, or if the directory belongs to another user."""
         if self.cluster is not None and other_owner(self.cluster.directory) is not None:
             return None
         return memory_in(self._identity if self.cluster is None else self.cluster.memory_directory)
@@ -226,6 +226,6 @@ def observer_of(
 def authority_of(target: Target) -> str:
     """Return the certificate of the cluster's authority; empty if this user has none."""
     if target.cluster is not None:
-        return access.authority(target.cluster.directory) if target.cluster.file.secured else ""
+        return access.authority(target.cluster.directory)
     own = filter(None, map(Keyring(keyring_directory()).find, target.addresses))
     return next((identity.authority for identity in own), "")

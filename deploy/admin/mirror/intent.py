@@ -21,7 +21,6 @@ class Intent(Struct):
     excluded: list[str] = field(default_factory=list)
     keep: int = KEEP
     every_ms: int = 0
-    allows_unsecured: bool = False
     volumes: dict[str, int] = field(default_factory=dict)
     """The roots of the volumes that the source served at the last contact, by name."""
     retired: list[str] = field(default_factory=list)

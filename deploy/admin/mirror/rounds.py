@@ -20,7 +20,7 @@ from .failures import WrongDirection, failures, volume_step
 from .intent import Intent
 from .life_cycle import Finding, Phase, Standing, is_superseded
 from .prospects import end_of, mirrors_in, publish, record_intent
-from .sites import VolumeView, authority_at, contact_at, open_site
+from .sites import VolumeView, open_site
 from .source_volumes import check_covered, intent_for, is_left_over, observe
 from .state import MirrorSnapshotId, MirrorState, States
 from .volume import MirrorOptions, PlannedRound, VolumeMirror
@@ -35,7 +35,6 @@ class RunOptions(NamedTuple):
     keep: int = 0
     bytes_per_s: int = 0
     overwrite: bool = False
-    allows_unsecured: bool = False
     yes: bool = False
 
 
@@ -90,9 +89,7 @@ class _Round:
             require_consent(await self._losses_of_keep(), yes=options.yes)
         intent.keep = options.keep or intent.keep
         intent.every_ms = options.every_ms or intent.every_ms
-        intent.allows_unsecured |= options.allows_unsecured
         served, settings = await observe(source, intent)
-        await self._check_security()
         copies, departed, admitted = await source.copies(), await source.departed(), []
         reversed_names: dict[str, str] = {}
         for name, original in copies.items():
@@ -237,20 +234,6 @@ class _Round:
                 raise WrongDirection(
                     f"only the target has a volume {name}: check the order of SOURCE and TARGET"
                 )
-
-    async def _check_security(self) -> None:
-        source, target = self._sites
-        if self._intent.allows_unsecured or await authority_at(target):
-            return
-        is_public = any(
-            address.startswith("tcp:") for address in (await contact_at(target)).addresses
-        )
-        if is_public and await authority_at(source):
-            raise Failure(
-                Exit.USAGE,
-                f"{source.name} is secured, but whoever reaches the ports of {target.name} could"
-                " read the copy: secure the target, or add --allow-unsecured",
-            )
 
     async def _name_omissions(self, settings: ClusterSettings, admitted: list[Volume]) -> None:
         volumes = self._source.volumes

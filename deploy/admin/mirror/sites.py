@@ -97,17 +97,16 @@ async def open_site(source: str | Target) -> AsyncIterator[MirrorSite]:
 
 
 async def contact_at(site: MirrorSite) -> Contact:
-    is_secured = bool(await authority_at(site))
-    return contact_of(site.target, await site.call(GetStatus()), is_secured=is_secured)
+    return contact_of(site.target, await site.call(GetStatus()))
 
 
 async def authority_at(site: MirrorSite) -> bytes:
-    """The certificates of a cluster's authority; empty if it is not secured."""
+    """The certificates of a cluster's authority; empty if its servers have no identities."""
     if known := authority_of(site.target):
         return known.encode()
-    try:  # a Unix socket needs no identity
+    try:  # the owner of a local cluster stores no identity
         return (await site.call(GetAuthority())).certificate
     except TideError as error:
-        if error.code is not Code.UNKNOWN_METHOD:  # only a secured metaserver has the handler
+        if error.code is not Code.UNKNOWN_METHOD:  # a metaserver without an identity
             raise
         return b""

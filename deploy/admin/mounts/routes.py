@@ -3,7 +3,6 @@
 import msgspec
 
 from ....client.mount.request import Route
-from ....fs import local_paths
 from ....fs.access.keyring import Keyring, keyring_directory, limits_in
 from ....fs.errors import Code, TideError
 from ....fs.messages.referrals import Contact
@@ -26,9 +25,7 @@ class MountRoutes:
                 target.source,
                 identity,
                 target.memory(),
-                Keyring(keyring_directory()).access_of(
-                    identity if identity and local_paths.exists(identity) else None
-                ),
+                Keyring(keyring_directory()).access_of(identity),
                 limits_in(identity).read_only,
             )
         except (Failure, OSError, msgspec.DecodeError) as error:

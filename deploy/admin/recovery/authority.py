@@ -35,6 +35,10 @@ _ADOPTED = (
     "The group takes the certificate authority of this machine, which is newer than the metadata."
     " Certificates of the older one and unused tokens are refused."
 )
+_FIRST = (
+    "The metadata has no certificate authority, so the group gets one from this machine. Other"
+    " machines and users need a token from `tidefs access add`."
+)
 _CREATED = (
     "The group gets a new certificate authority{}. Every other machine is refused, even if `tidefs"
     " access list` shows it. For servers, `tidefs cluster rejoin` explains the steps. For a client,"
@@ -82,13 +86,13 @@ class Keys(NamedTuple):
     access: Path
     servers: Mapping[tuple[str, int], Path]
 
-    def decide(self, tables: Tables, *, wants_new: bool = False) -> Decision | None:
-        """Choose the authority for a recovered state; None if the cluster is unsecured."""
+    def decide(self, tables: Tables, *, wants_new: bool = False) -> Decision:
+        """Choose the authority for a recovered state."""
         saved = tables.accesses.authority()
-        if saved is None:
-            return None
-        rotation = tables.key_records.rotation()
         local = trusted_in(self.access)
+        if saved is None:
+            return self._first_authority(local, wants_new=wants_new)
+        rotation = tables.key_records.rotation()
         old = newest = Authority(*saved)
         if rotation.next_key:
             newest = Authority(rotation.successions[-1].certificate, rotation.next_key)
@@ -116,6 +120,15 @@ class Keys(NamedTuple):
             return successor(self._new_authority(), _COMPLETED, revokes=False)
         change = _COMPLETED if rotation.next_key else ""
         return Decision(AuthorityChoice(*newest, reissued=list(self.servers)), change)
+
+    def _first_authority(self, local: Trusted, *, wants_new: bool) -> Decision:
+        """For a state from before the cluster had an authority, which knows no other machine."""
+        own = b"".join(local.authorities)
+        is_usable = (
+            len(local.authorities) == 1 and not local.is_pinned and is_key_of(own, local.key)
+        )
+        chosen = Authority(own, local.key) if is_usable and not wants_new else self._new_authority()
+        return Decision(AuthorityChoice(*chosen, reissued=list(self.servers)), _FIRST)
 
     def _new_authority(self) -> Authority:
         # OpenSSL looks an issuer up by name (X509_STORE_CTX_get1_issuer), so the names must differ.

@@ -9,8 +9,7 @@ from typing import NamedTuple
 
 import trio
 
-from ....fs.access.identity_files import AUTHORITY
-from ....fs.access.keyring import IDENTITY
+from ....fs.access.identity_files import AUTHORITY, IDENTITY
 from ....fs.access.one_request import request_once
 from ....fs.discovery.members import LEADER, UNIX
 from ....fs.errors import Code, TideError
@@ -93,7 +92,7 @@ def as_owner(cluster: str, authority: tuple[bytes, bytes] | None) -> Iterator[Co
 
 
 async def answers_anonymously(address: str) -> bool:
-    """Whether a metaserver of a secured cluster runs at this address. The probe is anonymous,
+    """Whether a metaserver runs at this address. The probe is anonymous,
     because a server that rejects a certificate closes the connection without giving a reason."""
     ports = real_ports()
     anonymous = TlsNetwork(ports.network, Credentials("", "", ""))

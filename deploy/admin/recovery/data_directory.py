@@ -76,7 +76,7 @@ class DataDirectory:
                     state = await founding.load_survivor(scratch, found)
                     choice = None
                     changes = []
-                    if keys and (decision := keys.decide(state.tables)) and decision.change:
+                    if keys and (decision := keys.decide(state.tables)).change:
                         choice = decision.choice
                         changes = [decision.change]
                         await trio.to_thread.run_sync(keys.install, choice)

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from ....chunkserver.disks.server_files import TERM, ServerFiles
 from ....chunkserver.disks.table import TABLE, read_table
-from ....fs.access.keyring import IDENTITY
+from ....fs.access.identity_files import IDENTITY
 from ....fs.errors import TideError
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
 from ....fs.messages.known_members import FILE, KnownMembers
@@ -91,8 +91,6 @@ def keys_of(cluster: Cluster) -> Keys:
 def remember_only(cluster: Cluster, server_addresses: Sequence[ServerAddress]) -> None:
     """Replace the remembered members; the servers must be stopped. All other members are marked as
     removed, because the new group may not know them, and a running mount could store them again."""
-    if cluster.memory_directory is None:
-        return
     before = cluster.remembered()
     removed = {*before.removed, *(server_address.server for server_address in before.places)}
     after = KnownMembers(

@@ -14,6 +14,7 @@ from ....fs.limits import START_TIMEOUT_MS
 from ....fs.messages.hello import METASERVER
 from ....fs.messages.locations import ServerAddress
 from ....fs.ports.clock import RealClock
+from ....fs.ports.network_real import is_loopback
 from ....metaserver.config import MetaserverConfig
 from ....metaserver.state.new_history import FIRST_TERM
 from ....metaserver.storage import fence_mark
@@ -277,7 +278,7 @@ def restore_configured(
     if backup.tables.accesses.authority() is not None and keys is None:
         raise Failure(
             Exit.CONFIG,
-            f"the backup is of a secured cluster, and {path} has no `identity`: `tidefs access"
+            f"the backup has a certificate authority, and {path} has no `identity`: `tidefs access"
             " issue` creates one",
         )
     data = DataDirectory(config.data, config.cluster, config.own_address)
@@ -301,7 +302,7 @@ def _agree(backup: Backup, keys: Keys | None, options: RestoreOptions) -> Decisi
     if decision is not None:
         lines.append(f"- {decision.change or _SAME_AUTHORITY}")
     elif options.new_authority:
-        raise Failure(Exit.USAGE, "the backup is of an unsecured cluster: omit --new-authority")
+        raise Failure(Exit.USAGE, "this metaserver has no `identity`: omit --new-authority")
     confirm(lines, yes=options.yes)
     return decision
 
@@ -309,26 +310,20 @@ def _agree(backup: Backup, keys: Keys | None, options: RestoreOptions) -> Decisi
 def _new_cluster(backup: Backup, directory: Path, address: str) -> Cluster:
     """Build, but do not write, a cluster without chunkservers. If a metaserver had this address,
     its port is reused, so that chunkservers and mounts find the new one."""
-    is_secured = backup.tables.accesses.authority() is not None
-    if is_secured and not address:
-        raise Failure(
-            Exit.USAGE, "give --address HOST: the address at which other machines reach this one"
-        )
-    if address and not is_secured:
-        raise Failure(
-            Exit.USAGE,
-            "the backup is of an unsecured cluster, which listens on 127.0.0.1 only: omit"
-            " --address, or restore with --config",
-        )
     before = [
         old_address.rpartition(":")
         for server_address in backup.header.members
         for old_address in server_address.addresses
     ]
+    hosts = [host.removeprefix("tcp:") for host, _, _ in before if host.startswith("tcp:")]
+    if not address and not all(map(is_loopback, hosts)):
+        raise Failure(
+            Exit.USAGE, "give --address HOST: the address at which other machines reach this one"
+        )
     ports = [int(port) for host, _, port in before if host == f"tcp:{address}"] or free_ports(1)
     member = Member(METASERVER, FIRST_NAME, new_server_id(), ports[0])
     file = ClusterFile(
-        FORMAT_VERSION, backup.header.cluster, 1, [member], secured=is_secured, address=address
+        FORMAT_VERSION, backup.header.cluster, 1, [member], secured=True, address=address
     )
     return Cluster(directory, local_members.with_sole_metaserver(Cluster(directory, file), member))
 
@@ -367,12 +362,6 @@ def _check_directory(backup: Backup, cluster: Cluster, address: str) -> None:
                 f" the contents of {local_members.data_of(cluster, member)} away, and"
                 " repeat this command",
             )
-    if (backup.tables.accesses.authority() is not None) != file.secured:
-        raise Failure(
-            Exit.FOREIGN,
-            f"only one of {directory} and {backup.path} has a certificate authority: use a backup"
-            " that was created after the cluster was secured, or restore into a new directory",
-        )
 
 
 def _check_all_lost(backup: Backup, addresses: Iterable[str]) -> None:

@@ -129,6 +129,4 @@ def check_active(site: MirrorSite, volume: Volume) -> None:
 
 def access_note(contact: Contact) -> str:
     """What clients need in order to follow a referral."""
-    if not contact.is_secured:
-        return f"Clients must be able to reach {contact.name}, which is not secured"
     return f"Clients need access to that cluster: {granting(contact)} grants it"

@@ -115,23 +115,16 @@ class _Migration:
     async def _check_exposure(self, source: VolumeView) -> list[str]:
         """Raise Failure if the target would grant more access than the source. Returns the warnings
         about what --force accepts."""
-        warnings = list[str]()
-        refusals = list[str]()
         ancestors = await obstacles.private_ancestors(source.site, await incoming.current(source))
         if self._home.cluster not in (source.site.cluster, self._target.cluster):
             referral = await volume_named(self._home, self._name)
             ancestors += await obstacles.private_ancestors(self._home, referral)
-        if ancestors:
-            warnings.append(exposure := obstacles.exposure_by_path(ancestors, self._target))
-            refusals.append(f"{exposure}: restrict its top directory, and add --force")
-        if exposure := await obstacles.exposure_by_network(
-            source.site, await contact_at(self._target)
-        ):
-            warnings.append(exposure)
-            refusals.append(f"{exposure}. Run `tidefs access enable` for it, or add --force")
-        if refusals and not self._overrides.force:
-            raise Failure(Exit.FAILURE, "\n".join(refusals))
-        return warnings
+        if not ancestors:
+            return []
+        exposure = obstacles.exposure_by_path(ancestors, self._target)
+        if not self._overrides.force:
+            raise Failure(Exit.FAILURE, f"{exposure}: restrict its top directory, and add --force")
+        return [exposure]
 
     async def _check(self, source: VolumeView, states: States) -> MirrorState:
         """Refuse what the switch would refuse. Returns the state from which the copy continues."""

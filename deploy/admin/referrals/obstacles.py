@@ -8,7 +8,7 @@ from ....fs.ids import ROOT
 from ....fs.messages.access import ListAccess
 from ....fs.messages.hello import CHUNKSERVER
 from ....fs.messages.meta import GetStatus
-from ....fs.messages.referrals import Blockers, Contact, Use
+from ....fs.messages.referrals import Blockers, Use
 from ....fs.messages.volumes import Volume
 from ....fs.snapshot_inodes import TRASH, inode_in
 from ...terminal.console import count, echo, shell_word
@@ -117,19 +117,6 @@ def exposure_by_path(ancestors: list[str], target: MirrorSite) -> str:
     return (
         f"the volume lies below the private directory {some(ancestors)}, but will not in"
         f" {target.name}. There, only its own permissions keep out a machine with --user"
-    )
-
-
-async def exposure_by_network(source: MirrorSite, target: Contact) -> str:
-    """Empty unless a secured volume would be open to the network."""
-    is_open = not target.is_secured and any(
-        address.startswith("tcp:") for address in target.addresses
-    )
-    if not (is_open and await authority_at(source)):
-        return ""
-    return (
-        f"{source.name} is secured, but {target.name} is not: whoever reaches its ports can use"
-        " the volume"
     )
 
 

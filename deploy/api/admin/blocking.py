@@ -81,7 +81,7 @@ def connect(source: Source, *, token: str | None = None, timeout: float = TIMEOU
     """Open a reusable connection to a cluster, which need not be running yet.
 
     ``source``: a cluster directory, a mount point, ``host:port[,host:port...]``, or an invitation
-    ``TOKEN@host:port``. ``token`` enrols this machine in a secured cluster; afterwards the stored
+    ``TOKEN@host:port``. ``token`` enrols this machine in the cluster; afterwards the stored
     identity is used. ``timeout``: how many seconds a request waits for a leader.
     """
     return Admin(Loop(lambda: connect_async(source, token=token, timeout=timeout)))

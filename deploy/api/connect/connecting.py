@@ -198,7 +198,7 @@ def connect(
     start at the directory ``root`` of ``volume``, and cannot leave it. ``mode`` is the consistency
     mode of open files; by default that of their directory. Without either, each read sees all
     earlier writes, as on a default mount. A call that waits ``timeout`` seconds for the servers
-    raises TimeoutError; None waits for ever. ``token`` enrols this user in a secured cluster. Reads
+    raises TimeoutError; None waits for ever. ``token`` enrols this user in the cluster. Reads
     prefer the replicas on ``host``, by default this machine.
     Without ``follow_symlinks``, a path through a symbolic link fails with ELOOP. ``disk_cache`` is
     a local directory that keeps up to ``disk_cache_size`` of read data for later connections.

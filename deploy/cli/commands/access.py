@@ -1,4 +1,4 @@
-"""``tidefs access``: secure a cluster, and grant or revoke the access of machines."""
+"""``tidefs access``: grant or revoke the access of machines, and issue identities."""
 
 import os
 import pwd
@@ -28,7 +28,13 @@ from ...admin.access.authority_replacement import (
     finish,
     survey,
 )
-from ...admin.access.enrolment import authorise, check_has_ports, check_secured, with_leader
+from ...admin.access.enrolment import (
+    authorise,
+    check_has_ports,
+    check_identity,
+    reach_limit,
+    with_leader,
+)
 from ...admin.access.identities import issue_identities
 from ...admin.leader.paths import NO_SUCH_PATH, directory_path, inode_at
 from ...admin.leader.rpc_client import run_with_client
@@ -38,7 +44,7 @@ from ...admin.volumes import named
 from ...local_cluster import access as files
 from ...local_cluster.cluster import Cluster, free_ports, open_cluster
 from ...local_cluster.cluster_directory import locked
-from ...local_cluster.cluster_file import ClusterFile, new_server_id
+from ...local_cluster.cluster_file import Member, new_server_id
 from ...terminal.console import confirm, count, echo, shell_word, table
 from ...terminal.exits import Exit, Failure
 from .common import print_lines, source_argument, yes_option
@@ -63,7 +69,7 @@ def replace_authority(source: str, force: bool, yes: bool) -> None:
     replacement continues; repeat the command to see the progress.
     """
     target = Target(source)
-    check_secured(target)
+    check_identity(target)
     done = _replace(target, yes=yes, force=force)
     behind = [holder for holder in done.holders if not holder.is_current]
     renewed = count(len(done.holders) - len(behind), "identity is", "identities are")
@@ -125,7 +131,7 @@ def readmit(source: str, code: str) -> None:
     if parts is None:
         raise Failure(Exit.USAGE, f"{code!r} is not a code: copy it from the refused machine")
     target = Target(source)
-    check_secured(target)
+    check_identity(target)
     request = Readmit(parts[1], int(parts[2], 16), bytes.fromhex(parts[3]))
     try:
         with_leader(target, lambda session: session.call(request))
@@ -145,10 +151,10 @@ ID_MAX = 2**32 - 2
 
 @click.group("access")
 def access() -> None:
-    """Secure a cluster with mutual TLS, and grant or revoke the access of machines.
+    """Grant or revoke the access of other machines and users.
 
-    Until a cluster is secured with `enable` or `issue`, anyone who can reach its ports can read and
-    write all files.
+    A cluster accepts only its owner, root on the owner's machine, and those who have enrolled with
+    a token. All its TCP connections use mutual TLS.
     """
 
 
@@ -170,11 +176,11 @@ _name = click.argument("name", metavar="NAME")
     " only.",
 )
 def enable(directory: Path, address: str) -> None:
-    """Secure a cluster: require mutual TLS on all its ports.
+    """Make a cluster reachable from other machines.
 
     DIR is the cluster directory. Running servers are restarted one at a time, so the file system
-    stays available. Mounts and commands that use DIR as their SOURCE need no enrolment: the
-    permissions of the directory control their access.
+    stays available. Other machines then need a token from `tidefs access add`. Mounts and commands
+    that use DIR as their SOURCE need none: the permissions of the directory control their access.
     """
     directory = open_cluster(directory).directory
     if address:
@@ -188,14 +194,11 @@ def enable(directory: Path, address: str) -> None:
                 f"other machines reach {directory} at {cluster.file.address}: `tidefs cluster"
                 f" readdress {directory} {wanted}` changes that",
             )
-        file = _with_ports(cluster.file) if address else cluster.file
-        if file == cluster.file and file.secured and wanted == file.address:
-            _start_again(cluster, cluster)  # completes an interrupted command
-            click.echo(f"{directory}: already secured; only enrolled machines can connect")
-        else:
-            changed = files.secure(directory, file, wanted)
-            _start_again(cluster, Cluster(directory, changed))
-            click.echo(f"{directory}: secured; only enrolled machines can connect")
+        cluster.check_release()
+        if address:
+            cluster.set_address(address, _with_ports(cluster.file.members))
+        _start_again(cluster)  # also completes an interrupted command
+    click.echo(f"{directory}: only its owner and enrolled machines can connect")
     if wanted:
         click.echo(f"enrol a machine:  tidefs access add {shell_word(directory)} NAME")
     else:
@@ -206,29 +209,29 @@ def enable(directory: Path, address: str) -> None:
         )
 
 
-def _with_ports(file: ClusterFile) -> ClusterFile:
+def _with_ports(members: list[Member]) -> list[Member]:
     """The servers of a cluster that `tidefs mount` has created have only Unix sockets."""
-    if any(member.port for member in file.members):
-        return file
-    members = zip(file.members, free_ports(len(file.members)), strict=True)
-    return replace(file, members=[replace(member, port=port) for member, port in members])
+    if any(member.port for member in members):
+        return members
+    ports = free_ports(len(members))
+    return [replace(member, port=port) for member, port in zip(members, ports, strict=True)]
 
 
-def _start_again(before: Cluster, after: Cluster) -> None:
-    """Restart the running servers with their new configuration, one at a time."""
-    running = after.running_with_old_access()
+def _start_again(cluster: Cluster) -> None:
+    """Restart the servers that run on other addresses, one at a time."""
+    running = cluster.running_on_old_addresses()
     for role in (CHUNKSERVER, METASERVER):
-        for member in after.file.of(role):
+        for member in cluster.file.of(role):
             if member.name not in running:
                 continue
             echo(f"restarting {member.name} ...")
-            before.stop(echo, only=[member.name])
-            for failure in after.start(echo, only=[member.name]).failures.values():
+            cluster.stop(echo, only=[member.name])
+            for failure in cluster.start(echo, only=[member.name]).failures.values():
                 raise failure
             if role == METASERVER:
                 run_with_client(
-                    connection_settings_of(after),
-                    lambda client: observer_of(after, client).wait_leader(),
+                    connection_settings_of(cluster),
+                    lambda client: observer_of(cluster, client).wait_leader(),
                 )
 
 
@@ -247,7 +250,7 @@ def issue(directory: Path, configs: tuple[str, ...]) -> None:
     print_lines(table([[config, str(made)] for config, made in issued.items()]))
     click.echo(
         'copy each directory to its server, add identity = "DIRECTORY" at the top of the'
-        f" configuration file, and restart the server\nkeep {directory} secret: its key can"
+        f" configuration file, and start the server\nkeep {directory} secret: its key can"
         " authorise any machine\nenrol a machine:  tidefs access add HOST:PORT NAME"
     )
 
@@ -289,7 +292,7 @@ def add(
     read_only: bool,
     user: str | None,
 ) -> None:
-    """Grant a machine access to a secured cluster.
+    """Grant a machine, or another user of this one, access to a cluster.
 
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). NAME is a
     name of your choice for the machine. If NAME already has access, that access is revoked, and the
@@ -324,6 +327,8 @@ def add(
     invitation = with_leader(target, work)
     click.echo(f"on {name}, once:  tidefs mount {invitation} MOUNTPOINT")
     click.echo(f"later:  tidefs mount {invitation.partition('@')[2]} MOUNTPOINT")
+    if limit := reach_limit(target):
+        echo(limit)
 
 
 async def _directory_at(session: Session, path: str) -> int:
@@ -387,13 +392,7 @@ def list_all(source: str) -> None:
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
     """
     target = Target(source)
-    if target.cluster is not None and not target.cluster.file.secured:
-        click.echo(
-            f"anyone who can reach the ports of {target.name} has access; secure the cluster with"
-            f" `tidefs access enable {shell_word(target.name)}`"
-        )
-        return
-    check_secured(target)
+    check_identity(target)
     rows = with_leader(target, _rows)
     click.echo("\n".join(table(rows)) if rows else "no other machine has access")
 
@@ -447,7 +446,7 @@ def remove(source: str, names: tuple[str, ...]) -> None:
     connections too.
     """
     target = Target(source)
-    check_secured(target)
+    check_identity(target)
     owners = [record.name for record in _all(target) if record.is_owner and not record.token]
     missing = with_leader(target, lambda session: _remove(session, names))
     removed = len(names) - len(missing)

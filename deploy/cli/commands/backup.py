@@ -181,8 +181,8 @@ def verify(file: Path) -> None:
     "--address",
     metavar="HOST",
     default="",
-    help="The host name or IP address at which other machines reach this one. Only for restoring a"
-    " secured cluster into a new DIR.",
+    help="The host name or IP address at which other machines reach this one. Only for restoring"
+    " into a new DIR, and required if the cluster had such an address.",
 )
 @click.option(
     "--new-authority",

@@ -10,6 +10,7 @@ from ...admin.access.enrolment import (
     authorise,
     check_has_ports,
     lost_members,
+    reach_limit,
     with_leader,
 )
 from ...admin.access.joining import join_servers, split_token
@@ -43,7 +44,7 @@ from .common import source_argument
     help="The invited machine will run a chunkserver.",
 )
 def invite(source: str, name: str, has_metaserver: bool, has_chunkserver: bool) -> None:
-    """Invite another machine to run servers of a secured cluster.
+    """Invite another machine to run servers of a cluster.
 
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). NAME is a
     name of your choice for the machine (default: a generated name). For a machine that has lost its
@@ -59,6 +60,8 @@ def invite(source: str, name: str, has_metaserver: bool, has_chunkserver: bool) 
             "give the servers that the machine will run: --metaserver, --chunkserver, or both"
         )
     target = Target(source)
+    if limit := reach_limit(target):
+        raise Failure(Exit.FAILURE, limit)
     check_has_ports(target)
     servers = [(role, new_server_id()) for role in roles]
     number = new_server_id()

@@ -45,7 +45,7 @@ def mirror() -> None:
     """Maintain a standby copy of the volumes on a second cluster.
 
     SOURCE and TARGET are cluster directories, or metaserver addresses (host:port, comma-separated).
-    On first access to a secured cluster, write TOKEN@host:port.
+    On first access to a remote cluster, write TOKEN@host:port.
     """
 
 
@@ -76,11 +76,6 @@ def mirror() -> None:
     help="Do not copy this volume, and do not report it as unprotected. TARGET remembers it. Can be"
     " repeated.",
 )
-@click.option(
-    "--allow-unsecured",
-    is_flag=True,
-    help="Copy a secured SOURCE to a TARGET that is not secured. TARGET remembers it.",
-)
 @bandwidth_option
 @click.option(
     "--overwrite",
@@ -96,7 +91,6 @@ def run(
     keep: int | None,
     names: tuple[str, ...],
     excluded: tuple[str, ...],
-    allow_unsecured: bool,
     bytes_per_s: int,
     overwrite: bool,
     yes: bool,
@@ -113,9 +107,7 @@ def run(
         raise click.UsageError("--overwrite is for a single round: omit --every")
     if both := sorted({*names} & {*excluded}):
         raise click.UsageError(f"volume {both[0]} is given to both --volume and --exclude")
-    options = rounds.RunOptions(
-        names, excluded, every_ms, keep or 0, bytes_per_s, overwrite, allow_unsecured
-    )
+    options = rounds.RunOptions(names, excluded, every_ms, keep or 0, bytes_per_s, overwrite)
     confirmed(
         lambda agreed: run_with_sites(
             lambda: rounds.run(source, target, options._replace(yes=agreed))
@@ -142,7 +134,6 @@ def service_arguments(words: Sequence[str]) -> tuple[Path | None, list[str]]:
         f"--bandwidth={given['bytes_per_s']}",
         *(f"--volume={name}" for name in given["names"]),
         *(f"--exclude={name}" for name in given["excluded"]),
-        *(["--allow-unsecured"] if given["allow_unsecured"] else []),
     ]
 
 

@@ -160,7 +160,7 @@ def take_over_in_background(
 
 @click.command(
     help=f"Mount the file system SOURCE on the directory MOUNTPOINT.\n\nSOURCE is {HELP}.\n\nOn"
-    " first access from a machine to a secured cluster, SOURCE is the TOKEN@host:port that"
+    " first access from another machine or user, SOURCE is the TOKEN@host:port that"
     " `tidefs access add` printed.\n\nIf SOURCE is an empty or new directory, a file system is"
     " created in it. The servers in a cluster directory are started if they are not running. They"
     " stop after the last unmount, unless `tidefs up` started them.",

@@ -11,7 +11,7 @@ from ....fs.escapes import on_one_line
 from ....fs.messages.health import ERROR, NOTICE
 from ....fs.process.quantities import format_duration, format_size
 from ...admin.leader.sources import HELP
-from ...admin.leader.target import Target, authority_of
+from ...admin.leader.target import Target
 from ...admin.offline import unsent_work
 from ...admin.offline.connection_format import describe_backlog, describe_connection
 from ...admin.reports import metrics
@@ -85,18 +85,11 @@ def json_of(report: Status) -> dict[str, Any]:
 def _access(target: Target, *, answers: bool) -> str:
     """Describe who may connect to the ports; empty if there are no ports or that is unknown."""
     cluster = target.cluster
-    if cluster is None and not (answers and target.addresses[0].startswith("tcp:")):
-        return ""
-    if authority_of(target):
-        return "enrolled machines: `tidefs access list` shows them"
     if cluster is None:
-        return "anyone who can reach its ports; to secure them: see `tidefs access --help`"
-    if not any(member.port for member in cluster.file.members):
-        return ""
-    return (
-        "anyone who can reach its ports, which are on this machine only; to secure them: `tidefs"
-        f" access enable {cluster.directory}`"
-    )
+        has_ports = answers and target.addresses[0].startswith("tcp:")
+    else:
+        has_ports = any(member.port for member in cluster.file.members)
+    return "its owner, and enrolled machines: `tidefs access list` shows them" if has_ports else ""
 
 
 def _offline_lines(report: Status, mount_point: str) -> Iterator[str]:

@@ -17,7 +17,7 @@ from ...admin.leader.target import Target, connection_settings_of, observer_of
 from ...admin.reports.overview import summary
 from ...admin.servers.chunkserver_commands import wait_detected
 from ...admin.servers.supervision import supervise, waiting_for
-from ...local_cluster.access import check_own_address, secure
+from ...local_cluster.access import check_own_address
 from ...local_cluster.cluster import Cluster, Started, make_directory, open_or_create
 from ...local_cluster.cluster_directory import is_cluster, locked
 from ...local_cluster.cluster_file import Shape, check_shape
@@ -57,9 +57,8 @@ QUIET_WAIT_MS = 2_000
     "--address",
     metavar="HOST",
     default="",
-    help="The host name or IP address at which other machines reach this one. The cluster is then"
-    " secured with mutual TLS, and accepts only machines enrolled with `tidefs access add`."
-    " Default: the cluster is reachable from this machine only.",
+    help="The host name or IP address at which other machines reach this one. They need a token"
+    " from `tidefs access add`. Default: the cluster is reachable from this machine only.",
 )
 @click.option(
     "--foreground",
@@ -121,7 +120,7 @@ def up(
         if not made:
             _check_same(cluster, *wanted)
         if address and made:
-            cluster = Cluster(path, secure(path, cluster.file, address))
+            cluster.set_address(address, cluster.file.members)
         elif address and cluster.file.address not in ("", address):
             raise Failure(
                 Exit.USAGE,
@@ -224,7 +223,7 @@ def _print_summary(cluster: Cluster, started: Started) -> None:
         if member.joining:
             echo(cluster.joining_message(member))
     click.echo(f"mount it:  tidefs mount {shell_word(cluster.directory)} MOUNTPOINT")
-    if cluster.file.secured:
+    if cluster.file.address:
         click.echo(f"share it:  tidefs access add {shell_word(cluster.directory)} NAME")
     click.echo(f"stop it:   tidefs down {shell_word(cluster.directory)}")
 

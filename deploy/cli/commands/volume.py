@@ -353,7 +353,7 @@ def link(
     """Create the referral NAME in the cluster HOME, which leads to a volume of the cluster MEMBER.
 
     HOME and MEMBER are cluster directories, or metaserver addresses (host:port, comma-separated).
-    On first access to a secured cluster, write TOKEN@host:port.
+    On first access to a remote cluster, write TOKEN@host:port.
 
     Clients of HOME follow the referral without a remount, if they have access to MEMBER. Repeat the
     command to update the addresses of MEMBER in the referral.
@@ -411,7 +411,7 @@ def unlink(home: str, name: str) -> None:
     is_flag=True,
     help="Move the volume despite open files, locks, hoards, unsent changes, mounts of the volume"
     " itself, and accesses that are limited to it; their users get errors. Also move it out of a"
-    " private directory, or into a cluster that is not secured.",
+    " private directory.",
 )
 def migrate(
     home: str,
@@ -426,7 +426,7 @@ def migrate(
     """Move the files and settings of the volume NAME to CLUSTER. Its path in HOME stays the same.
 
     HOME and CLUSTER are cluster directories, or metaserver addresses (host:port, comma-separated).
-    On first access to a secured cluster, write TOKEN@host:port. NAME may be a referral.
+    On first access to a remote cluster, write TOKEN@host:port. NAME may be a referral.
 
     The volume is copied and compared while it is in use. Changes then pause for a last round, which
     ignores --bandwidth. The old copy is retained until you remove it. After any failure, repeat the

@@ -91,7 +91,7 @@ F = TypeVar("F", bound=Callable[..., None])
 URL_HELP = (
     "A URL is tidefs://host:port/path, with several metaservers separated by commas, or"
     " tidefs:///path together with --cluster. The path is literal: it has no %-escapes and no"
-    " patterns. On first access to a secured cluster, write tidefs://TOKEN@host:port/path."
+    " patterns. On first access to a remote cluster, write tidefs://TOKEN@host:port/path."
 )
 _NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 

@@ -19,7 +19,7 @@ upgradeDegraded: false
 existingCluster:
   # The metaservers, each as host:port.
   metaservers: []
-  # For a secured cluster: a Secret with authority.pem, certificate.pem and key.pem of a client
+  # Required with metaservers: a Secret with authority.pem, certificate.pem and key.pem of a client
   # with unlimited access.
   identitySecret: ""
 

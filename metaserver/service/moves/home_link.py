@@ -2,7 +2,7 @@
 
 import trio
 
-from ....fs.access.identity_network import IdentityNetwork
+from ....fs.access.identity_network import IdentityNetwork, without_tls
 from ....fs.access.one_request import with_peer
 from ....fs.errors import Code, TideError
 from ....fs.limits import MOVE_REPORT_TIMEOUT_MS
@@ -17,14 +17,15 @@ async def report_to(ports: Ports, coordinator: Coordinator, request: ReportMove)
     """Ask all metaservers at once, of which only the leader answers. Raises DISCONNECTED."""
     contact = coordinator.contact
     network = ports.network
-    if isinstance(network, IdentityNetwork):
-        network = network.plain
-    if contact.is_secured:
-        if not coordinator.authority:  # any server would be trusted
-            raise TideError(Code.DISCONNECTED, "the authority of the home cluster is missing")
+    if contact.is_secured and not coordinator.authority:  # any server would be trusted
+        raise TideError(Code.DISCONNECTED, "the authority of the home cluster is missing")
+    if contact.is_secured or isinstance(network, IdentityNetwork):
+        # A move that began before its home cluster had an authority cannot verify that cluster.
         anonymous = Credentials("", "", coordinator.authority.decode(errors="replace"))
         network = TlsNetwork(
-            network, anonymous, admits=lambda certificate: certificate.principal.role == METASERVER
+            without_tls(network),
+            anonymous,
+            admits=lambda certificate: certificate.principal.role == METASERVER,
         )
     ports = ports._replace(network=network)
     identity = Identity(contact.cluster, CLIENT, 0)

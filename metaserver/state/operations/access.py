@@ -161,7 +161,7 @@ def check_no_replacement(tables: Tables) -> None:
 
 
 def check_secured(tables: Tables) -> None:
-    """Raise TideError unless the cluster is secured."""
+    """Raise TideError unless the cluster has an authority."""
     if tables.accesses.authority() is None:
         raise TideError(Code.UNAVAILABLE, "this cluster is not secured")
 

@@ -19,7 +19,7 @@ class Accesses:
         self._kv = kv
 
     def authority(self) -> tuple[bytes, bytes] | None:
-        """The authority's certificate and key, in PEM; None: the cluster is unsecured."""
+        """The authority's certificate and key, in PEM; None until a leader has imported them."""
         packed = self._kv.get(keys.AUTHORITY)
         if packed is None:
             return None

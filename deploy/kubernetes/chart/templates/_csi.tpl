@@ -37,7 +37,6 @@ livenessProbe:
 
 {{/* The init container that fills the volume `keyring`; takes `root` and `resources`. */}}
 {{- define "tidefs.driverIdentity" -}}
-{{- if include "tidefs.driverSecret" .root -}}
 initContainers:
   - name: prepare
     {{- include "tidefs.image" .root | nindent 4 }}
@@ -52,14 +51,11 @@ initContainers:
       - {name: keyring, mountPath: /keyring}
       - {name: tmp, mountPath: /tmp}
 {{- end }}
-{{- end }}
 
 {{/* The kubelet starts the pod once the Secret exists. */}}
 {{- define "tidefs.keyringVolumes" -}}
 - {name: keyring, emptyDir: {medium: Memory}}
-{{- with include "tidefs.driverSecret" . }}
-- {name: identity, secret: {secretName: {{ quote . }}}}
-{{- end }}
+- {name: identity, secret: {secretName: {{ include "tidefs.driverSecret" . | quote }}}}
 {{- end }}
 
 {{/* The node driver and the mount service share this directory, and so do successive clients. */}}

@@ -14,7 +14,7 @@
 {{- .Values.storageClass.name | default .Release.Name -}}
 {{- end }}
 
-{{/* The Secret with the driver's identity; empty for an unsecured cluster. */}}
+{{/* The Secret with the driver's identity. */}}
 {{- define "tidefs.driverSecret" -}}
 {{- if include "tidefs.hasServers" . -}}
 {{- include "tidefs.name" . }}-csi-identity
