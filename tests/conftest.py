@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 from tidefs.deploy.local_cluster import processes
+from tidefs.fs.access import local_identity
 from tidefs.fs.process.process import tune_memory
 from tidefs.tests import (
     capabilities,
@@ -135,6 +136,12 @@ def make_cluster(stage):
 def embedded(stage):
     """A LiveCluster that is created by its first mount."""
     return LiveCluster(stage / "tide")
+
+
+@pytest.fixture
+def on_another_machine(monkeypatch):
+    """This process does not see the servers, so it lacks the identity of their directory."""
+    monkeypatch.setattr(local_identity, "_cluster_directories", list)
 
 
 @pytest.fixture

@@ -128,6 +128,14 @@ def call(*arguments, check=True, release=None, wrapper=(), timeout_s=COMMAND_TIM
     return done
 
 
+def issue_identities(secrets: Path, *configs: Path) -> None:
+    """Give identities to the servers of configuration files, as the manual says. The calling user
+    becomes their owner."""
+    said = call("access", "issue", secrets, *configs).stdout
+    for config, line in zip(configs, said.splitlines(), strict=False):
+        config.write_text(f'identity = "{line.split()[-1]}"\n{config.read_text()}')
+
+
 class LiveCluster:
     """A cluster of processes in a directory, which may not exist yet.
 

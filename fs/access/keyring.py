@@ -32,7 +32,7 @@ from ..ports.replace_file import replace_file_blocking
 from ..ports.resolver import not_counted
 from ..tls.certificates import holder_of
 from ..tls.network import NEW_IDENTITY, Credentials, TlsNetwork
-from ..tls.stream import TlsStream
+from ..tls.stream import PlaintextError, TlsStream
 from .identity_files import IdentityFiles
 from .identity_network import IdentityNetwork
 from .local_identity import LocalIdentity, local_identity_for
@@ -220,8 +220,11 @@ class ClientNetwork:
 
     async def _local(self, address: str) -> IdentityFiles:
         """The identity of the local cluster directory to which the server at an address belongs.
-        Raises ACCESS_DENIED if this user has none, and DISCONNECTED if no server answers."""
-        stream = await TlsNetwork(self._inner, Credentials("", "", "")).connect(address)
+        Raises ACCESS_DENIED if this user has none, WRONG_PROTOCOL or DISCONNECTED."""
+        try:
+            stream = await TlsNetwork(self._inner, Credentials("", "", "")).connect(address)
+        except PlaintextError as error:
+            raise TideError(Code.WRONG_PROTOCOL, error.detail) from None
         assert isinstance(stream, TlsStream)
         certificate = stream.certificate()
         stream.close()

@@ -6,11 +6,11 @@ neither on the user's home directory nor on the name by which the client reaches
 """
 
 import os
+import stat
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from .. import local_paths
 from ..errors import TideError
 from ..messages.authority import Renewal
 from ..tls.certificates import examine, is_key_of
@@ -31,27 +31,31 @@ class LocalIdentity(IdentityFiles):
 def local_identities(cluster: str) -> Iterator[LocalIdentity]:
     """The identities for a cluster that this user can read beside running servers. Blocks."""
     for directory in dict.fromkeys(_cluster_directories()):
-        files = LocalIdentity(directory / SOCKETS / IDENTITY, directory / SOCKETS / IDENTITY)
-        paths = (files.directory / name for name in (AUTHORITY, CERTIFICATE, KEY))
-        if all(local_paths.is_file(path, if_unknown=False) for path in paths):
-            with suppress(TideError):
-                if files.read().own().principal.cluster == cluster:
-                    yield files
+        with suppress(TideError, OSError):
+            # No link is followed later: another user could redirect it.
+            real = Path(os.path.realpath(directory / SOCKETS / IDENTITY))
+            modes = [(real / name).lstat().st_mode for name in (AUTHORITY, CERTIFICATE, KEY)]
+            files = LocalIdentity(real, real)
+            if all(map(stat.S_ISREG, modes)) and files.read().own().principal.cluster == cluster:
+                yield files
 
 
 def local_identity_for(server_certificate: bytes) -> LocalIdentity | None:
     """The identity that the holder of a certificate accepts, if this user can read one. Blocks.
 
     Any user can start a process with the command line of a server, and certificates are public. So
-    the server's own authority must have issued the identity, and its key must be present.
+    root takes another user's identity only with its key, and if it has the server's own issuer.
     """
     for files in local_identities(examine(server_certificate, ()).principal.cluster):
         with suppress(TideError, OSError):
             trust_state = files.read()
             issuer = examine(server_certificate, trust_state.authorities).issuer
             key = (files.directory / KEY).read_bytes()
-            is_sibling = bool(issuer) and issuer == trust_state.own().issuer
-            if is_sibling and is_key_of(trust_state.certificate, key):
+            is_own = files.directory.stat().st_uid == os.geteuid()
+            is_sibling = issuer == trust_state.own().issuer and is_key_of(
+                trust_state.certificate, key
+            )
+            if issuer and (is_own or is_sibling):
                 return files
     return None
 
@@ -68,6 +72,6 @@ def _cluster_directories() -> Iterator[Path]:
     for name in sorted(owners, key=lambda name: owners[name] != user):
         if user in (0, owners[name]):
             with suppress(OSError):
-                words = Path(f"/proc/{name}/cmdline").read_bytes().rstrip(b"\0").split(b"\0")
-                if b"tidefs.deploy" in words and words[-2:-1] == [b"--config"]:
-                    yield Path(os.fsdecode(words[-1])).parent.parent
+                words = Path(f"/proc/{name}/cmdline").read_bytes().split(b"\0")
+                if b"tidefs.deploy" in words and b"--config" in words[:-1]:
+                    yield Path(os.fsdecode(words[words.index(b"--config") + 1])).parent.parent

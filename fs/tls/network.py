@@ -128,9 +128,9 @@ class TlsNetwork:
             self._check(secure)
         except PlaintextError as error:
             stream.close()
-            raise TideError(
+            raise PlaintextError(
                 Code.DISCONNECTED,
-                f"{error.detail}: check the address. If the server has release 0.7 or earlier,"
+                f"{error.detail}: check the address. If that is a server of an earlier release,"
                 " upgrade it",
             ) from None
         except BaseException:

@@ -30,6 +30,8 @@ _REMEDY = "check the address, or get a new token by `tidefs access add`"
 
 PLAIN_START = b"TIDE"
 """The first bytes of a connection without TLS (`fs/rpc/frames.py`)."""
+RECORD_TYPES = range(20, 24)
+"""The first byte of a TLS record (RFC 8446, section 5.1)."""
 
 
 class PlaintextError(TideError):
@@ -162,7 +164,7 @@ class TlsStream:
         return True
 
     def _check_start(self, start: bytes) -> None:
-        if start.startswith(PLAIN_START):
+        if start.startswith(PLAIN_START) or not (self._is_server or start[0] in RECORD_TYPES):
             raise PlaintextError(Code.DISCONNECTED, f"{self.remote} does not use TLS")
 
     def _flush(self) -> bool:

@@ -12,7 +12,7 @@ import pytest
 import tidefs
 from tidefs.deploy.local_cluster.cluster import free_ports
 from tidefs.fs.limits import CHUNK_BYTES, MIB
-from tidefs.tests.live_cluster import TIDEFS, call
+from tidefs.tests.live_cluster import TIDEFS, call, issue_identities
 from tidefs.tests.tidy.packages import ROOT
 from tidefs.tests.waiting import wait_until
 
@@ -46,8 +46,9 @@ if __name__ == "__main__":
 
 
 @pytest.fixture
-def address(tmp_path):
+def address(tmp_path, monkeypatch):
     """A metaserver, and a chunkserver on each machine."""
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
     meta, *ports = free_ports(1 + len(MACHINES))
     address = f"127.0.0.1:{meta}"
 
@@ -66,6 +67,7 @@ def address(tmp_path):
     for (ip, host), port in zip(MACHINES.items(), ports, strict=True):
         path = config(port, host, f"{ip}:{port}", metaservers=[f"tcp:{address}"], scrub="0")
         commands.append(["chunkserver", "--config", path])
+    issue_identities(tmp_path / "secrets", *(words[-1] for words in commands))
     with ExitStack() as stack:
         log = stack.enter_context((tmp_path / "log").open("w"))
         servers = []

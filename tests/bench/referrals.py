@@ -16,6 +16,7 @@ import click
 import tidefs
 import trio
 from growth_sessions import open_lease_holder
+from tidefs.fs.access.keyring import client_network
 from tidefs.fs.limits import LEADER_REFRESH_MS, SESSION_KEEPALIVE_MS
 from tidefs.fs.messages.meta import KeepAlive
 from tidefs.fs.messages.raft import GetMember
@@ -73,6 +74,7 @@ async def repeat(peer, request, every_ms):
 async def idle_us(address, leader, sessions):
     """The leader's CPU time per second for the two periodic requests of a session."""
     period_s, ports = SESSION_KEEPALIVE_MS / 1000, real_ports()
+    ports = ports._replace(network=client_network(ports))
     async with trio.open_nursery() as nursery:
         for _ in range(sessions):
             holder = await open_lease_holder(ports, address, nursery)

@@ -1,16 +1,15 @@
-"""The cost of TLS: a secured and an unsecured cluster, each mounted over TCP.
+"""The cost of TLS: a mount over Unix sockets, and one over TCP with TLS.
 
     python tests/bench/tls_cost.py [--rounds 5] [--quick]
 
 Starts two clusters on this machine (one metaserver, one chunkserver), and measures them
-alternately; needs root. The client has its own host name, because it would otherwise use Unix
-sockets. Prints a Markdown table: the median of the rounds for each cluster, and the median ratio of
+alternately; needs root. The second client is enrolled with a token, so it uses only TCP.
+Prints a Markdown table: the median of the rounds for each cluster, and the median ratio of
 their speeds; 0.50 means half as fast with TLS. The client is remounted before the stat and read
 cases, so its cache is cold. The servers' caches are warm.
 """
 
 import argparse
-import json
 import os
 import re
 import statistics
@@ -23,7 +22,6 @@ from typing import NamedTuple
 from tidefs.tests.bench.measuring import MIB, read_mib_per_s
 from tidefs.tests.live_cluster import LiveCluster, temporary_cluster
 
-AS_ANOTHER = ("unshare", "--uts", "sh", "-c", 'hostname laptop && exec "$@"', "sh")
 APPEND_BYTES = 512
 
 
@@ -39,7 +37,7 @@ QUICK = Sizes(file_mib=16, files=200, appends=30)
 
 
 class Laptop:
-    """A mount of one cluster over TCP."""
+    """A mount of one cluster."""
 
     def __init__(self, cluster: LiveCluster, source: str) -> None:
         self._cluster = cluster
@@ -50,9 +48,7 @@ class Laptop:
         self._source = source.rpartition("@")[2]
 
     def _mount(self, source: str) -> None:
-        self._cluster.call(
-            "mount", source, self.point, wrapper=("env", self._identity, *AS_ANOTHER)
-        )
+        self._cluster.call("mount", source, self.point, wrapper=("env", self._identity))
 
     def forget(self) -> None:
         """Remount, to empty the client's caches."""
@@ -68,22 +64,14 @@ def main() -> None:
     options = parser.parse_args()
     sizes, rounds = (QUICK, 1) if options.quick else (Sizes(), options.rounds)
     with temporary_cluster() as plain, temporary_cluster() as closed:
-        closed.call("access", "enable", closed.directory)
         said = closed.call("access", "add", closed.directory, "laptop").stdout
         found = re.search(r"tidefs mount (\S+@\S+)", said)
         assert found, said
-        laptops = [Laptop(plain, _address(plain)), Laptop(closed, found[1])]
+        laptops = [Laptop(plain, str(plain.directory)), Laptop(closed, found[1])]
         speeds = [
             [_measure(laptop, number, sizes) for laptop in laptops] for number in range(rounds)
         ]
     _table(speeds)
-
-
-def _address(cluster: LiveCluster) -> str:
-    """The TCP address of the metaserver of an unsecured cluster."""
-    ready = json.loads((cluster.directory / "meta-1" / "ready").read_text())
-    (address,) = (address for address in ready["addresses"] if address.startswith("tcp:"))
-    return str(address).removeprefix("tcp:")
 
 
 def _measure(laptop: Laptop, number: int, sizes: Sizes) -> dict[str, float]:
@@ -138,7 +126,7 @@ def _append(top: Path, count: int) -> None:
 
 def _table(speeds: list[list[dict[str, float]]]) -> None:
     """Print the table. ``speeds`` has the results without and with TLS for each round."""
-    sys.stdout.write("| case | unit | without TLS | with TLS | ratio |\n|---|---|---:|---:|---:|\n")
+    sys.stdout.write("| case | unit | Unix sockets | TLS | ratio |\n|---|---|---:|---:|---:|\n")
     for name in speeds[0][0]:
         pairs = [(plain[name], closed[name]) for plain, closed in speeds]
         plain, closed = (statistics.median(series) for series in zip(*pairs, strict=True))

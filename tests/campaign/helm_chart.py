@@ -16,12 +16,14 @@ from tidefs.tests.deploy.kubernetes import image
 from tidefs.tests.deploy.kubernetes.control_plane import CHART, IMAGE, control_plane
 from tidefs.tests.deploy.kubernetes.release import SOURCE, release
 
-EXISTING = "existingCluster.metaservers={alpha:7000,beta:7000}"
+EXISTING = (
+    "existingCluster.metaservers={alpha:7000,beta:7000},existingCluster.identitySecret=identity"
+)
 VARIANTS = {
     "default": [],
     "servers": ["csi.enabled=false"],
-    "driver": [EXISTING, "existingCluster.identitySecret=identity"],
-    "unsecured": [EXISTING, "storageClass.create=false"],
+    "driver": [EXISTING],
+    "no-class": [EXISTING, "storageClass.create=false"],
     "paused": ["metaserver.paused=true"],
     "snapshots": ["snapshots.enabled=true"],
     "options": [

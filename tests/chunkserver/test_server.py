@@ -9,10 +9,12 @@ from functools import partial
 
 import pytest
 import trio
+from tidefs.deploy.local_cluster import access
+from tidefs.deploy.local_cluster.cluster_file import Member
 from tidefs.deploy.terminal.exits import Exit
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.chunk import ReadChunk, WriteChunk
-from tidefs.fs.messages.hello import CLIENT
+from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT
 from tidefs.fs.ports import Ports
 from tidefs.fs.ports.disk_real import RealDisk
 from tidefs.fs.ports.network_real import RealNetwork
@@ -32,11 +34,19 @@ class Process:
             "server": 9,
             "host": "here",
             "data": str(directory / "data"),
-            "listen": [f"unix:{directory}/sock", "tcp:127.0.0.1:0"],
+            "listen": [f"unix:{directory}/sock"],
             "metaservers": [f"unix:{directory}/nobody"],
             "ready_file": str(directory / "ready"),
         }
         self.process = None
+
+    def listen_on_tcp(self, address="tcp:127.0.0.1:0"):
+        """Add a TCP address, and the identity that it needs."""
+        access.create_authority(self.directory, "test")
+        access.identify(self.directory, "test", Member(CHUNKSERVER, "own", 9, 0))
+        self.values["identity"] = str(self.directory / "own" / "identity")
+        self.values["access"] = str(self.directory / "access")
+        self.values["listen"].append(address)
 
     def spawn(self, *options):
         config = self.directory / "config.toml"
@@ -89,6 +99,7 @@ async def exchange(chunkserver, request, payload=()):
 
 
 async def test_the_server_reports_its_addresses_and_exits_cleanly(chunkserver):
+    await trio.to_thread.run_sync(chunkserver.listen_on_tcp)
     ready = await chunkserver.start()
     assert ready["pid"] == chunkserver.process.pid
     assert [address.partition(":")[0] for address in ready["addresses"]] == ["unix", "tcp"]
@@ -133,10 +144,11 @@ async def test_a_second_server_on_the_same_directory_is_refused(chunkserver, tmp
 
 
 async def test_a_port_in_use_is_reported(chunkserver, tmp_path):
+    await trio.to_thread.run_sync(chunkserver.listen_on_tcp)
     ready = await chunkserver.start()
     (tmp_path / "second").mkdir()
     second = Process(tmp_path / "second")
-    second.values["listen"] = [ready["addresses"][1]]
+    await trio.to_thread.run_sync(second.listen_on_tcp, ready["addresses"][1])
     code, told = await trio.to_thread.run_sync(second.refuses)
     assert code == Exit.CONFIG
     assert ready["addresses"][1].rpartition(":")[2] in told

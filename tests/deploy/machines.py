@@ -16,8 +16,9 @@ class Machine:
         self.directory.mkdir()
         self.home = self.directory
 
-    def _command(self, words):
-        named = ["unshare", "--uts", "sh", "-c", f'hostname {self.name}; exec "$@"', "sh"]
+    def _command(self, words, sees_servers=True):
+        apart = [] if sees_servers else ["--pid", "--fork", "--mount-proc"]
+        named = ["unshare", "--uts", *apart, "sh", "-c", f'hostname {self.name}; exec "$@"', "sh"]
         return self.net.inside(self.name, *named, *TIDEFS, *map(str, words))
 
     def _environment(self):
@@ -28,9 +29,11 @@ class Machine:
         command = self._command(words)
         return subprocess.Popen(command, env=self._environment(), stdout=output, stderr=output)
 
-    def tidefs(self, *words, check=True):
+    def tidefs(self, *words, check=True, sees_servers=True):
+        """Run a command. All machines share their processes and files, so a command without an
+        identity acts as the owner of any cluster whose servers it sees."""
         done = subprocess.run(
-            self._command(words),
+            self._command(words, sees_servers),
             env=self._environment(),
             capture_output=True,
             text=True,

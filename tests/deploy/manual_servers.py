@@ -2,7 +2,7 @@
 
 import pytest
 from tidefs.deploy.local_cluster.cluster import free_ports
-from tidefs.tests.live_cluster import LiveServer
+from tidefs.tests.live_cluster import LiveServer, issue_identities
 
 CLUSTER = "b9f1c2d3e4a50617"
 
@@ -31,12 +31,14 @@ class Server(LiveServer):
             lines += ["", "[[members]]", f"server = {one.server}", 'host = "here"']
             lines += [f'addresses = ["{one.address}"]']
         self.config.write_text("\n".join(lines) + "\n")
+        issue_identities(self.directory.parent / "secrets", self.config)
         return self.config
 
 
 @pytest.fixture
-def servers(tmp_path):
+def servers(tmp_path, monkeypatch):
     """Five unformatted metaservers."""
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
     ports = free_ports(5)
     made = [Server(tmp_path, 0x1111 * number, port) for number, port in enumerate(ports, 1)]
     yield made

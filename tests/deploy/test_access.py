@@ -37,9 +37,9 @@ def test_a_laptop_is_enrolled_works_and_is_revoked(machines, wait_until):
     server.tidefs("up", cluster, "--metaservers", 3, "--chunkservers", 2, "--replicas", 2)
     server.tidefs("mount", cluster, here)
     (here / "before").write_text("open")
-    refused = server.tidefs("access", "add", cluster, "laptop", check=False)
+    refused = server.tidefs("invite", cluster, "laptop", "--chunkserver", check=False)
     assert refused.returncode == Exit.FAILURE
-    assert "secure it first" in refused.stderr
+    assert "tidefs access enable" in refused.stderr
 
     address = server.net.address("server")
     server.tidefs("access", "enable", cluster, "--address", address)
@@ -48,7 +48,7 @@ def test_a_laptop_is_enrolled_works_and_is_revoked(machines, wait_until):
     source = re.search(r"tidefs mount (\S+) MOUNTPOINT", said)[1]
     token, _, plain = source.partition("@")
 
-    refused = laptop.tidefs("mount", plain, there, check=False)
+    refused = laptop.tidefs("mount", plain, there, check=False, sees_servers=False)
     assert "ask for a token" in refused.stderr
     wrong = ("a" if token[0] != "a" else "b") + token[1:]
     refused = laptop.tidefs("mount", f"{wrong}@{plain}", there, check=False)

@@ -23,7 +23,7 @@ def processes():
 
 @pytest.fixture
 def source(processes, stage, monkeypatch, wait_until):
-    """The address of a secured cluster."""
+    """The address of a cluster with configuration files."""
     monkeypatch.setenv("XDG_CONFIG_HOME", str(stage))
     first, second = (f"tcp:127.0.0.1:{port}" for port in free_ports(2))
     texts = {

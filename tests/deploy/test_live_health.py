@@ -8,7 +8,6 @@ import subprocess
 
 import pytest
 import tidefs
-from tidefs.deploy.local_cluster.access import secure
 from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.deploy.terminal.exits import Exit
 
@@ -122,10 +121,11 @@ def test_a_stopped_chunkserver_with_the_last_replica_is_not_drained(make_cluster
     assert f"start {holder['name']}" in done.stderr
 
 
-def test_access_enable_restarts_the_servers_that_an_interruption_left_open(make_cluster):
+def test_access_enable_restarts_the_servers_that_an_interruption_left_behind(make_cluster):
     cluster = make_cluster()
     before = cluster.pids()
-    secure(cluster.directory, open_cluster(cluster.directory).file, "")
+    opened = open_cluster(cluster.directory)
+    opened.set_address("127.0.0.2", opened.file.members)
     cluster.call("access", "enable", cluster.directory)
     after = cluster.pids()
     assert all(after[name] != pid for name, pid in before.items())

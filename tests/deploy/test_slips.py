@@ -41,9 +41,9 @@ def cluster(tmp_path):
 
 @pytest.fixture
 def foreign(cluster):
-    """The directory of a secured cluster that another user has started."""
+    """The directory of a cluster that another user has started."""
     require("users")
-    access.secure(cluster.directory, cluster.file, "127.0.0.1")
+    access.secure(cluster.directory, cluster.file)
     keep_running(cluster.directory)
     (cluster.directory / "meta-1/config.toml").touch()
     for path in (cluster.directory, *cluster.directory.rglob("*")):

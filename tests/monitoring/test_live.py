@@ -102,8 +102,7 @@ def test_prometheus_scrapes_a_cluster(stage, make_cluster):
     shape = "--metaservers", 3, "--chunkservers", 2, "--replicas", 2
     cluster = configured(stage, *shape, metaserver=ports[0], chunkserver=ports[3])
     cluster.up()
-    call("access", "enable", cluster.directory)  # the endpoints stay without TLS
-    assert cluster_file.read(cluster.directory).secured
+    assert cluster_file.read(cluster.directory).secured  # the endpoints stay without TLS
     call("volume", "create", cluster.directory, "v", "--quota", "1GiB", "--files", 1_000)
     call("quota", "set", cluster.directory, "v", "--user", 0, "--bytes", "1GiB", "--files", 100)
     point = cluster.mount("mnt", "-o", f"metrics={ports[5]},mode=nfs")

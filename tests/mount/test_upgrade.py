@@ -107,13 +107,12 @@ def test_a_copy_from_before_the_upgrade_rolls_it_back(old, new, stage, wait_unti
     check_servers(old, wait_until)
 
 
-def test_an_upgraded_cluster_is_secured_while_it_is_mounted(old, new, stage, wait_until):
+def test_an_upgraded_cluster_is_secured_at_its_first_start(old, new, stage, wait_until):
     laptop = Laptop(stage, "laptop")
     old.up("--metaservers", 3, "--chunkservers", 1)
     old.down()
     new.up()
     rounds = work(here := new.mount(), "here")
-    new.call("access", "enable", new.directory)
     said = new.call("access", "add", new.directory, laptop.name).stdout
     laptop.mount(None, re.search(r"tidefs mount (\S+) MOUNTPOINT", said)[1])
     assert busy.all_is_there(laptop.point, "here", rounds)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from tidefs.tests.capabilities import require
-from tidefs.tests.live_cluster import TIDEFS
+from tidefs.tests.live_cluster import TIDEFS, issue_identities
 from tidefs.tests.namespaces import Net
 
 PORT = 7000
@@ -48,6 +48,7 @@ class Machines:
         path.write_text(
             f'cluster = "workday"\nhost = "home"\ndata = "{directory}/data"\n{config}\n'
         )
+        issue_identities(self.directory / "secrets", path)
         if role == "metaserver":
             subprocess.run([*TIDEFS, role, "--config", path, "--format"], check=True)
         with (directory / "log").open("wb") as log:

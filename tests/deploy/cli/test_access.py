@@ -29,12 +29,14 @@ def run(*words, code=Exit.OK):
 
 @pytest.mark.full
 def test_a_machine_is_enrolled_for_a_limited_time_and_removed(directory):
-    assert "anyone who can reach the ports" in run("list", directory)
-    assert "secure it first" in run("add", directory, "laptop", code=Exit.FAILURE)
+    said = run("add", directory, "colleague")
+    assert "@127.0.0.1:" in said
+    assert "only this machine can reach" in said
+    run("remove", directory, "colleague")
     assert "--address HOST" in run("enable", directory)
     said = run("enable", directory, "--address", "127.0.0.5")
     assert f"tidefs access add {directory} NAME" in said
-    assert "already" in run("enable", directory)
+    assert run("enable", directory) == said
     file = read(directory)
     assert (file.version, file.secured, file.address) == (3, True, "127.0.0.5")
     assert not (directory / "access" / "authority.key").stat().st_mode & 0o077
@@ -61,7 +63,6 @@ def test_a_machine_is_enrolled_for_a_limited_time_and_removed(directory):
     ],
 )
 def test_invalid_arguments_are_refused_with_a_message(directory, words, code, said):
-    run("enable", directory)
     assert said in run("add", directory, *words, code=code)
     assert "no other machine" in run("list", directory)
 

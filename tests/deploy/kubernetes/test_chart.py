@@ -14,6 +14,7 @@ from tidefs.tests.deploy.kubernetes.control_plane import CHART, IMAGE
 from tidefs.tests.tidy.packages import ROOT
 from tidefs.tests.tidy.source import product
 
+IDENTITY = "existingCluster.identitySecret=identity"
 needs_helm = pytest.mark.requires(programs=["helm"])
 VALUES = yaml.safe_load((CHART / "values.yaml").read_text())
 
@@ -77,6 +78,7 @@ def test_lint():
         ("storageClass.parameters.replicas=4", "lower storageClass.parameters.replicas"),
         ("chunkserver.storage.className=tidefs", "their own StorageClass"),
         ("existingCluster.identitySecret=x", "needs existingCluster.metaservers"),
+        ("existingCluster.metaservers={alpha:1}", "the driver needs an identity"),
         ("existingCluster.metaservers={alpha}", "metaservers"),
         ("existingCluster.metaservers={alpha:1},csi.enabled=false", "nothing to install"),
         ("storageClass.parameters.mode=fast", "mode"),
@@ -93,7 +95,11 @@ def test_bad_values_are_refused(values, message):
 @pytest.mark.parametrize("release", ["1st", "my.files"])
 def test_a_release_with_servers_needs_a_name_that_suits_a_service(release):
     assert "start it with a letter, and use no dot" in helm("template", release).stderr
-    only_driver = ["existingCluster.metaservers={alpha:1}", "storageClass.parameters.replicas=4"]
+    only_driver = [
+        "existingCluster.metaservers={alpha:1}",
+        IDENTITY,
+        "storageClass.parameters.replicas=4",
+    ]
     assert helm("template", release, values=only_driver).returncode == 0
 
 
@@ -126,7 +132,7 @@ def test_rendering_is_repeatable_and_privileges_are_confined():
 @needs_helm
 @pytest.mark.full
 def test_the_driver_alone_has_no_servers():
-    objects = render("existingCluster.metaservers={alpha:7000,beta:7000}")
+    objects = render("existingCluster.metaservers={alpha:7000,beta:7000}", IDENTITY)
     assert all("csi" in one["metadata"]["labels"]["app.kubernetes.io/component"] for one in objects)
     assert "alpha:7000,beta:7000" in json.dumps(objects)
 

@@ -441,7 +441,6 @@ def test_a_machine_that_is_limited_to_a_user_clones_their_files(make_cluster, mo
             fs.chmod(path, 0o600)
         for path in ("/home", "/home/own", "/home/own/file", "/home/mixed"):
             fs.chown(path, ANN, ANN)
-    call("access", "enable", servers.directory)
     said = call("access", "add", servers.directory, "laptop", "--user", f"{ANN}:{ANN}").stdout
     monkeypatch.setenv("XDG_CONFIG_HOME", str(stage / "config"))
     with admin.connect(next(word for word in said.split() if "@" in word)) as limited:

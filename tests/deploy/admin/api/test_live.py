@@ -177,6 +177,7 @@ def test_a_stopped_or_frozen_cluster_is_reported_and_the_connection_recovers(mak
         assert cluster.create_volume("b").path == "/b"
 
 
+@pytest.mark.usefixtures("on_another_machine")
 def test_tokens_limited_access_and_revocation(stage, monkeypatch):
     servers = LiveCluster(stage / "cluster")
     servers.up("--metaservers", 1, "--chunkservers", 1, "--replicas", 1, "--address", "127.0.0.1")

@@ -485,8 +485,7 @@ def test_a_copy_grants_no_more_than_its_original(secured, make_cluster, monkeypa
         for name in ("/hr/pay", "/current", "/stable"):
             fs.put(f"{name}/f", b"first")
     plain = Pair(pair.source, make_cluster())
-    plain.run(code=2, says="--allow-unsecured")
-    plain.run("--allow-unsecured", "--volume=pay", code=8, says="below a private directory")
+    plain.run("--volume=pay", code=8, says="below a private directory")
     plain.promote(code=1, says="below a private directory")
 
     pair.run()

@@ -23,5 +23,5 @@ def test_a_contact_has_the_addresses_that_reach_furthest(given, known, name, is_
         for role, addresses in ((METASERVER, known), (CHUNKSERVER, ["tcp:chunks:1"]))
         for at, address in enumerate(addresses)
     ]
-    contact = contact_of(Target(given), Status("id", *[0] * 8, servers, []), is_secured=True)
+    contact = contact_of(Target(given), Status("id", *[0] * 8, servers, []))
     assert (contact.name, bool(reach_limit(contact))) == (name, is_local)

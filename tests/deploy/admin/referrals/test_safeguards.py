@@ -14,7 +14,6 @@ from tidefs.fs.messages.referrals import BeginMove
 from tidefs.tests.deploy import several_clusters
 from tidefs.tests.deploy.admin.mirror.pairs import KilledError, after_changes, command, overwrite
 from tidefs.tests.deploy.admin.referrals.volume_v import (
-    create,
     everything,
     files,
     migrate,
@@ -168,15 +167,6 @@ def test_a_private_directory_in_a_member_cluster_refuses_the_move_home(sites):
         fs.mkdir("/closed", 0o700)
     volume("mount", one, "v", "/closed/v")
     migrate(home, home, code=1, says=f"private directory /closed in {one}")
-
-
-def test_an_open_target_refuses_a_secured_volume(sites, stage):
-    home, target = stage / "secured", sites[1]
-    call("up", home, "--chunkservers=1", "--address=127.0.0.1")
-    create(home)
-    migrate(home, target, code=1, says="whoever reaches its ports")
-    assert not states(target)
-    migrate(home, target, "--force", says="whoever reaches its ports")
 
 
 # --- backups and mirrors
