@@ -322,7 +322,8 @@ class Cluster:
 
     def launch(self, missing: list[Member]) -> list[Spawned]:
         """Start the processes of members that do not run, without waiting for them."""
-        self.identify_commands()
+        if missing or not local_paths.exists(self.identity):
+            self.identify_commands()
         starting: list[Spawned] = []
         for member in missing:
             own_directory = self.member_directory(member)

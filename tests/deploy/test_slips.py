@@ -102,6 +102,6 @@ def test_an_unresolved_name_is_not_taken_for_a_changed_address(cluster, monkeypa
     def getaddrinfo(*_):
         raise socket.gaierror(socket.EAI_AGAIN, "told to fail")
 
-    access.secure(cluster.directory, cluster.file, "alpha.test")
+    cluster.set_address("alpha.test", cluster.file.members)
     monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
     assert "cannot be resolved" in run("up", cluster.directory).output
