@@ -7,14 +7,17 @@ import stat
 import subprocess
 import sys
 from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 import tidefs
 from msgspec.structs import replace
+from tidefs.deploy.admin.recovery import recovering
 from tidefs.deploy.local_cluster import cluster_file
 from tidefs.deploy.local_cluster.cluster import make_directory, open_cluster, open_or_create
-from tidefs.deploy.terminal.exits import Exit
+from tidefs.deploy.terminal.exits import Exit, Failure
 from tidefs.fs.access import local_identity
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.tests.api.urls import address_of
 from tidefs.tests.deploy.private_machine import Machine
 from tidefs.tests.live_cluster import TIDEFS, LiveCluster, call
@@ -160,6 +163,17 @@ def test_a_server_without_an_identity_refuses_tcp(role, keys, tmp_path):
     )
     done = call(role, "--config", config, check=False, timeout_s=30)
     assert (done.returncode, "`tidefs access issue" in done.stderr) == (Exit.CONFIG, True)
+
+
+def test_a_restore_needs_an_address_only_if_the_cluster_had_one(tmp_path):
+    def cluster_for(host):
+        members = [ServerAddress(1, "alpha", ["unix:/socket", f"tcp:{host}:7000"])]
+        backup = SimpleNamespace(header=SimpleNamespace(cluster="c", members=members))
+        return recovering._new_cluster(backup, tmp_path, "")
+
+    assert cluster_for("127.0.0.1").file.address == ""
+    with pytest.raises(Failure, match="give --address"):
+        cluster_for("10.0.0.1")
 
 
 def test_chunkservers_of_an_earlier_release_get_no_authority_of_their_own(created):

@@ -238,7 +238,7 @@ def test_a_replica_that_missed_the_lost_writes_is_replaced(make_cluster, stage):
 
 
 @pytest.mark.mount
-def test_a_secured_cluster_is_restored_twice_on_new_machines(stage):
+def test_a_cluster_is_restored_twice_on_new_machines(stage):
     first, file, data = stage / "first", stage / "backup", os.urandom(CHUNKED)
     call("up", first, "--chunkservers", 1, "--address", "127.0.0.1")
     (point := stage / "mnt").mkdir()
@@ -252,7 +252,6 @@ def test_a_secured_cluster_is_restored_twice_on_new_machines(stage):
     shutil.rmtree(first / "meta-1")
 
     one, two = stage / "one", stage / "two"
-    refused(Exit.USAGE, "give --address", "backup", "restore", file, one, "--yes")
     said = call("backup", "restore", file, one, "--address", "127.0.0.1", "--yes").stdout
     call("cluster", "rejoin", first, re.search(r"rejoin DIR (\S+)", said)[1])
     wait_until(lambda: says("all fully replicated", "status", one))

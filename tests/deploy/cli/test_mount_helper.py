@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import sys
 import sysconfig
 from pathlib import Path
@@ -11,6 +12,7 @@ from tidefs.deploy.cli.commands.fstab_options import own_options
 from tidefs.deploy.cli.commands.install_helpers import LINKS
 from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.deploy.private_machine import USER, Machine
+from tidefs.tests.live_cluster import TIDEFS
 
 as_root = pytest.mark.requires("root")
 
@@ -99,12 +101,18 @@ def test_mount_by_addresses(kind, cluster):
 def test_the_user_option_of_fstab_lets_a_user_mount(cluster):
     machine, point = cluster.machine, cluster.point
     machine.fstab(f"{cluster.address} {point} tidefs defaults,user,noauto 0 0")
-    machine.user("mount", point)
+    assert "tidefs access add" in machine.user("mount", point, check=False).stderr
+    said = machine.tidefs("access", "add", cluster.directory, "user", by=machine.root).stdout
+    config = f"XDG_CONFIG_HOME={machine.directory}/config"
+    machine.user(
+        "env", config, *TIDEFS, "ls", f"tidefs://{re.search(r'[a-z2-7]{40}@[0-9.:]+', said)[0]}/"
+    )
+    machine.user("env", config, "mount", point)
     line = cluster.line()
     assert "nosuid,nodev,noexec" in line
     assert f"user_id={USER.pw_uid}" in line
     machine.root("umount", point)
-    machine.user("mount", point)
+    machine.user("env", config, "mount", point)
     machine.user("umount", point)
     assert not cluster.line()
 

@@ -3,6 +3,7 @@
 import errno
 import fcntl
 import os
+import re
 import signal
 import subprocess
 from contextlib import ExitStack
@@ -49,10 +50,12 @@ class Node:
 
 
 @pytest.fixture
-def node(live, stage):
+def node(live, stage, monkeypatch):
     require("root")
-    (server,) = [one for one in live.status()["servers"] if one["role"] == "metaserver"]
-    source = next(one for one in server["addresses"] if one.startswith("tcp:"))
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(stage / "keyring"))
+    said = live.call("access", "add", live.directory, "driver").stdout
+    token, source = re.search(r"(\w+)@(\S+)", said).groups()
+    tidefs.connect(source, token=token).close()
     pods = stage / "pods"
     pods.mkdir()
     subprocess.run(["mount", "--bind", "--make-shared", pods, pods], check=True)
