@@ -161,8 +161,10 @@ class Cluster:
 
     def restore_identity(self) -> None:
         """Recreate the identity beside the sockets if it was deleted, for example with the runtime
-        directory, so that commands can reach other machines without a server start."""
-        if self.file.secured and not local_paths.exists(self.identity) and self.has_remote():
+        directory, so that commands can use TCP without a server start."""
+        if not self.file.secured or local_paths.exists(self.identity):
+            return
+        if self.has_remote() or (self.running() and other_owner(self.directory) is None):
             self.identify_commands()
 
     def identify_commands(self) -> None:

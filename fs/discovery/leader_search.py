@@ -47,7 +47,7 @@ from ..round_trip import HANDSHAKE_ROUND_TRIPS, RoundTrip
 from ..rpc.backoff import Backoff
 from ..rpc.handshake import Identity
 from ..rpc.peer import Handler, Incoming, Peer, connect
-from .members import LEADER, UNIX, MemberContact, Members, Readdress
+from .members import LEADER, UNIX, UNIX_HEAD_START_MS, MemberContact, Members, Readdress
 from .members_file import MembersFile
 
 log = logging.getLogger(__name__)
@@ -401,9 +401,6 @@ class Watch:
 
 T = TypeVar("T")
 
-UNIX_HEAD_START_MS = 20
-"""How long the search waits before it tries TCP, when Unix sockets are configured."""
-
 QUIET_MS = 1_000
 """Errors are logged only once a search takes longer than this, because elections are normal."""
 
@@ -516,6 +513,16 @@ class _Round:
                 self._queried.add(contact.key)
                 self._tasks.start_soon(self._query, contact.key)
 
+    async def _query_sockets(self) -> None:
+        """Query the Unix sockets whose member is unknown. A connection to them needs no TLS."""
+        with trio.move_on_after(UNIX_HEAD_START_MS / 1000):
+            for contact in self._members.contacts():
+                if not contact.server and contact.addresses[0].startswith(UNIX):
+                    answer = await self._links.query_status(contact, MEMBER_ANSWER_TIMEOUT_MS)
+                    if answer is not None:
+                        self._on_answer(answer)
+        self._query_all()
+
     async def _query(self, key: int | str) -> None:
         pace = Backoff(
             self._randomness,
@@ -523,9 +530,11 @@ class _Round:
             max_ms=SEARCH_MAX_MS,
             steady=SEARCH_QUERIES_BEFORE_BACKOFF,
         )
-        if isinstance(key, str) and not key.startswith(UNIX) and self._members.any_unix:
-            await trio.sleep(UNIX_HEAD_START_MS / 1000)  # both may be addresses of the same member
-        while (contact := self._members.contact(key)) is not None:
+        while True:
+            if isinstance(key, str) and not key.startswith(UNIX) and self._members.any_unix:
+                await self._query_sockets()  # this may be another address of the same member
+            if (contact := self._members.contact(key)) is None:
+                return
             # The candidate leader is not polled again, because its ``Watch`` checks it.
             if self._leader is None or self._members.server_of(contact) != self._leader.server:
                 answer = await self._links.query_status(contact, MEMBER_ANSWER_TIMEOUT_MS)

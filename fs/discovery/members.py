@@ -11,6 +11,8 @@ from ..messages.locations import ServerAddress
 from ..messages.raft import Configuration, MemberStatus
 
 UNIX = "unix:"
+UNIX_HEAD_START_MS = 500
+"""The longest time for which a silent Unix socket delays the query of a TCP address."""
 Readdress = Callable[[], Awaitable[Sequence[str]]]
 """Rereads the configured addresses, which may have changed since startup. The result is empty if
 they cannot be read at the moment."""

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import trio
 
-from ....fs.discovery.members import UNIX
+from ....fs.discovery.members import UNIX, UNIX_HEAD_START_MS
 from ....fs.errors import Code, TideError
 from ....fs.ids import ServerId, server_name
 from ....fs.limits import MIB
@@ -27,6 +27,7 @@ REMOVED = "removed"
 NOT_IN_GROUP = frozenset({JOINING, REMOVED})
 """The roles of members that belong to no group."""
 VIEW_INTERVAL_MS = 300
+LOCAL_POLL_S = 0.002
 VIEW_TIMEOUT_MS = 2_000
 POLL_MS = 50
 STATUS_TIMEOUT_MS = 5_000
@@ -216,8 +217,16 @@ class GroupObserver:
         while todo:
             answers: list[MemberView] = []
             async with trio.open_nursery() as nursery:
-                for member in todo:
+                # A local leader ends the search, and its socket needs no TLS.
+                local = [member for member in todo if self._leader_only and _is_local(member)]
+                for member in local:
                     nursery.start_soon(self._query, member, answers, nursery.cancel_scope)
+                with trio.move_on_after(UNIX_HEAD_START_MS / 1000):
+                    while len(answers) < len(local):  # noqa: ASYNC110
+                        await trio.sleep(LOCAL_POLL_S)
+                for member in todo:
+                    if member not in local:
+                        nursery.start_soon(self._query, member, answers, nursery.cancel_scope)
             for member in answers:
                 if member.server == 0:
                     nameless.append(member)
@@ -340,6 +349,10 @@ def full_disk(name: str, status: MemberStatus) -> list[str]:
         return []
     missing_mib = -(status.spare_bytes // MIB)
     return [f"the disk with the metadata of {name} is full: free {missing_mib} MiB on it"]
+
+
+def _is_local(member: MemberView) -> bool:
+    return any(address.startswith(UNIX) for address in member.addresses[:1])
 
 
 def _addresses_in(found: Iterable[MemberView]) -> dict[int, list[str]]:
