@@ -521,7 +521,6 @@ class _Round:
                     answer = await self._links.query_status(contact, MEMBER_ANSWER_TIMEOUT_MS)
                     if answer is not None:
                         self._on_answer(answer)
-        self._query_all()
 
     async def _query(self, key: int | str) -> None:
         pace = Backoff(
@@ -534,7 +533,7 @@ class _Round:
             if isinstance(key, str) and not key.startswith(UNIX) and self._members.any_unix:
                 await self._query_sockets()  # this may be another address of the same member
             if (contact := self._members.contact(key)) is None:
-                return
+                break
             # The candidate leader is not polled again, because its ``Watch`` checks it.
             if self._leader is None or self._members.server_of(contact) != self._leader.server:
                 answer = await self._links.query_status(contact, MEMBER_ANSWER_TIMEOUT_MS)

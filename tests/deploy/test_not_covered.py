@@ -121,7 +121,11 @@ def test_status_and_fsck_list_the_referrals(home, member):
     [
         ({}, "REFERRAL_DANGLING", Exit.FAILURE),
         ({"cluster": "other"}, "MEMBER_CLUSTER_WRONG", Exit.FAILURE),
-        ({"is_secured": True, "directory": ""}, "MEMBER_CLUSTER_NO_ACCESS", Exit.PARTIAL),
+        (
+            {"cluster": "other", "addresses": ["tcp:other.invalid:1"], "directory": ""},
+            "MEMBER_CLUSTER_NO_ACCESS",
+            Exit.PARTIAL,
+        ),
     ],
 )
 def test_a_broken_referral_is_reported(home, changes, alert, code):
