@@ -155,7 +155,7 @@ ASKING_COMMANDS = {
     "clients evict": Asking(),
     "mirror run": Asking(
         ("--keep",),
-        "--every --volume --exclude --allow-unsecured --bandwidth --overwrite",
+        "--every --volume --exclude --bandwidth --overwrite",
         "deploy/admin/mirror/test_commands.py::test_a_lower_keep_asks_before_it_deletes_snapshots",
     ),
     "cluster remove": Asking(
