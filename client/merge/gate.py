@@ -86,7 +86,7 @@ class _Audience(NamedTuple):
         return barrier is UNKNOWN or protection.exceeds(barrier)
 
 
-class Gate(NamedTuple):
+class PrivacyGate(NamedTuple):
     """Each method returns None if a request may apply as it is. An inode that only its owner can
     read always passes, so a caller can restrict a new inode instead of refusing it.
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from ...fs import acl
 from ...fs.attributes import Attributes, Kind
 from ...fs.messages.meta import Change, Create, MakeDirectory, SetAttributes
-from ..merge.gate import Gate
+from ..merge.gate import PrivacyGate
 from ..salvage.changes import Outcome
 from .decisions import CHANGED, Decision, DecisionFacts, Send, UnknownFactError, conflict, notice
 from .log import Record
@@ -45,9 +45,9 @@ class Exposure:
     def _servers(self, record: Record, facts: DecisionFacts) -> Servers:
         return Servers(self.seen(record), self._versions, self._differs, facts)
 
-    def _gate(self, record: Record, facts: DecisionFacts) -> Gate:
+    def _gate(self, record: Record, facts: DecisionFacts) -> PrivacyGate:
         servers = self._servers(record, facts)
-        return Gate(servers, servers.seen, lambda inode: self._unseen(record, inode))
+        return PrivacyGate(servers, servers.seen, lambda inode: self._unseen(record, inode))
 
     def _unseen(self, record: Record, inode: int) -> str:
         versions = self._versions

@@ -4,6 +4,8 @@ A file of mode 644 in a directory of mode 700 is private. A change of such a fil
 directory, nor those between, so the author's view is rebuilt from the caches.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Container, Iterable, Mapping, Set
 from itertools import pairwise
 from typing import NamedTuple
@@ -47,7 +49,7 @@ class Seen(NamedTuple):
         known = self.inodes[inode]
         return len(self.directories(inode)) == (1 if known.kind is Kind.DIRECTORY else known.links)
 
-    def renumbered(self, numbers: Mapping[int, int]) -> "Seen":
+    def renumbered(self, numbers: Mapping[int, int]) -> Seen:
         new = numbers.get
         return Seen(
             {new(at, at): replace(one, inode=new(at, at)) for at, one in self.inodes.items()},

@@ -8,7 +8,7 @@ from tidefs.client.coda.planner import content_rules, views
 from tidefs.client.coda.planner.draft import Draft
 from tidefs.client.coda.planner.name_rules import NameRules
 from tidefs.client.coda.reintegration.channel import Channel
-from tidefs.client.merge.gate import Gate
+from tidefs.client.merge.gate import PrivacyGate
 from tidefs.client.merge.permissions import Permissions
 from tidefs.metaserver.state.operations import reintegrate
 from tidefs.tests.planner_check.check import (
@@ -109,7 +109,7 @@ async def test_each_kind_of_request_needs_the_gate(
 ):
     case = private_case(local, remote, is_stepwise=True)
     await run(case)
-    monkeypatch.setattr(Gate, method, lambda *_, **__: None)
+    monkeypatch.setattr(PrivacyGate, method, lambda *_, **__: None)
     with pytest.raises(AssertionError, match=r"access widens|old data gets readers"):
         await run(case)
 

@@ -3,7 +3,7 @@
 from random import Random
 
 import pytest
-from tidefs.client.merge.gate import Gate
+from tidefs.client.merge.gate import PrivacyGate
 from tidefs.client.modlog import replayed_appends
 from tidefs.client.modlog.decisions import DecisionFacts, Drop
 from tidefs.client.modlog.dependencies import Dependencies
@@ -113,7 +113,7 @@ def returns(value):
     return lambda _original: lambda *_: value
 
 
-WITHOUT_GATE_FOR_DATA = Gate, "data", lambda _: lambda *_, **__: None
+WITHOUT_GATE_FOR_DATA = PrivacyGate, "data", lambda _: lambda *_, **__: None
 DEFECTS = {
     "one lost lock drops unrelated changes": (
         [(Rule, "dropped", loses_the_rest)],
@@ -184,12 +184,12 @@ DEFECTS = {
         "access widens",
     ),
     "a move bypasses the gate": (
-        [(Gate, "name", returns(None))],
+        [(PrivacyGate, "name", returns(None))],
         case_of("mv d/c a", "write d/c"),
         "access widens",
     ),
     "a chmod bypasses the gate": (
-        [(Gate, "permissions", returns(None))],
+        [(PrivacyGate, "permissions", returns(None))],
         case_of("chmod d 755", "write d/c"),
         "access widens",
     ),

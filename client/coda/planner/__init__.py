@@ -6,6 +6,6 @@ they have done, and a conflict otherwise. No merge may let somebody read what it
 permissions have denied them. The planner does no I/O: it notes each missing fact as a question, and
 a plan is valid only if no question is open.
 
-Begin with `plan.py`, then read `draft.py`, the working copy, and `name_rules.py`, the rules for
+Begin with `plan.py`, then read `working_copy.py`, `draft.py`, and `name_rules.py`, the rules for
 directory entries. `docs/spec/offline.md` has the outcomes.
 """

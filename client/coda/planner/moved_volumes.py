@@ -18,10 +18,11 @@ from ..disconnected.wording import in_full
 from ..tree.records import EntryKey, directories_of, entries_of
 from ..tree.tree import path_of
 from .attribute_rules import is_directory_time
-from .draft import Draft, Listed
+from .draft import Draft
 from .facts import Ask
 from .placement import entry_of
 from .units import Item
+from .working_copy import Listed
 
 
 def is_in_moved_volume(draft: Draft, item: Item) -> bool:

@@ -28,9 +28,10 @@ from ...merge.permissions import Permissions, may_still_write
 from ..disconnected.conflicts import Kind as ConflictKind
 from ..tree.records import EntryKey
 from ..tree.tree import path_of
-from .draft import FIRST_VERSION, Draft, ExposureError
+from .draft import Draft, ExposureError
 from .placement import CHANGED_TOO, REMOVED, TAKEN, Placement, entry_of, report
 from .units import Item
+from .working_copy import FIRST_VERSION
 
 
 class Fate(Enum):

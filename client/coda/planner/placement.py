@@ -23,8 +23,9 @@ from ..disconnected.conflicts import Conflict, RemoteEntry
 from ..disconnected.conflicts import Kind as ConflictKind
 from ..tree.records import EntryKey
 from ..tree.tree import DEPTH_MAX, NO_VERSION, Tree, path_of
-from .draft import Draft, Listed
+from .draft import Draft
 from .facts import Ask
+from .working_copy import Listed
 
 CHANGED_TOO = "another client changed it as well"
 REMOVED = "another client removed it: the local version is kept"

@@ -1,8 +1,8 @@
 """The planner: a pure function from the base, local and remote states to a transaction.
 
 The bases and the local state are the offline log and the local tree; the remote state is ``Facts``.
-Each logged change is replayed on a working copy of the remote state (`draft.py`). It becomes the
-same request if it commutes with what other clients have done, and a conflict otherwise.
+Each logged change is replayed on a working copy of the remote state (`working_copy.py`). It becomes
+the same request if it commutes with what other clients have done, and a conflict otherwise.
 """
 
 from collections.abc import Callable, Container, Sequence
@@ -18,13 +18,14 @@ from ..tree.records import EntryKey, entries_of
 from .attribute_rules import change_attributes
 from .cache_rules import RewrittenCache, give_way
 from .content_rules import ContentRules
-from .draft import Contents, Draft, PlannedEffects, PlannedOutcome, Step
+from .draft import Draft
 from .facts import Facts
 from .moved_volumes import is_in_moved_volume
 from .name_rules import NameRules
 from .placement import Placement
 from .refusals import Refusals
 from .units import Item, LocalState, Unit
+from .working_copy import Contents, PlannedEffects, PlannedOutcome, Step
 
 
 @dataclass

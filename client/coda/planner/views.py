@@ -5,22 +5,19 @@ remote number. If the guards of a subtree do not fit into a transaction, leases 
 (`reintegration/watch.py`), or the subtree gets no more readers.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import NamedTuple
 
 from ....fs.attributes import Attributes, Kind
 from ....fs.ids import ROOT
-from ....fs.messages.meta import SetAttributes
 from ....fs.replicated_limits import GUARDS_MAX
-from ...merge.gate import UNKNOWN, Gate
-from ...merge.permissions import OWNER_ONLY, Permissions
+from ...merge.gate import UNKNOWN, PrivacyGate
+from ...merge.permissions import Permissions
 from ..tree.records import EntryKey
 from ..tree.tree import path_of
 from .facts import Ask
-
-if TYPE_CHECKING:
-    from .draft import Draft
+from .working_copy import WorkingCopy
 
 GUARDED_MAX = 1_000
 """The guards of one subtree. An exchange has two subtrees, besides its other guards."""
@@ -32,31 +29,33 @@ UNVERIFIED = (
 )
 
 
-def gate_of(draft: Draft) -> Gate:
+Conceal = Callable[[int, Attributes], None]
+"""Called for each inode that the log removes from a subtree which gets more readers."""
+
+
+def gate_of(draft: WorkingCopy, conceal: Conceal) -> PrivacyGate:
     """The gate for all steps of a plan."""
     ends = _Expected(draft), _Last(draft)
-    return Gate(_Servers(draft), _Present(draft), lambda top: _prepare(draft, top), ends)
+    return PrivacyGate(_Servers(draft), _Present(draft), partial(_prepare, draft, conceal), ends)
 
 
-class _Last:
+class _Last(NamedTuple):
     """The local tree after all changes."""
 
-    def __init__(self, draft: Draft) -> None:
-        self.draft = draft
+    draft: WorkingCopy
 
     def permissions(self, inode: int) -> Permissions:
         return self.draft.last_permissions(inode)
 
     def directories(self, inode: int) -> list[int] | None:
         tree = self.draft.tree
-        return self._cached(tree.names_of(inode) or [tree.entry(inode)])
-
-    def _cached(self, entries: list[EntryKey] | list[EntryKey | None]) -> list[int]:
-        return [entry[0] for entry in entries if entry and self.draft.tree.inode(entry[0])]
+        return _cached(self.draft, tree.names_of(inode) or [tree.entry(inode)])
 
 
-class _Present(_Last):
+class _Present(NamedTuple):
     """The local tree before the remaining changes."""
+
+    draft: WorkingCopy
 
     def permissions(self, inode: int) -> Permissions:
         draft = self.draft
@@ -69,11 +68,13 @@ class _Present(_Last):
 
     def directories(self, inode: int) -> list[int] | None:
         ours = self.draft.ours
-        return self._cached(ours.entries(inode) or [ours.entry(inode)])
+        return _cached(self.draft, ours.entries(inode) or [ours.entry(inode)])
 
 
-class _Servers(_Present):
+class _Servers(NamedTuple):
     """The remote tree after the steps so far. An inode that it lacks is copied when needed."""
+
+    draft: WorkingCopy
 
     def _now(self, inode: int) -> Attributes | None:
         now = self.draft.remote(inode) if inode > 0 else self.draft.attributes(-inode)
@@ -87,16 +88,16 @@ class _Servers(_Present):
         if inode < 0:
             return UNKNOWN
         if self.draft.local.is_kind(inode, Kind.FILE):
-            return super().permissions(inode)
+            return _Present(self.draft).permissions(inode)
         return self.draft.last_permissions(inode)
 
     def directories(self, inode: int) -> list[int] | None:
         draft = self.draft
-        local = super().directories(inode) if inode > 0 else None
+        local = _Present(self.draft).directories(inode) if inode > 0 else None
         if (now := self._now(inode)) is None or now.inode == ROOT or local == []:
             return local if now is None else []
         count = 1 if now.kind is Kind.DIRECTORY else now.links
-        if local and len(shared := self._shared(inode)) >= count:
+        if local and len(shared := self.shared(inode)) >= count:
             return [entry[0] for entry in shared]
         found = [entry[0] for entry, one in draft.progress.entries.items() if one == now.inode]
         if len(found) < count:
@@ -107,7 +108,7 @@ class _Servers(_Present):
             found += listed
         return [self._key(number) for number in found]
 
-    def _shared(self, inode: int) -> list[EntryKey]:
+    def shared(self, inode: int) -> list[EntryKey]:
         return [entry for entry in self.draft.ours.entries(inode) if self.draft.is_at(inode, entry)]
 
     def _key(self, number: int) -> int:
@@ -117,29 +118,35 @@ class _Servers(_Present):
         return inode if draft.number(inode) == number and draft.tree.inode(inode) else -number
 
 
-class _Expected(_Servers):
+class _Expected(NamedTuple):
     """The remote tree after all changes, unless further ones conflict."""
 
+    draft: WorkingCopy
+
     def permissions(self, inode: int) -> Permissions:
-        theirs = super().permissions(inode)
-        is_ours = inode > 0 and theirs == _Present.permissions(self, inode)
+        theirs = _Servers(self.draft).permissions(inode)
+        is_ours = inode > 0 and theirs == _Present(self.draft).permissions(inode)
         return self.draft.last_permissions(inode) if is_ours else theirs
 
     def directories(self, inode: int) -> list[int] | None:
         draft = self.draft
-        theirs = super().directories(inode)
+        theirs = _Servers(self.draft).directories(inode)
         if inode < 0 or theirs is None or not draft.ours.pending(inode):
             return theirs
-        last = _Last.directories(self, inode) or []
+        last = _Last(draft).directories(inode) or []
         if draft.remote(inode) is None:
             return last
-        if last == _Present.directories(self, inode):
+        if last == _Present(draft).directories(inode):
             return theirs
-        left = {entry[0] for entry in self._shared(inode)}
+        left = {entry[0] for entry in _Servers(draft).shared(inode)}
         return [*last, *(directory for directory in theirs if directory not in left)]
 
 
-def _has_conflict(draft: Draft, inode: int) -> bool:
+def _cached(draft: WorkingCopy, entries: Sequence[EntryKey | None]) -> list[int]:
+    return [entry[0] for entry in entries if entry and draft.tree.inode(entry[0])]
+
+
+def _has_conflict(draft: WorkingCopy, inode: int) -> bool:
     entries = draft.ours.entries(inode)
     paths = {draft.tree.path(inode), *(path_of(draft.tree, entry) for entry in entries)}
     planned = (
@@ -150,7 +157,7 @@ def _has_conflict(draft: Draft, inode: int) -> bool:
     )
 
 
-def _prepare(draft: Draft, top: int) -> str:
+def _prepare(draft: WorkingCopy, conceal: Conceal, top: int) -> str:
     """Fence a subtree that is to get more readers, or return why it must not get them."""
     inodes = _subtree(draft, top)
     remote = {inode: now for inode in inodes if (now := draft.remote(inode))}
@@ -171,25 +178,11 @@ def _prepare(draft: Draft, top: int) -> str:
             draft.guards.add(now, contents=True)
     for inode, now in remote.items():
         if not draft.local.is_linked(inode):
-            _conceal_superseded(draft, inode, now)
+            conceal(inode, now)
     return ""
 
 
-def _conceal_superseded(draft: Draft, inode: int, now: Attributes) -> None:
-    """The log omits the writes and the permission changes of an inode that it removes, so the
-    servers can have a state that the new readers never saw. That state becomes private."""
-    base = draft.base(inode).attributes
-    theirs = draft.permissions(now)
-    is_file = now.kind is Kind.FILE
-    if not theirs.readers or (is_file and now.links > base.links):  # it stays, under another's name
-        return
-    is_written = is_file and draft.last(inode)[0].data_version != base.data_version
-    if is_written or theirs.exceeds(draft.last_permissions(inode)):
-        draft.set_attributes(SetAttributes(inode, mode=now.mode & OWNER_ONLY))
-        draft.finish()  # after a restart, this must not look like another client's change
-
-
-def _subtree(draft: Draft, top: int) -> list[int]:
+def _subtree(draft: WorkingCopy, top: int) -> list[int]:
     """An inode and the cached inodes below it, including those that the log takes out of it."""
     inodes = [top]
     found = {top}

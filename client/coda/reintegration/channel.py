@@ -39,8 +39,8 @@ from ...wholefile.store import Containers
 from ..disconnected.conflicts import Conflict, RemoteEntry
 from ..disconnected.local import Local
 from ..disconnected.servers import DisconnectableServers
-from ..planner.draft import Effects, Listed, Step
 from ..planner.plan import Plan
+from ..planner.working_copy import Effects, Listed, Step
 from ..resolution.digests import with_versions
 from ..tree.records import (
     FIRST_LOCAL_INODE,

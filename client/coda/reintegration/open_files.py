@@ -16,8 +16,8 @@ from ...wholefile.store import Containers
 from ..disconnected.file_sets import FileSet
 from ..disconnected.local import Local
 from ..disconnected.servers import DisconnectableServers
-from ..planner.draft import is_unchanged
 from ..planner.units import LocalState
+from ..planner.working_copy import is_unchanged
 from .queries import Queries
 from .sender import Sender
 from .upload import Uploads

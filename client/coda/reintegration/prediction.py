@@ -8,10 +8,10 @@ from ....fs.messages.meta import (
 )
 from ..disconnected.local import Local
 from ..disconnected.wording import Planned, described
-from ..planner.draft import PlannedEffects
 from ..planner.facts import Facts
 from ..planner.plan import Plan, Setting, plan
 from ..planner.units import LocalState, units_of
+from ..planner.working_copy import PlannedEffects
 from ..tree.records import FIRST_LOCAL_INODE, LoggedChange, inodes_of, request_of, subject_of
 from ..tree.tree import path_of
 from .survey import Survey

@@ -11,8 +11,8 @@ from ....fs.attributes import Attributes, Kind
 from ..disconnected.control_directories import Place, Role
 from ..disconnected.inode_numbers import InodeNumbers
 from ..planner.cache_rules import RewrittenCache
-from ..planner.draft import Contents, is_unchanged
 from ..planner.units import Item, LocalState
+from ..planner.working_copy import Contents, is_unchanged
 from ..tree.records import EntryKey, entries_of
 from .queries import Listings
 

@@ -30,9 +30,9 @@ from ..disconnected.conflicts import Kind as ConflictKind
 from ..disconnected.control_directories import Role
 from ..disconnected.local import Local
 from ..disconnected.servers import DisconnectableServers
-from ..planner.draft import FIRST_VERSION, is_unchanged
 from ..planner.placement import REMOVED, creation_of
 from ..planner.units import Item
+from ..planner.working_copy import FIRST_VERSION, is_unchanged
 from ..resolution.digests import of_repository
 from ..tree.records import FIRST_LOCAL_INODE, Base, EntryKey, entries_of, with_request
 from ..tree.tree import path_of

@@ -36,10 +36,10 @@ from ...wholefile.container import Container
 from ..disconnected.connection import LARGE_BYTES
 from ..disconnected.file_sets import FileSet
 from ..disconnected.local import Local
-from ..planner.draft import PlannedEffects, Step
 from ..planner.facts import Facts
 from ..planner.plan import Plan, Setting, plan, plan_open_set
 from ..planner.units import LocalState, Unit, units_of
+from ..planner.working_copy import PlannedEffects, Step
 from ..tree.records import LoggedChange, inodes_of
 from ..tree.tree import DEPTH_MAX
 from .background import Background, DeferredError

@@ -23,8 +23,8 @@ from ...wholefile.container import Container, exactly
 from ...wholefile.delta.matching import find_version, starts_alike
 from ...wholefile.frozen import Frozen
 from ...wholefile.store import Containers
-from ..planner.draft import Step
 from ..planner.plan import Plan
+from ..planner.working_copy import Step
 from .background import Background, DeferredError, Job
 from .queries import UNREACHABLE
 from .resuming import ResumingTransfers, ResumingUploader

@@ -67,7 +67,7 @@ BUGS = {
         "trash",
     ),
     "an offline write ignores its base version": Bug(
-        "client/coda/planner/draft.py",
+        "client/coda/planner/working_copy.py",
         "if now is not None and was_only_invalidated(base.attributes, now):",
         "if now is not None and now.kind is Kind.FILE:",
         "mixed",

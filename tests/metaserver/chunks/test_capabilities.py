@@ -111,7 +111,7 @@ async def test_chunkserver_that_does_not_accept_keys_must_register_again(make, a
     assert servers.closed
 
 
-async def test_unsecured_cluster_has_no_capabilities(make, autojump_clock):
+async def test_a_cluster_without_an_authority_has_no_capabilities(make, autojump_clock):
     state = State()
     state.secured = False
     capabilities, servers, _ = make(state)
