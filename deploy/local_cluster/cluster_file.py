@@ -77,7 +77,7 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def with_version(self) -> "ClusterFile":
         """Return a copy with the oldest format version that can represent it."""
-        version = 3 if self.secured else 2
+        version = 3 if self.secured or self.address else 2
         if self.elsewhere or any(member.labels for member in self.members):
             version = 4
         return msgspec.structs.replace(self, version=version)
@@ -205,7 +205,7 @@ def new_server_id() -> int:
 def write(directory: Path, cluster: ClusterFile) -> None:
     """Write the file durably. A crash leaves the old file or the new one."""
     values: dict[str, Any] = msgspec.to_builtins(cluster.with_version())
-    if not cluster.secured:
+    if not (cluster.secured or cluster.address):
         del values["secured"], values["address"]
     for key in ("elsewhere", METASERVER, CHUNKSERVER):
         if not values[key]:

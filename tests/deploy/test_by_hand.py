@@ -33,7 +33,8 @@ def test_a_group_of_three_and_a_new_machine(servers, tidefs_command, wait_until)
 
     def waits():
         done = tidefs_command("cluster", "status", joiners[0].address, "--json", check=False)
-        return json.loads(done.stdout)["members"][0]["role"] == "joining"
+        roles = {one["id"]: one["role"] for one in json.loads(done.stdout)["members"]}
+        return roles.get(joiners[0].id) == "joining"
 
     wait_until(waits)
 
