@@ -145,6 +145,7 @@ class Draft(WorkingCopy):
 
     def update(self, inode: int, **values: Any) -> None:
         """Change attributes of an inode on the servers and in its base."""
+        self.changes(inode)
         self.rebase(inode, **values)
         self._update_remote(self.existing(inode), **values)
 
@@ -154,6 +155,7 @@ class Draft(WorkingCopy):
 
     def add_links(self, inode: int, count: int) -> None:
         """Describe a step that gives an inode a name (1), moves one (0) or removes one (-1)."""
+        self.changes(inode)
         now = self.existing(inode)
         before = self.base(inode).attributes
         is_gone = now.kind is Kind.DIRECTORY and count < 0

@@ -7,12 +7,12 @@ remote number. If the guards of a subtree do not fit into a transaction, leases 
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from ....fs.attributes import Attributes, Kind
 from ....fs.ids import ROOT
 from ....fs.replicated_limits import GUARDS_MAX
-from ...merge.gate import UNKNOWN, PrivacyGate
+from ...merge.gate import UNKNOWN, PrivacyGate, View
 from ...merge.permissions import Permissions
 from ..tree.records import EntryKey
 from ..tree.tree import path_of
@@ -28,15 +28,39 @@ UNVERIFIED = (
     " (repeat the change on a connected mount)"
 )
 
-
+T = TypeVar("T")
 Conceal = Callable[[int, Attributes], None]
 """Called for each inode that the log removes from a subtree which gets more readers."""
 
 
 def gate_of(draft: WorkingCopy, conceal: Conceal) -> PrivacyGate:
     """The gate for all steps of a plan."""
-    ends = _Expected(draft), _Last(draft)
-    return PrivacyGate(_Servers(draft), _Present(draft), partial(_prepare, draft, conceal), ends)
+    servers, author, expected, last = (
+        _Remembered(view(draft), draft) for view in (_Servers, _Present, _Expected, _Last)
+    )
+    return PrivacyGate(servers, author, partial(_prepare, draft, conceal), (expected, last))
+
+
+class _Remembered(NamedTuple):
+    """A view that examines a directory once, and not for each file below it."""
+
+    view: View
+    draft: WorkingCopy
+
+    def permissions(self, inode: int) -> Permissions:
+        return self._answer(self.view.permissions, inode)
+
+    def directories(self, inode: int) -> Sequence[int] | None:
+        return self._answer(self.view.directories, inode)
+
+    def _answer(self, question: Callable[[int], T], inode: int) -> T:
+        answers: dict[object, T] = self.draft.about_directories
+        if (question, inode) in answers:
+            return answers[question, inode]
+        answer = question(inode)
+        if inode > 0 and self.draft.local.is_kind(inode, Kind.DIRECTORY):
+            answers[question, inode] = answer
+        return answer
 
 
 class _Last(NamedTuple):

@@ -13,7 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ....fs import acl
-from ....fs.attributes import Attributes, was_only_invalidated
+from ....fs.attributes import Attributes, Kind, was_only_invalidated
 from ....fs.messages.meta import (
     Change,
 )
@@ -245,6 +245,8 @@ class WorkingCopy:
         """Whether the change that is being planned can use ``Guards.watch``."""
         self.unit = self.change = self.time_ns = 0
         """The unit, the number and the time of the change that is being planned."""
+        self.about_directories: dict[object, Any] = {}
+        """Answers of `views.py`, which last until any directory gets other permissions or names."""
         self._numbers = numbers
         self._steps: list[Step] = []
         self._rebased: dict[int, None] = {}
@@ -263,9 +265,17 @@ class WorkingCopy:
 
     def consume(self, items: Iterable[Item]) -> None:
         """Let changes leave the log with this outcome."""
-        numbers = [item.number for item in items if item.number not in self.progress.done]
-        self.progress.done.update(numbers)
-        self.effects.changes += numbers
+        for item in [item for item in items if item.number not in self.progress.done]:
+            self.progress.done.add(item.number)
+            self.effects.changes.append(item.number)
+            self.changes(item.subject, item.change.displaced)
+
+    def changes(self, *inodes: int) -> None:
+        """Note that the permissions or the names of inodes change in any view."""
+        if self.about_directories and any(
+            self.local.is_kind(one, Kind.DIRECTORY) for one in inodes
+        ):
+            self.about_directories.clear()
 
     # --- the local state after all changes
 
@@ -343,6 +353,7 @@ class WorkingCopy:
 
     def bind(self, inode: int, now: Attributes | None) -> None:
         """Let a local inode stand for another remote inode, or for none."""
+        self.changes(inode)
         self.progress.numbers[inode] = number = 0 if now is None else now.inode
         self.effects.numbers.append((inode, number))
         if now is not None:
