@@ -97,7 +97,8 @@ class Restore(Change[Restored]):
 
     A directory is created empty: ``RestoreEntries`` fills it. ``flags``: only NOREPLACE.
     CROSS_DEVICE if the name can only be copied, OVER_QUOTA, ACCESS_DENIED unless the ``Actor`` in
-    the payload ``controls`` the file.
+    the payload ``controls`` the file. A mere deleter is also refused if the file has a name, or if
+    its contents have changed since the deletion.
     """
 
     parent: int

@@ -35,6 +35,9 @@ from .file_operations import (
 from .trash import PAUSE_MAX_NS, FoundDeletions, Item, is_trash
 
 PATHS_SHOWN = 10
+_DELETER_RULE = (
+    " (you can restore another user's file only if it is unchanged and has no other name)"
+)
 
 
 class TrashSelection(NamedTuple):
@@ -292,6 +295,7 @@ class TreeRestore:
         self.restored = 0
         self.conflicts: list[Path] = []
         self.refused: list[Path] = []
+        self._is_refused_as_deleter = False
         self.copies: dict[int, Path] = {}
         self._chosen = chosen
         self._path = path
@@ -321,6 +325,9 @@ class TreeRestore:
                     self._restore(item)
             except PermissionError:
                 self.refused.append(self._target_of(item))
+                entry = item.entry
+                if not entry.is_directory and entry.deleter == self._uid != entry.owner:
+                    self._is_refused_as_deleter = True
             progress(self.restored)
         for directory in self._created - self._moved:
             if (status := times.get(directory)) is not None:
@@ -345,11 +352,13 @@ class TreeRestore:
                 in_python=f"{cause} and repeat the call, or pass another path as `to`",
             )
         if denied := [*self.refused, *self._denied]:
+            rule = _DELETER_RULE if self._is_refused_as_deleter else ""
             raise Failure(
                 Exit.PARTIAL,
-                "some names stay in the trash: repeat the command as their owner, or as root",
+                f"some names stay in the trash{rule}: repeat the command as their owner,"
+                " or as root",
                 code=Code.ACCESS_DENIED,
-                in_python=f"some names stay in the trash: {some(denied)}; repeat the call as"
+                in_python=f"some names stay in the trash{rule}: {some(denied)}; repeat the call as"
                 " their owner, or as root on a machine with unlimited access",
             )
 

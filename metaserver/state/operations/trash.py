@@ -12,6 +12,7 @@ from ....fs.messages.base import Done, Message
 from ....fs.messages.meta import Removed, RenameFlags
 from ....fs.messages.snapshots import SetTrash
 from ....fs.messages.trash import (
+    NO_USER,
     Actor,
     Restore,
     Restored,
@@ -118,6 +119,16 @@ def _check_control(tables: Tables, actor: Actor, name: bytes, entry: TrashEntry)
 # --- restore -------------------------------------------------------------------------------------
 
 
+def _may_restore(tables: Tables, actor: Actor, entry: TrashEntry) -> bool:
+    """A deleter only gets back what they have removed. A name for a file that is still in use, or
+    has changed, would give them access to later contents."""
+    if entry.is_directory:
+        return True
+    inode = tables.inodes.require(entry.target)
+    is_as_deleted = not inode.links and inode.data_version == entry.data_version
+    return controls(actor.uid, inode.uid, entry.deleter if is_as_deleted else NO_USER)
+
+
 @operation(Restore)
 def restore(tables: Tables, request: Restore, payload: Buffer) -> Perform:
     """Apply ``Restore``."""
@@ -130,6 +141,12 @@ def restore(tables: Tables, request: Restore, payload: Buffer) -> Perform:
         raise TideError(Code.NO_ENTRY, f"{printable(request.name)} in the trash")
     actor = Actor(uid=Actor.of(payload).uid)
     _check_control(tables, actor, request.name, entry)
+    if not _may_restore(tables, actor, entry):
+        raise TideError(
+            Code.ACCESS_DENIED,
+            f"only its owner or root can restore {printable(request.name)}, because it has another"
+            " name or has changed since its deletion",
+        )
     directory = tables.inodes.linked_directory(request.new_parent)
     if directory.volume != source.volume:
         raise TideError(Code.CROSS_DEVICE, "the trash belongs to another volume")
@@ -179,7 +196,7 @@ def restore_entries(tables: Tables, request: RestoreEntries, payload: Buffer) ->
         (name, entry)
         for name, entry in next_entries(tables, source, request.cookie)
         if _is_latest(tables, source, entry)
-        and _controls(tables, actor, entry)
+        and _may_restore(tables, actor, entry)
         and tables.names.find(directory, name) is None
     ]
     for _, entry in batch[:1]:
@@ -190,6 +207,8 @@ def restore_entries(tables: Tables, request: RestoreEntries, payload: Buffer) ->
         below = []
         cookie = request.cookie + RESTORED_AT_ONCE
         for name, entry in batch:
+            if not _may_restore(tables, actor, entry):  # this batch has restored another name
+                continue
             try:
                 _check_limits(tables, entry, directory)
             except TideError:

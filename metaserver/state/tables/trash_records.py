@@ -90,11 +90,15 @@ class TrashEntry(NamedTuple):
     """The process that deleted it; 0: unknown. A directory has it in its own record."""
     deleter: int = NO_USER
     """The user who deleted or replaced it. A directory has it in its own record."""
+    data_version: int = 0
+    """That of the file at the deletion; 0: unknown."""
 
 
 def packed(record: TrashDirectory | TrashEntry) -> bytes:
-    """The stored form, which omits an unknown deleter."""
-    fields = record if isinstance(record, TrashEntry) else msgspec.structs.astuple(record)
+    """The stored form, which omits an unknown deleter, and the version that limits a deleter."""
+    if isinstance(record, TrashEntry):
+        return pack(record[:-2] if record.deleter == NO_USER else record)
+    fields = msgspec.structs.astuple(record)
     return pack(fields[:-1] if record.deleter == NO_USER else fields)
 
 

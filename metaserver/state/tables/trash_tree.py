@@ -202,7 +202,9 @@ class TrashTree:
             removed.process, removed.deleter = actor
             self.put(removed)
         else:
-            entry = TrashEntry(inode.number, False, 0, deleted_ns, is_replaced, b"", *actor)
+            entry = TrashEntry(
+                inode.number, False, 0, deleted_ns, is_replaced, b"", *actor, inode.data_version
+            )
             self._link(inode, current, self._enter(current, name, entry), context)
         self.put(current)
         self._note_deletion(current, context)

@@ -392,6 +392,27 @@ def test_only_root_the_owner_and_the_deleter_restore_or_purge(trash, deletion, p
     assert listed(trash, hour) == {}
 
 
+@pytest.mark.parametrize("uid", [0, 1], ids=["root", "owner"])
+@pytest.mark.parametrize("since", ["linked", "written", "restored"])
+def test_a_deleter_restores_no_file_that_has_a_name_or_has_changed(trash, since, uid):
+    shared = trash.directory(mode=0o777)
+    file = write(trash, b"private", b"public")
+    trash.do(meta.Link(file, shared, b"link"))
+    trash.do(meta.Unlink(shared, b"link"), by(2))
+    if since == "written":
+        trash.do(meta.Commit(file, 0, None, [meta.Patch(0, 6)], [], 0, False), b"secret")
+    if since != "linked":
+        trash.do(meta.Unlink(1, b"private"), by(2))
+    (hour,) = hours(trash)
+    if since == "restored":
+        trash.do(Restore(hour, b"private", 1, b"private", 0), by(2))
+    source = trash.do(Restore(hour, b"dir", 1, b"back", 0), by(2)).source
+    assert trash.do(RestoreEntries(source, 0), by(2)).restored == []
+    request = Restore(source, b"link", shared, b"link", 0)
+    assert trash.refused(request, by(2)) is Code.ACCESS_DENIED
+    trash.do(request, by(uid))
+
+
 def test_a_directory_is_restored_without_the_files_of_others(trash):
     shared = trash.directory(mode=0o777)
     for uid in (2, 3):
