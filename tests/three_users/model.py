@@ -92,6 +92,8 @@ class Deletion:
     parents: tuple[Node, ...]
     is_replaced: bool
     deleter: User = ROOT
+    data: bytes = b""
+    """The contents at the deletion. Each write replaces the object."""
 
     @property
     def permissions(self) -> Permissions:
@@ -101,7 +103,7 @@ class Deletion:
         return node.permissions._replace(mode=node.permissions.mode & 0o700)
 
     def is_controlled_by(self, user: User) -> bool:
-        """Whether a user may restore or purge the name, given the permission for its directory."""
+        """Whether a user may purge the name, given the permission for its directory."""
         owner = self.node.permissions.uid
         return self.node.is_directory or user.uid in (ROOT.uid, owner, self.deleter.uid)
 
@@ -162,7 +164,7 @@ class Model:
         """The deletion of a name, if it happened now."""
         *parents, node = self.along(path)[len(volume_of(path)) :]
         above = tuple(one.permissions for one in parents)
-        return Deletion(path, node, above, tuple(parents), is_replaced, self.user)
+        return Deletion(path, node, above, tuple(parents), is_replaced, self.user, node.data)
 
     def record(self, deletion: Deletion) -> None:
         if not self.has_trash:
@@ -176,6 +178,13 @@ class Model:
 
     def purge(self, deletion: Deletion) -> None:
         self.trash.remove(deletion)
+
+    def may_restore(self, deletion: Deletion, user: User) -> bool:
+        """Whether a user may restore a name, given the permissions for the directories."""
+        node = deletion.node
+        if node.is_directory or user.uid in (ROOT.uid, node.permissions.uid):
+            return True
+        return user == deletion.deleter and not self.links(node) and node.data is deletion.data
 
     def restore(self, deletion: Deletion, path: Path) -> None:
         """A file is linked again; a directory is created anew, without entries."""

@@ -447,7 +447,11 @@ class Workload:
         if self.model.find(path) is deletion.node:
             raise ImpossibleError
         may_put = self._may_change_names(path)
-        await self._call(lambda user: may_take(user) and may_put(user), "rename", place, path)
+
+        def may(user: User) -> bool:
+            return may_take(user) and may_put(user) and self.model.may_restore(deletion, user)
+
+        await self._call(may, "rename", place, path)
         self.model.restore(deletion, path)
 
     async def _move_directory_back(self) -> None:
@@ -456,6 +460,15 @@ class Workload:
         trash = await self._trash()
         directories = [item for item, _ in trash.values() if item.entry.is_directory]
         top = self._pick([item for item in directories if item.path not in VOLUMES])
+        links = Counter(
+            (one.node, one.deleter)
+            for place, (_, one) in trash.items()
+            if one is not None
+            and is_within(place, top.place)
+            and one.deleter.uid not in (ROOT.uid, one.node.permissions.uid)
+        )
+        if max(links.values(), default=0) > 1:  # which link their deleter gets is unspecified
+            raise ImpossibleError
         target = self._target(DIRECTORY_NAMES, volume_of(top.path))
         chain, may_put = (
             (*self.model.chain(volume_of(target)), *top.chain),
@@ -472,7 +485,7 @@ class Workload:
     def _move_back(self, trash: Trash, place: Path, path: Path) -> None:
         """A directory that was removed gets only the entries that were removed from it."""
         item, deletion = trash[place]
-        if deletion is not None and not deletion.is_controlled_by(self.model.user):
+        if deletion is not None and not self.model.may_restore(deletion, self.model.user):
             return
         if deletion is None:
             self.model.put(path, Node(Kind.DIRECTORY, item.chain[-1]))
