@@ -391,9 +391,11 @@ class TrashListing:
 class TrashRestore:
     """The outcome of a restore: ``restored`` names are at ``target``, and ``earlier`` deletions
     stay in the trash. ``skipped``: the journals, lock files and temporary files among these that
-    are restored only by their own path."""
+    are restored only by their own path. ``confined``: the paths that were closed to other users,
+    as their directories were at the deletion."""
 
     target: str
     restored: int
     earlier: int
     skipped: tuple[str, ...] = ()
+    confined: tuple[str, ...] = ()

@@ -281,6 +281,27 @@ def test_a_restore_elsewhere_stays_as_private_as_its_directory(standing):
     assert [mode_of(here / name) for name in names] == [0o600, 0o700, 0o644, 0o644]
 
 
+@pytest.mark.ci
+def test_a_restore_in_place_stays_as_private_as_its_directory_was(standing):
+    here, _ = standing.pair()
+    here.chmod(0o755)
+    histories = {
+        "recreated": "rm -r $0; mkdir $0",
+        "renamed": "rm -r $0/*; mv $0 old; mkdir $0",
+        "opened": "rm -r $0/*; chmod 755 $0",
+        "merged": "rm -r $0/*; chmod 755 $0; sync $0; rmdir $0",
+        "unchanged": "rm -r $0/*",
+    }
+    for name, history in histories.items():
+        script = f"mkdir -m700 $0; mkdir $0/d; echo x | tee $0/f >$0/d/f; sync $0; {history}"
+        subprocess.run(["sh", "-ec", script, name], cwd=here, umask=0o022, check=True)
+        said = call("trash", "restore", here / name, "--all").stdout
+        modes = [mode_of(here / name / below) for below in ("f", "d", "d/f")]
+        expected = ([0o644, 0o755], False) if name == "unchanged" else ([0o600, 0o700], True)
+        assert (modes[:2], "closed to" in said) == expected, name
+        assert (modes[2], (here / name / "f").read_text()) == (0o644, "x\n")
+
+
 @pytest.mark.smoke
 def test_a_tree_with_its_own_trash_is_copied_to_the_top_of_a_volume(make_cluster, stage):
     point = make_cluster().mount()

@@ -74,6 +74,15 @@ def confined_mode(
     return mode
 
 
+def loses_barrier(above_source: Iterable[Guarded], above_copy: Sequence[Guarded], uid: int) -> bool:
+    """Whether ``confined_mode`` can restrict any copy between these directories."""
+    return any(
+        barrier.is_barrier
+        and not any(directory.is_as_strict(barrier, (SUPERUSER, uid)) for directory in above_copy)
+        for barrier in above_source
+    )
+
+
 # --- by path
 
 

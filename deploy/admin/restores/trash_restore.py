@@ -22,7 +22,14 @@ from ....fs.snapshot_inodes import TRASH_ALIAS, TRASH_NAME
 from ...terminal.console import count
 from ...terminal.exits import Exit, Failure
 from .discarded import discarded
-from .exposure import Guarded, confined_mode, guarded_at, guarded_from_path, optional_xattr
+from .exposure import (
+    Guarded,
+    confined_mode,
+    guarded_at,
+    guarded_from_path,
+    loses_barrier,
+    optional_xattr,
+)
 from .file_operations import (
     Files,
     Granted,
@@ -268,8 +275,9 @@ class TreeRestore:
     that are selected or above a selected item. They provide the times, and are removed if empty.
 
     ``_created`` and ``_moved`` have target paths. ``_created`` has each directory that this restore
-    has made or renamed. ``_moved`` is the subset whose times are still correct: a directory enters
-    it by a rename, and leaves it when it gets another entry. ``run`` sets the times of the others.
+    has made or renamed, with its source in the trash. ``_moved`` is the subset whose times are
+    still correct: a directory enters it by a rename, and leaves it when it gets another entry.
+    ``run`` sets the times of the others.
     """
 
     def __init__(
@@ -308,7 +316,7 @@ class TreeRestore:
         used = [item for item in _with_ancestors(chosen) if item.entry.is_directory]
         order = {item.path: at for at, item in enumerate(items)}
         self._sources = sorted(used, key=lambda item: order.get(item.path, -1))
-        self._created: set[Path] = set()
+        self._created: dict[Path, Path] = {}
         self._moved: set[Path] = set()
 
     def run(self, progress: Callable[[int], None]) -> None:
@@ -329,7 +337,7 @@ class TreeRestore:
                 if not entry.is_directory and entry.deleter == self._uid != entry.owner:
                     self._is_refused_as_deleter = True
             progress(self.restored)
-        for directory in self._created - self._moved:
+        for directory in self._created.keys() - self._moved:
             if (status := times.get(directory)) is not None:
                 with suppress(PermissionError):  # only the owner may set times
                     self._files.change(directory, times=status)
@@ -372,14 +380,16 @@ class TreeRestore:
 
     def _confined(self, item: Item, target: Path) -> Granted | None:
         """The permissions of an item that leaves a private directory; None: it keeps its own."""
-        if self._target == self._path or target.parent in self._created:
+        if self._created.get(target.parent) == item.path.parent:
+            return None  # the rule was applied to that directory
+        above_source, above_copy = (self._guarded_from(path.parent) for path in (item.path, target))
+        if not loses_barrier(above_source, above_copy, self._uid):
             return None
         if stat.S_ISLNK(self._files.lstat(item.path).st_mode):
             return None
         top = guarded_at(self._files, item.path)
         if not item.entry.is_directory:
             top = top._replace(mode=item.entry.mode, acl=self._granted(item).acl)
-        above_source, above_copy = (self._guarded_from(path.parent) for path in (item.path, target))
         mode = confined_mode(top, above_source, above_copy, self._uid)
         return None if mode == top.mode else Granted(mode, b"" if top.is_directory else top.acl)
 
@@ -417,7 +427,7 @@ class TreeRestore:
                 self.conflicts.append(target)
             return False
         self.confined += [target] if confined else []
-        self._created.add(target)
+        self._created[target] = item.path
         self._moved.discard(target.parent)
         return True
 
@@ -488,10 +498,12 @@ class TreeRestore:
                 raise
             return False
         directories = {
-            self._target_of(descendant) for descendant in below if descendant.entry.is_directory
+            self._target_of(descendant): descendant.path
+            for descendant in below
+            if descendant.entry.is_directory
         }
         self._created |= directories
-        self._moved |= directories
+        self._moved.update(directories)
         self._moved.discard(target.parent)
         if exists(self._files, item.path):  # the servers leave the files of other users there
             below = [

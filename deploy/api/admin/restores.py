@@ -246,7 +246,11 @@ async def restore_deleted(
         work.run(partial(_report, on_progress))
         work.check_complete()
         return results.TrashRestore(
-            target, work.restored, work.earlier, tuple(map(str, work.skipped))
+            target,
+            work.restored,
+            work.earlier,
+            tuple(map(str, work.skipped)),
+            tuple(map(str, work.confined)),
         )
 
     return await in_thread(run)
