@@ -502,12 +502,24 @@ class Workload:
         paths = sorted({one.path for one in self.model.trash if self.model.find(one.path) is None})
         directories = self._paths(directories=True)
         trees = [self._last_tree(path) for path in paths if path[:-1] in directories]
-        trees = sorted(filter(None, trees), key=len)
+        trees = sorted((one for one in trees if one and self._keeps_barriers(one)), key=len)
         tree = self._pick(trees[len(trees) * 2 // 3 :])
         await self._command("trash restore", tree[0].path, "--all")
         for deletion in tree:
             self.model.restore(deletion, deletion.path)
         await self._trash()
+
+    def _keeps_barriers(self, tree: list[Deletion]) -> bool:
+        """Whether each private directory above a deletion has the same permissions after the
+        restore. Otherwise the command closes names, which tests/mount/test_trash.py checks."""
+        restored = {one.path: one.node for one in tree}
+        for deletion in tree:
+            for depth, old in enumerate(deletion.above, len(volume_of(deletion.path))):
+                path = deletion.path[:depth]
+                new = (restored[path] if path in restored else self.model.at(path)).permissions
+                if old != new and (old.acl is not None or old.mode & 0o011 != 0o011):
+                    return False
+        return True
 
     def _last_tree(self, top: Path) -> list[Deletion]:
         """The latest deletion of each path, parents first; none unless they formed one tree."""
