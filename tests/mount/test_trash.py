@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+from tidefs.deploy.admin.restores.trash import losses_of_purge, purge, purgeable, search
 from tidefs.deploy.local_cluster.cluster_file import read, write
 from tidefs.deploy.terminal.exits import Exit
 from tidefs.tests.live_cluster import call
@@ -428,3 +429,26 @@ def test_the_trash_shows_the_deletions_of_its_own_mount_at_once(standing):
             key=lambda one: one.name[:14] + "~" * ("~" not in one.name),
         )
         assert (hour / here.relative_to(point) / "file").read_text() == text
+
+
+def test_a_purge_announces_only_what_the_user_may_purge(standing):
+    here, _ = standing.pair()
+    here.chmod(0o777)
+    (here / "tree" / "empty").mkdir(parents=True)
+    for name in ("tree/file", "file", "own"):
+        (here / name).write_text("x")
+    os.chown(here / "own", OTHER, OTHER)
+    sync(here)
+    subprocess.run(["rm", "-r", "tree", "file", "own"], cwd=here, check=True)
+    found = search(here)
+    items = [item._replace(path=item.path.relative_to(here.parent)) for item in found.items]
+
+    def empty():
+        allowed = purgeable(found._replace(items=items))
+        return losses_of_purge(allowed), purge(allowed, lambda count: None)
+
+    with contextlib.chdir(here.parent):
+        assert as_user(OTHER, OTHER, empty) == [
+            ["This purges 1 deleted name (1 B) from the trash."],
+            [1, 0],
+        ]

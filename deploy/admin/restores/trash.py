@@ -5,6 +5,7 @@ import os
 import stat
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import cache
 from itertools import count
 from pathlib import Path
 from typing import NamedTuple
@@ -13,6 +14,7 @@ from ....fs import local_paths, long_paths
 from ....fs.codec import decode
 from ....fs.errors import TideError
 from ....fs.messages.trash import INDEX_XATTR, IndexEntry, TrashIndex, controls
+from ....fs.permissions import SEARCH, SUPERUSER, WRITE
 from ....fs.process.quantities import format_size
 from ....fs.snapshot_inodes import TRASH_ALIAS, TRASH_NAME
 from ...terminal import console
@@ -53,6 +55,11 @@ class FoundDeletions(NamedTuple):
     items: list[Item]
     denied: list[Path]
     unindexed: list[Path]
+
+    @property
+    def names(self) -> int:
+        """The number of deleted names, without the directories that only lead to them."""
+        return sum(item.entry.is_deleted for item in self.items)
 
 
 def resolved(path: Path) -> Path:
@@ -107,9 +114,27 @@ def search(
     return found
 
 
+def purgeable(found: FoundDeletions) -> FoundDeletions:
+    """The part of a search that the user may purge. A directory stays if an entry does."""
+    uid = MOUNT.user().uid
+    is_writable = cache(lambda directory: MOUNT.allows(directory, WRITE | SEARCH))
+    staying = {*found.denied}
+    for item in reversed(found.items):
+        above = None if item.parent is None else item.parent.entry
+        is_sticky = above is not None and above.mode & stat.S_ISVTX and uid != above.owner
+        if (
+            item.path in staying
+            or not (item.entry.is_directory or item.is_of(uid))
+            or (is_sticky and uid not in (SUPERUSER, item.entry.owner))
+            or not is_writable(item.path.parent)
+        ):
+            staying |= {item.path, item.path.parent}
+    return found._replace(items=[item for item in found.items if item.path not in staying])
+
+
 def losses_of_purge(found: FoundDeletions) -> list[str]:
     """What ``purge`` would destroy."""
-    names = sum(item.entry.is_deleted for item in found.items)
+    names = found.names
     size = format_size(sum(entry.size_bytes for entry in listing(MOUNT, found).entries))
     loss = f"This purges {console.count(names, 'deleted name')} ({size}) from the trash."
     return [loss] if names else []

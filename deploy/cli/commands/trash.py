@@ -19,6 +19,7 @@ from ...admin.restores.trash import (
     listing,
     losses_of_purge,
     purge,
+    purgeable,
     resolved,
     search,
 )
@@ -134,9 +135,11 @@ def empty(path: Path, yes: bool) -> None:
     """
     with _os_errors("the trash cannot be read"):
         found = _search(resolved(path))
-        losses = losses_of_purge(found)
+        allowed = purgeable(found)
+        losses = losses_of_purge(allowed)
     confirm(losses, yes=yes)
-    purged, kept = purge(found, _progress("purged"))
+    purged, kept = purge(allowed, _progress("purged"))
+    kept += found.names - allowed.names
     click.echo(f"purged {count(purged, 'name')} from the trash")
     if kept or found.denied:
         raise Failure(
