@@ -452,3 +452,18 @@ def test_a_purge_announces_only_what_the_user_may_purge(standing):
             ["This purges 1 deleted name (1 B) from the trash."],
             [1, 0],
         ]
+
+
+def test_a_lock_file_returns_if_it_was_removed_among_ordinary_files(standing):
+    here, _ = standing.pair()
+    (here / ".git").mkdir()
+    live = ["Gemfile", "db", "alone", ".git/index"]
+    removed = ["Gemfile.lock", "notes", "db-journal", ".git/index.lock", ".git/MERGE_HEAD"]
+    for name in (*live, *removed, "alone.lock"):
+        (here / name).write_text(name)
+    sync(here)
+    for names in (["alone.lock"], removed):
+        subprocess.run(["rm", *names], cwd=here, check=True)
+    call("trash", "restore", here, "--all")
+    restored = [name for name in (*removed, "alone.lock") if (here / name).exists()]
+    assert restored == ["Gemfile.lock", "notes", ".git/MERGE_HEAD"]

@@ -4,9 +4,13 @@ Such a *companion* is valid only with one state of its main file. SQLite commits
 journal, so it undoes the transaction if that journal returns
 (https://www.sqlite.org/howtocorrupt.html, section 1.4). A companion that was deleted together with
 its main file is restored with it, because it may have the latest commits.
+
+Users also have files with such names, such as ``Gemfile.lock``. A lock file or temporary file
+counts as one of those if its process also deleted an unrelated file in the same directory.
 """
 
 import os
+from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
@@ -14,6 +18,8 @@ from ....fs.companions import main_name
 from ....fs.messages.trash import UNDER_LOCK, IndexEntry
 from .file_operations import Files, exists, is_directory
 from .trash import PAUSE_MAX_NS, Item
+
+_AMBIGUOUS_SUFFIXES = (b".lock", b".tmp")
 
 
 def discarded(
@@ -30,6 +36,10 @@ def discarded(
     deleted.sort(key=lambda item: item.entry.deleted_ns)
     latest = {item.original: item.entry for item in deleted}
     is_live: dict[Path, bool] = {}
+    ordinary: dict[tuple[Path, int], list[IndexEntry]] = {}
+    for item in deleted:
+        if item.entry.process and main_name(item.entry.original) is None:
+            ordinary.setdefault((item.original.parent, item.entry.process), []).append(item.entry)
 
     def is_file(live: Path) -> bool:
         if live not in is_live:
@@ -39,12 +49,29 @@ def discarded(
     def is_discarded(item: Item) -> bool:
         if (name := main_name(item.entry.original)) is None:
             return False
+        if _is_among(item, name, ordinary.get((item.original.parent, item.entry.process), [])):
+            return False
         main = item.original.with_name(os.fsdecode(name))
         if is_file(target_of(main)):
             return True
         return not _is_with(item.entry, latest[main]) if main in latest else is_file(main)
 
     return [*filter(is_discarded, deleted)]
+
+
+def _is_among(item: Item, main: bytes, ordinary: Sequence[IndexEntry]) -> bool:
+    """Whether a file with an ambiguous name was deleted with one of ``ordinary``, which is sorted
+    by time. Git deletes its lock files along with others, such as MERGE_HEAD, and refuses to work
+    while one exists (lockfile.h in its source), so none in its directories counts."""
+    if not item.entry.original.endswith(_AMBIGUOUS_SUFFIXES):
+        return False
+    if any(part.endswith(".git") for part in item.original.parent.parts):
+        return False
+    first, end = (
+        bisect_left(ordinary, item.entry.deleted_ns + offset, key=lambda entry: entry.deleted_ns)
+        for offset in (-PAUSE_MAX_NS, PAUSE_MAX_NS)
+    )
+    return any(ordinary[at].original != main for at in range(first, end))
 
 
 def _is_with(companion: IndexEntry, main: IndexEntry) -> bool:
