@@ -275,9 +275,15 @@ def test_the_next_run_cleans_up_after_a_killed_one(cluster, old, part):
     cluster.call("fsck", cluster.directory)
 
 
+def test_a_run_keeps_the_snapshot_of_a_user_with_a_similar_name(cluster, old):
+    old.create_snapshot("/", f"{PREFIX}mine")
+    assert back_up(cluster, "true").returncode == 0
+    assert [one.name for one in old.list_snapshots()] == [f"{PREFIX}mine"]
+
+
 def test_a_run_that_loses_its_lock_stops_and_changes_nothing(cluster, old):
     with paused(cluster) as (run, program):
-        old.create_snapshot("/", f"{PREFIX}of-its-successor")
+        old.create_snapshot("/", PREFIX + file_backup.timestamp())  # as its successor does
         old.evict_clients([lock.session for lock in old.list_locks()], force=True)
         assert (run.wait(), program.exists()) == (Exit.FAILURE, False)
         assert "lock was lost" in run.stderr.read()

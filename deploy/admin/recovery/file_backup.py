@@ -5,6 +5,7 @@ which no program can request through a mount. A backup saves its manifest last.
 """
 
 import os
+import re
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import asynccontextmanager
@@ -102,6 +103,8 @@ class BackupLock:
 
 PREFIX = ".tidefs-backup-"
 """Begins the names of the snapshots. Their end is the run, so no mount confuses two runs."""
+_OWN_SNAPSHOT = re.compile(re.escape(PREFIX.encode()) + rb"\d{8}T\d{6}\.\d{3}Z")
+"""The prefix and a ``timestamp``."""
 
 
 class FileBackup:
@@ -152,7 +155,7 @@ class FileBackup:
                 try:
                     await self._remove_snapshots()
                 except TideError:
-                    echo(f"the next run removes the snapshots {PREFIX}*")
+                    echo(f"the next run removes the snapshots {PREFIX}{run}")
             raise
 
     async def _back_up(self, run: str) -> None:
@@ -308,7 +311,7 @@ class FileBackup:
         for volume in (await living_volumes(self._leader)).values():
             try:
                 for snapshot in (await self._leader.call(ListSnapshots(volume.root))).snapshots:
-                    if snapshot.name.startswith(PREFIX.encode()):
+                    if _OWN_SNAPSHOT.fullmatch(snapshot.name):
                         await self._leader.call(RemoveSnapshot(volume.root, snapshot.name))
             except TideError as error:
                 if error.code not in (Code.NO_ENTRY, Code.STALE_HANDLE):
