@@ -467,3 +467,15 @@ def test_a_lock_file_returns_if_it_was_removed_among_ordinary_files(standing):
     call("trash", "restore", here, "--all")
     restored = [name for name in (*removed, "alone.lock") if (here / name).exists()]
     assert restored == ["Gemfile.lock", "notes", ".git/MERGE_HEAD"]
+
+
+def test_a_synced_write_to_a_deleted_file_reaches_the_trash(standing):
+    here, _ = standing.pair()
+    with (here / "log").open("wb", buffering=0) as file:
+        file.write(b"first")
+        os.fsync(file.fileno())
+        (here / "log").unlink()
+        file.write(b" later")
+        os.fsync(file.fileno())
+    call("trash", "restore", here / "log")
+    assert (here / "log").read_text() == "first later"
