@@ -57,7 +57,8 @@ class _Chosen(msgspec.Struct):
 @dataclass
 class RestoreJob:
     """One restore. ``state``: running, done or failed. ``previous``: the snapshot with the replaced
-    files. ``earlier``: the deletions that stay in the trash. ``skipped``: see ``TrashRestore``."""
+    files. ``earlier``: the deletions that stay in the trash. ``skipped`` and ``confined``: see
+    ``TrashRestore``."""
 
     id: int
     volume: str | None
@@ -68,6 +69,7 @@ class RestoreJob:
     previous: str = ""
     earlier: int = 0
     skipped: tuple[str, ...] = ()
+    confined: tuple[str, ...] = ()
     error: str = ""
 
     def report(self, names: int, copied_bytes: int = 0) -> None:
@@ -126,6 +128,7 @@ class Restores:
             job.names = done.restored
             job.earlier = done.earlier
             job.skipped = done.skipped
+            job.confined = done.confined
 
         return await self._start(asked.volume, asked.to or asked.path, work)
 

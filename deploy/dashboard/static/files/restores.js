@@ -24,6 +24,9 @@ function outcome(job) {
     job.skipped?.length > 0 &&
       ` Skipped ${count(job.skipped.length, "journal or temporary file", "journals or temporary files")},` +
         ` such as ${printable(job.skipped[0])}: restore one by its own row.`,
+    job.confined?.length > 0 &&
+      ` Closed ${count(job.confined.length, "name")} to other users, as the original directory was,` +
+        ` such as ${printable(job.confined[0])}.`,
   ];
 }
 

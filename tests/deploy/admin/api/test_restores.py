@@ -165,6 +165,19 @@ def test_one_file_is_restored_in_place_beside_itself_or_with_its_ancestors(clust
     assert (top / "later").exists()
 
 
+def test_a_restore_from_the_trash_reports_what_it_keeps_private(cluster, volume):
+    top = volume()
+    top.chmod(0o755)
+    (top / "keys").mkdir(0o700)
+    (top / "keys/token").write_text("secret")
+    subprocess.run(
+        "sync keys; rm -r keys; mkdir -m755 keys; sync .", shell=True, cwd=top, check=True
+    )
+    assert cluster.restore_trash("/keys", volume=top.name).confined == ("/keys/token",)
+    with tidefs.connect(top.parent) as fs:
+        assert stat.S_IMODE(fs.stat(f"/{top.name}/keys/token").st_mode) == 0o600
+
+
 def test_the_trash_is_restored_into_another_volume_with_all_attributes(cluster, volume):
     top, other = volume(), volume()
     (top / "all").mkdir()
