@@ -24,6 +24,7 @@ from . import keys
 from .earlier.snapshots import EarlierSnapshots
 from .kv import KeyValue
 from .records import Totals
+from .snapshots.barriers import SnapshotBarriers
 from .snapshots.charges import SnapshotCharges
 from .snapshots.preserved import SnapshotList, SnapshotRecord, Version, Versions, newest_of
 from .snapshots.reach import SnapshotReach
@@ -59,6 +60,7 @@ class History:
         self.versions = self.versions_class(kv, self.list, self.earlier.count_unindexed)
         self.reach = SnapshotReach(kv, self.list, self.versions, self.earlier)
         self.space = SnapshotCharges(kv, self.reach)
+        self.barriers = SnapshotBarriers(self.list, self.versions, self.reach)
         self._snapshots_changed()
 
     def _snapshots_changed(self) -> None:
@@ -103,11 +105,13 @@ class History:
     def begin(self, record: SnapshotRecord) -> None:
         """Add a snapshot, for which later changes preserve the earlier versions."""
         self.list.add(record)
+        self.barriers.forget(record)
         self._snapshots_changed()
 
     def end(self, record: SnapshotRecord) -> None:
         """Remove a snapshot; ``sweep`` deletes its versions."""
         self.list.mark_removed(record)
+        self.barriers.forget(record)
         self._snapshots_changed()
 
     def end_all(self, volume: int) -> None:

@@ -27,6 +27,7 @@ class PathRights:
         self._rights = Rights(state.tables, access)
         self._live = self._ancestry(state.tables, access.root)
         self._past: dict[int, tuple[SnapshotRecord, Ancestry]] = {}
+        self._at_creation: dict[int, Reach] = {}
 
     def refusal(self, number: int, likely_directory: int = 0) -> TideError | None:
         """Return the error for a request about an inode; None: the machine has a path to it.
@@ -72,6 +73,8 @@ class PathRights:
         if inode is None:
             return None
         above = self._live.inside(snapshot.directory)
+        if above is Reach.REACHED:
+            above = self._reach_at_creation(snapshot)
         if inode.kind is Kind.DIRECTORY or self._state.has_back_references(snapshot):
             ancestry.steps = self._live.steps  # one bound for all snapshots of a request
             below = ancestry.of(inode, likely_directory)
@@ -79,6 +82,22 @@ class PathRights:
         else:  # without back references the directory of a file is unknown
             below = Reach.OUTSIDE if self._access.directory else Reach.REACHED
         return below if above is Reach.REACHED else above
+
+    def _reach_at_creation(self, snapshot: SnapshotRecord) -> Reach:
+        """Check the path that led to the snapshot's directory, from the machine's top directory or
+        else from the root of the volume. The owner of the directory needs none."""
+        if snapshot.number not in self._at_creation:
+            tables = self._state.at(snapshot).tables
+            directory = tables.inodes.require(snapshot.directory)
+            reach = Reach.REACHED if self._rights.owns(directory) else Reach.OUTSIDE
+            for top in dict.fromkeys((snapshot.volume, self._access.root)):
+                if reach is Reach.OUTSIDE:
+                    ancestry = self._ancestry(tables, top, snapshot.volume)
+                    ancestry.steps = self._live.steps
+                    reach = ancestry.of(directory)
+                    self._live.steps = ancestry.steps
+            self._at_creation[snapshot.number] = reach
+        return self._at_creation[snapshot.number]
 
     def _ancestry(self, tables: Tables, top: int, volume: int = 0) -> Ancestry:
         rights = self._rights

@@ -318,7 +318,7 @@ class Rights:
 
     def may_search(self, tables: Tables, directory: Inode) -> bool:
         """Whether a path may lead through a directory of ``tables``, which may be a snapshot."""
-        return self._owns(directory) or self._may_search(
+        return self.owns(directory) or self._may_search(
             directory, tables.xattrs.of_name(directory, ACCESS)
         )
 
@@ -327,13 +327,14 @@ class Rights:
         none. A machine that is limited to a directory never has one."""
         if self._directory:
             return 0
-        return trash_view.volume_reached(self._tables, number, self._may_search, self._owns)
+        return trash_view.volume_reached(self._tables, number, self._may_search, self.owns)
 
     def _may_search(self, directory: Inode, acl: bytes | None) -> bool:
         entries = None if acl is None else decode(acl)
-        return self._owns(directory) or permits(self._user, SEARCH, directory.attributes(), entries)
+        return self.owns(directory) or permits(self._user, SEARCH, directory.attributes(), entries)
 
-    def _owns(self, inode: Inode) -> bool:
+    def owns(self, inode: Inode) -> bool:
+        """Whether the user is the owner or the superuser."""
         return self._user.owns(inode.attributes())
 
     # --- inodes ------------------------------------------------------------------------------

@@ -21,6 +21,7 @@ import msgspec
 
 from ...fs import acl
 from ...fs.attributes import UNLISTED_XATTRS, Attributes, Kind, referral_epoch
+from ...fs.barriers import Guarded
 from ...fs.codec import Buffer, unpack
 from ...fs.errors import Code, TideError
 from ...fs.limits import FRAME_HEADER_MAX_BYTES, NAMES_SCANNED_MAX, READDIR_ENTRIES_MAX
@@ -239,10 +240,10 @@ def _read_directory(state: State, request: Request[Any], directory: int) -> Mess
 def _read_acl(state: State, request: meta.ListXattrs | meta.GetXattr, directory: int) -> Message:
     """The only extended attribute of ``.snapshots``: the ACL of its directory, without write
     permission."""
-    stored = state.tables.xattrs.get(directory, acl.ACCESS)
+    stored = _permissions(state, _directory(state, directory)).acl
     if isinstance(request, meta.ListXattrs):
-        return meta.Names([] if stored is None else [acl.ACCESS])
-    if request.name != acl.ACCESS or stored is None:
+        return meta.Names([acl.ACCESS] if stored else [])
+    if request.name != acl.ACCESS or not stored:
         raise TideError(Code.NO_ATTRIBUTE, f"inode {request.inode}")
     entries = (
         entry._replace(permissions=entry.permissions & ~WRITE) for entry in acl.decode(stored)
@@ -250,24 +251,37 @@ def _read_acl(state: State, request: meta.ListXattrs | meta.GetXattr, directory:
     return meta.Value(acl.encode(tuple(entries)))
 
 
-def _attributes(state: State, directory: int) -> Attributes:
-    """The attributes of ``.snapshots``: the read permissions of its parent, and no write
-    permission. A directory that a mirror has removed has those of its last snapshot."""
+def _directory(state: State, number: int) -> Inode:
+    """The parent of ``.snapshots``. One that a mirror has removed is as in its last snapshot."""
     snapshots = state.tables.history.list
-    epochs = snapshots.of_directory(directory)
-    is_removed = bool(epochs) and state.tables.inodes.get(directory) is None
+    epochs = snapshots.of_directory(number)
+    is_removed = bool(epochs) and state.tables.inodes.get(number) is None
     tables = state.at(snapshots.at(epochs[-1])).tables if is_removed else state.tables
-    above = tables.inodes.require(directory).attributes()
-    count = len(epochs)
+    return tables.inodes.require(number)
+
+
+def _permissions(state: State, directory: Inode) -> Guarded:
+    """The permissions of a directory, without the users who could not reach its snapshots."""
+    stored = state.tables.xattrs.get(directory.number, acl.ACCESS)
+    own = Guarded(directory.mode, directory.uid, directory.gid, stored or b"")
+    return state.tables.history.barriers.confined(directory.number, own)
+
+
+def _attributes(state: State, directory: int) -> Attributes:
+    """The attributes of ``.snapshots``, which nobody may write."""
+    above = _directory(state, directory)
+    permissions = _permissions(state, above)
+    count = len(state.tables.history.list.of_directory(directory))
     return msgspec.structs.replace(
-        above,
+        above.attributes(),
         inode=inode_in(DIRECTORY, directory),
         kind=Kind.DIRECTORY,
-        mode=above.mode & ~WRITABLE,
+        mode=permissions.mode & ~WRITABLE,
+        uid=permissions.uid,
         links=2 + count,
         size=count,
         stored_bytes=0,
-        has_xattrs=state.tables.xattrs.get(directory, acl.ACCESS) is not None,
+        has_xattrs=bool(permissions.acl),
         caching="",
     )
 

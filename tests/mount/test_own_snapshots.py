@@ -242,3 +242,39 @@ def test_the_list_of_a_cluster_has_paths_space_and_schedules(make_cluster):
     assert re.search(
         r"/home +first .* MiB", cluster.call("snapshot", "list", cluster.directory).stdout
     )
+
+
+@pytest.mark.parametrize("mode", ["strict", "coda"])
+def test_a_snapshot_stays_private_when_its_directory_is_published(make_cluster, mode):
+    point = make_cluster().mount("mnt", "--mode", mode)
+    home = home_in(point)
+    home.chmod(0o700)
+
+    def read(uid, path):
+        return as_user(uid, uid, path.read_text)
+
+    def create(directory):
+        directory.mkdir()
+        directory.chmod(0o755)
+        (directory / "config").write_text("secret")
+        (directory / "config").chmod(0o644)
+
+    def publish(directory):
+        assert as_user(USER, USER, lambda: create(directory)) is None
+        succeeds(USER, "create", directory, "private")
+        assert read(USER, directory / ".snapshots/private/config") == "secret"  # fills the caches
+        (directory / "config").write_text("public")
+
+    publish(home / "moved")
+    publish(home / "opened")
+    (home / "moved").rename(point / "moved")
+    home.chmod(0o755)
+    for directory in (point / "moved", home / "opened"):
+        assert read(OTHER, directory / "config") == "public"
+        assert read(OTHER, directory / ".snapshots/private/config") == "EACCES"
+        succeeds(USER, "create", directory, "public")
+        succeeds(USER, "restore", directory, "private")
+        assert directory.stat().st_mode & 0o777 == 0o755
+        assert read(OTHER, directory / ".snapshots/public/config") == "EACCES"
+        succeeds(USER, "remove", directory, "private", "--yes")
+        assert read(OTHER, directory / ".snapshots/public/config") == "public"

@@ -15,6 +15,7 @@ from ....client.servers.interface import SessionCalls
 from ....fs import acl
 from ....fs.access.keyring import Limits
 from ....fs.attributes import Attributes, referral_epoch
+from ....fs.barriers import confined_mode
 from ....fs.coverage import parent_of
 from ....fs.errors import Code, TideError
 from ....fs.messages.access import ANY_USER
@@ -139,7 +140,7 @@ class Cloning:
 
     async def _confined(self, top: Attributes) -> Attributes:
         """The top of the source, with the mode that its clone gets."""
-        mode = exposure.confined_mode(
+        mode = confined_mode(
             await exposure.guarded(self._meta, top),
             await exposure.guarded_from(self._meta, self._source),
             await exposure.guarded_from(self._meta, self._parent),

@@ -15,6 +15,7 @@ from itertools import chain, takewhile
 from pathlib import Path
 from typing import NamedTuple
 
+from ....fs.barriers import Guarded, confined_mode, loses_barrier
 from ....fs.errors import Code
 from ....fs.escapes import on_one_line
 from ....fs.messages.trash import ACL_XATTR, IndexEntry
@@ -22,14 +23,7 @@ from ....fs.snapshot_inodes import TRASH_ALIAS, TRASH_NAME
 from ...terminal.console import count
 from ...terminal.exits import Exit, Failure
 from .discarded import discarded
-from .exposure import (
-    Guarded,
-    confined_mode,
-    guarded_at,
-    guarded_from_path,
-    loses_barrier,
-    optional_xattr,
-)
+from .exposure import guarded_at, guarded_from_path, optional_xattr
 from .file_operations import (
     Files,
     Granted,

@@ -14,6 +14,7 @@ from msgspec.structs import replace as replaced
 
 from ....client.api.errors import os_errors
 from ....fs.attributes import Attributes, Kind
+from ....fs.barriers import confined_mode
 from ....fs.consent import require_consent
 from ....fs.errors import Code, TideError
 from ....fs.imports import on_demand
@@ -133,6 +134,9 @@ class SnapshotRestores:
         existing = await requests.listing(self._leader, directory.inode)
         [name] = requests.stored_names(source.path, existing, [source.name])
         found = await self._leader.call(Lookup(inode_in(DIRECTORY, directory.inode), name))
+        if above.permissions is not None:
+            with os_errors(str(source.path / os.fsdecode(NAME))):
+                await above.permissions.check(SEARCH, found.parent)
         root = source.path.relative_to(TOP) / os.fsdecode(NAME) / os.fsdecode(name)
         await self._paths.add_top(root, found.attributes.inode)
         return root
@@ -150,7 +154,7 @@ class SnapshotRestores:
         above_copy = await exposure.guarded_from(leader, parent.inode)
         if to == TOP:  # it is its own parent, and is about to get other permissions
             del above_copy[0]
-        return Granted(exposure.confined_mode(top, above, above_copy, self._files.user().uid))
+        return Granted(confined_mode(top, above, above_copy, self._files.user().uid))
 
     async def _work(
         self, source: Path, target: Path, top_mode: bytes = b"", granted: Granted | None = None

@@ -5,5 +5,5 @@ version. A snapshot reads the first version at its own epoch or a later one, and
 current record. File data is preserved only if a snapshot may contain the file.
 
 Begin with `preserved.py`, which stores the versions. `reach.py` finds the snapshots that contain an
-inode, and `charges.py` accounts for their space.
+inode, `charges.py` accounts for their space, and `barriers.py` keeps them private.
 """

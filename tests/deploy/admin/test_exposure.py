@@ -3,7 +3,7 @@
 import random
 from types import SimpleNamespace
 
-from tidefs.deploy.admin.restores.exposure import Guarded, confined_mode
+from tidefs.fs.barriers import Guarded, confined_mode
 from tidefs.fs import acl
 from tidefs.fs.permissions import READ, SEARCH, User, permits
 from tidefs.tests.depth import deep

@@ -284,6 +284,24 @@ def test_a_user_restores_only_own_files_from_a_shared_directory(live, volume, mo
     assert sorted(os.listdir(tree)) == ["ann", "db"]
 
 
+def test_a_user_cannot_copy_from_a_snapshot_that_was_private(live, volume, monkeypatch):  # noqa: F811
+    monkeypatch.setenv("XDG_CONFIG_HOME", "/nonexistent")  # the keyring of root is private
+    top = volume()
+    top.chmod(0o777)
+    (top / "private/tree").mkdir(parents=True)
+    (top / "private/tree/file").write_text("secret")
+    os.chown(top / "private/tree/file", ANN, ANN)
+    (top / "private").chmod(0o700)
+    path = f"/{top.name}/private/tree"
+    with admin.connect(address_of(live)) as cluster:
+        cluster.create_snapshot(path, "one")
+        (top / "private").chmod(0o755)
+        with as_ann(), pytest.raises(PermissionError, match=r"\.snapshots"):
+            cluster.restore_snapshot(
+                path, "one", entry="file", to=f"/{top.name}/copy", as_user=True
+            )
+
+
 def test_what_leaves_a_private_directory_stays_private(cluster, volume):
     top = volume()
     (top / "private/tree").mkdir(parents=True)
