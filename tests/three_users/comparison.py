@@ -9,7 +9,20 @@ from typing import NamedTuple
 from tidefs.fs.codec import decode
 from tidefs.fs.messages.trash import INDEX_XATTR, IndexEntry, TrashIndex
 
-from .model import READ, ROOT, TEAM, VOLUMES, Chain, Deletion, Model, Node, Path, User, allows
+from .model import (
+    READ,
+    ROOT,
+    TEAM,
+    VOLUMES,
+    Chain,
+    Deletion,
+    Model,
+    Node,
+    Path,
+    User,
+    allows,
+    snapshots_permissions,
+)
 from .system import Process
 
 DENIED = "permission denied"
@@ -126,7 +139,7 @@ def probes(model: Model, trash: Trash) -> Iterator[Probe]:
         chain = model.chain(path)
         yield Probe("tree", path, chain, _content(node))
         if node.snapshots:
-            top, chain = (*path, ".snapshots"), (*chain, node.permissions)
+            top, chain = (*path, ".snapshots"), (*chain, snapshots_permissions(node))
             yield Probe("snapshots", top, chain, sorted(node.snapshots))
             for name, copy in node.snapshots.items():
                 yield from _in_snapshot((*top, name), chain, copy)

@@ -77,8 +77,39 @@ class Node(tree.ModelInode):
     permissions: Permissions
     data: bytes = b""
     snapshots: "dict[str, Node]" = field(default_factory=dict)
+    above: Chain = ()
+    """For the top of a snapshot: the directories that were above it in its volume."""
     inode: int | None = None
     """The number that the file system has reported. A file keeps it through the trash."""
+
+
+def snapshots_permissions(directory: Node) -> Permissions:
+    """Who may use ``.snapshots`` (docs/spec/snapshots.md, "Who can read a snapshot")."""
+    own = directory.permissions
+    barriers = [
+        (above, top.permissions.uid)
+        for top in directory.snapshots.values()
+        for above in top.above
+        if not _admits_all(above)
+    ]
+    if any(own.uid not in (owner, barrier.uid) for barrier, owner in barriers):
+        own = own._replace(uid=ROOT.uid)
+    mode = own.mode
+    for barrier, _ in barriers:
+        has_same_group = barrier.gid == own.gid
+        keeps_group = has_same_group and barrier.mode & 0o010 and not (barrier.acl or own.acl)
+        is_alike = has_same_group and barrier.acl == own.acl
+        compared = 0o777 if own.acl else 0o011
+        if own.mode & 0o011 and not (is_alike and not (barrier.mode ^ own.mode) & compared):
+            mode &= 0o770 if keeps_group else 0o700
+    return own._replace(mode=mode)
+
+
+def _admits_all(directory: Permissions) -> bool:
+    acl = directory.acl
+    return directory.mode & 0o011 == 0o011 and (
+        acl is None or bool(directory.mode >> 6 & acl.user_bits & acl.group_bits & SEARCH)
+    )
 
 
 @dataclass(eq=False)
@@ -207,4 +238,5 @@ class Model:
             copy.names[TEAM[0]].names.clear()
         for _, node in copy.walk():
             node.snapshots = {}
+        copy.above = self.chain(path)[len(volume_of(path)) : -1]
         self.at(path).snapshots[name] = copy
