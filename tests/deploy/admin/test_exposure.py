@@ -3,8 +3,8 @@
 import random
 from types import SimpleNamespace
 
-from tidefs.fs.barriers import Guarded, confined_mode
 from tidefs.fs import acl
+from tidefs.fs.barriers import Guarded, confined_mode
 from tidefs.fs.permissions import READ, SEARCH, User, permits
 from tidefs.tests.depth import deep
 from tidefs.tests.mount.posix import a_list
