@@ -10,7 +10,6 @@ import trio
 from ..fs.access.guard import AccessGuard
 from ..fs.access.identity_network import IdentityNetwork
 from ..fs.access.renewer import Renewer
-from ..fs.discovery.members import UNIX
 from ..fs.errors import TideError, first_error
 from ..fs.ids import ServerId, server_name
 from ..fs.messages.hello import CHUNKSERVER
@@ -24,7 +23,7 @@ from ..fs.ports.directories import Directories
 from ..fs.ports.disk import DiskSpace
 from ..fs.ports.network import Listener
 from ..fs.rpc.handshake import Identity
-from ..fs.rpc.peer import Handler, Peer, serve
+from ..fs.rpc.peer import serve
 from .capabilities import CapabilityCheck
 from .config import ChunkserverConfig
 from .disks.administration import DiskAdministration
@@ -142,21 +141,18 @@ async def _serve(
                 capabilities,
                 meter,
             )
-            handler: Handler = service.handle
-            opened: Callable[[Peer], None] | None = None
+            guarded = None
             if capabilities is not None:
                 guard = AccessGuard(config.cluster, ports.clock, capabilities.access)
                 handler = guard.wrap_handler(capabilities.wrap_handler(service.handle))
-                opened = guard.wrap_on_open()
+                guarded = handler, guard.wrap_on_open()
                 tasks.start_soon(guard.run)
             if isinstance(ports.network, IdentityNetwork):
                 renewer = Renewer(ports.network, ports.randomness)
                 tasks.start_soon(renewer.run, ports, config.metaservers)
             for listener in listeners:
-                if listener.address.startswith(UNIX):  # its peers have no identity to check
-                    tasks.start_soon(serve, ports, listener, identity, service.handle, tasks)
-                else:
-                    tasks.start_soon(serve, ports, listener, identity, handler, tasks, opened)
+                arguments = ports, listener, identity, service.handle, tasks, None, guarded
+                tasks.start_soon(serve, *arguments)
             tasks.start_soon(generation.run, pending.wake)
             tasks.start_soon(reporter.run, location, service.handle)
             tasks.start_soon(peers.watch.run, reporter.check_others)

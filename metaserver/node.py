@@ -5,7 +5,7 @@ leads a term with tables that are rebuilt from the state.
 """
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -13,7 +13,6 @@ import trio
 
 from ..fs.access.guard import AccessGuard
 from ..fs.access.identity_files import AuthorityFiles
-from ..fs.discovery.members import UNIX
 from ..fs.discovery.members_file import MembersFile
 from ..fs.errors import Code, TideError
 from ..fs.messages.hello import METASERVER
@@ -21,7 +20,7 @@ from ..fs.metrics.endpoint import serve_metrics, serve_readiness
 from ..fs.ports import Ports
 from ..fs.ports.network import Listener
 from ..fs.rpc.handshake import Identity
-from ..fs.rpc.peer import Handler, Peer, serve
+from ..fs.rpc.peer import Peer, serve
 from .config import MetaserverConfig
 from .raft.contract import Envelope
 from .rebuilds import Rebuilds
@@ -276,12 +275,11 @@ class _Node:
             await self._router.hand_over()
 
     async def _serve(self, listener: Listener) -> None:
-        handler: Handler = self._router.handle
-        opened: Callable[[Peer], None] = self._opened
-        if self._guard is not None and not listener.address.startswith(UNIX):
-            handler = self._guard.wrap_handler(handler)
-            opened = self._guard.wrap_on_open(opened)
-        await serve(self._ports, listener, self._identity, handler, self._nursery, opened)
+        handler = self._router.handle
+        guard = self._guard
+        guarded = guard and (guard.wrap_handler(handler), guard.wrap_on_open(self._opened))
+        identity = self._identity
+        await serve(self._ports, listener, identity, handler, self._nursery, self._opened, guarded)
 
     def _opened(self, peer: Peer) -> None:
         self._router.opened(peer)

@@ -653,8 +653,10 @@ async def serve(
     handler: Handler,
     nursery: trio.Nursery,
     on_open: Callable[[Peer], None] | None = None,
+    guarded: tuple[Handler, Callable[[Peer], None]] | None = None,
 ) -> None:
-    """Accept connections until cancelled. ``on_open`` is called after each handshake.
+    """Accept connections until cancelled. ``on_open`` is called after each handshake. ``guarded``
+    replaces it and the handler on each connection that uses authentication.
 
     Awaitables of handlers run in ``nursery``, and continue when their connection has ended.
     """
@@ -663,15 +665,9 @@ async def serve(
 
     async def handle(stream: Stream) -> None:
         connection = Connection(stream.remote, identity=identity)
+        answer, opened = guarded if guarded and stream.principal is not None else (handler, on_open)
         peer = Peer(
-            ports.clock,
-            stream,
-            connection,
-            handler,
-            nursery,
-            on_open,
-            once,
-            may_send=ports.may_send,
+            ports.clock, stream, connection, answer, nursery, opened, once, may_send=ports.may_send
         )
         await peer._run()
 
