@@ -28,8 +28,14 @@ class ReadBackup(Request[BackupPiece]):
     pin_timeout_ms: int = 15_000
 
 
+class BackupRecorded(Message):
+    """``uses_pins``: false if the configuration disables them."""
+
+    uses_pins: bool
+
+
 @method(0x0C41)
-class RecordBackup(Request[Done]):
+class RecordBackup(Request[BackupRecorded]):
     """A backup is complete and on stable storage: the leader records the time, and ends the pins
     of earlier backups. ``run`` 0: the backup that began last."""
 

@@ -10,7 +10,14 @@ import trio
 from ...fs.errors import Code, TideError
 from ...fs.limits import KIB
 from ...fs.messages.base import Done
-from ...fs.messages.recovery import BackupPiece, LogEnd, ReadBackup, RecordBackup, ReleaseBackup
+from ...fs.messages.recovery import (
+    BackupPiece,
+    BackupRecorded,
+    LogEnd,
+    ReadBackup,
+    RecordBackup,
+    ReleaseBackup,
+)
 from ...fs.rpc.peer import Incoming, Peer
 from ..replication.driver import Driver, perform_with_retry
 from ..state.entries import EndHold, EndPins, NoteBackup
@@ -137,7 +144,7 @@ class Backups:
         if backup is not None:
             backup.close()
 
-    async def change(self, incoming: Incoming) -> None:
+    async def change(self, incoming: Incoming, term: Term) -> None:
         """Answer a ``RecordBackup``, ``ReleaseBackup`` or ``AcceptRecovery``, as the leader."""
         request = incoming.request
         totals = self._driver.state.totals
@@ -147,7 +154,8 @@ class Backups:
         elif isinstance(request, ReleaseBackup):
             entry = EndPins(totals.applied_index, 0)
         await perform_with_retry(self._driver, entry)
-        incoming.reply(Done())
+        recorded = BackupRecorded(bool(term.leader.config.backup_pin))
+        incoming.reply(recorded if isinstance(request, RecordBackup) else Done())
 
     def answer_log_end(self, incoming: Incoming) -> None:
         """Answer a ``GetLogEnd``."""

@@ -303,7 +303,8 @@ class Router:
         return term.during(self._monitor.answer_activity(incoming, term))
 
     def _change_recovery_records(self, incoming: Incoming) -> Awaitable[None]:
-        return self._leading().during(self.backups.change(incoming))
+        term = self._leading()
+        return term.during(self.backups.change(incoming, term))
 
     async def _repair_state(self, incoming: Incoming) -> None:
         assert isinstance(incoming.request, RepairState)

@@ -106,7 +106,8 @@ async def verify(path: Path) -> Backup:
 
 
 def create(target: Target, path: Path) -> tuple[Backup, bool]:
-    """Replace the file atomically by a verified backup. Also returns whether it pins its chunks."""
+    """Replace the file atomically by a verified backup. Also returns whether it lacks a pin that
+    the cluster should have given it."""
     _check_replaceable(path)
     with os_failures(path):
         descriptor, name = tempfile.mkstemp(".partial", ".tidefs-backup.", path.parent)
@@ -120,9 +121,9 @@ def create(target: Target, path: Path) -> tuple[Backup, bool]:
         disk = RealDisk(str(path.parent))
         disk.rename(partial.name, path.name)
         await disk.sync_directory("")
-        await _record(observer, run)
+        uses_pins = await _record(observer, run)
         is_pinned = any(pin.run == run for pin in backup.tables.pins.live)
-        return backup._replace(path=path), is_pinned
+        return backup._replace(path=path), uses_pins and not is_pinned
 
     try:
         return run_with_client(target.connection_settings, work)
@@ -213,8 +214,10 @@ async def _write(
     return run
 
 
-async def _record(observer: GroupObserver, run: int) -> None:
+async def _record(observer: GroupObserver, run: int) -> bool:
+    """Returns whether backups of the cluster may be expected to pin their chunks."""
     try:
-        await LeaderClient(observer).call(RecordBackup(run))
+        return (await LeaderClient(observer).call(RecordBackup(run))).uses_pins
     except TideError as error:
         echo(f"the backup is complete, but the cluster has not recorded its time: {error}")
+        return True

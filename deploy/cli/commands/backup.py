@@ -137,11 +137,12 @@ def create(source: str, file: Path) -> None:
     FILE is created with mode 600. It replaces an existing backup only after it has been written
     completely and verified.
 
-    Exit code 8: FILE is saved, but does not pin the chunks of its files.
+    Exit code 8: FILE is saved, but does not pin the chunks of its files, although pins are
+    enabled.
     """
-    saved, is_pinned = backups.create(Target(source), file)
+    saved, lacks_pin = backups.create(Target(source), file)
     click.echo(f"{file}: saved {saved.describe()}")
-    if not is_pinned:
+    if lacks_pin:
         raise Failure(
             Exit.PARTIAL,
             "this backup does not pin its chunks, so a restore may lose files that change later."
