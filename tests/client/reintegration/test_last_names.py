@@ -82,7 +82,7 @@ async def test_writes_to_an_open_file_without_a_name_are_discarded(autojump_cloc
         file = await anna.user.open((b"f",))
         await anna.leave()
         emulated = anna.servers._emulated
-        anna.servers._emulated = lambda request: emulated(request, Doubt())
+        anna.servers._emulated = lambda request, _=None, data=(): emulated(request, Doubt(), data)
         await (anna.remove("/f") if way == "removed" else anna.move("/g", "/f"))
         del anna.servers._emulated
         ((_, change),) = anna.local.log.all()

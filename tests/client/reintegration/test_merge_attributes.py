@@ -83,7 +83,7 @@ async def test_the_time_of_a_directory_is_preserved_though_a_reply_was_lost(
         await anna.put("/d/old", b"old")
         await anna.leave()
         emulated = anna.servers._emulated
-        anna.servers._emulated = lambda request: emulated(request, Doubt())
+        anna.servers._emulated = lambda request, _=None, data=(): emulated(request, Doubt(), data)
         await getattr(anna, way)(*arguments.get(way, ("/d/new",)))
         del anna.servers._emulated
         ((number, change),) = anna.local.log.all()

@@ -20,6 +20,7 @@ class State:
 
     def __init__(self):
         self.secured = True
+        self.tables = SimpleNamespace(accesses=SimpleNamespace(revoked=tuple))
         self.machines = [
             Access(1, "laptop"),
             Access(2, "host", servers=[(CHUNKSERVER, 7)]),
