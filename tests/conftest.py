@@ -79,7 +79,8 @@ def _own_caches(tmp_path_factory):
     """Commands report unsent work in any cache of the user, so each test has its own caches."""
     home = tmp_path_factory.getbasetemp() / "caches" / uuid.uuid4().hex
     with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("XDG_CACHE_HOME", str(home))
+        patch.setenv("XDG_STATE_HOME", str(home))
+        patch.setenv("XDG_CACHE_HOME", f"{home}-cache")
         yield
 
 

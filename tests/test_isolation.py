@@ -44,7 +44,8 @@ def machine(tmp_path):
 
 def start(machine, source, *options):
     (machine.parent / "test_it.py").write_text(source)
-    places = dict.fromkeys(("HOME", "TMPDIR", "XDG_CACHE_HOME", "XDG_RUNTIME_DIR"), str(machine))
+    variables = "HOME", "TMPDIR", "XDG_CACHE_HOME", "XDG_STATE_HOME", "XDG_RUNTIME_DIR"
+    places = dict.fromkeys(variables, str(machine))
     words = ["-qs", "-p", "tidefs.tests.conftest", "--timeout=300", *options, "test_it.py"]
     return subprocess.Popen(
         [sys.executable, "-m", "pytest", *words],

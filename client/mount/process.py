@@ -43,6 +43,7 @@ from ..notify.service import Inotify
 from ..options import DriverName
 from ..takeover_record import InotifyRecord
 from ..vfs.snapshot_xattrs import omission
+from ..wholefile.cache_dir import keep_reachable
 from . import sd_notify
 from .access_log import AccessFile, AccessLog
 from .clients import Clients
@@ -120,6 +121,8 @@ async def run_mount(request: MountRequest, on_ready: Callable[[], None]) -> None
                 end = End(abort)
                 nursery.start_soon(end.listen)
                 if request.takeover is None:
+                    directory = request.options.cache_directory
+                    closing.enter_context(keep_reachable(directory, request.point))
                     await _Process(request, nursery, closing, on_ready, end).mount()
                 else:
                     successor = await contact(request, request.takeover, closing)

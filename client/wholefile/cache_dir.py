@@ -7,12 +7,13 @@ import hashlib
 import logging
 import os
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote
 
 from ...fs import local_paths
+from ...fs.covered_directory import covers, kept_reachable, real_path
 from ...fs.errors import Code, TideError
 from ...fs.process.identity import LOCK
 from ...fs.process.process import locked
@@ -30,18 +31,44 @@ ELSEWHERE = "+elsewhere"
 """A subdirectory of the default directory, with a symbolic link to each ``-o cache_dir=`` path."""
 CONNECTIONS = "+connections"
 """A subdirectory of the default directory, with the cache directories of the Python API."""
+SYSTEM_DIRECTORY = "/var/lib/tidefs/mounts"
+"""The state directory of root. Servers and the CSI driver may have their data beside it."""
 LOST_PREFIX = f"{QUARANTINE}/lost-"
 """The start of the paths of saved lost changes (`client/salvage/file_format.py`)."""
 
 
 def default_directory() -> str:
-    """The directory of this user: below $XDG_CACHE_HOME, or ~/.cache."""
-    return str(Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "tidefs")
+    """The state directory of this user. It holds unsent work, so it must not be where programs
+    and people delete caches (XDG Base Directory Specification)."""
+    if state_home := os.environ.get("XDG_STATE_HOME"):
+        return os.path.join(state_home, "tidefs")
+    if os.geteuid() == 0 and not _has_chosen_home():
+        return SYSTEM_DIRECTORY
+    return str(Path.home() / ".local/state/tidefs")
+
+
+def _has_chosen_home() -> bool:
+    """Whether root has set $HOME to get a separate environment, or is an ordinary user outside its
+    user namespace. A boot, a login and sudo must all find the same directory."""
+    accounts = ("root", os.environ.get("SUDO_USER") or "root")
+    usual = {"/", *(os.path.expanduser(f"~{account}") for account in accounts)}
+    return os.path.normpath(os.environ.get("HOME") or "/") not in usual
 
 
 def parent_directory(directory: str | None) -> str:
     """The directory that has the cache directories, given the option ``cache_dir``."""
-    return os.path.realpath(directory or default_directory())
+    return real_path(directory or default_directory())
+
+
+def keep_reachable(directory: str | None, point: str) -> AbstractContextManager[None]:
+    """Enter this before mounting on ``point``. During the block, ``parent_directory`` and a
+    ``RealDisk`` at or below its result work even if the mount covers them."""
+    parents = [] if directory is None else [directory]
+    with suppress(RuntimeError):  # Path.home: the user has no home directory
+        parents.append(default_directory())
+    if not covers(point, parents):
+        return nullcontext()
+    return kept_reachable(point, os.open(point, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC))
 
 
 def directory_of(

@@ -20,6 +20,7 @@ import trio
 from .. import linux, local_paths
 from ..buffers import REUSED_MIN_BYTES, unzeroed
 from ..codec import Buffer
+from ..covered_directory import reachable, shown
 from ..errors import Code, TideError
 from ..limits import FREE_SPACE_RESERVE_PARTS, KIB
 from . import ballast
@@ -67,7 +68,7 @@ def translate(error: OSError, action: str, path: str) -> TideError:
     """Convert the error of a system call to a TideError that names the action, path and cause."""
     code = _CODES.get(error.errno or 0, Code.DEVICE_ERROR)
     kind = NoDescriptorError if error.errno in (errno.EMFILE, errno.ENFILE) else TideError
-    return kind(code, f"{action} {path} ({error.strerror or error})")
+    return kind(code, shown(f"{action} {path} ({error.strerror or error})"))
 
 
 def waited_for_cpu_ns() -> int:
@@ -362,13 +363,14 @@ def _skip_bytes(buffers: Sequence[Buffer], count: int) -> list[Buffer]:
 
 
 class RealDisk:
-    """A local directory. All its files share the measurements of the device.
+    """A local directory. All its files share the measurements of the device. It may lie below the
+    mount of this process (``covered_directory``).
 
     ``file_mode``: the permissions of new files, before the umask.
     """
 
     def __init__(self, root: str, *, file_mode: int = 0o600) -> None:
-        self._root = os.path.abspath(root)
+        self._root = reachable(os.path.abspath(root))
         self._file_mode = file_mode
         self._device = Device(self._root)
 

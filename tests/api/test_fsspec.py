@@ -122,7 +122,7 @@ def test_a_failed_connection_of_a_copy_is_no_missing_file(live, root, fs):
 
 def test_an_unusable_cache_is_no_missing_file(live, root, fs, monkeypatch):
     fs.put("key", b"data")
-    monkeypatch.setenv("XDG_CACHE_HOME", "/dev/null")
+    monkeypatch.setenv("XDG_STATE_HOME", "/dev/null")
     with pytest.raises(ConnectionError, match="/dev/null"):
         fsspec.filesystem("tidefs", source=live.directory, consistency="afs").cat(f"{root}/key")
 

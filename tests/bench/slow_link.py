@@ -217,7 +217,9 @@ def main() -> None:
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
         os.environ.update(
-            XDG_CONFIG_HOME=f"{directory}/config", XDG_CACHE_HOME=f"{directory}/cache"
+            XDG_CONFIG_HOME=f"{directory}/config",
+            XDG_CACHE_HOME=f"{directory}/cache",
+            XDG_STATE_HOME=f"{directory}/state",
         )
         site = Site(Path(directory))
         try:

@@ -41,7 +41,7 @@ class Machine:
         self.directory = Path(tempfile.mkdtemp(prefix="tidefs-machine-"))
         os.chown(self.directory, USER.pw_uid, USER.pw_gid)
         self._network = ["--net", "--uts"] if host else []
-        homes = ("HOME", "XDG_CONFIG_HOME", "XDG_CACHE_HOME") if host else ()
+        homes = ("HOME", "XDG_CONFIG_HOME", "XDG_CACHE_HOME", "XDG_STATE_HOME") if host else ()
         self._environment = {
             "LC_ALL": "C.UTF-8",
             "XDG_RUNTIME_DIR": f"{self.directory}/run",

@@ -208,7 +208,7 @@ def test_the_manual_brings_everything_back(program, cluster, make_cluster, stage
     cluster.umount(detached)
     cluster.down()
     shutil.rmtree(cluster.directory)
-    shutil.rmtree(os.environ["XDG_CACHE_HOME"])
+    shutil.rmtree(os.environ["XDG_STATE_HOME"])
     new = make_cluster("new")
     assert "[4/4] restoring" in follow(of_manual(f"From {program}"), stage)
     top, detached = mounts(new)

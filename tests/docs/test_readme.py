@@ -94,7 +94,7 @@ class Reader:
         """Return the output of each command. All must succeed, and git must see no change."""
         changes = "git ls-files --modified --others --directory --exclude-standard"
         commands = ["git init -q && git add .", *commands, changes]
-        inherited = "MAKEFLAGS MAKELEVEL PYTHONPATH VIRTUAL_ENV XDG_CACHE_HOME"
+        inherited = "MAKEFLAGS MAKELEVEL PYTHONPATH VIRTUAL_ENV XDG_CACHE_HOME XDG_STATE_HOME"
         script = f'cd "$1" && exec >"$2" 2>&1 </dev/null || exit; unset {inherited}\n'
         script += script_of([*map(as_run, commands)])
         settings = f"HOME={self.home}", f"PATH={search_path()}"

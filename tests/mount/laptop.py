@@ -23,7 +23,8 @@ class Laptop:
         """Run ``tidefs mount``. ``release`` is the directory of a release, or None for this
         tree."""
         path = {} if release is None else {"PYTHONPATH": str(release)}
-        homes = dict.fromkeys(("XDG_CONFIG_HOME", "XDG_CACHE_HOME"), str(self.directory))
+        variables = "XDG_CONFIG_HOME", "XDG_CACHE_HOME", "XDG_STATE_HOME"
+        homes = dict.fromkeys(variables, str(self.directory))
         done = subprocess.run(
             [*AS_ANOTHER, self.name, *TIDEFS, "mount", source, self.point, *options],
             env={**os.environ, **homes, **path},

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.mount
 @pytest.fixture
 def laptop(make_cluster, stage, monkeypatch):
     """A cluster, and a mount in mode coda."""
-    monkeypatch.setenv("XDG_CACHE_HOME", str(stage / "cache"))
+    monkeypatch.setenv("XDG_STATE_HOME", str(stage / "cache"))
     cluster = make_cluster()
     return cluster, cluster.mount("mnt", "--mode", "coda")
 

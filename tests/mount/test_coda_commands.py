@@ -55,7 +55,7 @@ class Laptop:
 
 @pytest.fixture
 def laptop(standing, tmp_path, monkeypatch):
-    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     laptop = Laptop(standing.cluster)
     laptop.mount()
     list(laptop.point.iterdir())

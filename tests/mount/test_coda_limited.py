@@ -63,7 +63,7 @@ def test_work_is_exported_after_access_was_removed(embedded, stage, monkeypatch)
     embedded.call("access", "remove", embedded.directory, "laptop")
     with pytest.raises(AssertionError, match=r"(?s)no access.*1 unsent change.*tidefs salvage"):
         laptop.mount(None, address, "--mode", "coda")
-    monkeypatch.setenv("XDG_CACHE_HOME", str(laptop.directory))
+    monkeypatch.setenv("XDG_STATE_HOME", str(laptop.directory))
     assert embedded.call("salvage", laptop.point, stage / "out").returncode == Exit.OK
     assert (stage / "out" / "files" / "gone" / "file").read_text() == "a week of work"
 

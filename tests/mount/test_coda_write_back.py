@@ -39,7 +39,7 @@ def test_the_connection_is_lost_while_a_tree_is_unpacked(
     make_cluster, stage, monkeypatch, wait_until
 ):
     """The mount is also killed while it is offline."""
-    monkeypatch.setenv("XDG_CACHE_HOME", str(stage / "cache"))
+    monkeypatch.setenv("XDG_STATE_HOME", str(stage / "cache"))
     cluster = make_cluster()
     point = cluster.mount("mnt", "--mode", "coda")
     for name in ("connected", "cut off"):

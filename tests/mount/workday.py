@@ -59,7 +59,7 @@ class Machines:
         """Run ``tidefs`` on a machine; return its output."""
         done = subprocess.run(
             self.net.inside(machine, *TIDEFS, *map(str, arguments)),
-            env={**os.environ, "XDG_CACHE_HOME": str(self.directory / "cache")},
+            env={**os.environ, "XDG_STATE_HOME": str(self.directory / "cache")},
             capture_output=True,
             text=True,
             timeout=300,

@@ -170,7 +170,7 @@ def _cache_directory(name: str) -> str:
     try:
         return os.path.join(parent_directory(None), CONNECTIONS, name)
     except RuntimeError:  # from Path.home
-        raise TideError(Code.NO_ENTRY, "the user has no home: set XDG_CACHE_HOME") from None
+        raise TideError(Code.NO_ENTRY, "the user has no home: set XDG_STATE_HOME") from None
 
 
 TIMEOUT_S = SOFT_TIMEOUT_MS / 1000

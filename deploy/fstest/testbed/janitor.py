@@ -110,7 +110,8 @@ async def employed(
         if not greeting.scratch:
             raise Failure(Exit(greeting.exit_code), greeting.failure)
         layout = ScratchLayout(Path(greeting.scratch))
-        with environment({marker: "1", "XDG_CACHE_HOME": str(layout.cache_home)}):
+        homes = dict.fromkeys(("XDG_CACHE_HOME", "XDG_STATE_HOME"), str(layout.cache_home))
+        with environment({marker: "1", **homes}):
             yield Janitor(writer, duties, layout)
     finally:
         os.close(writer)

@@ -167,5 +167,5 @@ def test_an_option_that_the_mount_depends_on_cannot_change(word, current):
 
 def test_the_default_cache_directory_is_that_of_the_predecessor(monkeypatch, tmp_path):
     offer = offer_of("mode=afs")
-    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     assert inherited(offer).cache_directory == offer.cache_parent

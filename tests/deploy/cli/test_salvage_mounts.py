@@ -55,7 +55,7 @@ with tidefs.connect("cluster", mode="afs") as fs:  # removes the caches of earli
 def machine(monkeypatch):
     machine = Machine()
     try:
-        monkeypatch.setenv("XDG_CACHE_HOME", str(machine.directory / "cache"))
+        monkeypatch.setenv("XDG_STATE_HOME", str(machine.directory / "cache"))
         machine.user("mkdir", "mnt")
         machine.tidefs("up", "cluster")
         yield machine

@@ -55,7 +55,7 @@ def processes_that_name(text):
 def nothing_is_left(tmp_path, monkeypatch):
     """Put the mount points below the test's directory; return a check that all were removed."""
     monkeypatch.setenv("TMPDIR", str(tmp_path))
-    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "own-cache"))
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "own-cache"))
 
     def check(cluster):
         assert not processes_that_name(f"{tmp_path}/{DIRECTORY_PREFIX}")

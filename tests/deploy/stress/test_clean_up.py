@@ -46,7 +46,8 @@ def machine():
 
 def environment(machine):
     own = machine.directory
-    return "env", "-u", "XDG_CACHE_HOME", f"HOME={own}/home", f"TMPDIR={own}/tmp"
+    unset = "-u", "XDG_CACHE_HOME", "-u", "XDG_STATE_HOME"
+    return "env", *unset, f"HOME={own}/home", f"TMPDIR={own}/tmp"
 
 
 def interrupt(machine, who, moment, *options, number=signal.SIGINT, times=1):
