@@ -33,9 +33,10 @@ from ....fs.ports.disk import Disk
 from ....fs.ports.replace_file import replace_file, temporary_path
 from ....metaserver.state.kv_memory import MemoryKeyValue
 from ...cache_format import QUARANTINE
+from ...frames import FrameFile, chain
 from ..tree import records
 from . import migration
-from .frames import FAILURE, START, FrameFile, Mark, Writes, chain
+from .frames import FAILURE, FIRST_LINE, START, Mark, Writes, is_mark, mark_of, writes_of
 from .salvage import KNOWN_LINES, WRITE_BACK_FAILED, quarantine_path, read_remains, written_from
 
 log = logging.getLogger(__name__)
@@ -299,7 +300,7 @@ class Journal:
         async with self._rewriting:
             path = temporary_path(self._path)
             self._remove_if_exists(path)
-            file = FrameFile(self._disk.open(path, create=True))
+            file = FrameFile(self._disk.open(path, create=True), FIRST_LINE)
             self._next = file
             try:
                 await self._copy(file)
@@ -352,16 +353,16 @@ class Journal:
         if not content.startswith(KNOWN_LINES):
             self.flaw = self.flaw or "its first line is damaged"
         self.has_format_1 = content.startswith(migration.FORMAT_1_LINE)
-        frames = list(chain(content))
-        mark = next((frame.mark() for frame in reversed(frames) if frame.is_mark), Mark("", START))
+        frames = list(chain(content, START))
+        mark = next(map(mark_of, filter(is_mark, reversed(frames))), Mark("", START))
         self.is_same_boot = bool(self._boot) and mark.boot == self._boot
         self.is_same_boot &= mark.mount in ("", self._mount)
         pairs: dict[bytes, bytes] = {}
         end = START
         last = 0
         for frame in frames:
-            found = frame.writes()
-            if not found and not frame.is_mark:
+            found = writes_of(frame)
+            if not found and not is_mark(frame):
                 self.flaw = self.flaw or WRITE_BACK_FAILED
             if frame.end > mark.end and found:
                 if not self.is_same_boot and not await verifier(found, pairs):
@@ -421,7 +422,7 @@ class Journal:
         file = self._disk.open(self._path)
         if self.damage is not None:
             file.truncate(self._found[0])
-        self._file = FrameFile(file, *self._found)
+        self._file = FrameFile(file, FIRST_LINE, *self._found)
         if self.has_format_1:
             await migration.convert(self._file, self._changed, self.commit, SPACE_BYTES)
         if not self.is_same_boot:  # after a reboot, the loaded data came from stable storage

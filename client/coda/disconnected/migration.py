@@ -26,7 +26,8 @@ from ....metaserver.state.kv import KeyValue
 from ....metaserver.state.tables.back_references import BackReferences
 from ....metaserver.state.tables.dentries import Dentry
 from ...cache_format import FORMAT
-from .frames import FrameFile, Writes
+from ...frames import FrameFile
+from .frames import Writes
 
 FORMAT_1_LINE = b"TideFS journal 1\n"
 

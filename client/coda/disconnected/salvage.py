@@ -19,12 +19,13 @@ from ....fs.ports.disk import Disk, File, NoDescriptorError
 from ....metaserver.state import keys
 from ....metaserver.state.kv_memory import MemoryKeyValue
 from ...cache_format import QUARANTINE
+from ...frames import chain, valid_frames_from
 from ..tree import records
 from ..tree.records import LoggedChange, request_of
 from ..tree.tree import Tree, decoded
 from .backlog import Backlog
 from .conflicts import Conflict, Kind
-from .frames import FIRST_LINE, START, chain, valid_frames_from
+from .frames import FIRST_LINE, START, writes_of
 from .migration import FORMAT_1_LINE
 
 KNOWN_LINES = (FIRST_LINE, FORMAT_1_LINE)
@@ -82,7 +83,7 @@ class JournalImage:
     """The readable contents of a journal, including intact frames after damage."""
 
     def __init__(self, content: bytes) -> None:
-        end = max((frame.end for frame in chain(content)), default=START)
+        end = max((frame.end for frame in chain(content, START)), default=START)
         self.is_damaged = not content.startswith(KNOWN_LINES) or bool(content[end:].strip(b"\0"))
         self._pairs = MemoryKeyValue(written_from(content, 0, b""))
         self.tree = Tree(self._pairs)  # no reply updates it
@@ -112,7 +113,7 @@ def written_from(content: bytes, at: int, prefix: bytes) -> dict[bytes, bytes]:
     """The pairs with ``prefix`` that result from all valid frames from offset ``at`` on."""
     left: dict[bytes, bytes] = {}
     for frame in valid_frames_from(content, at):
-        for key, value in frame.writes().items():
+        for key, value in writes_of(frame).items():
             if key.startswith(prefix):
                 left.pop(key, None)
                 if value is not None:

@@ -20,6 +20,7 @@ from tidefs.client.coda.disconnected.migration import FORMAT_1_LINE
 from tidefs.client.coda.disconnected.salvage import JournalImage, written_from
 from tidefs.client.coda.restart import open_cache
 from tidefs.client.coda.tree.records import request_of
+from tidefs.client.frames import chain
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import KIB, MIB
@@ -69,7 +70,7 @@ def cache_of(release, kind=""):
 def journal_of(release, kind=""):
     """The journal of a release as an unmount leaves it: without preallocated space."""
     content = cache_of(release, kind)[JOURNAL]
-    return content[: max(frame.end for frame in frames.chain(content))]
+    return content[: max(frame.end for frame in chain(content, START))]
 
 
 async def disk_with(content):
@@ -204,7 +205,7 @@ async def test_back_references_that_an_earlier_release_has_outdated_are_replaced
 
 async def test_a_damaged_journal_is_migrated_and_preserved(small):
     disk = await disk_with(journal_of("0.7"))
-    logged = [frame for frame in frames.chain(journal_of("0.7")) if _has_change(frame)]
+    logged = [frame for frame in chain(journal_of("0.7"), START) if _has_change(frame)]
     disk.flip_bit(JOURNAL, logged[0].end - 1)
     damaged = disk.content(JOURNAL)
     local = await opened(disk)
@@ -214,7 +215,7 @@ async def test_a_damaged_journal_is_migrated_and_preserved(small):
 
 
 def _has_change(frame):
-    return any(key.startswith(b"L") for key in frame.writes())
+    return any(key.startswith(b"L") for key in frames.writes_of(frame))
 
 
 async def test_messages_are_stored_with_all_fields():

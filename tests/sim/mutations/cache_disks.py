@@ -3,7 +3,7 @@
 from contextlib import suppress
 from typing import Any
 
-from tidefs.client.coda.disconnected.frames import FrameFile
+from tidefs.client.frames import FrameFile
 from tidefs.client.servers import cached_reads
 from tidefs.client.wholefile.checked_file import CONFIRMED, WATCHED, CheckedFile
 from tidefs.client.wholefile.descriptors import Descriptors
