@@ -277,7 +277,9 @@ class _Node:
     async def _serve(self, listener: Listener) -> None:
         handler = self._router.handle
         guard = self._guard
-        guarded = guard and (guard.wrap_handler(handler), guard.wrap_on_open(self._opened))
+        guarded = None
+        if guard is not None:
+            guarded = guard.wrap_handler(handler), guard.wrap_on_open(self._opened)
         identity = self._identity
         await serve(self._ports, listener, identity, handler, self._nursery, self._opened, guarded)
 

@@ -171,10 +171,14 @@ class BeginLog(Change[LogBegun]):
     The count of inode numbers depends on how many ``ended`` has used.
     ``is_durable``: the client stores the log's number on its disk, so the log also outlives a
     session that is closed cleanly, for DURABLE_LOG_RETENTION_MS.
+    ``journal``: the id of the mount's journal, of whose changes ``position`` have left the log. The
+    new log is durable, and takes the place of any other log of that journal.
     """
 
     ended: int
     is_durable: bool = False
+    journal: int = 0
+    position: int = 0
 
 
 @method(0x0151)
@@ -193,6 +197,8 @@ class Reintegrate(Change[Reintegrated]):
 
     ``needs_leases``: STALE_VERSION unless the session has lost no lease since its last ``Confirm``
     with ``watches``, which must have come on this connection. The field is not logged.
+
+    ``position`` and ``ends``: the ``JournalProgress`` if this batch is applied.
     """
 
     log: int
@@ -202,3 +208,39 @@ class Reintegrate(Change[Reintegrated]):
     closes: list[BatchedClose] = msgspec.field(default_factory=list)
     guards: list[Guard] | None = None
     needs_leases: bool = False
+    position: int = 0
+    ends: list[tuple[int, int]] = msgspec.field(default_factory=list)
+
+
+class JournalProgress(Message):
+    """How much of a mount's journal the servers have. The journal itself cannot tell: its last
+    writes may be lost.
+
+    ``position``: the number of changes that have left the write-back log. ``ends``: (inode, size)
+    of the files whose Commits have included the data of later appends. ``kept_tails``: (inode,
+    size, data version) of the files that have got synced appends from their tails (`tails.py`).
+    """
+
+    journal: int
+    position: int
+    ends: list[tuple[int, int]]
+    kept_tails: list[tuple[int, int, int]]
+
+
+class JournalResumed(Message):
+    """The log of a journal, and the number of its next batch."""
+
+    log: LogBegun
+    batch: int
+    progress: JournalProgress
+
+
+@method(0x0155)
+class ResumeJournal(Change[JournalResumed]):
+    """Continue the log of a mount that has ended, in this session. A batch number is consumed, so
+    that no delayed batch of that mount is applied.
+
+    NO_ENTRY: no log has this journal. ACCESS_DENIED: the log is that of another machine.
+    """
+
+    journal: int

@@ -271,6 +271,7 @@ WRITE_SETS: dict[type[meta.Change[Any]], Callable[[State, Any], Inodes]] = {
     meta.NoteReadings: _nothing,
     feed.ReportCloses: _nothing,
     modlog.BeginLog: _nothing,
+    modlog.ResumeJournal: _nothing,
     modlog.Reintegrate: _reintegration,
     volumes.CreateVolume: _parent,
     volumes.SetVolume: _volume,

@@ -218,6 +218,7 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     tails.CloseTail: _nothing,  # only the session's own tail, whose file may be deleted
     tails.GetKeptTail: _of_inode(Need.VISIBLE),
     modlog.BeginLog: _nothing,
+    modlog.ResumeJournal: _nothing,  # only the logs of the same machine
     modlog.Reintegrate: lambda request: [
         *(Needed(inode, Need.WRITE) for inode in request.overwritten),
         *(

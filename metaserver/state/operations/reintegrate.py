@@ -6,6 +6,8 @@ from collections.abc import Callable, Iterator, Sequence
 from copy import copy
 from typing import Any
 
+from msgspec.structs import replace
+
 from ....fs.attributes import Attributes
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
@@ -26,10 +28,13 @@ from ....fs.messages.modlog import (
     BatchedChange,
     BeginLog,
     Guard,
+    JournalProgress,
+    JournalResumed,
     LogBegun,
     Refused,
     Reintegrate,
     Reintegrated,
+    ResumeJournal,
 )
 from ....fs.replicated_limits import OVERWRITTEN_MAX, REINTEGRATED_AT_ONCE_MAX
 from ....fs.snapshot_inodes import is_in_trash
@@ -60,9 +65,39 @@ def begin_log(tables: Tables, request: BeginLog, session: int) -> Perform:
         log = tables.write_back_logs.begin(context.log_index, session, context.cluster_ns, count)
         if ended is not None and ended.session == session:
             log.overwritten = ended.overwritten
-        log.is_durable = request.is_durable
+        log.is_durable = request.is_durable or bool(request.journal)
+        for earlier in tables.write_back_logs.of_journal(request.journal):
+            if earlier.machine == log.machine:  # it stays for a probe of its last batch
+                earlier.progress = None
+                tables.write_back_logs.put(earlier)
+        if request.journal:
+            log.progress = JournalProgress(request.journal, request.position, [], [])
         tables.write_back_logs.put(log)
         return LogBegun(log.number, log.next_inode, count)
+
+    return perform
+
+
+@session_operation(ResumeJournal)
+def resume_journal(tables: Tables, request: ResumeJournal, session: int) -> Perform:
+    """Apply ``ResumeJournal``."""
+    logs = tables.write_back_logs.of_journal(request.journal)
+    if not logs:
+        raise TideError(Code.NO_ENTRY, f"journal {request.journal:016x}")
+    machine = tables.sessions.machine(session)
+    log = next((log for log in logs if log.machine == machine), None)
+    if log is None:
+        raise TideError(Code.ACCESS_DENIED, "the journal was written with other credentials")
+
+    def perform(context: Context) -> Message:
+        assert log.progress is not None
+        log.session = session
+        log.used_ns = context.cluster_ns
+        log.batch += 1
+        log.reply = [[], []]  # as for a probe
+        tables.write_back_logs.put(log)
+        begun = LogBegun(log.number, log.first_inode, log.count)
+        return JournalResumed(begun, log.batch + 1, log.progress)
 
     return perform
 
@@ -105,6 +140,9 @@ def reintegrate(tables: Tables, request: Reintegrate, payload: Buffer) -> Perfor
         log.batch = request.batch
         log.used_ns = context.cluster_ns
         log.overwritten = request.overwritten
+        is_applied = request.changes and (request.guards is None or not errors)
+        if log.progress is not None and is_applied:
+            log.progress = replace(log.progress, position=request.position, ends=request.ends)
         answer = tables.sessions.cacheable(reply)
         assert not isinstance(answer, TideError)
         log.reply = list(answer)
@@ -148,6 +186,8 @@ def _check(log: WriteBackLogRecord, request: Reintegrate, payload: Buffer) -> No
         raise TideError(Code.TOO_LARGE, f"{len(request.changes)} changes in one batch")
     if len(request.overwritten) > OVERWRITTEN_MAX:
         raise TideError(Code.TOO_LARGE, f"{len(request.overwritten)} files that are overwritten")
+    if len(request.ends) > REINTEGRATED_AT_ONCE_MAX:
+        raise TideError(Code.TOO_LARGE, f"the ends of {len(request.ends)} files")
     check_closes(len(request.closes))
     if sum(batched.payload_bytes for batched in request.changes) != len(payload):
         raise TideError(Code.MALFORMED, f"the payload of a batch has {len(payload)} bytes")

@@ -124,4 +124,5 @@ def _close(
     tables.chunks.put(tail.handle, replace(chunk, cut_version=chunk.version))
     kept = KeptTail(size, file.data_version)
     tables.tails.note_kept(tail, kept)
+    tables.write_back_logs.note_kept_tail(tail.session, tail.inode, size, file.data_version)
     return kept

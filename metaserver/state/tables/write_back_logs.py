@@ -11,15 +11,17 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from ....fs.codec import pack, unpack_stored
 from ....fs.errors import Code, TideError
-from ....fs.messages.modlog import Reintegrated
+from ....fs.messages.modlog import JournalProgress, Reintegrated
 from ....fs.replicated_limits import (
     DURABLE_LOG_RETENTION_MS,
     LOG_INODES,
     LOG_INODES_GROWTH,
     LOG_INODES_MIN,
+    OPEN_TAILS_PER_SESSION_MAX,
     WRITE_BACK_LOG_RETENTION_MS,
 )
 from .. import keys
@@ -47,6 +49,8 @@ class WriteBackLogRecord(msgspec.Struct):
     count: int = LOG_INODES
     """The size of its range of inode numbers."""
     is_durable: bool = False
+    progress: JournalProgress | None = None
+    """None unless the client has a journal."""
 
     @property
     def first_inode(self) -> int:
@@ -73,6 +77,7 @@ class _Summary(NamedTuple):
     session: int
     used_ns: int
     is_durable: bool
+    journal: int
 
 
 class WriteBackLogs:
@@ -99,7 +104,7 @@ class WriteBackLogs:
         if not 0 < number <= keys.NUMBER_MAX:
             return None
         packed = self._kv.get(keys.numbered(keys.MODLOG, number))
-        return None if packed is None else WriteBackLogRecord(number, *unpack_stored(packed))
+        return None if packed is None else _record(number, packed)
 
     def require(self, number: int) -> WriteBackLogRecord:
         """The log; raises INVALID when it has ended."""
@@ -132,7 +137,9 @@ class WriteBackLogs:
     def put(self, log: WriteBackLogRecord) -> None:
         """Write a log."""
         summaries = self._summaries
-        fields = msgspec.structs.astuple(log)[1 : None if log.is_durable else -1]
+        fields = msgspec.structs.astuple(log)[1:]
+        if log.progress is None:
+            fields = fields[: -1 if log.is_durable else -2]
         # as in the cluster versions that have no such fields
         if log.count == LOG_INODES and not log.is_durable:
             fields = fields[: -1 if log.machine else -2]
@@ -146,6 +153,21 @@ class WriteBackLogs:
         at = bisect_right(summaries, inode, key=_end_of)
         log = self.get(summaries[at].number) if at < len(summaries) else None
         return log is not None and log.next_inode <= inode
+
+    def of_journal(self, journal: int) -> list[WriteBackLogRecord]:
+        """The logs of a journal: at most one of each machine."""
+        found = (summary for summary in self._summaries if journal and summary.journal == journal)
+        return [self.require(summary.number) for summary in found]
+
+    def note_kept_tail(self, session: int, inode: int, size: int, data_version: int) -> None:
+        """Tell the journals of a session that one of its tails has given a file this size."""
+        for summary in [one for one in self._summaries if one.session == session and one.journal]:
+            log = self.require(summary.number)
+            assert log.progress is not None
+            others = [kept for kept in log.progress.kept_tails if kept[0] != inode]
+            kept_tails = [*others, (inode, size, data_version)][-OPEN_TAILS_PER_SESSION_MAX:]
+            log.progress = replace(log.progress, kept_tails=kept_tails)
+            self.put(log)
 
     def sessions(self) -> set[int]:
         """The sessions that have logs."""
@@ -205,11 +227,19 @@ class WriteBackLogs:
     def all(self) -> Iterator[WriteBackLogRecord]:
         """Every log."""
         for key, packed in self._kv.scan(keys.MODLOG):
-            yield WriteBackLogRecord(keys.last_number(key), *unpack_stored(packed))
+            yield _record(keys.last_number(key), packed)
 
 
 def _summary_of(log: WriteBackLogRecord) -> _Summary:
-    return _Summary(log.number, log.end_inode, log.session, log.used_ns, log.is_durable)
+    journal = 0 if log.progress is None else log.progress.journal
+    return _Summary(log.number, log.end_inode, log.session, log.used_ns, log.is_durable, journal)
+
+
+def _record(number: int, packed: bytes) -> WriteBackLogRecord:
+    log = WriteBackLogRecord(number, *unpack_stored(packed))
+    if log.progress is not None:
+        log.progress = msgspec.convert(log.progress, JournalProgress)
+    return log
 
 
 def _number_of(summary: _Summary) -> int:
