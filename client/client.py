@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -14,15 +15,24 @@ from ..fs.discovery.members import Readdress
 from ..fs.discovery.members_file import MembersFile
 from ..fs.errors import Code, TideError
 from ..fs.imports import on_demand
-from ..fs.limits import CACHE_BYTES, FILE_CACHE_BYTES, MOUNT_CONNECT_TIMEOUT_MS
+from ..fs.limits import (
+    ATIME_UNMOUNT_TIMEOUT_MS,
+    CACHE_BYTES,
+    FILE_CACHE_BYTES,
+    JOURNAL_REPLAY_WAIT_MS,
+    MOUNT_CONNECT_TIMEOUT_MS,
+)
 from ..fs.messages.hello import ANY_CLUSTER
 from ..fs.ports import Ports
-from ..fs.ports.disk import NoDescriptorError
+from ..fs.ports.disk import Disk, NoDescriptorError
 from .feed.closes import FeedLink
+from .journal.directory import JournalFiles, left_journals
+from .journal.entries import Author
+from .journal.writer import JournalWriter
 from .modes import Mode, mode_named
 from .options import OFFLINE_AFTER_MS, AccessTimes, AppendTime, MountOptions
 from .salvage.changes import NoSalvage
-from .salvage.store import SalvageStore, StoredSalvage
+from .salvage.store import EntrySource, SalvageStore, StoredSalvage
 from .servers.chunks.client import ChunkClient
 from .servers.connection_pool import Connections
 from .servers.counters import Counters
@@ -43,7 +53,9 @@ from .vfs.vfs import Vfs
 if TYPE_CHECKING:
     from . import persistent
     from .coda.disconnected import connectivity, phases
+    from .journal import recovery
 else:
+    recovery = on_demand(".journal.recovery", __package__)
     persistent = on_demand(".persistent", __package__)
     connectivity = on_demand(".coda.disconnected.connectivity", __package__)
     phases = on_demand(".coda.disconnected.phases", __package__)
@@ -53,6 +65,8 @@ log = logging.getLogger(__name__)
 
 REINTEGRATION_MODE = "nfs"
 """The consistency mode of the reintegration session, which sends the offline log."""
+REPLAY_MODE = "strict"
+"""That of the session which sends the journal of an earlier mount."""
 
 
 class Identity(NamedTuple):
@@ -115,6 +129,7 @@ class Foundation(NamedTuple):
     tasks: trio.Nursery
     salvage: SalvageStore | None
     disk_cache: DiskCache | None
+    journals: Disk | None = None
 
 
 class Client:
@@ -127,7 +142,9 @@ class Client:
         chunks: ChunkClient,
         vfs: Vfs,
         disconnection: Disconnection | None,
+        journaling: ClientJournals | None,
     ) -> None:
+        self.journals = journaling
         self.disconnection = disconnection
         self.meta = foundation.meta
         self.cluster = foundation.cluster
@@ -164,6 +181,14 @@ class Client:
         waits_for = self.trouble or space or ", ".join(self._connections.busy)
         return WriteBackState(self.vfs.unwritten_bytes, waits_for)
 
+    async def send_left_journals(self) -> None:
+        """Send what earlier mounts have left, so that programs find it. After a while, or without
+        servers, that continues in the background."""
+        done = None if self.journals is None else self.journals.send_left()
+        if done is not None and self.meta.is_linked:
+            with trio.move_on_after(JOURNAL_REPLAY_WAIT_MS / 1000):
+                await done.wait()
+
     async def close(self) -> None:
         """Write everything back, end the session, and stop all tasks.
 
@@ -188,6 +213,16 @@ class Client:
             if self.disconnection is not None:
                 # If the next mount starts offline, it knows only what is in the journal.
                 await self.disconnection.local.journal.sync()
+                if self.journals is not None and not self.vfs.core.changes.count:
+                    self.journals.own.sent()
+        finally:
+            await self.stop()
+
+    async def stop(self) -> None:
+        """End the session and all tasks, and send nothing more."""
+        try:
+            with trio.CancelScope(shield=True):
+                await self._close_journal()
         finally:
             # Also after a cancellation: an unclosed session keeps its locks until it expires, and
             # the changes that are being saved have no other copy.
@@ -200,6 +235,17 @@ class Client:
             self._connections.close()
             self.chunks.close()
             self.tasks.cancel_scope.cancel()
+
+    async def _close_journal(self) -> None:
+        try:
+            is_removed = self.journals is not None and await self.journals.own.close()
+        except TideError as error:
+            log.warning("the journal cannot be closed: %s", error)
+            return
+        if is_removed and self.meta.is_linked:  # otherwise the servers forget it after a year
+            timeout_s = self.meta.round_trip().timeout_s(ATIME_UNMOUNT_TIMEOUT_MS)
+            with trio.move_on_after(timeout_s), suppress(TideError):
+                await self.vfs.core.write_back.end_journal()
 
 
 async def open_client(
@@ -214,6 +260,7 @@ async def open_client(
     known_history: KnownHistory | None = None,
     salvage: SalvageStore | None = None,
     disk_cache: DiskCache | None = None,
+    journals: Disk | None = None,
 ) -> Client:
     """Open a client and its session. Its tasks run in ``nursery`` until ``Client.close``.
 
@@ -221,7 +268,8 @@ async def open_client(
     ``counters`` are shared with the other clients of the mount, if any. With ``write_leases``, the
     session may hold write leases even in a mode without leases. ``known_history``: that of another
     client, whose cache this one serves. ``salvage``: None if the caller retains what it writes.
-    The caller starts the ``disk_cache``.
+    The caller starts the ``disk_cache``. ``journals``: where a mount has its journal; None if the
+    buffered changes may end with this process. A mode that can work offline uses its own directory.
 
     Raises TideError if no metaserver accepts the client within ``timeout_ms``, or immediately if
     the refusal is permanent.
@@ -253,7 +301,7 @@ async def open_client(
     except BaseException:
         tasks.cancel_scope.cancel()
         raise
-    parts = Foundation(meta, cluster, local, containers, tasks, salvage, disk_cache)
+    parts = Foundation(meta, cluster, local, containers, tasks, salvage, disk_cache, journals)
     return assemble(ports, identity, options, parts, tasks, write_leases=write_leases)
 
 
@@ -297,7 +345,7 @@ def assemble(
     inherited: OfflineRecord | None = None,
 ) -> Client:
     """Create the other components of a client. ``starter`` gets their background tasks."""
-    meta, cluster, local, containers, tasks, store, disk_cache = foundation
+    meta, cluster, local, containers, tasks, store, disk_cache, _ = foundation
     mode = options.mode
     if containers is not None and identity.descriptors_max is not None:
         containers.space.descriptors.limit(identity.descriptors_max)
@@ -341,6 +389,10 @@ def assemble(
         lambda: servers is not None and servers.state is phases.State.DISCONNECTED,
         tasks,
     )
+    journals = None
+    if (disk := foundation.journals if local is None else ports.disk) is not None:
+        offline = None if servers is None else persistent.BufferedPositions(servers)
+        journals = ClientJournals(ports, identity, options, foundation, disk, offline)
     environment = Environment(
         servers or meta,
         chunks,
@@ -364,6 +416,7 @@ def assemble(
         overview=overview,
         feed=feed,
         salvage=NoSalvage() if store is None else StoredSalvage(store, tasks),
+        journal=None if journals is None else journals.own,
     )
     vfs = _saving_vfs(environment, foundation)
     starter.start_soon(vfs.run)
@@ -402,8 +455,8 @@ def assemble(
         disconnection = Disconnection(
             local, servers, containers, sender, hoard, overview, guarded, sessions
         )
-        return Client(foundation, connections, chunks, vfs, disconnection)
-    return Client(foundation, connections, chunks, vfs, None)
+        return Client(foundation, connections, chunks, vfs, disconnection, journals)
+    return Client(foundation, connections, chunks, vfs, None, journals)
 
 
 def mount_parts(
@@ -489,6 +542,64 @@ class ReintegrationSessions:
         finally:
             self._running.remove(client)
             await client.close()
+
+
+class ClientJournals:
+    """The journal of a client, and those that earlier clients of its cluster have left."""
+
+    def __init__(
+        self,
+        ports: Ports,
+        identity: Identity,
+        options: MountOptions,
+        foundation: Foundation,
+        disk: Disk,
+        offline: recovery.OfflineFacts | None,
+    ) -> None:
+        meta = foundation.meta
+        point = os.fsencode(identity.mount_point)
+
+        def author() -> Author:
+            mode = options.mode.name
+            return Author(foundation.cluster, meta.history or 0, mode, point, meta.gate.root)
+
+        files = JournalFiles(disk, foundation.cluster, 1 + ports.randomness.below(2**63 - 1))
+        self.own = JournalWriter(files, author, ports.clock)
+        self._foundation = foundation
+        self._offline = offline
+        self._new = partial(
+            open_client,
+            ports,
+            identity._replace(cluster=foundation.cluster, mount_point=""),
+            options._replace(mode=mode_named(REPLAY_MODE), write_back=False, timeout_ms=None),
+            foundation.tasks,
+            salvage=foundation.salvage,
+        )
+
+    def send_left(self) -> trio.Event | None:
+        """Begin to send the journals that no process uses. Returns what is set once they are sent;
+        None if there are none."""
+        files = self.own.files
+        try:
+            left = left_journals(files.disk, files.cluster, but=files.id)
+        except TideError as error:
+            log.warning("the journals of earlier mounts cannot be listed: %s", error)
+            return None
+        if not left:
+            return None
+        sending = recovery.JournalRecovery(left, self._open, self._offline)
+        self._foundation.tasks.start_soon(sending.run)
+        return sending.done
+
+    @asynccontextmanager
+    async def _open(self, entries: EntrySource) -> AsyncIterator[tuple[Core, int | None]]:
+        client = await self._new()
+        if self._foundation.salvage is not None:
+            self._foundation.salvage.serve(client.cluster, entries)
+        try:
+            yield client.vfs.core, client.meta.history
+        finally:
+            await client.stop()  # what is unsent is still in the journal
 
 
 async def _open_cache(

@@ -1,5 +1,6 @@
 """The components that a client needs only in a mode with a persistent cache: afs and coda."""
 
+from .coda.contents.batches import BufferedPositions
 from .coda.contents.emulation import OfflineEmulation
 from .coda.contents.hand_over import HandOver
 from .coda.contents.slow_uplink import watch_uplink
@@ -26,6 +27,7 @@ from .wholefile.upload import UnrecordedAttempts, Uploader
 from .wholefile.whole_files import WholeFiles
 
 __all__ = [
+    "BufferedPositions",
     "ConnectedPublisher",
     "Containers",
     "Copies",

@@ -244,6 +244,12 @@ BARRIER_TIMEOUT_MS = 60_000
 """How long such a request makes attempts before it is refused."""
 WRITE_BACK_SPACE_TTL_MS = 1_000
 """How long a client relies on the reported free space when it decides whether to buffer writes."""
+JOURNAL_STREAM_BYTES = 256 * KIB
+"""How much data a mount writes to its journal for one open file and one batch. The rest follows at
+the close(2), or at the next buffered change of a name or an attribute."""
+JOURNAL_REPLAY_WAIT_MS = 20_000
+"""How long a new mount waits for the journals of earlier mounts to be sent. It then mounts, and
+sends them in the background."""
 WRITE_BACK_MS = 1_000
 """The longest time for which a change stays in the write-back log before the mount starts to send
 it."""

@@ -135,6 +135,9 @@ class Fence:
             if self._files.pop(released, None) is not None:
                 released._vfs.core.locking_processes.unbind(released._inode, self)
 
+    def locked(self) -> set[int]:
+        return {file._inode for file in self.locks}
+
     def forfeit(self) -> set[int]:
         """Implements ``LockOwner``. The locks last until they are closed."""
         self._lost()

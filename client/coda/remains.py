@@ -1,19 +1,23 @@
 """Finds what a connected mount has left at a crash, so that the next mount can start offline.
 
-After a kill, the changes in flight enter the offline log, in doubt, as at a disconnection
+After a kill, the buffered changes and those in flight enter the offline log, as at a disconnection
 (`disconnected/in_flight.py`). After a power loss, the hoard returns to the copies that the journal
-records (`disconnected/hoarded_copies.py`).
+records (`disconnected/hoarded_copies.py`). Only the servers then know which buffered changes they
+lack, so those are sent like the journal of any other mount.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
-from contextlib import closing
+from collections.abc import Iterable, Sequence
+from contextlib import closing, suppress
 
 from ...fs.errors import Code, TideError
 from ...fs.ports.disk import Disk
 from ..cache_format import CopyId
+from ..journal.directory import JournalFiles, all_journals
+from ..journal.reader import JournalContents, load
+from ..modlog.log import SentBatch
 from ..wholefile.checksums import SPARSE, checksum_of_all
 from ..wholefile.container import Container, copy_into, sum_of
 from ..wholefile.container_files import DIRECTORY, KEPT, OPEN, is_local_only, parts_of, path_of
@@ -21,7 +25,7 @@ from ..wholefile.store import Containers, new_containers
 from .disconnected.doubts import left_uploads
 from .disconnected.emulator import Emulator
 from .disconnected.hoarded_copies import HoardedCopies, copies_in
-from .disconnected.in_flight import InFlight, LeftBatch, last_writes
+from .disconnected.in_flight import Buffered, InFlight, LeftBatch, last_writes
 from .disconnected.inode_numbers import InodeNumbers
 from .disconnected.local import Local
 from .disconnected.log_writer import take_over
@@ -44,14 +48,19 @@ def protect_uploads(disk: Disk, local: Local) -> None:
 
 
 async def log_changes_in_flight(
-    in_flight: InFlight, local: Local, emulator: Emulator, containers: Containers
+    in_flight: InFlight,
+    local: Local,
+    emulator: Emulator,
+    containers: Containers,
+    journals: Iterable[tuple[JournalFiles, JournalContents]],
 ) -> None:
-    """Move the changes in flight to the offline log, in one commit."""
+    """Move the buffered changes and those in flight to the offline log, in one commit."""
     _show_finished_uploads(local, containers)
     # A request whose caller was interrupted can be older than changes that are in the log.
     requests = [sent for sent in in_flight.left_requests() if sent.log_end == local.log.end]
-    batch = await in_flight.left_batch()
-    if batch is not None:
+    left = [await in_flight.left_batch(), *(_take_buffered(in_flight, *one) for one in journals)]
+    batches = [batch for batch in left if batch is not None]
+    for batch in batches:
         _log_batch(batch, local, emulator, containers)
     for sent in requests:
         try:
@@ -59,12 +68,62 @@ async def log_changes_in_flight(
         except TideError as error:  # the servers have refused it too, or the tree has it
             log.info("a change that was in flight is not repeated: %s", error)
     sessions = [sent.attempt.mutation.session for sent in requests]
-    sessions += [] if batch is None else [batch.session]
+    sessions += [batch.session for batch in batches if batch.sent.changes]
     progress = local.parts.send_progress
     if sessions and local.log and not progress.sender:
         progress.set_sender(max(sessions))  # it is closed first, so that nothing arrives late
     in_flight.forget()
     in_flight.commit()
+
+
+async def load_journals(disk: Disk, cluster: str) -> list[tuple[JournalFiles, JournalContents]]:
+    """The readable write-back journals in a cache directory, whose lock the caller has."""
+    found = []
+    with suppress(TideError):  # `client/journal/recovery.py` reports it
+        for files in all_journals(disk):
+            if files.cluster == cluster:
+                found.append((files, await load(files)))
+    return found
+
+
+def _take_buffered(
+    in_flight: InFlight, files: JournalFiles, contents: JournalContents
+) -> LeftBatch | None:
+    """None if there are no changes, or if an earlier mount has left them to the servers' answer."""
+    buffered = in_flight.buffered(files.id)
+    changes = contents.unsent(buffered.position)
+    if not changes or contents.is_damaged or buffered.is_outdated:
+        return None
+    in_doubt = buffered.changes if changes[0].position == buffered.position else 0
+    in_flight.set_buffered(files.id, Buffered(changes[-1].position + 1))
+    written = {
+        inode: b"".join(data for _, data in change.pieces) if change.file else change.payload
+        for inode, change in last_writes(changes).items()
+    }
+    sent = SentBatch(buffered.log, buffered.batch, in_doubt)
+    return LeftBatch(buffered.session, changes, sent, written)
+
+
+async def tidy_journals(
+    disk: Disk,
+    in_flight: InFlight,
+    local: Local,
+    journals: Sequence[tuple[JournalFiles, JournalContents]],
+) -> None:
+    """Remove the write-back journals whose changes the cache has. The others are sent later, also
+    if this mount is killed."""
+    for files, contents in journals:
+        position = in_flight.buffered(files.id).position
+        if contents.unsent(position) or contents.is_damaged:
+            in_flight.set_buffered(files.id, Buffered(position, is_outdated=True))
+            in_flight.commit()
+        else:
+            with suppress(TideError):
+                if contents.records:
+                    await local.journal.sync()
+                await files.remove_durably()
+    with suppress(TideError):
+        in_flight.forget_buffered(but={files.id for files in all_journals(disk)})
 
 
 def _show_finished_uploads(local: Local, containers: Containers) -> None:

@@ -162,7 +162,7 @@ async def open_cache(ports: Ports, cluster: str, capacity_bytes: int) -> tuple[L
     work = LoggedWork(ports, local, capacity_bytes)
     containers = await open_containers(disk, cluster, capacity_bytes, work)
     contents = durability.LogContents(containers)
-    await _resume(ports, local, containers, work)
+    await _resume(ports, local, containers, work, cluster)
     work.ancestors.tidy(local.conflicts.bases())
     _report_damage(work, local.journal if is_used else None, unreadable)
     if left:
@@ -208,7 +208,9 @@ def _check_hoard(disk: Disk, local: Local) -> None:
         undo.uncover(undo.covered)
 
 
-async def _resume(ports: Ports, local: Local, containers: Containers, work: LoggedWork) -> None:
+async def _resume(
+    ports: Ports, local: Local, containers: Containers, work: LoggedWork, cluster: str
+) -> None:
     """Resume from the state that an earlier mount has left."""
     journal = local.journal
     local.connectivity.was_connected = not local.log  # before the leftovers enter the log
@@ -217,8 +219,9 @@ async def _resume(ports: Ports, local: Local, containers: Containers, work: Logg
         journal, local.parts, ports.clock, ports.disk, lambda _: None, lambda _: None
     )
     in_flight = InFlight(journal, ports.disk)
+    buffered = await remains.load_journals(ports.disk, cluster)
     if journal.is_same_boot:
-        await remains.log_changes_in_flight(in_flight, local, emulator, containers)
+        await remains.log_changes_in_flight(in_flight, local, emulator, containers, buffered)
     else:
         in_flight.forget()
         await remains.drop_torn_copies(local, containers)
@@ -253,6 +256,7 @@ async def _resume(ports: Ports, local: Local, containers: Containers, work: Logg
     for inode, *_ in (*stored_files(journal.recent, {}), *copies_in(journal.recent.items())):
         durability.may_be_unsynced(containers, inode)
     forget_in_flight(journal)
+    await remains.tidy_journals(ports.disk, in_flight, local, buffered)
 
 
 class Leftovers:

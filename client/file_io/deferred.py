@@ -62,13 +62,15 @@ class DeferredWrites:
         *,
         holds_append_lock: bool = False,
         appends: bool = False,
+        is_closed: bool = False,
     ) -> bool:
         """Defer a write if possible, and return whether it was deferred.
 
         ``mtime_ns`` and ``written_ns`` are the times of a write that needs chunks, if not now.
         ``holds_append_lock`` means that the caller holds ``file.writes.appending``. Otherwise that
         lock must be free, because an append is committed or discarded together with all other
-        changes. ``appends``: the write was made with O_APPEND.
+        changes. ``appends``: the write was made with O_APPEND. ``is_closed``: no close(2) will
+        follow, so the journal must get the data now.
         """
         end = offset + len(data)
         if not file.may_defer(end, holds_append_lock=holds_append_lock):
@@ -76,7 +78,13 @@ class DeferredWrites:
         is_small = max(end, file.size) <= INLINE_MAX_BYTES
         if is_small and self._write_inline(file, offset, data, appends=appends):
             return True
-        return self._write_to_chunks(file, offset, data, mtime_ns, written_ns, appends=appends)
+        if is_closed and not self._write_back.has_journal_space(len(data)):
+            return False
+        if not self._write_to_chunks(file, offset, data, mtime_ns, written_ns, appends=appends):
+            return False
+        if is_closed and file.inode in self._write_back.streams:
+            self._write_back.journal_data(file.inode)
+        return True
 
     def _write_inline(self, file: File, offset: int, data: Buffer, *, appends: bool) -> bool:
         """Put a write to a small file into the write-back log, as a Commit with its data."""
@@ -88,11 +96,9 @@ class DeferredWrites:
             return False
         length = len(data)
         request = Commit(file.inode, offset + length, None, [Patch(offset, length)], [], 0, False)
-        reply = self._write_back.do(request, (data,), is_plain_write=not appends)
+        reply = self._write_back.do(request, (data,), is_plain_write=not appends, appends=appends)
         if reply is None:
             return False
-        if appends:
-            self._changes.note_append()
         file.patched(offset, data, reply.attributes)
         self._backend.absorb(reply.attributes, own=1)
         return True
@@ -136,7 +142,9 @@ class DeferredWrites:
             )
         else:
             cost_bytes = 0 if is_sequential else SCATTERED_COST_BYTES
-        written = self._write_back.wrote(file, known, cost_bytes, now_ns, mtime_ns, appends=appends)
+        written = self._write_back.wrote(
+            file, known, offset, data, cost_bytes, now_ns, mtime_ns, appends=appends
+        )
         self._backend.absorb(written, own=1)
         # No server knows a new file, so its data is pushed only when its batch is staged.
         if not is_new:

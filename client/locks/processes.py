@@ -47,8 +47,10 @@ class Process:
         self.calls: dict[Callable[[], None], int] = {}
         self.has_changed = False
 
-    def forfeit(self) -> set[int]:
+    def locked(self) -> set[int]:
         return {lock.holder.inode for lock in self.held}
+
+    forfeit = locked
 
 
 class LockingProcesses:

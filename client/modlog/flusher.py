@@ -28,6 +28,7 @@ from ..servers.interface import MetaServers
 from ..servers.retry import NS_PER_MS
 from .cluster_space import ClusterSpace
 from .in_place_sync import InPlaceSyncs
+from .journaling import Journaling
 from .log import LoggedCloses, Record, SentBatch, WriteBackLog
 from .predict import ExclusiveView
 from .sender import BatchSender
@@ -71,6 +72,7 @@ class Flusher:
         mispredicted: Mispredicted,
         renumbered: Renumbered,
         wake: Callable[[], None],
+        journal: Journaling | None,
         enabled: bool,
     ) -> None:
         """``wake``: makes the schedule see that ``needs_log`` has become true."""
@@ -86,6 +88,7 @@ class Flusher:
         self._mispredicted = mispredicted
         self._renumbered = renumbered
         self._wake = wake
+        self._journal = journal
         self._enabled = enabled
         self._batches = SingleFlight(nursery)
         self._begun_in = 0
@@ -101,8 +104,8 @@ class Flusher:
     def accepts(self) -> bool:
         """Whether the log accepts changes. It does not without a connection, because a recall would
         not arrive, nor after the session lease, nor if the servers would not wait for this session
-        to send the log, nor while it is overdue. If they may have forgotten the log, a new one is
-        begun."""
+        to send the log, nor while it is overdue or its journal is unusable. If they may have
+        forgotten the log, a new one is begun."""
         accepts = (
             self._enabled
             and self._begun_in == self._meta.session
@@ -114,7 +117,8 @@ class Flusher:
             and self._log.bytes < WRITE_BACK_LOG_MAX_BYTES
             and self._meta.is_linked
         )
-        if not accepts:
+        journal = self._journal
+        if not accepts or (journal is not None and not (journal.is_ready or journal.prepare())):
             return False
         now_ns = self._clock.wall_ns()
         # If the clock was set back, the age of the log is unknown.
@@ -182,7 +186,7 @@ class Flusher:
             if not self._sender.log or self._begun_in != session:
                 self._in_place.forget()
             began_ns = self._clock.wall_ns()
-            await self._sender.begin()
+            await self._sender.begin(position=self._log.taken)
             # The log accepts changes from here on, and ``may_buffer`` needs the free space.
             await space
             await end_if_stopped()
@@ -218,6 +222,9 @@ class Flusher:
                 self._wake()
         if self._transmission.replay is not None:
             await self._transmission.wait_saved(self._transmission.replay)
+        # Only now, when each change that has left the log is applied or saved.
+        if self._journal is not None and self._sender.log:
+            self._journal.sent()
 
     async def _move_to_new_log(self, error: TideError) -> None:
         """Move the changes of a log that the servers have forgotten to a new log, in which new
@@ -231,7 +238,7 @@ class Flusher:
         session = self._meta.session
         began_ns = self._clock.wall_ns()
         self._in_place.forget()
-        shift = await self._sender.replace_forgotten()
+        shift = await self._sender.replace_forgotten(self._log.taken)
         await end_if_stopped()
         self._begun_in = session
         self._used_ns = began_ns

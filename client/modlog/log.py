@@ -150,6 +150,7 @@ class BufferedFile(Protocol):
 
     inode: int
     size: int
+    server_size: int
 
     def is_stored(self, start: int, end: int) -> bool:
         """Whether a range lies in existing chunks, so that writing to it takes no more space."""
@@ -192,6 +193,8 @@ class Record(msgspec.Struct, eq=False):
     """The data of a write to ``file``, once it has left the cache of that file."""
     may_open: bool = False
     """For a Create: the call had no O_EXCL. The request is exclusive in any case."""
+    position: int = 0
+    """The number of changes that were added to the log before it."""
 
     @property
     def after(self) -> tuple[Attributes, ...]:
@@ -493,6 +496,7 @@ class WriteBackLog:
     def __init__(self, bound: Mapping[int, Iterable[LockOwner]]) -> None:
         """``bound``: see ``LockingProcesses.bound``."""
         self._bound = bound
+        self.on_renumber: Callable[[Mapping[int, int]], None] | None = None
         self._records: deque[Record] = deque()
         self._touched: dict[int, int] = {}
         self.touches: Callable[[int], bool] = self._touched.__contains__
@@ -540,7 +544,9 @@ class WriteBackLog:
     def add(self, record: Record) -> None:
         """Append a change."""
         self._records.append(record)
-        self._mergeable = record if type(record.request) in (SetAttributes, Commit) else None
+        record.position = self.taken + self.count
+        is_mergeable = type(record.request) in (SetAttributes, Commit) and not record.is_append
+        self._mergeable = record if is_mergeable else None
         self.count += 1
         self._requests += record.request is not None
         self.bytes += len(record.payload)
@@ -560,15 +566,10 @@ class WriteBackLog:
         elif inode in self.kept and record.changes_owner:
             self._transferred.add(inode)
 
-    def note_append(self) -> None:
-        """Set ``Record.is_append`` of the last change."""
-        self._records[-1].is_append = True
-        self._mergeable = None
-
-    def merge(self, request: SetAttributes, record: Record) -> Attributes | None:
+    def merge(self, request: SetAttributes, record: Record) -> Record | None:
         """Merge a change of the mode, owner or mtime into the last record, if that sets attributes
-        of the same inode. ``record``: the change alone. Returns the result of the merged record,
-        which counts as one change; None if the change needs its own record.
+        of the same inode. ``record``: the change alone. Returns the merged record, which
+        counts as one change; None if the change needs its own record.
 
         No change lies between the two, so the servers still receive a prefix of all changes.
         """
@@ -600,9 +601,9 @@ class WriteBackLog:
         self._bind(last, request.inode)
         if request.inode in self.kept and last.changes_owner:
             self._transferred.add(request.inode)
-        return last.result
+        return last
 
-    def merge_write(self, record: Record) -> Attributes | None:
+    def merge_write(self, record: Record) -> Record | None:
         """Like ``merge``, for one write(2) without O_APPEND to an inline file. It must continue the
         write of the last record, under the same locks, so that the replay rule treats
         both alike. As for buffered data, a record has one data version."""
@@ -624,15 +625,14 @@ class WriteBackLog:
         last.payload += record.payload
         self.bytes += patch.length
         old = last.result
-        after = replace(
+        last.result = replace(
             record.result,
             change=old.change,
             data_version=old.data_version,
             content_version=old.content_version,
         )
-        last.result = after
         last.time_ns = record.time_ns
-        return after
+        return last
 
     def written(self, inode: int) -> Record | None:
         """The record of a file's buffered data, if nothing has changed the inode since and the
@@ -764,6 +764,8 @@ class WriteBackLog:
 
     def renumber(self, numbers: Mapping[int, int]) -> None:
         """Give inodes numbers that the log does not use yet."""
+        if self.on_renumber is not None:
+            self.on_renumber(numbers)
         for record in self._records:
             record.renumber(numbers)
         made = {numbers.get(inode, inode): record for inode, record in self._made.items()}
@@ -775,6 +777,15 @@ class WriteBackLog:
         _move(self.parked, numbers)
         _move(self.kept, numbers)
         _move(self._written, numbers)
+
+    def later_appends(self, skipped: int) -> dict[Any, int]:
+        """The files that have buffered appends behind the first ``skipped`` changes, each with the
+        offset at which these begin."""
+        starts: dict[Any, int] = {}
+        for record in islice(self._records, skipped, None):
+            if record.request is None and record.is_append and record.before is not None:
+                starts.setdefault(record.file, record.before.size)
+        return starts
 
     def next_batch(self) -> list[Record]:
         """The first changes, as many as fit in a batch. Their records are frozen."""

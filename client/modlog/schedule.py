@@ -18,6 +18,7 @@ from ..servers.interface import MetaServers
 from .budgets import IDLE_MS, Budgets
 from .cluster_space import ClusterSpace
 from .flusher import Flusher
+from .journaling import Journaling
 from .log import WriteBackLog
 
 log = logging.getLogger(__name__)
@@ -38,6 +39,7 @@ class SendSchedule:
         flusher: Flusher,
         space: ClusterSpace,
         budgets: Budgets,
+        journal: Journaling | None,
         *,
         enabled: bool,
     ) -> None:
@@ -46,6 +48,7 @@ class SendSchedule:
         self._flusher = flusher
         self._space = space
         self._budgets = budgets
+        self._journal = journal
         self._enabled = enabled
         self._may_send = trio.Event()
         self._may_send.set()
@@ -83,6 +86,8 @@ class SendSchedule:
                 # Reset before the flush: a change made during it needs a timer of its own.
                 self._is_timed = self._is_urgent = self._is_awaited = False
                 await self._flusher.flush()
+                if self._journal is not None:
+                    self._journal.erase()
                 if self._needs_servers:
                     self._more.set()
             except TideError as error:

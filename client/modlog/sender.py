@@ -18,6 +18,7 @@ from ...fs.messages.modlog import (
     BatchedChange,
     BatchedClose,
     BeginLog,
+    JournalResumed,
     LogBegun,
     Reintegrate,
     Reintegrated,
@@ -31,6 +32,8 @@ class BatchSender:
     def __init__(self, meta: SessionCalls) -> None:
         self.log = 0
         """The id of the log; 0: none was begun."""
+        self.journal = 0
+        """The id of the mount's journal; 0: it has none."""
         self.batch = 1
         """The number of the next batch."""
         self.next_inode = 0
@@ -42,14 +45,29 @@ class BatchSender:
 
     # --- the log
 
-    async def begin(self, *, is_durable: bool = False) -> None:
-        """Begin a log that replaces the current one, with new inode numbers."""
-        self._use(await self._meta.call(BeginLog(self.log, is_durable)))
+    async def begin(self, *, is_durable: bool = False, position: int = 0) -> None:
+        """Begin a log that replaces the current one, with new inode numbers. ``position``: see
+        ``BeginLog``."""
+        self._use(await self._meta.call(BeginLog(self.log, is_durable, self.journal, position)))
 
-    async def replace_forgotten(self) -> int:
+    def resume(self, resumed: JournalResumed) -> None:
+        """Continue the log of a mount that has ended. It gives out no further inode numbers."""
+        self._use(resumed.log)
+        self.journal = resumed.progress.journal
+        self.batch = resumed.batch
+        self.next_inode = 0
+
+    async def end_journal(self) -> None:
+        """Let the servers forget the journal: its log is replaced by one that ends with the
+        session."""
+        if self.journal and self.log:
+            self.journal = 0
+            await self.begin()
+
+    async def replace_forgotten(self, position: int = 0) -> int:
         """Begin a log for the unsent changes of one that the servers have forgotten. Returns the
         amount to add to the inode numbers that were taken from the old log."""
-        begun = await self._meta.call(BeginLog(self.log))
+        begun = await self._meta.call(BeginLog(self.log, False, self.journal, position))
         shift = begun.first - self._first_inode
         next_inode = self.next_inode
         self._use(begun)
@@ -69,11 +87,12 @@ class BatchSender:
 
     # --- inode numbers
 
-    def take_inodes(self, count: int) -> None:
-        """Consume ``count`` numbers from ``next_inode`` on."""
+    def take_inodes(self, count: int) -> bool:
+        """Consume ``count`` numbers from ``next_inode`` on. Return whether any are left."""
         self.next_inode += count
         if self.next_inode >= self._end_inode:
             self.next_inode = 0
+        return self.next_inode > 0
 
     @property
     def inodes_left(self) -> int:

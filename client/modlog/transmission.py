@@ -16,6 +16,7 @@ from ...fs.attributes import Attributes
 from ...fs.errors import Code, TideError
 from ...fs.imports import on_demand
 from ...fs.internal_errors import log_bug
+from ...fs.limits import REINTEGRATED_AT_ONCE_MAX
 from ...fs.messages.base import to_wire
 from ...fs.messages.meta import Link, Publish, Rename, SetAttributes
 from ...fs.messages.modlog import Ancestor, BatchedChange, Guard, Refused, Reintegrated
@@ -354,6 +355,9 @@ class Transmission:
         if batch.decision is not None:  # positions count changes, which are not the records here
             closes = [replace(close, before=close.before * len(changes)) for close in closes]
         request = replace(self._sender.request(changes, overwritten, closes), guards=batch.guards)
+        if self._sender.journal:
+            ends = self._ends(batch) if len(records) < self._log.count else []
+            request = replace(request, position=self._log.taken + len(records), ends=ends)
         # Set before the request, so that a cancellation or a hand-over finds the batch in doubt.
         self._in_doubt = batch
         self._users.sending(records, SentBatch(request.log, request.batch, len(records)))
@@ -366,6 +370,19 @@ class Transmission:
             raise
         self._sender.answered(request.log, request.batch)
         self._answered(batch, reply)
+
+    def _ends(self, batch: _Batch) -> list[tuple[int, int]]:
+        """See ``JournalProgress.ends``. A Commit takes all data that its file has by then."""
+        if self.replay is not None:  # the size on the servers may be the work of another client
+            return []
+        commits = (staged.request for staged in batch.staged.values())
+        sizes = {commit.inode: commit.size for commit in commits if commit.size}
+        ends = [
+            (file.inode, end)
+            for file, start in self._log.later_appends(len(batch.records)).items()
+            if (end := max(file.server_size, sizes.get(file.inode, 0))) > start
+        ]
+        return ends[:REINTEGRATED_AT_ONCE_MAX]
 
     async def _probe(self, batch: _Batch) -> None:
         """Learn the outcome of a batch. Its data must not be written a second time where other

@@ -19,6 +19,8 @@ The log is then *replayed*: `rule.py` decides about each change. A change that c
 lost. It is reported to the open files, and its data is saved. So that little is at risk, the log
 accepts no changes while it is overdue.
 
+A mount stores each change in its journal before the call returns (`journaling.py`).
+
 In mode ``coda`` the offline log takes over the changes when emulation starts (``hand_over``). Until
 the mount is connected again, there is no write-back log and nothing is sent.
 """
@@ -59,6 +61,7 @@ from ...fs.messages.meta import (
     ShareData,
     Unlink,
 )
+from ...fs.messages.modlog import JournalResumed
 from ...fs.ports.clock import Clock
 from ..leases.table import LeaseTable
 from ..servers.interface import LockOwner, MetaServers
@@ -68,6 +71,7 @@ from .chunks_ahead import ChunksAhead
 from .cluster_space import ClusterSpace
 from .flusher import Flusher, Renumbered
 from .in_place_sync import InPlaceSyncs
+from .journaling import Journaling
 from .log import BufferedFile, LoggedCloses, Record, SentBatch, WriteBackLog
 from .ordering import RequestOrder
 from .predict import PREDICTORS, ExclusiveView, Prediction
@@ -106,11 +110,15 @@ class WriteBack:
         in_place: InPlaceSyncs,
         space: ClusterSpace,
         budgets: Budgets,
+        journal: Journaling | None,
         watched: Container[int],
         enabled: bool,
         only_whole_files: bool,
     ) -> None:
         self.enabled = enabled
+        self._journal = journal
+        self.streams: Collection[int] = () if journal is None else journal.streams
+        """The files with buffered data that the journal lacks: see ``secure``."""
         self._log = changes
         self._closes = closes
         self._transmission = transmission
@@ -137,10 +145,16 @@ class WriteBack:
     # --- making changes
 
     def do(
-        self, request: Change[R], payload: Sequence[Buffer] = (), *, is_plain_write: bool = False
+        self,
+        request: Change[R],
+        payload: Sequence[Buffer] = (),
+        *,
+        is_plain_write: bool = False,
+        appends: bool = False,
     ) -> R | None:
         """Apply a change locally and return the predicted reply; None if it must be sent
-        instead. ``is_plain_write``: see ``WriteBackLog.merge_write``."""
+        instead. ``is_plain_write``: see ``WriteBackLog.merge_write``. ``appends``: see
+        ``Record.is_append``."""
         predictor = PREDICTORS.get(type(request))
         is_excluded = self._only_whole_files and _is_partial(request)
         is_stale = self._stale_locks.unseen and self._stale_locks.concern(request)
@@ -153,8 +167,12 @@ class WriteBack:
         if predicted is None or (busy and any(after.inode in busy for after in predicted.after)):
             return None
         record = _record_of(request, payload, now_ns, predicted)
-        if not (predicted.before is None or self._add_surroundings(record, predicted.before)):
+        record.is_append = appends
+        is_leased = predicted.before is None or self._add_surroundings(record, predicted.before)
+        # The change must not survive without the data that was written before it.
+        if not is_leased or (self.streams and not self._catch_up(0)):
             return None
+        journal = self._journal
         creates = record.before is None
         scope = self._view.scope(record.parent.inode if creates else record.result.inode)
         if scope.quotas:
@@ -165,13 +183,14 @@ class WriteBack:
         elif (is_plain_write and (merged := self._log.merge_write(record))) or (
             type(request) is SetAttributes and (merged := self._log.merge(request, record))
         ):
-            return Node(merged)  # type: ignore[return-value]
-        if creates:
-            self._sender.take_inodes(1)
-            if not self._sender.next_inode:
-                # The inode numbers are used up: the schedule begins a log with a new range.
-                self._schedule.wake()
+            if journal is not None and not journal.changed(merged, record.payload):
+                self._schedule.hurry()
+            return Node(merged.result)  # type: ignore[return-value]
+        if creates and not self._sender.take_inodes(1):
+            self._schedule.wake()  # it begins a log with a new range of inode numbers
         self._log.add(record)
+        if journal is not None and not journal.changed(record, record.payload):
+            self._schedule.hurry()
         self._schedule.wake_if_due()
         if scope.volume in self._watched:
             self._schedule.send_soon()
@@ -298,15 +317,17 @@ class WriteBack:
         self,
         file: BufferedFile,
         known: Attributes,
+        offset: int,
+        data: Buffer,
         length: int,
         now_ns: int,
         mtime_ns: int | None,
         *,
         appends: bool,
     ) -> Attributes:
-        """Record a buffered write of ``length`` bytes, and return the file's new attributes.
-        ``known``: the result of ``may_buffer``. ``mtime_ns``: the time of the write, if that is not
-        now."""
+        """Record a buffered write that counts as ``length`` bytes, and return the file's new
+        attributes. ``known``: the result of ``may_buffer``. ``mtime_ns``: the time of the write, if
+        that is not now."""
         inode = file.inode
         size = file.size
         record = self._log.written(inode)
@@ -332,11 +353,32 @@ class WriteBack:
         else:
             self._log.rewrite(record, after, now_ns)
             record.is_append &= appends
+        if self._journal is not None and not self._journal.wrote(record, offset, data):
+            self._schedule.hurry()
         if length:
             self._log.grow(record, length)
             if self._log.is_large:
                 self._schedule.wake()
         return after
+
+    def has_journal_space(self, length: int) -> bool:
+        """Whether ``journal_data`` will find space for this much data."""
+        return self._journal is None or self._journal.prepare(length)
+
+    def journal_data(self, inode: int) -> None:
+        """Like ``secure``, for a caller that cannot wait."""
+        if not self._catch_up(inode):
+            self._schedule.hurry()
+
+    def _catch_up(self, inode: int) -> bool:
+        """A replay takes the data out of the cache."""
+        assert self._journal is not None
+        return self._transmission.replay is None and self._journal.catch_up(inode)
+
+    def secure(self, inode: int) -> Coroutine[Any, Any, None] | None:
+        """Make the buffered data of one of the ``streams`` survive this process. Its writer is
+        about to close it, and then cannot be told of a loss."""
+        return None if self._catch_up(inode) else self._flusher.flush()
 
     # --- the content of the log
 
@@ -425,6 +467,28 @@ class WriteBack:
         """Adopt the empty log of a predecessor, only to end it when the next log is begun."""
         self._sender.log = log_id
 
+    # --- the journal
+
+    def leave_in_journal(self) -> bool:
+        """Return whether the next mount will find all changes of the log."""
+        journal = self._journal
+        if journal is not None and journal.streams:
+            self._catch_up(0)
+        return journal is not None and journal.has_all
+
+    def resume_journal(self, resumed: JournalResumed, records: Sequence[Record]) -> None:
+        """Take the unsent changes of a mount that has ended, as if this session had expired.
+        Write-back must not be ``enabled``."""
+        self._sender.resume(resumed)
+        self._log.taken = records[0].position if records else 0
+        for record in records:
+            self._log.add(record)
+        self.end_exclusivity()
+
+    async def end_journal(self) -> None:
+        """See ``BatchSender.end_journal``. Call this when the journal is durably removed."""
+        await self._sender.end_journal()
+
     # --- changes that need a replay: see `transmission.py`
 
     def void(self, owners: Collection[LockOwner], files: Container[int]) -> list[Record]:
@@ -491,6 +555,7 @@ def new_write_back(
     mispredicted: Mispredicted,
     renumbered: Renumbered,
     users: WriteBackUsers,
+    journal: Journaling | None,
     *,
     watched: Container[int],
     enabled: bool,
@@ -502,6 +567,7 @@ def new_write_back(
     budgets = Budgets(clock)
     in_place = InPlaceSyncs()
     sender = BatchSender(meta)
+    sender.journal = 0 if journal is None else journal.id
     transmission = Transmission(
         meta,
         leases,
@@ -533,9 +599,10 @@ def new_write_back(
         mispredicted=mispredicted,
         renumbered=renumbered,
         wake=wake,
+        journal=journal,
         enabled=enabled,
     )
-    schedule = SendSchedule(meta, changes, flusher, space, budgets, enabled=enabled)
+    schedule = SendSchedule(meta, changes, flusher, space, budgets, journal, enabled=enabled)
     order = RequestOrder(meta, changes, flusher, transmission, tails, users)
     if enabled:
         meta.send_first(order)
@@ -556,6 +623,7 @@ def new_write_back(
         in_place=in_place,
         space=space,
         budgets=budgets,
+        journal=journal,
         watched=watched,
         enabled=enabled,
         only_whole_files=only_whole_files,

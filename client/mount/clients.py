@@ -47,6 +47,7 @@ from ..wholefile.cache_dir import (
     cache_directory,
     directory_of,
     of_member,
+    parent_directory,
     salvage_directory,
 )
 from .call_recorder import CallRecorder, TraceFile
@@ -107,6 +108,7 @@ class Clients:
             ports_in("/"), locate, request.point, request.root, None, ProcessesDirectory()
         )
         self._add_store("", store)
+        self.journals = ports_in(parent_directory(request.options.cache_directory)).disk
         self.cache_locks: dict[str, int] = {}
         """The descriptor that locks each cache directory, by ``client_name``."""
         self.all: list[Client] = []
@@ -224,13 +226,22 @@ class Clients:
                 counters=self.counters,
                 salvage=self.salvage[member],
                 disk_cache=self.disk_cache,
+                journals=self.journals,
             )
             if mode.disconnects and mode is request.options.mode:
                 await _compare(client, ports, request)
             self._closing.push(opening.pop_all())
         self.report_conflicts(client)
         self.add(client, member, directory)
+        if len(self.all) > 1:  # the mount exists already
+            await self.send_left_journals(client)
         return client
+
+    async def send_left_journals(self, client: Client) -> None:
+        """See ``Client.send_left_journals``. A mount that cannot write leaves them."""
+        options = self._request.options
+        if not (options.read_only or options.snapshot):
+            await client.send_left_journals()
 
     def add(self, client: Client, member: str, directory: LockedDirectory | None) -> None:
         """Add a client that was opened or inherited. The first is the mount's own."""

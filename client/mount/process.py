@@ -195,6 +195,7 @@ class _Process:
             self._nursery.start_soon(end_sessions, self._clients.own.meta, dead)
         self._start_metrics()
         async with self._using_clients():
+            await self._clients.send_left_journals(self._clients.own)
             # Before mounting: the mount may cover a cache, and this process must not read its own
             # mount.
             await log_other_caches(
@@ -333,6 +334,9 @@ class _Process:
             status_file.set_replaced()
             # A note that is left behind would be reported as the loss of a killed mount.
             self._progress.losses.discard()
+            for client in self._clients.all:
+                if client.journals is not None and not client.vfs.core.changes.count:
+                    client.journals.own.discard()
             if self._access_log is not None:
                 self._access_log.write_rest()
 

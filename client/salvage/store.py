@@ -23,7 +23,7 @@ from ...fs.limits import NAMES_CACHED_MAX
 from ...fs.ports import Ports
 from ...fs.ports.disk import File
 from ...fs.ports.disk_real import RealFile
-from ..cache.dentries import DentryCache, Places, path_in
+from ..cache.dentries import Places, path_in
 from ..wholefile.cache_dir import LOST_PREFIX
 from .changes import LostChange, Outcome, RecordedLossError, WriteError, cause_of, quoted
 from .file_format import Batch, Piece, SavedChange, encode_index
@@ -90,7 +90,7 @@ class SalvageStore:
         self._writer = f"{ports.clock.wall_ns():016x}{ports.randomness.bytes(4).hex()}"
         self._batches = 0
         self._unsaved = 0
-        self._caches: list[DentryCache] = []
+        self._caches: list[EntrySource] = []
         self._lost_places: Places = {}
         """The entries of lost changes, which the caches forget."""
         self._places: Places = {}
@@ -102,7 +102,7 @@ class SalvageStore:
         self._earlier: list[RecordedChange] = []
         self._saved: trio.Event | None = None
 
-    def serve(self, cluster: str, names: DentryCache) -> None:
+    def serve(self, cluster: str, names: EntrySource) -> None:
         """Use the names that one more client knows."""
         self._cluster = cluster
         self._caches.append(names)

@@ -87,6 +87,10 @@ class HeldLocks(Protocol):
 class LockOwner(Protocol):
     """What a change can be bound to: a process, or a connection of the Python API."""
 
+    def locked(self) -> set[int]:
+        """The files on which it has locks."""
+        ...
+
     def forfeit(self) -> set[int]:
         """Called when a bound change is lost. Returns the files whose locks must be given up."""
         ...

@@ -24,6 +24,7 @@ from ..file_io.writer import Writer
 from ..leases.table import LeaseTable
 from ..locks.processes import LockingProcesses
 from ..modes import Mode, ValidityBasis
+from ..modlog.journaling import Journaling
 from ..modlog.log import LoggedCloses, WriteBackLog
 from ..modlog.predict import ExclusiveView
 from ..modlog.tails import Tails
@@ -88,6 +89,8 @@ class Environment(NamedTuple):
     write_back: bool = True
     """Whether the write-back log is used, in modes with leases."""
     clones: CloneRelay | None = None
+    journal: Journaling | None = None
+    """None if the changes belong to the program that runs this client, and end with it."""
 
 
 class Core:
@@ -103,8 +106,12 @@ class Core:
         self.fsync_publishes = environment.fsync_publishes
         self.merges_appends = environment.merges_appends
         self.emulation = environment.emulation
-        users = CoreWriteBackUsers(self.host, self.salvage)
+        self.journal = environment.journal
+        journal_id = 0 if self.journal is None else self.journal.id
+        users = self.write_back_users = CoreWriteBackUsers(self.host, self.salvage, journal_id)
         self._assemble_caches(environment, file_cache)
+        if self.journal is not None:
+            self.journal.attach(self.changes, users.last_seen)
         self._assemble_write_back(environment, file_cache, users)
         self._assemble_file_io(environment, file_cache, users)
         self._assemble_coherence(file_cache)
@@ -189,6 +196,7 @@ class Core:
             self.metadata.mispredicted,
             self.open_files.renumber,
             users,
+            self.journal,
             watched=() if environment.feed is None else environment.feed.meta.feeds.volumes,
             enabled=mode.write_back and environment.write_back,
             only_whole_files=mode.disconnects,

@@ -19,11 +19,11 @@ class Emulation(Protocol):
     def is_active(self) -> bool:
         """Whether the emulator serves requests now."""
 
-    def sending(self, records: Sequence[Record], sent: SentBatch) -> None:
-        """See ``WriteBackUsers``."""
+    def sending(self, records: Sequence[Record], sent: SentBatch, journal: int) -> None:
+        """See ``WriteBackUsers``. ``journal``: the id of the log's journal."""
 
-    def accepted(self, records: Iterable[Record]) -> None:
-        """See ``WriteBackUsers``."""
+    def accepted(self, records: Iterable[Record], journal: int, taken: int) -> None:
+        """See ``WriteBackUsers``. ``taken``: the number of changes that have left the log."""
 
     def keeps_writes(self, inode: int) -> bool:
         """Whether a restart would add unpublished writes of this file to the offline log."""
@@ -48,10 +48,10 @@ class NoEmulation:
     check_use: CheckUse | None = None
     is_active = False
 
-    def sending(self, records: Sequence[Record], sent: SentBatch) -> None:
+    def sending(self, records: Sequence[Record], sent: SentBatch, journal: int) -> None:
         pass
 
-    def accepted(self, records: Iterable[Record]) -> None:
+    def accepted(self, records: Iterable[Record], journal: int, taken: int) -> None:
         pass
 
     def keeps_writes(self, inode: int) -> bool:

@@ -81,16 +81,18 @@ class LostChanges:
         error = TideError(Code.DEVICE_ERROR, f"{record}: another client has taken the name")
         self._metadata.report_loss([record.directories[-1].inode], error, record.result.inode)
 
-    def save_unsent(self, cause: TideError) -> list[int]:
+    def save_unsent(self, cause: TideError, *, is_journaled: bool) -> list[int]:
         """Save what the mount still buffers when it ends, and return the inodes. The servers may
-        have a part of it."""
+        have a part of it. ``is_journaled``: the log needs no copy."""
         inodes = [record.result.inode for record in self._changes]
         inodes += (file.inode for file in self._files.modified())
         self._salvage.forget_discarded(inodes)
-        for record in self._changes:
+        for record in () if is_journaled else self._changes:
             if record.request is not None or record.detached:
                 self._salvage.add(record.for_salvage(cause))
         for file in self._files.modified():
+            if is_journaled and file.has_deferred and file.parked is None:
+                continue
             is_missed = file.lost is None and not self._metadata.is_unlinked(file.inode)
             if is_missed and self._writer.is_acknowledged(file):
                 self._writer.save(file, cause)

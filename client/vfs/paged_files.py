@@ -376,8 +376,13 @@ class PagedIo:
         self, opened: OpenFile, owner: int | None, *, inherited: bool
     ) -> MaybeAwaitable[None]:
         file = opened.file
+        if not file.needs_flush:
+            return None
         # Deferred writes need no flush: another client sees them by recalling the write lease.
-        if not file.needs_flush or file.has_deferred:
+        if file.has_deferred:
+            is_stream = opened.writable and file.inode in self._write_back.streams
+            if is_stream and not self._metadata.is_unlinked(file.inode):
+                return self._write_back.secure(file.inode)
             return None
         if self._metadata.is_unlinked(file.inode):
             return None  # it cannot be opened again
@@ -449,6 +454,11 @@ class PagedIo:
     def release(self, opened: OpenFile) -> Awaitable[None] | None:
         if opened.page_drop is opened.file.page_drop:
             opened.file.page_drop = None
+        # The pages of a mapping can arrive after the last close(2).
+        inode = opened.file.inode
+        is_stream = opened.writable and inode in self._write_back.streams
+        if is_stream and not self._metadata.is_unlinked(inode):
+            self._write_back.journal_data(inode)
         return None
 
     async def write_out(self, file: File, start: int, end: int) -> None:

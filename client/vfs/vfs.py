@@ -187,7 +187,8 @@ class Vfs:
             failures = await self.contents.close()
         finally:
             if failures:
-                unsent = self.core.lost_changes.save_unsent(failures[0])
+                is_journaled = self.core.write_back.leave_in_journal()
+                unsent = self.core.lost_changes.save_unsent(failures[0], is_journaled=is_journaled)
         errors = self.core.files.errors.take_unreported()
         errors += (WriteError(unsent, failure) for failure in failures)
         if self.core.closes is not None:

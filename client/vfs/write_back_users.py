@@ -60,9 +60,12 @@ class Components(NamedTuple):
 class CoreWriteBackUsers:
     """Implements ``WriteBackUsers``."""
 
-    def __init__(self, host: str, salvage: Salvage) -> None:
+    def __init__(self, host: str, salvage: Salvage, journal: int) -> None:
+        self._journal = journal
         self.host = host
         self.salvage = salvage
+        self.inherited: tuple[Mapping[int, tuple[Attributes, int]], Places] | None = None
+        """In place of the caches: ``last_seen`` and ``places`` for the changes of a journal."""
 
     def attach(self, components: Components) -> None:
         """Must precede the first call of the log."""
@@ -73,10 +76,10 @@ class CoreWriteBackUsers:
         return self._parts.deferred_writes.stage
 
     def sending(self, records: Sequence[Record], sent: SentBatch) -> None:
-        self._parts.emulation.sending(records, sent)
+        self._parts.emulation.sending(records, sent, self._journal)
 
     def accepted(self, records: Iterable[Record]) -> None:
-        self._parts.emulation.accepted(records)
+        self._parts.emulation.accepted(records, self._journal, self._parts.changes.taken)
         if self._parts.locking_processes.lingering:
             self._parts.locking_processes.sent(self._parts.changes.taken)
 
@@ -95,12 +98,16 @@ class CoreWriteBackUsers:
         self._parts.lost_changes.yielded(record)
 
     def places(self, without: Container[tuple[int, bytes]]) -> Places:
+        if self.inherited is not None:
+            return {at: entry for at, entry in self.inherited[1].items() if entry not in without}
         return self._parts.metadata.names.places(without)
 
     def cached_names(self, directory: int) -> CachedNames:
         return self._parts.metadata.names.copy_of(directory)
 
     def last_seen(self, inode: int) -> tuple[Attributes, int] | None:
+        if self.inherited is not None:
+            return self.inherited[0].get(inode)
         cached = self._parts.metadata.attributes.peek(inode)
         return None if cached is None else (cached.attributes, cached.parent)
 

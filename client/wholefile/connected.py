@@ -81,7 +81,6 @@ class ConnectedPublisher:
         self._metadata = core.metadata
         self._attributes = core.metadata.attributes
         self._write_back = core.write_back
-        self._changes = core.changes
         self._deferred_writes = core.deferred_writes
         self._fsync_publishes = core.fsync_publishes
         self._nursery = core.nursery
@@ -145,20 +144,24 @@ class ConnectedPublisher:
         if container.size > INLINE_MAX_BYTES:
             is_new = not file.size and not file.has_deferred
             if not is_new or not self._deferred_writes.write(
-                file, 0, content, container.mtime_ns, container.written_ns
+                file,
+                0,
+                content,
+                container.mtime_ns,
+                container.written_ns,
+                appends=container.is_append,
+                is_closed=True,
             ):
                 return False
         else:
             request = Publish(
                 file.inode, 0, container.size, container.mtime_ns, 0, container.written_ns
             )
-            reply = self._write_back.do(request, [content])
+            reply = self._write_back.do(request, [content], appends=container.is_append)
             if reply is None:
                 return False
             file.replace(reply.attributes)
             self._metadata.absorb(reply.attributes, own=True)
-        if container.is_append:
-            self._changes.note_append()
         cached = self._attributes.peek(file.inode)
         assert cached is not None, "it is ours alone"
         self._containers.settle_unsent(

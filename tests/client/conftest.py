@@ -15,6 +15,9 @@ from msgspec.structs import replace
 from tidefs.client.client import mount_parts, new_vfs
 from tidefs.client.coda.contents.emulation import OfflineEmulation
 from tidefs.client.file_io import read
+from tidefs.client.journal.directory import JournalFiles, all_journals
+from tidefs.client.journal.entries import Author
+from tidefs.client.journal.writer import JournalWriter
 from tidefs.client.modes import MODES
 from tidefs.client.salvage.changes import NoSalvage
 from tidefs.client.servers import write_window
@@ -591,6 +594,11 @@ def vfs_on(meta, chunks, clock, mode, nursery, containers=None, *, local=None, *
     """A vfs without status reports or a change feed."""
     options.setdefault("salvage", NoSalvage())
     emulation = NoEmulation() if local is None else OfflineEmulation(local, containers)
+    if local is not None:
+        disk = containers.disk
+        used = [files.id for files in all_journals(disk)]
+        files = JournalFiles(disk, "test", max(used, default=0) + 1)
+        options["journal"] = JournalWriter(files, lambda: Author("test", 0, "coda", b"", 1), clock)
     environment = Environment(
         meta, chunks, clock, mode, nursery, emulation, overview=None, feed=None, **options
     )

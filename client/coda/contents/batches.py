@@ -9,10 +9,21 @@ from ....fs.errors import TideError
 from ...modlog.log import Record, SentBatch
 from ...wholefile import named_copies
 from ...wholefile.store import Containers
-from ..disconnected.in_flight import last_writes
+from ..disconnected.in_flight import Buffered, last_writes
 from ..disconnected.servers import DisconnectableServers
 
 log = logging.getLogger(__name__)
+
+
+class BufferedPositions:
+    """Implements ``OfflineFacts``."""
+
+    def __init__(self, servers: DisconnectableServers) -> None:
+        self._in_flight = servers.doubts.in_flight
+        self.to_remote = servers.numbers.to_remote
+
+    def position(self, journal: int) -> int:
+        return self._in_flight.buffered(journal).position
 
 
 class SentBatches:
@@ -25,15 +36,17 @@ class SentBatches:
         self._containers = containers
         self._contents: dict[int, bytes] = {}
 
-    def sending(self, records: Sequence[Record], sent: SentBatch) -> None:
-        """Store a batch before it is sent."""
+    def sending(self, records: Sequence[Record], sent: SentBatch, journal: int) -> None:
+        """Note a batch before it is sent."""
         links = {after.inode: after.links for record in records for after in record.after}
         self._contents = {
             inode: content
             for inode, record in last_writes(records).items()
             if links[inode] and (content := self._content_of(record)) is not None
         }
-        self._in_flight.begin_batch(self._servers.remote_session, records, sent, self._contents)
+        buffered = Buffered(records[0].position, self._servers.remote_session, *sent)
+        self._in_flight.set_buffered(journal, buffered)
+        self._in_flight.commit()
 
     def _content_of(self, record: Record) -> bytes | None:
         """None: the data of a replayed change has left the memory, and its container is gone."""
@@ -48,13 +61,13 @@ class SentBatches:
         content = newest.content()
         return None if content is None else bytes(content)
 
-    def answered(self, accepted: Iterable[Record]) -> None:
-        """Replace the stored batch by its effects, in one commit. ``accepted``: the changes that
+    def answered(self, accepted: Iterable[Record], journal: int, taken: int) -> None:
+        """Replace the note of a batch by its effects, in one commit. ``accepted``: the changes that
         the servers have applied as predicted."""
         records = list(accepted)
         contents = self._contents
         self._contents = {}
-        self._in_flight.end_batch()
+        self._in_flight.set_buffered(journal, Buffered(taken))
         for record in records:
             self._updates.learn(record.whole_file_request, record.reply)
         for inode, record in last_writes(records).items():
@@ -65,4 +78,3 @@ class SentBatches:
             except TideError as error:
                 log.warning("the cached copy of inode %d is not stored: %s", inode, error)
         self._in_flight.commit()
-        self._in_flight.remove_batch_file()

@@ -31,11 +31,11 @@ class OfflineEmulation:
     def is_active(self) -> bool:
         return self._servers.emulates
 
-    def sending(self, records: Sequence[Record], sent: SentBatch) -> None:
-        self._batches.sending(records, sent)
+    def sending(self, records: Sequence[Record], sent: SentBatch, journal: int) -> None:
+        self._batches.sending(records, sent, journal)
 
-    def accepted(self, records: Iterable[Record]) -> None:
-        self._batches.answered(records)
+    def accepted(self, records: Iterable[Record], journal: int, taken: int) -> None:
+        self._batches.answered(records, journal, taken)
 
     def keeps_writes(self, inode: int) -> bool:
         return self._doubts.is_kept(inode)

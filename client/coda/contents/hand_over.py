@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 
 from ....fs.attributes import Attributes
 from ....fs.errors import TideError
@@ -35,6 +36,10 @@ class HandOver:
         self._deferred_writes = core.deferred_writes
         self._metadata = core.metadata
         self._closes = core.closes
+        assert core.journal is not None
+        self._journal = core.journal
+        self._changes = core.changes
+        self._nursery = core.nursery
         if local.emulates:
             core.write_back.hand_over()
 
@@ -47,13 +52,15 @@ class HandOver:
         records, sent, stopped = self._write_back.hand_over()
         if records:
             kept = self._protect(records)
-            known = self._log_writer.take_over(records, sent)
+            known = self._log_writer.take_over(records, sent, self._journal.id)
             self._metadata.forget(list(known))
             for container in kept:
                 self._keep(container, known.get(container.inode))
             for record in records:
                 if record.file is not None:
                     self._deferred_writes.hand_over(record.file, stopped)
+            self._journal.hand_over()
+            self._nursery.start_soon(self._erase_journal, self._changes.taken)
         written = last_writes(records)
         for container in list(self._index.unsent):
             if container.inode not in written:
@@ -62,6 +69,14 @@ class HandOver:
                 self._containers.settle(container, 0, None)
         if self._closes is not None:
             self._closes.all_closed(self._write_back.take_closes())
+
+    async def _erase_journal(self, taken: int) -> None:
+        """The changes may have been on stable storage in the journal."""
+        with suppress(TideError):  # the next batch erases it
+            await self._log_writer.sync()
+            if self._changes.taken == taken:
+                self._journal.sent()
+                self._journal.erase()
 
     def _protect(self, records: Sequence[Record]) -> list[Container]:
         """Open and protect the newest containers of the written files, so that they are recovered

@@ -5,14 +5,17 @@ and one commit removes it and records the reply in the tree. So the journal alwa
 servers may have, and `client/coda/remains.py` can treat a kill as a disconnection: it moves these
 changes to the offline log, in doubt.
 
+The changes of the write-back log are in its own journal (`client/journal/`). This module stores how
+many of them the tree has, and which are in flight.
+
 Nothing is synced. After a power loss, the servers may have executed any number of later requests,
-so the records are not used.
+so the records of requests are not used.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Sequence
 from contextlib import closing, suppress
 from typing import Any, NamedTuple
 
@@ -27,14 +30,14 @@ from ....fs.ports.disk import Disk
 from ....fs.rpc.connection import Mutation
 from ....metaserver.state import keys
 from ...modlog.log import Record, SentBatch
-from ..tree.records import BATCH_IN_FLIGHT, REQUEST_IN_FLIGHT, Attempt
+from ..tree.records import BATCH_IN_FLIGHT, BUFFERED, REQUEST_IN_FLIGHT, Attempt
 from .emulator import Storage
 
 log = logging.getLogger(__name__)
 
 BATCH = "batch"
-"""The file with the batch in flight: its changes, and then the contents of its files. In the
-journal, that data would be written to the device at each sync."""
+"""The file in which release 0.7 has the batch in flight: its changes, and then the contents of its
+files."""
 
 
 class SentRequest(msgspec.Struct, array_like=True, frozen=True):
@@ -79,8 +82,22 @@ class _BatchedChange(msgspec.Struct, array_like=True, frozen=True):
         )
 
 
+class Buffered(msgspec.Struct, array_like=True, frozen=True):
+    """The changes of a write-back journal before ``position`` are in the tree. The next ``changes``
+    are in flight, as this batch of this log. ``is_outdated``: a power loss may have hidden later
+    batches."""
+
+    position: int = 0
+    session: int = 0
+    log: int = 0
+    batch: int = 0
+    changes: int = 0
+    is_outdated: bool = False
+
+
 class LeftBatch(NamedTuple):
-    """The batch of a killed mount. ``contents``: see ``InFlight.begin_batch``."""
+    """The batch of a killed mount. ``contents``: those of each file that it writes, after its last
+    change."""
 
     session: int
     records: list[Record]
@@ -121,41 +138,22 @@ class InFlight:
 
     # --- batches of the write-back log
 
-    def begin_batch(
-        self,
-        session: int,
-        records: Sequence[Record],
-        sent: SentBatch,
-        contents: Mapping[int, bytes],
-    ) -> None:
-        """Store a batch that is about to be sent. ``contents``: those of each file that it writes,
-        after its last change."""
-        buffers = [pack([_batched(record) for record in records]), *contents.values()]
-        sizes = [(inode, len(content)) for inode, content in contents.items()]
-        header = _BatchHeader(
-            session, sent.log, sent.batch, len(buffers[0]), sizes, checksum_of(buffers)
-        )
-        try:
-            with closing(self._disk.open(BATCH, create=True)) as file:
-                file.write(0, [b"".join(buffers)])
-        except TideError as error:
-            log.warning("the changes in flight are not stored: %s", error)
-            self.end_batch()
-        else:
-            self._storage.put(BATCH_IN_FLIGHT, pack(header))
-        self.commit()
+    def set_buffered(self, journal: int, buffered: Buffered) -> None:
+        """Store the progress of a write-back journal with the next commit."""
+        self._storage.put(keys.numbered(BUFFERED, journal), pack(buffered))
 
-    def end_batch(self) -> None:
-        """Remove the batch with the next commit."""
-        self._storage.delete(BATCH_IN_FLIGHT)
+    def buffered(self, journal: int) -> Buffered:
+        packed = self._storage.get(keys.numbered(BUFFERED, journal))
+        return Buffered() if packed is None else decode(Buffered, packed)
 
-    def remove_batch_file(self) -> None:
-        """Free the space of a batch whose end is committed."""
-        with suppress(TideError):
-            self._disk.remove(BATCH)
+    def forget_buffered(self, but: Container[int]) -> None:
+        """Remove the progress of the journals that no longer exist."""
+        for key, _ in list(self._storage.scan(BUFFERED)):
+            if keys.last_number(key) not in but:
+                self._storage.delete(key)
 
     async def left_batch(self) -> LeftBatch | None:
-        """The batch that the journal has, if its file is intact."""
+        """The batch that release 0.7 has left, if its file is intact."""
         packed = self._storage.get(BATCH_IN_FLIGHT)
         if packed is None or not self._disk.exists(BATCH):
             return None
@@ -180,8 +178,10 @@ class InFlight:
         return LeftBatch(header.session, records, sent, contents)
 
     def forget(self) -> None:
-        """Remove all records with the next commit."""
-        self.end_batch()
+        """Remove the records of requests with the next commit."""
+        if self._storage.delete(BATCH_IN_FLIGHT):
+            with suppress(TideError):
+                self._disk.remove(BATCH)
         for key, _ in list(self._storage.scan(REQUEST_IN_FLIGHT)):
             self._storage.delete(key)
 
@@ -193,12 +193,6 @@ def last_writes(records: Sequence[Record]) -> dict[int, Record]:
         for record in records
         if record.request is None or isinstance(record.request, Publish)
     }
-
-
-def _batched(record: Record) -> tuple[object, ...]:
-    request = record.whole_file_request
-    fields = to_wire(request)
-    return request.METHOD, fields, record.time_ns, record.before, record.after, record.is_append
 
 
 def _request(method: int, fields: list[object]) -> Change[Any]:

@@ -15,6 +15,7 @@ from .connection import LARGE_BYTES, Connection
 from .connectivity import Connectivity
 from .doubts import Doubts
 from .emulator import Emulator, Storage
+from .in_flight import Buffered
 from .inode_numbers import InodeNumbers
 from .mount_parts import MountParts
 from .phases import ConnectionPhase, Detour
@@ -62,10 +63,12 @@ class LogWriter:
         self._long_uploads: dict[int, int] = {}
         """The logged change of each large file whose upload was given up. No call waits again."""
 
-    def take_over(self, changes: Sequence[Record], sent: SentBatch) -> dict[int, Attributes]:
+    def take_over(
+        self, changes: Sequence[Record], sent: SentBatch, journal: int
+    ) -> dict[int, Attributes]:
         """Move changes from the write-back log to the offline log, in one commit. Return the
-        resulting attributes of the inodes."""
-        self._in_flight.end_batch()
+        resulting attributes of the inodes. ``journal``: that of the write-back log."""
+        self._in_flight.set_buffered(journal, Buffered(changes[-1].position + 1))
         take_over(self._emulator, self._numbers, changes, sent)
         try:
             self._storage.commit()

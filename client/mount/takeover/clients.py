@@ -171,7 +171,14 @@ async def inherit(
         adoption.inherit(containers, record.store)
     tasks: trio.Nursery = await nursery.start(hold_tasks)
     foundation = Foundation(
-        meta, record.cluster, local, containers, tasks, clients.salvage[member], clients.disk_cache
+        meta,
+        record.cluster,
+        local,
+        containers,
+        tasks,
+        clients.salvage[member],
+        clients.disk_cache,
+        clients.journals,
     )
     client = assemble(ports, identity, options, foundation, deferred, inherited=record.offline)
     client.chunks.sequence = record.write_sequence

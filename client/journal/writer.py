@@ -1,0 +1,325 @@
+"""Copies the changes of a write-back log to its journal.
+
+A file that gets more than JOURNAL_STREAM_BYTES for one batch is a *stream*. Its further data
+stays in memory, because copying it would slow each large transfer. Its writer learns of this
+process's end from its next call. The journal *catches up* before a close(2), and before any other
+buffered change, which must not survive without the data that preceded it.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from ...fs.attributes import Attributes
+from ...fs.codec import Buffer
+from ...fs.errors import TideError
+from ...fs.limits import JOURNAL_STREAM_BYTES, KIB, MIB
+from ...fs.ports.clock import Clock
+from ..cache.intervals import IntervalSet
+from ..frames import FrameFile
+from ..modlog.log import Record, WriteBackLog
+from ..modlog.views import LastSeen
+from ..servers.interface import LockOwner
+from .directory import JournalFiles
+from .entries import FIRST_LINE, Author, Made, Renumbering, Sent, Start, Surroundings, encode_entry
+
+log = logging.getLogger(__name__)
+
+SPARE_BYTES = JOURNAL_STREAM_BYTES + 768 * KIB
+"""Allocated beyond the end, so that the next change finds space on a disk that is full by then."""
+SEGMENT_BYTES = 32 * MIB
+PIECE_BYTES = MIB
+RETRY_NS = 10**9
+
+
+@dataclass(slots=True)
+class _Writes:
+    """The data of one record: how much the journal has, and the ranges that it lacks."""
+
+    stored_bytes: int = 0
+    missing: IntervalSet = field(default_factory=IntervalSet)
+
+
+class JournalWriter:
+    """Implements ``Journaling``. The journal has files only while the log is in use."""
+
+    def __init__(self, files: JournalFiles, author: Callable[[], Author], clock: Clock) -> None:
+        self.files = files
+        self.id = files.id
+        self.is_ready = False
+        self.trouble = ""
+        """Why no change is buffered; empty if the journal works."""
+        self.streams: dict[int, list[Record]] = {}
+        """Each with its records that the journal has only in part."""
+        self._author = author
+        self._clock = clock
+        self._file: FrameFile | None = None
+        self._segments: deque[tuple[int, int]] = deque()
+        """The number of each segment, and the position of its ``Start``."""
+        self._number = 0
+        self._sent = 0
+        self._broken_until = 0
+        """The changes before this position may be missing, after a failed write."""
+        self._retry_ns = 0
+        self._is_closed = False
+        self._described: set[int] = set()
+        """The inodes whose attributes and directory were stored since the last batch."""
+        self._writes: dict[Record, _Writes] = {}
+        self._locked: dict[LockOwner, set[int]] = {}
+        """The files that each process has had locked since the log was empty."""
+
+    def attach(self, changes: WriteBackLog, last_seen: LastSeen) -> None:
+        self._log = changes
+        self._last_seen = last_seen
+        changes.on_renumber = self._renumber
+
+    # --- space
+
+    def prepare(self, length: int = 0) -> bool:
+        if self._is_closed or self._sent < self._broken_until:
+            return False
+        if self.trouble and self._clock.monotonic_ns() < self._retry_ns:
+            return False
+        try:
+            if self._file is None or self._file.end >= SEGMENT_BYTES:
+                self._begin_segment()
+            assert self._file is not None
+            self._file.reserve(length + SPARE_BYTES)
+        except TideError as error:
+            return self._failed(error)
+        if self.trouble:
+            log.info("the journal works again")
+        self.trouble = ""
+        self.is_ready = True
+        return True
+
+    def _begin_segment(self) -> None:
+        if not self.files.is_locked:
+            self.files.create()
+        self._number += 1
+        file = self.files.disk.open(self.files.path(self._number), create=True)
+        try:
+            last = 0 if self._file is None else self._file.last
+            frames = FrameFile(file, FIRST_LINE, last=last, encode=encode_entry)
+            frames.append(Start(self._author(), self._log.end, self._sent, self._clock.wall_ns()))
+        except TideError:
+            file.close()
+            self.files.remove_segment(self._number)
+            raise
+        if self._file is not None:
+            self._file.close()
+        self._file = frames
+        self._segments.append((self._number, self._log.end))
+        self._described.clear()
+
+    def _failed(self, error: TideError) -> bool:
+        if not self.trouble:
+            log.warning("changes wait for the servers, since the journal fails: %s", error)
+        self.trouble = str(error)
+        self.is_ready = False
+        self._retry_ns = self._clock.monotonic_ns() + RETRY_NS
+        return False
+
+    def _append(self, entry: object) -> bool:
+        file = self._file
+        if file is None:  # it is closed
+            return False
+        try:
+            file.append(entry)
+        except TideError as error:
+            self._broken_until = self._log.end
+            return self._failed(error)
+        if file.allocated - file.end < SPARE_BYTES or file.end >= SEGMENT_BYTES:
+            self.is_ready = False
+        return True
+
+    # --- changes
+
+    def changed(
+        self, record: Record, payload: Buffer, offset: int = 0, *, is_partial: bool = False
+    ) -> bool:
+        described = self._described
+        inode = record.result.inode
+        directory = 0
+        for parent in record.others[:2]:
+            if parent.inode not in described:
+                self._describe(parent.inode)
+        if record.before is None:
+            described.add(inode)
+        elif not record.others and inode not in described:
+            directory = self._describe_above(inode)
+        request = record.request
+        return self._append(
+            Made(
+                record.position,
+                0 if request is None else request.METHOD,
+                request or (),  # type: ignore[arg-type]  # a message is stored as an array
+                record.time_ns,
+                record.before,
+                record.result,
+                record.others,
+                record.ancestors,
+                record.opened,
+                record.is_append,
+                record.may_open,
+                directory,
+                self._locks_of(record.owners) if record.owners else (),
+                offset,
+                payload,  # type: ignore[arg-type]  # any buffer is stored as bytes
+                is_partial,
+            )
+        )
+
+    def _describe_above(self, inode: int) -> int:
+        """Return the directory of an inode, whose own attributes are in its record."""
+        seen = self._last_seen(inode)
+        directory = 0 if seen is None else seen[1]
+        if directory not in self._described:
+            self._describe(directory)
+        self._described.add(inode)
+        return directory
+
+    def _describe(self, inode: int) -> None:
+        """Store an inode and the directories above it, for the privacy gate of the replay."""
+        found: list[tuple[Attributes, int]] = []
+        while inode not in self._described and (seen := self._last_seen(inode)) is not None:
+            self._described.add(inode)
+            found.append(seen)
+            inode = seen[1]
+        if found:
+            self._append(Surroundings(found))
+
+    def _locks_of(self, owners: Iterable[LockOwner]) -> tuple[int, ...]:
+        """A process that has released its locks still relies on its changes under them."""
+        locked: set[int] = set()
+        for owner in owners:
+            known = self._locked.setdefault(owner, set())
+            known |= owner.locked()
+            locked |= known
+        for inode in sorted(locked - self._described):
+            self._describe(inode)
+        return tuple(sorted(locked))
+
+    def wrote(self, record: Record, offset: int, data: Buffer) -> bool:
+        writes = self._writes.get(record)
+        if writes is None:
+            writes = self._writes[record] = _Writes()
+        writes.stored_bytes += len(data)
+        if writes.stored_bytes <= JOURNAL_STREAM_BYTES:
+            return self.changed(record, data, offset)
+        is_first = not writes.missing
+        writes.missing.add(offset, offset + len(data))
+        if is_first:
+            self.streams.setdefault(record.result.inode, []).append(record)
+        return not is_first or self.changed(record, b"", is_partial=True)
+
+    def catch_up(self, inode: int = 0) -> bool:
+        for stream in [inode] if inode else list(self.streams):
+            for record in self.streams[stream]:
+                if not self._complete(record):
+                    return False
+            del self.streams[stream]
+        return True
+
+    def _complete(self, record: Record) -> bool:
+        """Store the missing data of a record, as it is now. What is not cached is committed."""
+        missing = self._writes[record].missing
+        file = record.file
+        for start, end in [
+            part for range_ in missing for part in file.unsaved.pinned_ranges(*range_)
+        ]:
+            for at in range(start, end, PIECE_BYTES):
+                data = file.data.get(at, min(end, at + PIECE_BYTES))
+                if not (
+                    self.prepare(len(data)) and self.changed(record, data, at, is_partial=True)
+                ):
+                    return False
+        if not (self.prepare() and self.changed(record, b"")):
+            return False
+        missing.clear()
+        return True
+
+    def _renumber(self, numbers: Mapping[int, int]) -> None:
+        for inode in self.streams.keys() & numbers.keys():
+            self.streams[numbers[inode]] = self.streams.pop(inode)
+        if self._file is not None:
+            self._append(Renumbering(list(numbers.items())))
+
+    # --- changes that have left the log
+
+    def sent(self) -> None:
+        taken = self._log.taken
+        if taken == self._sent or self._file is None:
+            return
+        self._sent = taken
+        self._forget_taken()
+        self._append(Sent(taken))
+        with suppress(TideError):  # ``erase`` tries again
+            while len(self._segments) > 1 and self._segments[1][1] <= taken:
+                self.files.remove_segment(self._segments[0][0])
+                self._segments.popleft()
+
+    def _forget_taken(self) -> None:
+        taken = self._log.taken
+        self._described.clear()
+        if not self._log.count:
+            self._locked.clear()
+        if self._writes:
+            self._writes = {
+                one: data for one, data in self._writes.items() if one.position >= taken
+            }
+        for inode, records in list(self.streams.items()):
+            records[:] = (record for record in records if record.position >= taken)
+            if not records:
+                del self.streams[inode]
+
+    def hand_over(self) -> None:
+        self._forget_taken()
+
+    def erase(self) -> None:
+        if self._sent < self._log.end or self._file is None:
+            return
+        self._file.close()
+        self._file = None
+        self.is_ready = False
+        try:
+            while self._segments:
+                self.files.remove_segment(self._segments[0][0])
+                self._segments.popleft()
+        except TideError as error:
+            self._failed(error)
+
+    # --- the end of the mount
+
+    @property
+    def has_all(self) -> bool:
+        return not self.streams and self._log.taken >= self._broken_until
+
+    def discard(self) -> None:
+        """Remove the journal of an empty log, because a successor has taken over."""
+        with suppress(TideError):  # the next mount removes it
+            if self.files.is_locked and self._sent >= self._log.end:
+                self.files.remove()
+
+    async def close(self) -> bool:
+        """Remove the journal if all changes are sent, and return True. Otherwise put it on stable
+        storage for the next mount. Raises TideError."""
+        file = self._file
+        self._file = None
+        self.is_ready = False
+        self._is_closed = True
+        try:
+            if self._sent >= self._log.end:
+                if self.files.is_locked:
+                    await self.files.remove_durably()
+                return True
+            await self.files.sync()
+            return False
+        finally:
+            if file is not None:
+                file.close()
+            self.files.unlock()
