@@ -192,8 +192,10 @@ def mount(cluster: Cluster, options: "Options", lies: Lies) -> MountLife:
                 nursery,
                 disk_cache=disk_cache,
                 timeout_ms=TIMEOUT_MS,
+                journals=ports.disk,
                 **stored,
             )
+            await client.send_left_journals()
             cluster.logs[host] = client.vfs.core.changes
             if isinstance(contents := client.vfs.contents, WholeFiles):
                 cluster.file_caches[host] = contents.containers
