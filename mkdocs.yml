@@ -136,6 +136,7 @@ nav:
           - design/timeouts.md
           - design/waits.md
           - design/offline-operation.md
+          - design/journal.md
           - design/privacy.md
           - design/hoard.md
           - design/inotify.md
