@@ -5,7 +5,8 @@ import random
 import pytest
 import trio
 import trio.testing
-from tidefs.client.coda.disconnected import frames, journal
+from tidefs.client import frames
+from tidefs.client.coda.disconnected import journal
 from tidefs.client.coda.disconnected.journal import Journal
 from tidefs.client.coda.disconnected.salvage import written_from
 from tidefs.client.coda.tree import records

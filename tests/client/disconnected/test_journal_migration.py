@@ -12,9 +12,10 @@ from itertools import count
 
 import pytest
 from msgspec.structs import replace
-from tidefs.client.coda.disconnected import frames, journal
+from tidefs.client import frames
+from tidefs.client.coda.disconnected import journal
 from tidefs.client.coda.disconnected.conflicts import Conflict, Kind
-from tidefs.client.coda.disconnected.frames import FIRST_LINE, START
+from tidefs.client.coda.disconnected.frames import FIRST_LINE, START, writes_of
 from tidefs.client.coda.disconnected.local import JOURNAL, load_local, open_local
 from tidefs.client.coda.disconnected.migration import FORMAT_1_LINE
 from tidefs.client.coda.disconnected.salvage import JournalImage, written_from
@@ -215,7 +216,7 @@ async def test_a_damaged_journal_is_migrated_and_preserved(small):
 
 
 def _has_change(frame):
-    return any(key.startswith(b"L") for key in frames.writes_of(frame))
+    return any(key.startswith(b"L") for key in writes_of(frame))
 
 
 async def test_messages_are_stored_with_all_fields():

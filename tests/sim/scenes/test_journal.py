@@ -7,9 +7,11 @@ import pytest
 import trio
 from tidefs.client.journal import writer
 from tidefs.client.journal.directory import JOURNALS
+from tidefs.client.modlog import log
 from tidefs.client.salvage.changes import Outcome
+from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.limits import JOURNAL_STREAM_BYTES, KIB, MIB
-from tidefs.fs.messages.modlog import BeginLog
+from tidefs.fs.messages.modlog import BeginLog, ResumeJournal
 
 from ..harness.stage import play
 from .outage_scenes import (
@@ -316,11 +318,49 @@ def test_a_journal_that_the_servers_do_not_know_is_saved_and_not_applied(stores)
     async def scene(stage):
         user = await buffering(stage)
         await save(user, (b"new",), b"data")
-        log = user.vfs.core.write_back.log_id
+        log_id = user.vfs.core.write_back.log_id
         await kill(stage, user)
         other = await stage.mount("c1")
-        await other.vfs.core.meta.call(BeginLog(log))
+        await other.vfs.core.meta.call(BeginLog(log_id))
         assert (b"new",) not in await tree_of(await remount(stage))
         assert stores[2].listed() == [(Outcome.LOST, "create"), (Outcome.LOST, "write")]
+
+    play(scene)
+
+
+def test_appends_that_an_earlier_commit_has_taken_are_not_repeated(monkeypatch):
+    monkeypatch.setattr(log, "REINTEGRATED_AT_ONCE_MAX", 2)
+
+    async def scene(stage):
+        user = await buffering(stage, size=40 * KIB, end=b"\n")
+        await write(user, A, b"first\n", APPEND)
+        await user.change(A, NewAttributes(mode=0o640))
+        await write(user, A, b"second\n", APPEND)
+        user.vfs.core.write_back.hurry()
+        await stage.seen("c0>", "Reintegrate")
+        await kill(stage, user)
+        other = await stage.mount("c1")
+        await write(other, A, b"other\n", APPEND)
+        await remount(stage)
+        assert (await contents(other, A))[40 * KIB :] == b"first\nsecond\nother\n"
+
+    play(scene)
+
+
+def test_a_delayed_batch_of_a_killed_mount_is_not_applied_beside_its_journal(stores):
+    async def scene(stage):
+        user = await buffering(stage, end=b"\n")
+        await write(user, A, b"line\n", APPEND)
+        (record,) = user.vfs.core.changes
+        delayed = user.vfs.core.write_back._sender.request(
+            [record.made(record.request, is_exclusive=True)]
+        )
+        await kill(stage, user)
+        other = await stage.mount("c1")
+        meta = other.vfs.core.meta
+        await meta.call(ResumeJournal(user.vfs.core.journal.id))
+        assert not (await meta.call(delayed, [record.payload])).versions
+        await remount(stage)
+        assert (await contents(other, A))[10:] == b"line\n"
 
     play(scene)
