@@ -175,6 +175,7 @@ BUILDERS = {
     tails.CloseTail: st.builds(tails.CloseTail, INODES, st.integers(1, 20), SIZES, st.just(0)),
     KeepTail: st.builds(KeepTail, INODES, st.integers(1, 20), SIZES),
     modlog.BeginLog: st.builds(modlog.BeginLog, st.just(0)),
+    modlog.ResumeJournal: st.builds(modlog.ResumeJournal, st.just(1)),
     volumes.CreateVolume: st.builds(
         volumes.CreateVolume,
         st.sampled_from(["v", "w"]),

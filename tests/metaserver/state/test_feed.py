@@ -99,6 +99,7 @@ WITHOUT_EVENTS = {
     "CutTail",
     "CopyOnWrite",
     "BeginLog",
+    "ResumeJournal",
     "AddWriter",
     "SetQuota",
     "ReserveBudgets",
