@@ -23,6 +23,7 @@ from urllib.parse import quote
 import msgspec
 
 from ...fs import linux, local_paths
+from ...fs.covered_directory import descriptor_of
 from ...fs.errors import Code, TideError
 from ...fs.messages.health import InternalErrors
 from ...fs.messages.meta import Position
@@ -108,6 +109,8 @@ class Status(msgspec.Struct, frozen=True):
     """0 in releases up to 0.7."""
     refusal: str = ""
     """Why servers of another release refuse the mount, with the remedy."""
+    covered: int | None = None
+    """The process's descriptor of the directory that the mount covers (`covering.py`)."""
 
 
 class StatusFile:
@@ -128,6 +131,7 @@ class StatusFile:
             takeover=self.takeover_socket.name,
             release=THIS_RELEASE,
             protocol_version=PROTOCOL_VERSION,
+            covered=descriptor_of(mount.point),
         )
         if fits(options):
             self._status = msgspec.structs.replace(self._status, options=tuple(options))
