@@ -61,7 +61,7 @@ class MountOptions(NamedTuple):
     cache_bytes: int | None = None
     """The size of the data cache in memory, or of the file cache; None: the mode's default."""
     cache_directory: str | None = None
-    """The parent directory of the file cache; None: the user's cache directory."""
+    """The parent directory of the file cache; None: the user's state directory."""
     fsync_publishes: bool = False
     """Whether fsync(2) publishes a file, in the modes that publish on close."""
     read_ahead_bytes: int = KERNEL_READ_AHEAD_BYTES

@@ -6,6 +6,7 @@ whatever is mounted on it ("Magic links" in symlink(7)).
 """
 
 import os
+import re
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
@@ -18,7 +19,7 @@ _descriptors: dict[str, int] = {}
 
 def covers(point: str, paths: Iterable[str]) -> bool:
     """Whether the lookup of any of the paths passes through ``point``, which is a real path."""
-    return any(point in _lookup(path)[1] for path in paths)
+    return any(point in _lookup(path) for path in paths)
 
 
 @contextmanager
@@ -39,34 +40,40 @@ def descriptor_of(point: str) -> int | None:
 
 
 def reachable(path: str) -> str:
-    """The path to use in system calls, given a result of ``real_path``."""
+    """The path to use in system calls. It is valid only in this process."""
+    real = real_path(shown(path)) if _descriptors else path
+    return path if (through := _through_descriptor(real)) == real else through
+
+
+def _through_descriptor(real: str) -> str:
     for point, descriptor in _descriptors.items():
-        if f"{path}/".startswith(f"{point}/"):
-            return f"/proc/self/fd/{descriptor}/.{path.removeprefix(point)}"
-    return path
+        if f"{real}/".startswith(f"{point}/"):
+            return f"/proc/self/fd/{descriptor}/.{real.removeprefix(point)}"
+    return real
 
 
 def shown(text: str) -> str:
     """Undo ``reachable``, in a path or a message."""
     for point, descriptor in _descriptors.items():
-        text = text.replace(f"/proc/self/fd/{descriptor}/.", point)
+        text = point.join(re.split(rf"/proc/self/fd/{descriptor}\b(?:/\.(?=/|$))?", text))
     return text
 
 
 def real_path(path: str) -> str:
     """Like ``os.path.realpath``, but as it was before mounting."""
-    return _lookup(path)[0]
+    *_, real = _lookup(path)
+    return real
 
 
-def _lookup(path: str) -> tuple[str, list[str]]:
-    """The real path, and all that are passed on the way to it."""
+def _lookup(path: str) -> Iterator[str]:
+    """Yield each path on the way before it is accessed, and the real path last."""
     names = (path if os.path.isabs(path) else os.path.join(os.getcwd(), path)).split("/")
-    real, passed, links = "/", [], 0
+    real, links = "/", 0
     while names:
         step = os.path.normpath(os.path.join(real, names.pop(0)))
-        passed.append(step)
+        yield step
         try:
-            target = os.readlink(reachable(step)) if links < SYMLINKS_MAX else ""
+            target = os.readlink(_through_descriptor(step)) if links < SYMLINKS_MAX else ""
         except OSError:
             target = ""
         if target:
@@ -75,4 +82,4 @@ def _lookup(path: str) -> tuple[str, list[str]]:
             real = "/" if os.path.isabs(target) else real
         else:
             real = step
-    return real, passed
+    yield real

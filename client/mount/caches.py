@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import unquote
 
+from ...fs.covered_directory import reachable, shown
 from ...fs.imports import on_demand
 from ...fs.process.identity import LOCK
 from ..cache_format import QUARANTINE
@@ -24,7 +25,7 @@ from ..wholefile.cache_dir import (
     IDENTITY,
     OFFLINE_SUFFIX,
     all_directories,
-    default_directory,
+    parent_directory,
 )
 from .remembered import remembered_in
 
@@ -139,7 +140,7 @@ class Cache(NamedTuple):
             remedies.append(f"see `tidefs conflicts list {point}`")
         elif self.point and not self.is_mounted and (any(self.backlog) or self.files):
             options = f"--mode {'coda' if self.directory.name.endswith(OFFLINE_SUFFIX) else 'afs'}"
-            if str(self.directory.parent) != os.path.realpath(default_directory()):
+            if str(self.directory.parent) != parent_directory(None):
                 options += f" -o cache_dir={shlex.quote(str(self.directory.parent))}"
             remedies.append(f"mount the same file system there with {options}")
         if self.has_unsent or self.losses or self.kept or self.problems:
@@ -177,7 +178,7 @@ def survey(
     faster than reading its journal."""
     locked = _locked_inodes()
     caches = [
-        _identify(directory, locked)
+        _identify(Path(reachable(str(directory))), locked)
         for directory in (all_directories() if directories is None else directories)
     ]
 
@@ -187,7 +188,8 @@ def survey(
             return has_journal or not _has_retained(cache.directory)
         return _ended_clean(cache.directory)
 
-    return [cache if is_skipped(cache) else _read(cache) for cache in caches]
+    caches = [cache if is_skipped(cache) else _read(cache) for cache in caches]
+    return [cache._replace(directory=Path(shown(str(cache.directory)))) for cache in caches]
 
 
 def _identify(directory: Path, locked: set[int]) -> Cache:

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from ...fs import private_files
 from ...fs.access.keyring import ClientNetwork
 from ...fs.attributes import Attributes
+from ...fs.covered_directory import reachable
 from ...fs.errors import Code, TideError
 from ...fs.limits import MOUNT_CONNECT_TIMEOUT_MS
 from ...fs.messages.referrals import Contact, GetReferral, Location
@@ -100,7 +101,7 @@ class Clients:
         self.notifier = ConflictNotifier(request.point, request.root, request.options.on_conflict)
         locate = self._locate = salvage_directory(request.options.cache_directory, request.point)
         own = directory_of(request.options.cache_directory, request.point)
-        self._earlier = [] if Path(own).is_relative_to(request.point) else record_of(own)
+        self._earlier = record_of(reachable(own))
         self.notifier.recorded(self._earlier)
         self.salvage: dict[str, SalvageStore] = {}
         """By the id of a member cluster. Here and in arguments, the mounted cluster's is empty."""

@@ -23,6 +23,7 @@ import trio
 
 from ...fs.access.keyring import client_network
 from ...fs.attributes import Attributes
+from ...fs.covered_directory import reachable
 from ...fs.errors import TideError
 from ...fs.limits import FORCED_UNMOUNT_MS
 from ...fs.ports import Ports
@@ -43,7 +44,6 @@ from ..notify.service import Inotify
 from ..options import DriverName
 from ..takeover_record import InotifyRecord
 from ..vfs.snapshot_xattrs import omission
-from ..wholefile.cache_dir import keep_reachable
 from . import sd_notify
 from .access_log import AccessFile, AccessLog
 from .clients import Clients
@@ -121,8 +121,6 @@ async def run_mount(request: MountRequest, on_ready: Callable[[], None]) -> None
                 end = End(abort)
                 nursery.start_soon(end.listen)
                 if request.takeover is None:
-                    directory = request.options.cache_directory
-                    closing.enter_context(keep_reachable(directory, request.point))
                     await _Process(request, nursery, closing, on_ready, end).mount()
                 else:
                     successor = await contact(request, request.takeover, closing)
@@ -174,7 +172,7 @@ class _Process:
         """The root of the snapshot, if the mount shows one."""
 
     def _ports_in(self, directory: str) -> Ports:
-        return self._ports._replace(disk=RealDisk(directory))
+        return self._ports._replace(disk=RealDisk(reachable(directory)))
 
     def _start_syncs(self, member: str) -> None:
         def is_ending() -> bool:
@@ -434,7 +432,7 @@ async def _note_end(request: MountRequest, clients: Clients) -> None:
     options = request.options
     point = request.point
     if options.mode.disconnects:
-        disk = RealDisk(request.offline_directory)
+        disk = RealDisk(reachable(request.offline_directory))
         await note_end(disk, options, point, clients.backlog)
 
 

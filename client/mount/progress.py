@@ -18,6 +18,7 @@ from pathlib import Path
 
 import trio
 
+from ...fs.covered_directory import reachable
 from ...fs.errors import Code, TideError
 from ...fs.internal_errors import internal_errors
 from ...fs.messages.mount import ConnectionStatus
@@ -50,16 +51,16 @@ def describe(unsent: list[Unsent], now_ns: int) -> str:
 
 
 class UnsentNotes:
-    """The notes of one mount point. Create it before the mount, which may cover them."""
+    """The notes of one mount point."""
 
     def __init__(self, cache_directory: str | None, point: str) -> None:
-        self._start = Path(directory_of(cache_directory, point) + "+")
+        self._start = Path(reachable(directory_of(cache_directory, point) + "+"))
         self._point = point
         self._own: tuple[int, str] | None = None
         self._earlier: dict[Path, str] = {}
-        self._is_usable = not self._start.is_relative_to(point)
+        self._is_usable = True
         pattern = f"{glob.escape(str(self._start))}*{SUFFIX}"
-        for path in map(Path, sorted(glob.glob(pattern)) if self._is_usable else ()):
+        for path in map(Path, sorted(glob.glob(pattern))):
             with suppress(OSError), path.open(errors="replace") as file:
                 fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
                 self._earlier[path] = file.read()

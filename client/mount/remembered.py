@@ -10,6 +10,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
+from ...fs.covered_directory import reachable
 from ...fs.errors import Code, TideError
 from ...fs.messages.referrals import Location
 from ...fs.ports.disk import Disk
@@ -56,7 +57,9 @@ def remembered(options: MountOptions, point: str) -> Remembered:
 def remembered_in(directory: Path) -> Remembered:
     """Read the record in a cache directory."""
     try:
-        return msgspec.json.decode((directory / NAME).read_bytes(), type=Remembered)
+        return msgspec.json.decode(
+            Path(reachable(str(directory)), NAME).read_bytes(), type=Remembered
+        )
     except (OSError, msgspec.DecodeError):
         return Remembered()
 

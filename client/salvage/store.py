@@ -17,6 +17,7 @@ import trio
 from msgspec.structs import replace
 
 from ...fs.codec import checksum
+from ...fs.covered_directory import shown
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ...fs.limits import NAMES_CACHED_MAX
@@ -324,7 +325,7 @@ class SalvageStore:
                     "recorded %s (%r): see `tidefs salvage %s`",
                     counted(outcome, len(group)),
                     first_names(change.subject for change in group),
-                    shlex.quote(directory),
+                    shlex.quote(shown(directory)),
                 )
         self._remember(recorded)
         for watcher in self.watchers:

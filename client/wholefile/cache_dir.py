@@ -1,4 +1,7 @@
-"""Locates and locks the cache directory of a mount, which one mount uses at a time."""
+"""Locates and locks the cache directory of a mount, which one mount uses at a time.
+
+A mount may cover these directories. System calls therefore use ``reachable`` of their paths.
+"""
 
 from __future__ import annotations
 
@@ -7,13 +10,13 @@ import hashlib
 import logging
 import os
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote
 
 from ...fs import local_paths
-from ...fs.covered_directory import covers, kept_reachable, real_path
+from ...fs.covered_directory import reachable, real_path, shown
 from ...fs.errors import Code, TideError
 from ...fs.process.identity import LOCK
 from ...fs.process.process import locked
@@ -60,15 +63,31 @@ def parent_directory(directory: str | None) -> str:
     return real_path(directory or default_directory())
 
 
-def keep_reachable(directory: str | None, point: str) -> AbstractContextManager[None]:
-    """Enter this before mounting on ``point``. During the block, ``parent_directory`` and a
-    ``RealDisk`` at or below its result work even if the mount covers them."""
-    parents = [] if directory is None else [directory]
-    with suppress(RuntimeError):  # Path.home: the user has no home directory
-        parents.append(default_directory())
-    if not covers(point, parents):
-        return nullcontext()
-    return kept_reachable(point, os.open(point, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC))
+def earlier_directory() -> str:
+    """The default directory of releases up to 0.7 (`client/mount/cache_migration.py`)."""
+    return str(Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "tidefs")
+
+
+def make_default() -> None:
+    """Create the default directory, and make it private. Raises OSError."""
+    path = Path(reachable(default_directory()))
+    is_system = str(path) == SYSTEM_DIRECTORY
+    for parent in reversed(path.parents):
+        if not os.path.lexists(parent):
+            parent.mkdir(mode=0o755 if is_system else 0o700, exist_ok=True)
+    path.mkdir(mode=0o700, exist_ok=True)
+    found = path.lstat() if is_system else path.stat()
+    if is_system and found.st_uid != 0:  # the account of the servers may own the parent
+        raise TideError(
+            Code.ACCESS_DENIED, f"{path} must belong to root: remove it, or set XDG_STATE_HOME"
+        )
+    if found.st_uid == os.geteuid() and found.st_mode & 0o077:
+        path.chmod(0o700)
+
+
+def name_of(point: str) -> str:
+    """The start of the names of a mount point's files. Any rest begins with a plus sign."""
+    return quote(point, safe="")[-NAME_BYTES:]
 
 
 def directory_of(
@@ -82,7 +101,7 @@ def directory_of(
     """
     parent = parent_directory(directory)
     suffix = OFFLINE_SUFFIX if works_offline else ""
-    own = os.path.join(parent, quote(point, safe="")[-NAME_BYTES:] + suffix)
+    own = os.path.join(parent, name_of(point) + suffix)
     return of_member(own, member) if member else own
 
 
@@ -105,89 +124,90 @@ def cache_directory(
     """Lock and yield the cache directory of a mount (see ``directory_of``). The next mount on the
     same point finds its files again. Raises BUSY if another mount uses it."""
     own = directory_of(directory, point, works_offline=works_offline, member=member)
-    parent = os.path.dirname(own)
-    _check_visible(parent, point)
-    with locked(own, ROLE) as lock:
-        if directory is not None:
-            _register(parent, point, parent_directory(None))
+    with ExitStack() as stack:
+        _prepare(directory)
+        try:
+            lock = stack.enter_context(locked(reachable(own), ROLE))
+        except TideError as error:
+            raise error.copy(shown(error.detail)) from None
         yield LockedDirectory(own, lock)
 
 
 def salvage_directory(directory: str | None, point: str) -> Callable[[], str]:
-    """The ``locate`` of a mount's ``SalvageStore``. The paths are resolved now, because a process
-    must not access its own mount."""
-    own = directory_of(directory, point)
-    default = ""
-    if directory is not None:
-        with suppress(RuntimeError):  # Path.home: the user has no home directory
-            default = parent_directory(None)
+    """The ``locate`` of a mount's ``SalvageStore``."""
+    own = reachable(directory_of(directory, point))
 
     def locate() -> str:
-        _check_visible(own, point)
-        if default:
-            _register(os.path.dirname(own), point, default)
+        _prepare(directory)
         return own
 
     return locate
 
 
-def _check_visible(parent: str, point: str) -> None:
-    if Path(parent).is_relative_to(point):
-        raise TideError(
-            Code.INVALID,
-            f"the cache would lie in {parent}, which the mount on {point} hides: choose a directory"
-            " on a local disk (-o cache_dir=DIRECTORY)",
+def _prepare(directory: str | None) -> None:
+    """Let ``all_directories`` find what is stored below ``directory``."""
+    if directory is None:
+        with suppress(OSError):  # the first use reports it
+            make_default()
+        return
+    parent = parent_directory(directory)
+    try:
+        register(parent)
+    except (OSError, RuntimeError, TideError) as error:  # RuntimeError: the user has no home
+        log.warning(
+            "%s cannot be recorded in the state directory (%s): commands find unsent work in it"
+            " only if it is named, as in `tidefs salvage %s`",
+            parent,
+            shown(str(error)),
+            parent,
         )
 
 
-def _register(parent: str, point: str, default: str) -> None:
-    """Let ``all_directories`` find the caches in ``parent``."""
-    links = Path(default, ELSEWHERE)
-    reason = "the mount hides it"
-    if not links.is_relative_to(point):
-        try:
-            links.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            links.mkdir(mode=0o700, exist_ok=True)
-            with suppress(FileExistsError):
-                (links / _link_name(parent)).symlink_to(parent)
-        except OSError as error:
-            reason = error.strerror or str(error)
-        else:
-            return
-    log.warning(
-        "%s cannot be recorded in %s (%s): commands find unsent work in it only if it is named, as"
-        " in `tidefs salvage %s`",
-        parent,
-        links,
-        reason,
-        parent,
-    )
+def register(parent: str) -> None:
+    """Let ``all_directories`` find the caches in ``parent``, a real path. Raises OSError."""
+    make_default()
+    links = Path(reachable(default_directory()), ELSEWHERE)
+    links.mkdir(mode=0o700, exist_ok=True)
+    with suppress(FileExistsError):
+        (links / link_name(parent)).symlink_to(parent)
 
 
 def unregister(directory: str) -> None:
     """Forget a ``-o cache_dir=`` path that has been removed."""
     with suppress(OSError):
-        Path(default_directory(), ELSEWHERE, _link_name(os.path.realpath(directory))).unlink()
+        Path(reachable(default_directory()), ELSEWHERE, link_name(real_path(directory))).unlink()
 
 
-def _link_name(parent: str) -> str:
+def link_name(parent: str) -> str:
+    """A file name that stands for a real path."""
     return hashlib.sha256(os.fsencode(parent)).hexdigest()[:32]
 
 
 def all_directories(directory: str | None = None) -> list[Path]:
-    """The cache directories of this user: in the default location, in every location that ``-o
-    cache_dir=`` has named, and in ``directory``."""
-    default = Path(default_directory())
-    parents = [default, *_entries(default / ELSEWHERE), *([Path(directory)] if directory else [])]
-    real = dict.fromkeys(Path(os.path.realpath(parent)) for parent in parents)
-    found = [cache for parent in real for cache in directories_in(parent)]
-    found += filter(has_lost_changes, _entries(Path(os.path.realpath(default), CONNECTIONS)))
-    return [cache for cache in found if _is_own(cache)]
+    """The cache directories of this user: in the default location and the earlier one, in every
+    location that ``-o cache_dir=`` has named, and in ``directory``."""
+    defaults = [default_directory()]
+    with suppress(RuntimeError):  # Path.home: the user has no home directory
+        defaults.append(earlier_directory())
+    links = [link for top in defaults for link in entries_of(Path(reachable(top), ELSEWHERE))]
+    parents = [
+        *defaults,
+        *(shown(str(link)) for link in links),
+        *([directory] if directory else []),
+    ]
+    found = [cache for parent in _distinct(parents) for cache in directories_in(parent)]
+    for top in _distinct(defaults):
+        found += filter(has_lost_changes, entries_of(top / CONNECTIONS))
+    return [Path(shown(str(cache))) for cache in found if is_own(cache)]
+
+
+def _distinct(directories: list[str]) -> list[Path]:
+    return [Path(reachable(real)) for real in dict.fromkeys(map(real_path, directories))]
 
 
 def directories_in(parent: Path) -> list[Path]:
     """The cache directories in one directory."""
-    return [entry for entry in _entries(parent) if is_cache(entry)]
+    return [entry for entry in entries_of(parent) if is_cache(entry)]
 
 
 def is_cache(directory: Path) -> bool:
@@ -208,14 +228,16 @@ def has_lost_changes(directory: Path) -> bool:
     return any(glob.iglob(f"{LOST_PREFIX}*", root_dir=directory))
 
 
-def _is_own(directory: Path) -> bool:
+def is_own(directory: Path) -> bool:
+    """Whether it exists, and belongs to this user."""
     try:
         return directory.stat().st_uid == os.geteuid()
     except OSError:
         return False
 
 
-def _entries(directory: Path) -> list[Path]:
+def entries_of(directory: Path) -> list[Path]:
+    """The entries of a directory; none if it cannot be read."""
     try:
         return sorted(directory.iterdir())
     except OSError:

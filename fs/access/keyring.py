@@ -22,6 +22,7 @@ import msgspec
 import trio
 
 from .. import local_paths
+from ..covered_directory import reachable
 from ..errors import Code, TideError
 from ..limits import CONNECT_TIMEOUT_MS
 from ..messages.access import OWNER, Enrolled
@@ -49,7 +50,8 @@ NOT_ENROLLED = (
 
 def keyring_directory() -> Path:
     """Return the directory of this user's keyring (XDG Base Directory Specification)."""
-    return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / DIRECTORY
+    home = os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config"
+    return Path(reachable(os.path.join(home, DIRECTORY)))
 
 
 class Limits(msgspec.Struct, frozen=True):

@@ -20,7 +20,7 @@ import trio
 from .. import linux, local_paths
 from ..buffers import REUSED_MIN_BYTES, unzeroed
 from ..codec import Buffer
-from ..covered_directory import reachable, shown
+from ..covered_directory import shown
 from ..errors import Code, TideError
 from ..limits import FREE_SPACE_RESERVE_PARTS, KIB
 from . import ballast
@@ -363,14 +363,13 @@ def _skip_bytes(buffers: Sequence[Buffer], count: int) -> list[Buffer]:
 
 
 class RealDisk:
-    """A local directory. All its files share the measurements of the device. It may lie below the
-    mount of this process (``covered_directory``).
+    """A local directory. All its files share the measurements of the device.
 
     ``file_mode``: the permissions of new files, before the umask.
     """
 
     def __init__(self, root: str, *, file_mode: int = 0o600) -> None:
-        self._root = reachable(os.path.abspath(root))
+        self._root = os.path.abspath(root)
         self._file_mode = file_mode
         self._device = Device(self._root)
 

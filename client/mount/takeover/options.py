@@ -18,7 +18,7 @@ from ...options import (
     given_fields,
     split_words,
 )
-from ...wholefile.cache_dir import parent_directory
+from ...wholefile.cache_dir import earlier_directory, parent_directory
 from .channel import Offer
 
 CHANGEABLE = frozenset(
@@ -63,7 +63,9 @@ def inherit_options(offer: Offer, asked: MountOptions, given: Collection[str]) -
         if fields.get(name) is not None:
             fields[name] = decode(fields[name])
     options = MountOptions(**fields)
-    if parent_directory(options.cache_directory) != offer.cache_parent:
+    if parent_directory(options.cache_directory) != offer.cache_parent and (
+        offer.cache_locks or offer.cache_parent != parent_directory(earlier_directory())
+    ):
         options = options._replace(cache_directory=offer.cache_parent)  # another environment
     changeable = CHANGEABLE if offer.cache_locks else CHANGEABLE | {"cache_directory"}
     for field in sorted(given):

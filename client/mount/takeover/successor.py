@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 import trio
 
+from ....fs.covered_directory import reachable
 from ....fs.errors import Code, TideError
 from ....fs.limits import MOUNT_CONNECT_TIMEOUT_MS, TAKEOVER_COMMIT_MS, TAKEOVER_PREPARE_MS
 from ....fs.messages.access import OWNER
@@ -127,8 +128,8 @@ class Successor:
         works_offline = mode_named(mode).disconnects
         path = directory_of(parent, self.request.point, works_offline=works_offline, member=member)
         with suppress(OSError):
-            found = Path(path, LOCK).stat()
-            if (found.st_dev, found.st_ino) == lock and os.access(path, os.W_OK):
+            found = Path(reachable(path), LOCK).stat()
+            if (found.st_dev, found.st_ino) == lock and os.access(reachable(path), os.W_OK):
                 return path
         raise TideError(
             Code.NOT_SUPPORTED,

@@ -9,6 +9,7 @@ import trio
 
 from ....fs.access.keyring import Keyring, keyring_directory
 from ....fs.access.tokens import Token, enrol, parse_token
+from ....fs.covered_directory import shown
 from ....fs.errors import TideError
 from ....fs.messages.access import Enrolled
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
@@ -48,7 +49,7 @@ def join(token: Token, source: Source) -> None:
     check_takes_token(source)
     directory = keyring_directory()
     _enrol(source.addresses, token, directory)
-    echo(f"this machine has access now; its identity is stored in {directory}")
+    echo(f"this machine has access now; its identity is stored in {shown(str(directory))}")
 
 
 def join_servers(token: Token, addresses: Sequence[str], directory: Path, host: str) -> Cluster:

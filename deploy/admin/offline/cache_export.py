@@ -24,6 +24,7 @@ from ....client.mount.remembered import remembered_in
 from ....client.salvage.file_format import SavedChange
 from ....client.wholefile.checksums import SPARSE, StreamChecksum
 from ....client.wholefile.container_files import copy_named
+from ....fs.covered_directory import reachable, shown
 from ....fs.escapes import on_one_line
 from ....fs.ids import ROOT
 from ....fs.messages.meta import MakeDirectory
@@ -120,7 +121,7 @@ class Export:
         """How many of the files are incomplete."""
         self.size_bytes = 0
         self.problems: list[str] = []
-        self._contents = CacheContents(directory)
+        self._contents = CacheContents(Path(reachable(str(directory))))
         self._numbers = InodeNumbers(self._contents.journal.tree.kv)
         self._directory = ExportDirectory(destination)
         self._report = report
@@ -160,7 +161,7 @@ class Export:
             "Unsent changes, oldest first": changes,
             "Unresolved conflicts and refused changes": conflicts,
         }
-        lines = [f"Unsent work in {self._contents.directory}"]
+        lines = [f"Unsent work in {shown(str(self._contents.directory))}"]
         for heading, rows in sections.items():
             lines += ["", f"{heading}:", *(f"  {row}" for row in rows)] if rows else []
         lines += record_lines(self._contents.record)

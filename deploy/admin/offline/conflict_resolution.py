@@ -19,6 +19,7 @@ from ....client.coda.disconnected.file_sets import SUFFIXES
 from ....client.merge.permissions import Permissions
 from ....fs import acl, local_paths
 from ....fs.attributes import Kind
+from ....fs.covered_directory import reachable
 from ....fs.errors import Code, TideError
 from ....fs.messages.mount import (
     ConflictEntry,
@@ -48,7 +49,7 @@ class Resolution:
         self._files = files
         self._entry = entry
         self._force = force
-        self._preserved = Path(entry.file) if entry.file else None
+        self._preserved = Path(reachable(entry.file)) if entry.file else None
 
     @cached_property
     def _state(self) -> ConflictState:
@@ -126,9 +127,9 @@ class Resolution:
 
     def _drop_preserved(self, preserved: Path, *, is_sent: bool) -> str:
         if self._entry.kind != Why.REFUSED:
-            return f"; {preserved} stays in the cache directory until you delete it"
+            return f"; {self._entry.file} stays in the cache directory until you delete it"
         preserved.unlink(missing_ok=True)
-        return "" if is_sent else f"; the data that was preserved in {preserved} is deleted"
+        return "" if is_sent else f"; the data that was preserved in {self._entry.file} is deleted"
 
     # --- both
 
@@ -137,7 +138,7 @@ class Resolution:
         point = self._files.mount_point
         done = f"{point}{entry.path} stays"
         if self._preserved is not None:
-            return f"{done} as it is; this machine's version stays in {self._preserved}"
+            return f"{done} as it is; this machine's version stays in {self._entry.file}"
         has_two = entry.ours not in ("", entry.path)
         return f"{done}, and so does {point}{entry.ours}" if has_two else done
 
@@ -261,7 +262,7 @@ class Resolution:
             return self._remove()
         elif self._preserved is not None:
             raise self._unresolved(
-                f"{self._preserved} cannot be sent on its own. Copy it by hand, together with the"
+                f"{entry.file} cannot be sent on its own. Copy it by hand, together with the"
                 " files that belong to it",
                 REMOTE,
             )
@@ -525,7 +526,7 @@ class Resolution:
         """Write the common ancestor to ``path``; False, and an empty file, if it is unavailable."""
         with suppress(FileNotFoundError):  # the cache has evicted it
             if self._entry.base:
-                shutil.copyfile(self._entry.base, path)
+                shutil.copyfile(reachable(self._entry.base), path)
                 return True
         path.touch()
         echo(

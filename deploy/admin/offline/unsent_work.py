@@ -6,6 +6,7 @@ from typing import Any
 
 from ....client.coda.disconnected.backlog import Backlog
 from ....client.fuse.mountinfo import mount_at
+from ....client.mount.cache_migration import migrate_all
 from ....client.mount.caches import Cache, survey
 from ....client.salvage.record import NOUNS, RecordedChange, by_outcome
 from ....client.wholefile.cache_dir import OFFLINE_SUFFIX, all_directories
@@ -15,6 +16,7 @@ from ..mounts.client import connection_of
 
 def caches(cache_directory: str | None = None) -> list[Cache]:
     """All caches of this user. ``cache_directory``: one more directory to search."""
+    migrate_all()
     return [_with_counts(cache) for cache in survey(all_directories(cache_directory))]
 
 

@@ -36,7 +36,13 @@ from ....client.options import parse_disk_cache_size
 from ....client.salvage.store import SalvageStore
 from ....client.servers.counters import DiskCacheCounters
 from ....client.servers.disk_cache import DiskCache
-from ....client.wholefile.cache_dir import CONNECTIONS, IDENTITY, has_lost_changes, parent_directory
+from ....client.wholefile.cache_dir import (
+    CONNECTIONS,
+    IDENTITY,
+    has_lost_changes,
+    make_default,
+    parent_directory,
+)
 from ....fs.access.keyring import Keyring, Limits, client_network, keyring_directory
 from ....fs.errors import Code, ErrorData, TideError
 from ....fs.ids import ROOT
@@ -168,6 +174,8 @@ def _remove_cache(directory: Path) -> None:
 
 def _cache_directory(name: str) -> str:
     try:
+        with suppress(OSError):  # the first use reports it
+            make_default()
         return os.path.join(parent_directory(None), CONNECTIONS, name)
     except RuntimeError:  # from Path.home
         raise TideError(Code.NO_ENTRY, "the user has no home: set XDG_STATE_HOME") from None

@@ -81,7 +81,7 @@ _PATH = click.Path(path_type=Path, readable=False)
     metavar="DIR",
     type=_PATH,
     help="The directory for the file caches of modes afs and coda, and for the disk cache."
-    " Default: ~/.cache/tidefs.",
+    " Default: the state directory, which for root is /var/lib/tidefs/mounts.",
 )
 @click.option(
     "--disk-cache-size",

@@ -22,6 +22,8 @@ from ....client.coda.disconnected.phases import State
 from ....client.fuse.mountinfo import find, mount_at
 from ....client.modes import DEFAULT_MODE, MODES, mode_named
 from ....client.mount.access_log import AccessFile
+from ....client.mount.cache_migration import migrate_for
+from ....client.mount.covering import before_mounting, check_successor
 from ....client.mount.point import free_point, is_automounted, own_mount_on
 from ....client.mount.request import MountRequest, Route, TakenOver, Takeover
 from ....client.mount.status_file import status_of
@@ -33,6 +35,7 @@ from ....client.options import (
     parse_options,
     split_words,
 )
+from ....client.wholefile.cache_dir import make_default
 from ....fs.access.keyring import Keyring, Limits, keyring_directory
 from ....fs.errors import Code, TideError
 from ....fs.imports import on_demand
@@ -249,6 +252,7 @@ def mount(
         given.append(f"--listed-as={listed_as}")
     if takeover:
         point = find(mount_point)[0]
+        check_successor(options.cache_directory, point)
         options = options._replace(read_only=options.read_only or limits.read_only)
         options = _with_access_log(options, access_log, point)
         if foreground:
@@ -258,15 +262,14 @@ def mount(
         return
     probes.refuse_mounts(probes.fuse_prerequisites())
     point = trio.run(free_point, mount_point)
-    _check_not_hidden(source, Path(point))
+    _prepare_directories(source, options, point)
     options = _with_access_log(options, access_log, point)
     # A background process leaves this report to the command that started it.
     reporting = _naming_unsent_work(options, point) if ready_descriptor is None else nullcontext()
     linked = msgspec.json.decode(location, type=Location) if location else None
     known = None if root is None else VolumeRoot(root, options.mode, linked)
     with reporting, _volume_at(source, point, options, limits, known) as (source, route, chosen):
-        name = route.name
-        is_limited = route.is_read_only
+        name, is_limited = route.name, route.is_read_only
         options = options._replace(mode=chosen.mode, read_only=options.read_only or is_limited)
         if foreground:
             request = request_for(source, [*route.addresses], point, name, options, route.identity)
@@ -280,6 +283,16 @@ def mount(
             _mount_in_background(source, name, point, options, chosen, given)
             _warn_of_role(route, chosen, options, may_ask=not _is_offline(point, options))
             _report_mounted(name, point, options, is_limited=is_limited and not options.snapshot)
+
+
+def _prepare_directories(source: Source, options: MountOptions, point: str) -> None:
+    """Keep this user's files within reach, and move those of an earlier release."""
+    _check_not_hidden(source, Path(point))
+    click.get_current_context().with_resource(before_mounting(options.cache_directory, point))
+    if options.cache_directory is None:
+        with suppress(OSError, RuntimeError):  # the first use reports it
+            make_default()
+        migrate_for(point)
 
 
 @contextmanager

@@ -9,6 +9,7 @@ import click
 
 from ....client.cache_format import QUARANTINE
 from ....client.fuse import mountinfo
+from ....client.mount.cache_migration import migrate_all
 from ....client.mount.caches import Cache, describe_changes, survey
 from ....client.mount.probe import check_answers
 from ....client.mount.status_file import status_of
@@ -16,6 +17,7 @@ from ....client.salvage.changes import Outcome
 from ....client.salvage.record import by_outcome
 from ....client.wholefile.cache_dir import all_directories, directories_in, is_cache
 from ....fs import local_paths
+from ....fs.covered_directory import reachable, real_path
 from ....fs.escapes import on_one_line
 from ....fs.ports.disk_real import RealDisk
 from ....fs.process.quantities import format_size
@@ -62,6 +64,8 @@ def salvage(
     """
     if discard and (cache is None or destination is not None):
         raise Failure(Exit.USAGE, "--discard needs CACHE and no DESTINATION: export first")
+    if cache is None:  # otherwise it may name the place from which the cache would move
+        migrate_all()
     found = survey(None if cache is None else _directories(cache), reads_mounted=True)
     found = [surveyed for surveyed in found if surveyed.needs_attention]
     if discard:
@@ -81,6 +85,8 @@ def salvage(
 def _directories(text: str) -> list[Path]:
     """Resolve the argument CACHE to cache directories. A mount point is not accessed, because it
     may hang."""
+    if reachable(text) != text and is_cache(Path(reachable(text))):
+        return [Path(real_path(text))]
     check_answers(text)
     point, mount = mountinfo.find(text)
     if directories := [
@@ -164,7 +170,7 @@ def _discard(found: list[Cache], *, yes: bool, as_json: bool) -> None:
         ]
         confirm(warnings, yes=yes)
     for cache, name in files:
-        RealDisk(str(cache.directory / QUARANTINE)).remove(name)
+        RealDisk(reachable(str(cache.directory / QUARANTINE))).remove(name)
     if as_json:
         print_json({"discarded": unsent_work.as_json(chosen)})
     else:

@@ -12,6 +12,7 @@ from tidefs.client.api.errors import os_error
 from tidefs.client.cache.dentries import DentryCache
 from tidefs.client.file_io.writeback_errors import WritebackErrors
 from tidefs.client.modlog.log import Record
+from tidefs.client.mount.covering import before_mounting
 from tidefs.client.salvage.changes import LostChange, Outcome, RecordedLossError, WriteError
 from tidefs.client.salvage.file_format import FIRST_LINE
 from tidefs.client.salvage.record import REMEDIES, record_of
@@ -165,10 +166,17 @@ def test_a_full_disk_is_reported(caplog):
     assert f"{store.failure}; check ['{POINT}/old']" in caplog.text
 
 
-def test_nothing_is_saved_below_the_mount_point(tmp_path):
-    store = save([lost(OLD)], parent=tmp_path / "cache", point=str(tmp_path))
-    assert "-o cache_dir=" in store.failure
-    assert not (tmp_path / "cache").exists()
+def test_changes_are_saved_in_the_directory_that_the_mount_covers(tmp_path):
+    """A rename hides the directory from its path, as the mount would."""
+    (point := tmp_path / "home").mkdir()
+    with before_mounting(str(point / "cache"), str(point)):
+        point.rename(tmp_path / "covered")
+        point.mkdir()
+        assert not save([lost(OLD)], parent=point / "cache", point=str(point)).failure
+        (notice,) = notices(caches())
+    assert f"tidefs salvage {point}/cache/" in notice
+    assert len(files_in(tmp_path / "covered")) == 1
+    assert not files_in(point)
 
 
 def noted(outcome, inode=OLD, *pieces):

@@ -1,0 +1,60 @@
+"""Keeps a user's state directory and keyring usable while a mount covers them, as one on the home
+directory does.
+
+The client opens the mount point before it mounts (`fs/covered_directory.py`). Its status file has
+the number of that descriptor, through which commands and a successor open the directory too.
+"""
+
+import os
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
+
+from ...fs.access.keyring import keyring_directory
+from ...fs.covered_directory import covers, descriptor_of, kept_reachable
+from ...fs.errors import Code, TideError
+from ..fuse.mountinfo import Mount
+from ..wholefile.cache_dir import default_directory, earlier_directory
+from .status_file import status_of
+
+_FLAGS = os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC
+
+
+def before_mounting(directory: str | None, point: str) -> AbstractContextManager[None]:
+    """Keep the directory ``point`` open during the block, if this process needs files below it.
+    ``directory``: the option ``cache_dir``. Other mount points stay closed, because opening one
+    would trigger an automount."""
+    if descriptor_of(point) is not None or not covers(point, _needed(directory)):
+        return nullcontext()
+    return kept_reachable(point, os.open(point, _FLAGS))
+
+
+@contextmanager
+def below_mounts(mounts: list[Mount]) -> Iterator[None]:
+    """During the block, reach the directories that the clients of these mounts keep open."""
+    with ExitStack() as stack:
+        for mount in mounts:
+            with suppress(OSError, TideError):  # the client has just ended
+                status = status_of(mount)
+                if status and status.covered is not None and descriptor_of(mount.point) is None:
+                    descriptor = os.open(f"/proc/{status.pid}/fd/{status.covered}", _FLAGS)
+                    stack.enter_context(kept_reachable(mount.point, descriptor))
+        yield
+
+
+def check_successor(directory: str | None, point: str) -> None:
+    """Raise NOT_SUPPORTED if this process would look for its files in the mount that it takes
+    over."""
+    if descriptor_of(point) is None and covers(point, _needed(directory)):
+        raise TideError(
+            Code.NOT_SUPPORTED,
+            f"the mount covers files of this user below {point}, and its client does not pass them"
+            " on: unmount and mount again",
+        )
+
+
+def _needed(directory: str | None) -> list[str]:
+    paths = [directory] if directory else []
+    for locate in (default_directory, earlier_directory, keyring_directory):
+        with suppress(RuntimeError):  # Path.home: the user has no home directory
+            paths.append(str(locate()))
+    return paths
