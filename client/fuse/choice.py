@@ -28,6 +28,13 @@ class MountedDriver(Protocol):
         """Answer the kernel's requests until the file system is unmounted."""
         ...
 
+    async def write_back_pages(self, *, is_attached: bool) -> None:
+        """Return when the file system has all stores to shared mappings so far.
+
+        ``is_attached``: the mount point still leads to this mount.
+        """
+        ...
+
     def unmount(self, *, detached: bool = False) -> None:
         """Stop serving: processes that still use the mount get ENOTCONN.
 

@@ -20,6 +20,7 @@
     fencing.py              refuses the changes of a process that has lost a lock
     timed_caches.py         expires what the kernel caches for a time to live
     mappings.py             shared mappings alongside direct I/O
+    dirty_pages.py          writes back the stores to mappings, before a stop
     paged_reads.py          reads on kernels that cannot combine the two
     passthrough.py          files that the kernel reads directly
     nodeids.py              several node ids for one inode
@@ -46,6 +47,7 @@ from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ..options import MountOptions
 from ..vfs.interface import FileSystem
+from . import dirty_pages
 from .attach import detach
 from .device import Device, UnmountedError
 from .directory_modes import DirectoryModes, OpenMode
@@ -244,6 +246,11 @@ class KernelDriver:
             detach(self._point, lazy=True)
         except TideError as error:
             log.warning("%s", error)
+
+    async def write_back_pages(self, *, is_attached: bool) -> None:
+        """See ``MountedDriver``."""
+        point = self._point if is_attached else None
+        await dirty_pages.write_back(self.served_modes, self.loop, point)
 
     def unmount(self, *, detached: bool = False) -> None:
         """Stop serving: processes that still use the mount get ENOTCONN.

@@ -71,7 +71,7 @@ class Loop:
             self._resumed = None
 
     def answer_one(self) -> bool:
-        """Read and handle one request during a pause. Returns whether there was one."""
+        """Read and handle one request, even during a pause. Returns whether there was one."""
         buffer = self._take()
         try:
             length = self._device.receive([buffer])

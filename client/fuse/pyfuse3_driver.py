@@ -490,10 +490,8 @@ class Pyfuse3Driver:
         ``session_semantics`` is ``Mode.session_semantics``."""
         self._invalidation = invalidation
         self._detached = False
-        operations = Operations(
-            file_system, invalidation, MappableFiles(session_semantics=session_semantics)
-        )
-        pyfuse3.init(operations, mount_point, options)
+        self._mappable = MappableFiles(session_semantics=session_semantics)
+        pyfuse3.init(Operations(file_system, invalidation, self._mappable), mount_point, options)
 
     async def serve_forever(self) -> None:
         """Serve the kernel until it unmounts or ``unmount`` is called."""
@@ -504,6 +502,11 @@ class Pyfuse3Driver:
                 nursery.cancel_scope.cancel()
         finally:
             pyfuse3.close(unmount=not self._detached)
+
+    async def write_back_pages(self, *, is_attached: bool) -> None:
+        """See ``MountedDriver``, and `dirty_pages.py`."""
+        for inode in self._mappable.writable_inodes():
+            await self._invalidation.invalidate_inode_and_wait(inode)
 
     def unmount(self, *, detached: bool = False) -> None:
         """Stop serving: processes that still use the mount get ENOTCONN.

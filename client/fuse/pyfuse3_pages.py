@@ -24,12 +24,16 @@ class MappableFiles:
         self._session_semantics = session_semantics
         self._inodes: dict[int, int] = {}
         """By handle."""
+        self._writable: dict[int, int] = {}
+        """The inodes of all handles that can have writable mappings, in any mode."""
         self._sent: dict[int, Attributes | None] = {}
         """For each of these inodes, the last reply to a GETATTR."""
 
     def opened(self, inode: int, opened: OpenedFile, flags: int) -> OpenedFile:
         """The reply to an open. An appender retains direct I/O, because the kernel can split a
         write through the page cache (``fuse_fill_write_pages``)."""
+        if flags & os.O_ACCMODE == os.O_RDWR:
+            self._writable[opened.handle] = inode
         is_mappable = flags & (os.O_ACCMODE | os.O_APPEND) == os.O_RDWR
         if self._session_semantics or not (is_mappable and opened.direct_io):
             return opened
@@ -37,7 +41,12 @@ class MappableFiles:
         self._sent.setdefault(inode, None)
         return replace(opened, direct_io=False, keep_cache=False)
 
+    def writable_inodes(self) -> set[int]:
+        """The files that may have dirty pages."""
+        return set(self._writable.values())
+
     def released(self, handle: int) -> None:
+        self._writable.pop(handle, None)
         inode = self._inodes.pop(handle, None)
         if inode is not None and inode not in self._inodes.values():
             del self._sent[inode]

@@ -261,7 +261,7 @@ class _Process:
         with ExitStack() as ending:
             ending.callback(self._clients.leave_kernel)
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._unmount_on_request, driver)
+                nursery.start_soon(self._unmount_on_request, driver, mount)
                 if mount is None:
                     nursery.start_soon(self._announce, name, driver, mount, "")
                 else:
@@ -361,30 +361,33 @@ class _Process:
 
         nursery.start_soon(announce_and_accept)
 
-    async def _unmount_on_request(self, driver: MountedDriver) -> None:
+    async def _unmount_on_request(
+        self, driver: MountedDriver, mount: mountinfo.Mount | None
+    ) -> None:
         point = self._request.point
+
+        def is_attached() -> bool:  # after a lazy unmount, the point may have another mount
+            return mount is None or mount == mountinfo.mount_at(point)
+
+        async def try_detach(*, lazy: bool) -> bool:
+            try:  # in a thread, because this event loop must answer the requests that it causes
+                await trio.to_thread.run_sync(
+                    partial(detach, lazy=lazy), point, abandon_on_cancel=True
+                )
+            except TideError as error:
+                log.warning("%s%s", error.detail, "" if lazy else ": unmounting anyway")
+                return False
+            return True
+
         await self._end.requested.wait()
         if self._progress.status_file is not None:
             self._progress.status_file.set_ending()
-        try:
-            # Data that was written through a mapping may still be in the kernel. The calls run in
-            # threads, because this event loop must answer the requests that they cause.
-            await trio.to_thread.run_sync(helper_process.sync, point, abandon_on_cancel=True)
-            await trio.to_thread.run_sync(
-                partial(detach, lazy=False), point, abandon_on_cancel=True
-            )
+        await driver.write_back_pages(is_attached=is_attached())
+        if is_attached() and await try_detach(lazy=False):
             return  # the driver sees that it is unmounted
-        except TideError as error:
-            log.warning("%s: unmounting anyway", error.detail)
-        except OSError as error:
-            log.warning("%s: %s", point, error)
-        try:
-            await trio.to_thread.run_sync(partial(detach, lazy=True), point, abandon_on_cancel=True)
-        except TideError as error:
-            log.warning("%s", error)
-            driver.unmount()
-        else:
-            driver.unmount(detached=True)
+        is_detached = not is_attached() or await try_detach(lazy=True)
+        await driver.write_back_pages(is_attached=False)  # what was stored meanwhile
+        driver.unmount(detached=is_detached)
 
     async def _announce(
         self, name: DriverName, driver: MountedDriver, mount: mountinfo.Mount | None, warning: str
