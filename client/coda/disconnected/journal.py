@@ -124,6 +124,7 @@ class Journal:
         self._changed: dict[bytes, bytes | None] = {}
         """What was written since the last commit; None: deleted."""
         self._file: FrameFile | None = None
+        self._opened: FrameFile | None = None
         self._next: FrameFile | None = None
         """The new file, during a rewrite."""
         self._found: tuple[int, int] | None = None
@@ -412,17 +413,25 @@ class Journal:
             f". They contain {changes} changes: the file is preserved as {kept}" if kept else "",
         )
 
+    def open_unchanged(self) -> None:
+        """Do the part of ``begin`` that is essential for an intact journal, and writes nothing."""
+        if self._found is None:
+            raise TideError(Code.CORRUPT, "the journal is missing from the cache directory")
+        self._opened = FrameFile(self._disk.open(self._path), *self._found)
+
     async def begin(self) -> None:
         """Open the loaded journal for writing."""
         if self._found is None:
             await self.rewrite()
             self.commit()
             return
+        if self._opened is None:
+            file = self._disk.open(self._path)
+            if self.damage is not None:
+                file.truncate(self._found[0])
+            self._opened = FrameFile(file, FIRST_LINE, *self._found)
+        self._file, self._opened = self._opened, None
         self._remove_if_exists(temporary_path(self._path))
-        file = self._disk.open(self._path)
-        if self.damage is not None:
-            file.truncate(self._found[0])
-        self._file = FrameFile(file, FIRST_LINE, *self._found)
         if self.has_format_1:
             await migration.convert(self._file, self._changed, self.commit, SPACE_BYTES)
         if not self.is_same_boot:  # after a reboot, the loaded data came from stable storage
