@@ -39,6 +39,11 @@ def descriptor_of(point: str) -> int | None:
     return _descriptors.get(point)
 
 
+def descriptors() -> tuple[int, ...]:
+    """What a child process must inherit in order to use the results of ``reachable``."""
+    return tuple(_descriptors.values())
+
+
 def reachable(path: str) -> str:
     """The path to use in system calls. It is valid only in this process."""
     real = real_path(shown(path)) if _descriptors else path

@@ -23,7 +23,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from tidefs.client.mount.watchdog import abort
+from tidefs.client.mount.watchdog_program import abort
 from tidefs.fs import linux
 
 CUT_AFTER_S = 2.0

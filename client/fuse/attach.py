@@ -17,7 +17,7 @@ from pathlib import Path
 from ...fs import local_paths
 from ...fs.errors import Code, TideError
 from ..options import LABELS, AccessTimes, MountOptions
-from . import helper_process, mountinfo
+from . import helper_process, helper_program, mountinfo
 
 DEVICE = "/dev/fuse"
 SELINUX = "/sys/fs/selinux"
@@ -85,15 +85,22 @@ def may_call_mount() -> bool:
 
 def has_fusermount() -> bool:
     """Whether the program through which users mount and unmount is installed."""
-    return shutil.which(mountinfo.FUSERMOUNT) is not None
+    return _fusermount() is not None
 
 
-def _check_fusermount(verb: str) -> None:
-    if not has_fusermount():
+def _fusermount() -> str | None:
+    """The search skips TideFS mounts, which may hang. On a home directory, one has ~/.local/bin."""
+    local = (entry for entry in os.get_exec_path() if mountinfo.first_mount_on(entry) is None)
+    return shutil.which(mountinfo.FUSERMOUNT, path=os.pathsep.join(local))
+
+
+def _find_fusermount(verb: str) -> str:
+    if (program := _fusermount()) is None:
         raise TideError(
             Code.NOT_SUPPORTED,
             f"{mountinfo.FUSERMOUNT} is missing: install fuse3, or {verb} as root",
         )
+    return program
 
 
 def open_to_others(options: MountOptions) -> bool:
@@ -178,7 +185,7 @@ def _mount(source: str, point: str, kind: str, flags: int, data: str) -> None:
         ctypes.c_ulong(flags),
         data.encode(),
     )
-    helper_process.check(done, point)
+    helper_program.check(done, point)
 
 
 def set_read_only(mount: mountinfo.Mount, *, read_only: bool) -> None:
@@ -203,12 +210,13 @@ def _describe(error: OSError) -> str:
 
 
 def _attach_as_user(point: str, name: str, options: MountOptions) -> int:
-    _check_fusermount("mount")
+    program = _find_fusermount("mount")
     parent_end, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
     with parent_end:
         with child_end:
             process = subprocess.Popen(
                 [mountinfo.FUSERMOUNT, "-o", ",".join(fuse_options(name, options)), "--", point],
+                executable=program,
                 env={**os.environ, COMMUNICATION: str(child_end.fileno())},
                 stdin=subprocess.DEVNULL,
                 stderr=subprocess.PIPE,
@@ -280,10 +288,11 @@ def _unmount_as_root(point: str, lazy: bool) -> tuple[int, str]:
 
 def _unmount_as_user(point: str, lazy: bool) -> tuple[int, str]:
     """Unmount with fusermount3, which may unmount its caller's mounts. Returns errno and reason."""
-    _check_fusermount("unmount")
+    program = _find_fusermount("unmount")
     for _ in range(BUSY_ATTEMPTS):
         done = subprocess.run(
             [mountinfo.FUSERMOUNT, "-uz" if lazy else "-u", point],
+            executable=program,
             capture_output=True,
             text=True,
             check=False,

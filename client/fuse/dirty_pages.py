@@ -35,15 +35,22 @@ async def write_back(modes: Iterable[ServedMode], loop: Loop, point: str | None)
     files = [(served.caches, inode) for served in modes for inode in served.mappings.files]
     if not files:
         return
-    if point is not None:
-        try:
-            await trio.to_thread.run_sync(helper_process.sync, point, abandon_on_cancel=True)
-        except OSError as error:
-            log.debug("the pages of mappings are written one by one: %s", error)
-    for caches, inode in files:
-        await caches.invalidate_inode_and_wait(inode)
+    async with trio.open_nursery() as nursery:
+        if point is not None:
+            nursery.start_soon(_hasten, point)
+        for caches, inode in files:
+            await caches.invalidate_inode_and_wait(inode)
+        nursery.cancel_scope.cancel()
     while WRITES_COPIES and not _has_written_copies(loop):  # noqa: ASYNC110 - no event tells
         await trio.sleep(KERNEL_PAGE_POLL_MS / 1000)
+
+
+async def _hasten(point: str) -> None:
+    """Opening the root may wait for the servers, even if no page is dirty."""
+    try:
+        await trio.to_thread.run_sync(helper_process.sync, point, abandon_on_cancel=True)
+    except OSError as error:
+        log.debug("the pages of mappings are written one by one: %s", error)
 
 
 def _has_written_copies(loop: Loop) -> bool:

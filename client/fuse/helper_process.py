@@ -4,20 +4,15 @@ A thread cannot be killed while it waits for a reply that its own process has be
 "simple deadlock" of the kernel's Documentation/filesystems/fuse.rst). After kill -9 such a client
 would never exit, nor would any process that accesses the mount. A separate process is released when
 the client exits, since the kernel then aborts the connection.
-
-This file is also the helper's program, so it imports nothing from TideFS.
 """
 
-import ctypes
-import errno
 import os
 import subprocess
-import sys
 from collections.abc import Iterable
 
-MNT_DETACH = 2  # umount2(2)
-ERRNO_AT = 100
-"""The helper exits with this number plus the errno, or with a lower status if it could not run."""
+from ...fs.process.python_command import python_command
+from . import helper_program
+from .helper_program import ERRNO_AT
 
 
 def look(point: str) -> None:
@@ -34,7 +29,7 @@ def look_up(point: str, paths: Iterable[bytes]) -> None:
 
 
 def sync(point: str) -> None:
-    """Call syncfs(2), which makes the kernel write back the pages of mappings."""
+    """Call syncfs(2), which starts the write-back of the pages of mappings."""
     _run_helper("sync", point)
 
 
@@ -44,11 +39,13 @@ def unmount(point: str, *, lazy: bool) -> None:
 
 
 def _run_helper(call: str, point: str, *, runs_setsid: bool = True, paths: bytes = b"") -> None:
-    program = [sys.executable, "-I", "-S", __file__, call, point]
+    command = python_command(helper_program.__file__)
     try:
         # After setsid(2), a second Ctrl-C reaches only the client.
         code = subprocess.run(
-            program,
+            [*command.words, call, point],
+            env=command.environment,
+            pass_fds=command.descriptors,
             input=paths,
             check=False,
             stderr=subprocess.DEVNULL,
@@ -59,38 +56,4 @@ def _run_helper(call: str, point: str, *, runs_setsid: bool = True, paths: bytes
     if code >= ERRNO_AT:
         raise OSError(code - ERRNO_AT, os.strerror(code - ERRNO_AT), point)
     if code:  # the helper cannot run, for instance because Python was removed
-        _do(call, point, paths)
-
-
-def _do(call: str, point: str, paths: bytes) -> None:
-    libc = ctypes.CDLL(None, use_errno=True)
-    if call == "look":
-        os.stat(point)
-    elif call == "look up":
-        top = os.fsencode(point)
-        found = [os.path.lexists(os.path.join(top, path)) for path in paths.split(b"\0")]
-        if not all(found):
-            raise OSError(errno.ENOENT, os.strerror(errno.ENOENT), point)
-    elif call == "sync":
-        directory = os.open(point, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            check(libc.syncfs(directory), point)
-        finally:
-            os.close(directory)
-    else:
-        flags = MNT_DETACH if call == "detach" else 0
-        check(libc.umount2(os.fsencode(point), flags), point)
-
-
-def check(outcome: int, point: str) -> None:
-    """Raise OSError if a function of libc has failed."""
-    if outcome:
-        number = ctypes.get_errno()
-        raise OSError(number, os.strerror(number), point)
-
-
-if __name__ == "__main__":
-    try:
-        _do(sys.argv[1], sys.argv[2], sys.stdin.buffer.read())
-    except OSError as error:
-        sys.exit(ERRNO_AT + (error.errno or 0))
+        helper_program.perform(call, point, paths)

@@ -14,6 +14,7 @@ from typing import NamedTuple
 TYPE = "fuse.tidefs"
 SOURCE_PREFIX = "tidefs:"
 FUSERMOUNT = "fusermount3"
+LINKS_MAX = 40  # path_resolution(7)
 _ON_ROOT = re.compile(rb"^(?:\S+ ){4}/ ", re.MULTILINE)
 _EXHAUSTED = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 
@@ -131,16 +132,46 @@ def options_of(mount: Mount) -> list[str]:
 def find(path: str) -> tuple[str, Mount | None]:
     """The mount point that a user means by ``path``, and the mount on it.
 
-    The last component is resolved only if necessary, since a mount without its servers or its
-    process would hang or fail.
+    The mount is not accessed, since it would hang or fail without its servers or its process.
     """
-    parent, name = os.path.split(os.path.abspath(path))
-    point = os.path.join(os.path.realpath(parent), name)
-    mount = mount_at(point)
-    if mount is None:
-        point = os.path.realpath(point)
+    point = os.path.abspath(path)
+    if (mount := mount_at(point)) is None:
+        *_, point = _steps(point)
         mount = mount_at(point)
     return point, mount
+
+
+def first_mount_on(path: str) -> Mount | None:
+    """The first TideFS mount that the resolution of a path enters. No such mount is accessed."""
+    by_point = {mount.point: mount for mount in mounts()}
+    if not any(mount.is_tidefs for mount in by_point.values()):
+        return None
+    try:
+        path = path if os.path.isabs(path) else f"{os.getcwd()}/{path}"
+    except OSError:  # the working directory was removed
+        return None
+    entered = filter(None, map(by_point.get, _steps(path)))
+    return next((mount for mount in entered if mount.is_tidefs), None)
+
+
+def _steps(path: str) -> Iterator[str]:
+    """Each path that the resolution of an absolute path reaches, before it is accessed. The last is
+    the real path. Unlike lstat(2), readlink(2) of a mount's root sends no request
+    (``do_readlinkat`` in fs/stat.c)."""
+    names = path.split("/")
+    reached = "/"
+    links = 0
+    while names and links <= LINKS_MAX:
+        step = os.path.normpath(os.path.join(reached, names.pop(0)))
+        yield step
+        try:
+            target = os.readlink(step)
+        except (OSError, ValueError):  # no link
+            reached = step
+        else:
+            names = target.split("/") + names
+            links = links + 1
+            reached = "/" if os.path.isabs(target) else reached
 
 
 def _parse(text: bytes) -> Iterator[Mount]:

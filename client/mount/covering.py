@@ -14,6 +14,7 @@ from ...fs.covered_directory import covers, descriptor_of, kept_reachable
 from ...fs.errors import Code, TideError
 from ..fuse.mountinfo import Mount
 from ..wholefile.cache_dir import default_directory, earlier_directory
+from . import installation
 from .status_file import status_of
 
 _FLAGS = os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC
@@ -23,7 +24,8 @@ def before_mounting(directory: str | None, point: str) -> AbstractContextManager
     """Keep the directory ``point`` open during the block, if this process needs files below it.
     ``directory``: the option ``cache_dir``. Other mount points stay closed, because opening one
     would trigger an automount."""
-    if descriptor_of(point) is not None or not covers(point, _needed(directory)):
+    needed = [*user_directories(directory), *installation.paths()]
+    if descriptor_of(point) is not None or not covers(point, needed):
         return nullcontext()
     return kept_reachable(point, os.open(point, _FLAGS))
 
@@ -44,7 +46,7 @@ def below_mounts(mounts: list[Mount]) -> Iterator[None]:
 def check_successor(directory: str | None, point: str) -> None:
     """Raise NOT_SUPPORTED if this process would look for its files in the mount that it takes
     over."""
-    if descriptor_of(point) is None and covers(point, _needed(directory)):
+    if descriptor_of(point) is None and covers(point, user_directories(directory)):
         raise TideError(
             Code.NOT_SUPPORTED,
             f"the mount covers files of this user below {point}, and its client does not pass them"
@@ -52,7 +54,8 @@ def check_successor(directory: str | None, point: str) -> None:
         )
 
 
-def _needed(directory: str | None) -> list[str]:
+def user_directories(directory: str | None) -> list[str]:
+    """The directories of this user that mounts and commands read, and ``directory``."""
     paths = [directory] if directory else []
     for locate in (default_directory, earlier_directory, keyring_directory):
         with suppress(RuntimeError):  # Path.home: the user has no home directory

@@ -8,15 +8,14 @@ thread in it would keep the command from exiting. So a helper process makes the 
 import os
 import shlex
 import subprocess
-import sys
 from contextlib import suppress
 
 from ...fs.errors import Code, TideError
 from ...fs.limits import DIAGNOSIS_TIMEOUT_MS
-from ..fuse.mountinfo import Mount, mount_at, mounts
+from ...fs.process.python_command import python_command
+from ..fuse.mountinfo import Mount, first_mount_on, mount_at
 from . import status_file
 
-LINKS_MAX = 40  # path_resolution(7)
 KILLED_WAIT_S = 0.2
 _PROBED_XATTR = "user.tidefs.mode"
 _READ_XATTR = """
@@ -56,39 +55,16 @@ def cause_of(mount: Mount) -> str:
     return f"the mount on {mount.point} {waiting}; see `tidefs status {point}`"
 
 
-def first_mount_on(path: str) -> Mount | None:
-    """The first TideFS mount that the resolution of a path enters. No such mount is accessed."""
-    by_point = {mount.point: mount for mount in mounts()}
-    if not any(mount.is_tidefs for mount in by_point.values()):
-        return None
-    try:
-        names = (path if os.path.isabs(path) else f"{os.getcwd()}/{path}").split("/")
-    except OSError:  # the working directory was removed
-        return None
-    reached = "/"
-    links = 0
-    while names and links <= LINKS_MAX:
-        step = os.path.normpath(os.path.join(reached, names.pop(0)))
-        if (mount := by_point.get(step)) is not None and mount.is_tidefs:
-            return mount
-        try:
-            target = os.readlink(step)
-        except (OSError, ValueError):  # no link
-            reached = step
-        else:
-            names = target.split("/") + names
-            links = links + 1
-            reached = "/" if os.path.isabs(target) else reached
-    return None
-
-
 def read_xattr(path: str, name: str) -> bytes:
     """Like ``os.getxattr``, but a signal ends the wait. Raises StuckMountError."""
     mount = first_mount_on(path)
     if mount is None:
         return os.getxattr(path, name)
+    command = python_command()
     helper = subprocess.Popen(
-        [sys.executable, "-I", "-S", "-c", _READ_XATTR, path, name],
+        [*command.words, "-c", _READ_XATTR, path, name],
+        env=command.environment,
+        pass_fds=command.descriptors,
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.DEVNULL,  # a helper that stays must not hold the caller's pipes

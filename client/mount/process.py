@@ -15,9 +15,11 @@ from contextlib import (
     ExitStack,
     asynccontextmanager,
     contextmanager,
+    suppress,
 )
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 import trio
 
@@ -44,7 +46,7 @@ from ..notify.service import Inotify
 from ..options import DriverName
 from ..takeover_record import InotifyRecord
 from ..vfs.snapshot_xattrs import omission
-from . import sd_notify
+from . import sd_notify, utab
 from .access_log import AccessFile, AccessLog
 from .clients import Clients
 from .conflict_notifier import log_other_caches
@@ -61,7 +63,7 @@ from .status_file import StatusFile, sessions_of_killed
 from .sync_socket import serve_syncs
 from .takeover.predecessor import Predecessor, Served, listening
 from .takeover.successor import Inherited, Successor, adopt, contact
-from .watchdog import watchdog
+from .watchdog import Watchdog, watchdog
 from .working_directories import repair_working_directories
 
 log = logging.getLogger(__name__)
@@ -133,6 +135,20 @@ async def run_mount(request: MountRequest, on_ready: Callable[[], None]) -> None
         raise failures[0]
 
 
+class _Equipment(NamedTuple):
+    """What a process needs to serve a mount, and may fail to get."""
+
+    status_file: StatusFile
+    watchdog: Watchdog
+    closing: ExitStack
+    """Ends the watchdog."""
+
+    def use(self) -> None:
+        """Take responsibility for the mount. This cannot fail."""
+        self.watchdog.arm()
+        self.status_file.publish()
+
+
 class _Process:
     """Serves a mount with a driver, and with the services around it, until it is unmounted."""
 
@@ -146,6 +162,8 @@ class _Process:
     ) -> None:
         self._request = request
         self._nursery = nursery
+        self._closing = closing
+        self._equipment: _Equipment | None = None
         self._on_ready = on_ready
         self._end = end
         ports = real_ports()
@@ -205,9 +223,25 @@ class _Process:
         """Take over an existing mount, and serve it."""
         await self._start_disk_cache()
         self._snapshot = successor.offer.snapshot
-        self._inherited = await adopt(successor, self._clients, self._access, self._end.set_mounted)
+        equipment = self._equip(DriverName.KERNEL, successor.mount)
+
+        def on_commit() -> None:
+            self._end.set_mounted()
+            equipment.use()
+
+        self._inherited = await adopt(successor, self._clients, self._access, on_commit)
         async with self._using_clients():
             await self._serve_driver(DriverName.KERNEL, self._inherited.driver, successor.mount)
+
+    def _equip(self, name: DriverName, mount: mountinfo.Mount) -> _Equipment:
+        """Raises TideError. A predecessor notices nothing of this."""
+        request = self._request
+        status_file = StatusFile(mount, name, request.words, request.options.mode.name)
+        self._closing.callback(status_file.discard_unpublished)
+        closing = self._closing.enter_context(ExitStack())
+        dog = closing.enter_context(watchdog(request.point, mount.connection))
+        self._equipment = _Equipment(status_file, dog, closing)
+        return self._equipment
 
     @asynccontextmanager
     async def _using_clients(self) -> AsyncIterator[None]:
@@ -250,7 +284,13 @@ class _Process:
         name = options.driver or DriverName.KERNEL
         driver, caches = open_driver(name, *self._clients.target(self._snapshot, self._access))
         self._clients.use_caches(caches)
-        await self._serve_driver(name, driver, mountinfo.mount_at(self._request.point))
+        if (mount := mountinfo.mount_at(self._request.point)) is not None:
+            try:
+                self._equip(name, mount).use()
+            except TideError:
+                detach(mount.point, lazy=True)
+                raise
+        await self._serve_driver(name, driver, mount)
 
     async def _serve_driver(
         self, name: DriverName, driver: MountedDriver, mount: mountinfo.Mount | None
@@ -270,6 +310,7 @@ class _Process:
                     await (self._inherited or driver).serve_forever()
                 except TideError as error:
                     unusable = error  # raised once the services have ended
+                self._progress.awaits_pages = False  # an unmounted file system has no mappings
                 nursery.cancel_scope.cancel()
         if unusable is not None:
             # The mount point may belong to another mount by now.
@@ -289,14 +330,14 @@ class _Process:
         """Start what needs the entry of the mount table."""
         request = self._request
         inherited = self._inherited
-        status_file = StatusFile(mount, name, request.words)
+        assert self._equipment is not None, "it is mounted"
+        status_file, dog, watching = self._equipment
+        ending.push(watching)
         self._progress.status_file = status_file
         nursery.start_soon(keep_listed, self._clients.home, status_file)
         listener = None
         if isinstance(driver, KernelDriver):
             listener = ending.enter_context(listening(status_file.takeover_socket))
-        watching = ending.enter_context(ExitStack())
-        watching.enter_context(watchdog(request.point, mount.connection))
         control = Control(self._clients, request.root, request.offline_directory)
         await nursery.start(control.serve, self._ports, status_file.socket)
         namespace = pid_namespace() if inherited is None else inherited.pid_namespace
@@ -321,12 +362,9 @@ class _Process:
         def unwatched() -> Iterator[None]:
             # The successor continues with the connection and the sessions. Once this process exits,
             # the watchdog would abort the former, and a later mount would end the latter.
-            watching.close()
             status_file.set_sessions(None)
-            try:
+            with dog.disarmed():
                 yield
-            finally:
-                watching.enter_context(watchdog(request.point, mount.connection))
 
         def on_replaced() -> None:
             status_file.set_replaced()
@@ -339,6 +377,7 @@ class _Process:
                 self._access_log.write_rest()
 
         async def announce_and_accept() -> None:
+            await nursery.start(utab.keep_listed, request.point)
             if inherited is None:
                 # The feeds of -o inotify=/DIR must run before the mount is announced, or the first
                 # watch could miss changes.
@@ -382,7 +421,15 @@ class _Process:
         await self._end.requested.wait()
         if self._progress.status_file is not None:
             self._progress.status_file.set_ending()
-        await driver.write_back_pages(is_attached=is_attached())
+        self._progress.awaits_pages = True
+        try:
+            await driver.write_back_pages(is_attached=is_attached())
+        except trio.Cancelled:  # by a second signal, which must not leave a dead mount
+            with suppress(TideError):
+                if is_attached():
+                    detach(point, lazy=True)
+            raise
+        self._progress.awaits_pages = False
         if is_attached() and await try_detach(lazy=False):
             return  # the driver sees that it is unmounted
         is_detached = not is_attached() or await try_detach(lazy=True)

@@ -129,6 +129,8 @@ class WriteBackProgress:
         self.status_file: StatusFile | None = None
         self._clients = clients
         self.is_ending = False
+        self.awaits_pages = False
+        """Whether the shutdown waits for the kernel to write back the pages of mappings."""
         self._logged = ""
         self._sending = ""
         self._refusal = ""
@@ -213,8 +215,10 @@ class WriteBackProgress:
             )
         if self._clients.has_unsent:
             outcome = outcome or f"some changes made here are lost: {GAVE_UP}"
+        if self.awaits_pages:
+            outcome = outcome or f"stores to shared mappings may be lost: {GAVE_UP}"
         is_recorded = error is None or isinstance(error, RecordedLossError)
-        if is_recorded and self._clients.has_recorded_all:
+        if is_recorded and self._clients.has_recorded_all and not self.awaits_pages:
             self.losses.discard()
         elif self._clients.has_unsent:
             self._record_unsent()

@@ -1,7 +1,10 @@
 """The status file of each mount: which process serves it, and how much is left to write back.
 
 The files are in /run/tidefs for root, else in $XDG_RUNTIME_DIR/tidefs or in a private directory
-under the temporary directory. ``tidefs umount`` opens the file first and reads it until the process
+under the temporary directory. Root of a user namespace that does not own /run counts as the user
+outside that namespace.
+
+``tidefs umount`` opens the file first and reads it until the process
 has exited. The process only unlinks the file on exit, so the open file still has the outcome.
 
 Other releases read the file too, to stop or to describe a mount: a field never changes its meaning.
@@ -12,6 +15,7 @@ the previous process is still shutting down, so two mounts may briefly use the s
 
 import contextlib
 import fcntl
+import logging
 import os
 import stat
 import tempfile
@@ -32,6 +36,8 @@ from ...fs.process.quantities import format_size
 from ...fs.releases import THIS_RELEASE
 from ...fs.rpc.handshake import PROTOCOL_VERSION
 from ..fuse.mountinfo import Mount
+
+log = logging.getLogger(__name__)
 
 STATUS_MAX_BYTES = 4096
 """The status is padded with spaces and written in one call, so readers see it atomically."""
@@ -111,12 +117,16 @@ class Status(msgspec.Struct, frozen=True):
     """Why servers of another release refuse the mount, with the remedy."""
     covered: int | None = None
     """The process's descriptor of the directory that the mount covers (`covering.py`)."""
+    mode: str = ""
 
 
 class StatusFile:
     """The status file of a mount that this process serves. Each change is written at once."""
 
-    def __init__(self, mount: Mount, driver: str, options: Sequence[str] = ()) -> None:
+    def __init__(
+        self, mount: Mount, driver: str, options: Sequence[str] = (), mode: str = ""
+    ) -> None:
+        """Create the file under a name that nobody reads until ``publish``. Raises TideError."""
         pid = os.getpid()
         self._path = runtime_directory() / _name_of(mount)
         self.socket = self._path.with_suffix(f".{pid}{SOCKET}")
@@ -132,17 +142,50 @@ class StatusFile:
             release=THIS_RELEASE,
             protocol_version=PROTOCOL_VERSION,
             covered=descriptor_of(mount.point),
+            mode=mode,
         )
         if fits(options):
             self._status = msgspec.structs.replace(self._status, options=tuple(options))
+        self._new: Path | None = self._path.with_suffix(f".{pid}")
+        self._is_closed = True
+        try:
+            self._file = os.open(self._new, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
+            self._is_closed = False
+            fcntl.flock(self._file, fcntl.LOCK_EX)
+            os.posix_fallocate(self._file, 0, STATUS_MAX_BYTES)
+            self._write()
+        except OSError as error:
+            self.discard_unpublished()
+            raise TideError(
+                Code.DEVICE_ERROR,
+                f"the status file of the mount cannot be written ({error.strerror}): make sure that"
+                f" {self._path.parent} is writable and has free space",
+            ) from None
+
+    def publish(self) -> None:
+        """Replace the status file of any earlier process. The mount also works without one."""
+        assert self._new is not None, "only once"
         _remove_socket_of_killed(self._path)
-        _displace_killed(self._path, mount.point)
-        new = self._path.with_suffix(f".{pid}")
-        self._file = os.open(new, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
-        self._is_closed = False
-        fcntl.flock(self._file, fcntl.LOCK_EX)
-        self._write()
-        new.rename(self._path)
+        _displace_killed(self._path, self._status.point)
+        for other in self._path.parent.glob(f"{self._path.stem}.*[0-9]"):
+            if _status_of_killed(other) is not None:  # a successor that died before its commit
+                with contextlib.suppress(OSError):
+                    other.unlink()
+        try:
+            self._new.rename(self._path)
+        except OSError as error:
+            log.warning("commands cannot find this mount: %s", error)
+        else:
+            self._new = None
+
+    def discard_unpublished(self) -> None:
+        """Remove the file, unless it was published."""
+        if self._new is not None:
+            with contextlib.suppress(OSError):
+                self._new.unlink()
+            if not self._is_closed:
+                self._is_closed = True
+                os.close(self._file)
 
     def update(self, unwritten_bytes: int, waits_for: str, *, is_stalled: bool = False) -> None:
         """Write the current write-back state."""
@@ -220,7 +263,10 @@ class StatusFile:
         status = msgspec.structs.replace(self._status, **changes)
         if status != self._status and not self._is_closed:
             self._status = status
-            self._write()
+            try:
+                self._write()
+            except OSError as error:  # a full copy-on-write disk must not end the mount
+                log.warning("%s is outdated: %s", self._path, error.strerror)
 
     def _write(self) -> None:
         os.pwrite(self._file, msgspec.json.encode(self._status).ljust(STATUS_MAX_BYTES), 0)
@@ -270,7 +316,7 @@ def _displaced_path(point: str) -> Path:
 
 def remove_orphans(top: Path, pids: Collection[int]) -> None:
     """Remove the files of killed clients: those that served mounts below ``top``, and ``pids``."""
-    for path in _runtime_path().glob("mount-*"):
+    for path in runtime_path().glob("mount-*"):
         with contextlib.suppress(FileNotFoundError):
             if path.suffix in (".json", DISPLACED):
                 status = _read(path.read_bytes())
@@ -444,7 +490,7 @@ def describe_stopped(status: Status) -> str:
 def runtime_directory() -> Path:
     """This user's private directory for status files, which is created if necessary."""
     uid = os.geteuid()
-    directory = _runtime_path()
+    directory = runtime_path()
     try:
         directory.mkdir(mode=0o700, exist_ok=True)
         found = directory.lstat()
@@ -461,21 +507,34 @@ def runtime_directory() -> Path:
 @contextlib.contextmanager
 def runtime_directory_restored() -> Iterator[None]:
     """Remove the runtime directory after the block if it is new and empty."""
-    existed = local_paths.exists(_runtime_path())
+    existed = local_paths.exists(runtime_path())
     try:
         yield
     finally:
         if not existed:
             with contextlib.suppress(OSError):
-                _runtime_path().rmdir()
+                runtime_path().rmdir()
 
 
-def _runtime_path() -> Path:
-    if os.geteuid() == 0:
+def runtime_path() -> Path:
+    """The path of ``runtime_directory``, which need not exist."""
+    uid = os.geteuid()
+    if uid == 0 and (uid := _root_as_user()) == 0:
         return Path("/run/tidefs")
     if given := os.environ.get("XDG_RUNTIME_DIR"):
         return Path(given) / "tidefs"
-    return _temporary(os.geteuid())
+    return _temporary(uid)
+
+
+def _root_as_user() -> int:
+    """0 if root owns /run. Otherwise its id outside this user namespace (user_namespaces(7))."""
+    with contextlib.suppress(OSError):
+        if os.stat("/run").st_uid != 0:
+            for line in Path("/proc/self/uid_map").read_text().splitlines():
+                inside, outside, _ = map(int, line.split())
+                if inside == 0:
+                    return outside
+    return 0
 
 
 def _temporary(uid: int) -> Path:

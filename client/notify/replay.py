@@ -20,7 +20,6 @@ import marshal
 import os
 import signal
 import subprocess
-import sys
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import NamedTuple
@@ -36,6 +35,7 @@ from ...fs.limits import (
     INOTIFY_RETRY_MS,
 )
 from ...fs.messages.feed import EventKind
+from ...fs.process.python_command import python_command
 from ..fuse.dispatch import Dispatcher
 from ..fuse.nodeids import INODE_MASK
 from . import replayer_process
@@ -74,10 +74,13 @@ class Replayer:
     async def _start(self) -> trio.Process:
         if signal.getsignal(signal.SIGCHLD) == signal.SIG_IGN:  # the kernel would reap the process
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+        command = python_command(replayer_process.__file__)
         with trio.CancelScope(shield=True):
             # In a session of its own, so that Ctrl-C reaches only the client.
             process = self._process = await trio.lowlevel.open_process(
-                [sys.executable, "-I", "-S", replayer_process.__file__],
+                command.words,
+                env=command.environment,
+                pass_fds=command.descriptors,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 cwd="/",

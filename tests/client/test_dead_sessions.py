@@ -38,8 +38,9 @@ def test_a_dead_session_expires_and_ends_only_in_its_own_history(is_silent, capl
 
 
 def test_only_an_unlocked_status_file_proves_a_death(tmp_path, monkeypatch):
-    monkeypatch.setattr(status_file, "_runtime_path", lambda: tmp_path)
+    monkeypatch.setattr(status_file, "runtime_path", lambda: tmp_path)
     file = status_file.StatusFile(SimpleNamespace(point="/point", device="0:99"), "kernel")
+    file.publish()
     sessions = status_file.Sessions("cluster", 0, Position(1, b"\xff", 2), [3])
     file.set_sessions(sessions)
     assert status_file.sessions_of_killed("/point") == []
@@ -49,12 +50,15 @@ def test_only_an_unlocked_status_file_proves_a_death(tmp_path, monkeypatch):
 
 
 def test_killed_sessions_stay_listed_when_another_mount_gets_the_device(tmp_path, monkeypatch):
-    monkeypatch.setattr(status_file, "_runtime_path", lambda: tmp_path)
+    monkeypatch.setattr(status_file, "runtime_path", lambda: tmp_path)
     killed = status_file.StatusFile(SimpleNamespace(point="/point", device="0:99"), "kernel")
+    killed.publish()
     sessions = status_file.Sessions("cluster", 0, Position(1, b"\xff", 2), [3])
     killed.set_sessions(sessions)
     os.close(killed._file)
-    status_file.StatusFile(SimpleNamespace(point="/other", device="0:99"), "kernel").close("")
+    other = status_file.StatusFile(SimpleNamespace(point="/other", device="0:99"), "kernel")
+    other.publish()
+    other.close("")
     assert status_file.sessions_of_killed("/other") == []
     assert status_file.sessions_of_killed("/point") == [sessions]
     assert not list(tmp_path.iterdir())

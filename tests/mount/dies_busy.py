@@ -36,7 +36,8 @@ async def main(point: Path) -> None:
         await mount.run(lambda path: (path / "file").touch())
         at = mount_at(str(point))
         assert at is not None
-        with watchdog(at.point, at.connection):
+        with watchdog(at.point, at.connection) as dog:
+            dog.arm()
             sys.stdout.write("mounted\n")
             sys.stdout.flush()
             await file_system.asked.wait()

@@ -6,8 +6,9 @@ import subprocess
 import sys
 
 import pytest
+from tidefs.client.fuse.mountinfo import mount_at
 from tidefs.tests.capabilities import require
-from tidefs.tests.live_cluster import TIDEFS
+from tidefs.tests.live_cluster import TIDEFS, kill_and_wait
 
 pytestmark = [pytest.mark.mount, pytest.mark.full]
 
@@ -63,3 +64,19 @@ def test_scattered_stores_reach_the_servers(standing, options, stop):
             assert client.wait() == 0
             mapper.kill()
     assert (there / "file").read_bytes().count(b"x") == PAGES
+
+
+def test_a_second_signal_reports_the_pages_that_it_gives_up(make_cluster):
+    cluster = make_cluster()
+    with cluster.foreground_mount(TIDEFS, "--mode=uncached", cwd="/") as (point, client):
+        (point / "file").write_bytes(bytes(2 * PAGES * mmap.PAGESIZE))
+        program = [sys.executable, "-c", MAPPER, point / "file"]
+        with subprocess.Popen(program, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as mapper:
+            assert mapper.stdout.readline() == b"stored\n"
+            kill_and_wait(*cluster.pids().values())
+            client.send_signal(signal.SIGTERM)
+            client.send_signal(signal.SIGINT)
+            client.wait()
+            mapper.kill()
+    assert not mount_at(str(point))
+    assert " lost: " in cluster.directory.with_name("client.log").read_text()

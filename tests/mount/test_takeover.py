@@ -112,6 +112,10 @@ def signalled_at(number, when, step):
     return [sys.executable, str(HERE / "signalled_at.py"), number.name, when, step, "tidefs.deploy"]
 
 
+def failing_at(step):
+    return [sys.executable, str(HERE / "failing_at.py"), step, "tidefs.deploy"]
+
+
 @pytest.fixture
 def mounted(standing):
     one = Mounted(standing.cluster)
@@ -455,6 +459,41 @@ def test_the_mount_resumes_if_the_successor_dies_at_any_step(mounted, both):
             advance()
             assert mounted.client.poll() is None
         mounted.take_over()
+    for killed in mounted.processes[1:-1]:
+        assert not list(status_file.runtime_directory().glob(f"*.{killed.pid}"))
+
+
+@pytest.mark.parametrize(
+    ("step", "said"),
+    [
+        ("os:posix_fallocate", "status file"),
+        ("subprocess:Popen._execute_child", "watchdog"),
+        ("tidefs.client.coda.disconnected.journal:Journal.open_unchanged", "No space"),
+    ],
+    ids=["status-file", "watchdog", "journal"],
+)
+def test_a_successor_that_lacks_a_resource_leaves_the_mount_serving(mounted, both, step, said):
+    mounted.mount("--mode", "coda")
+    with open(both[0] / "file", "wb", buffering=0) as file:
+        before = set(status_file.runtime_directory().iterdir())
+        assert said in mounted.refusal(runner=failing_at(step))[1]
+        assert set(status_file.runtime_directory().iterdir()) == before
+        assert (
+            status_file.status_of(mountinfo.mount_at(str(mounted.point))).pid == mounted.client.pid
+        )
+        file.write(b"unharmed")
+    assert (both[0] / "file").read_bytes() == b"unharmed"
+
+
+def test_a_failed_cleanup_after_the_commit_does_not_end_the_mount(mounted, both):
+    mounted.mount("--mode", "coda")
+    with open(both[0] / "file", "wb", buffering=0) as file:
+        step = "tidefs.client.coda.disconnected.journal:Journal._remove_if_exists"
+        mounted.take_over(runner=failing_at(step))
+        file.write(b"unharmed")
+        os.fsync(file.fileno())
+    assert "not cleaned up" in mounted.log.read_text()
+    assert (both[0] / "file").read_bytes() == b"unharmed"
 
 
 def test_a_stalled_successor_cannot_commit_after_the_mount_has_resumed(mounted, both):

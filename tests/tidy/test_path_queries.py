@@ -38,7 +38,7 @@ NOT_PATHS = {
     "fs/ports/cache_files_real.py": {"entry"},
 }
 """By file, the objects of other types with such a method. ``os.DirEntry`` hides only ENOENT."""
-WITHOUT_THE_PACKAGE = "client/fuse/helper_process.py"
+WITHOUT_THE_PACKAGE = "client/fuse/helper_program.py"
 
 
 def hides_errors(node, not_paths=()):

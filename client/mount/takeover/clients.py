@@ -1,5 +1,6 @@
 """Drains, exports and restores the client of one consistency mode."""
 
+import logging
 from typing import NamedTuple
 
 import trio
@@ -20,6 +21,8 @@ from ...wholefile.cache_dir import LockedDirectory
 from ...wholefile.store import Containers, new_containers
 from ...wholefile.whole_files import WholeFiles
 from ..clients import Clients
+
+log = logging.getLogger(__name__)
 
 # --- in the predecessor
 
@@ -136,12 +139,20 @@ class InheritedClient(NamedTuple):
     containers: Containers | None
     deferred: DeferredTasks
 
-    async def take_directory(self) -> None:
-        """After the commit, begin to write to the cache directory."""
+    def open_journal(self) -> None:
+        """Before the commit, open the offline journal without changing it. Raises TideError."""
         if self.client.disconnection is not None:
-            await self.client.disconnection.local.journal.begin()
-        if self.containers is not None:
-            adoption.take_directory(self.containers)
+            self.client.disconnection.local.journal.open_unchanged()
+
+    async def take_directory(self) -> None:
+        """After the commit, begin to write to the cache directory. Only cleaning up can fail."""
+        try:
+            if self.client.disconnection is not None:
+                await self.client.disconnection.local.journal.begin()
+            if self.containers is not None:
+                adoption.take_directory(self.containers)
+        except TideError as error:
+            log.warning("the cache directory is not cleaned up: %s", error)
 
     def start(self) -> None:
         """Resume the session, which ends its leases. The driver must be able to invalidate."""

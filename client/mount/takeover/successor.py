@@ -1,7 +1,7 @@
 """Takes over a mount from the process that serves it.
 
 Until ``commit``, this process changes nothing that the predecessor relies on, so it may fail or be
-killed at any step.
+killed at any step. Each step whose failure would end this process comes before ``commit``.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from ...options import OFFLINE_AFTER_MS, DriverName
 from ...takeover_record import InotifyRecord, MountRecord, client_name
 from ...wholefile.cache_dir import LockedDirectory, directory_of
 from ...wholefile.takeover import open_containers_of
-from .. import sd_notify, status_file
+from .. import installation, sd_notify, status_file
 from ..clients import Clients
 from ..point import own_mount_on
 from ..request import MountRequest, TakenOver, Takeover
@@ -234,6 +234,7 @@ async def contact(request: MountRequest, takeover: Takeover, closing: ExitStack)
     descriptors."""
     mount = own_mount_on(request.point)
     sockets = _sockets_of(mount)
+    installation.stay_outside(mount)
     connected = closing.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
     channel = TakeoverChannel(connected)
     if failed := connected.connect_ex(str(sockets[0])):
@@ -354,7 +355,10 @@ async def adopt(
     for name, vfs in by_name.items():
         vfs.kernel = driver.modes.by_name[name].caches
 
-    successor.commit()
+    for client in inherited.values():
+        client.open_journal()
+
+    successor.commit()  # nothing that follows may fail: the predecessor is gone
     on_commit()
     for client in inherited.values():
         await client.take_directory()

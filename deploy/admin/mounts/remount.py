@@ -6,9 +6,13 @@ from collections.abc import Sequence
 
 from ....client.fuse import mountinfo
 from ....client.fuse.attach import set_read_only
+from ....client.modes import mode_named
 from ....client.mount.snapshot_xattr import snapshot_shown
+from ....client.mount.status_file import Status, status_of
+from ....client.options import OPTIONS, DriverName, parse_options, split_words
 from ....fs.access.keyring import Keyring, keyring_directory
 from ....fs.attributes import PASSTHROUGH_XATTR
+from ....fs.errors import TideError
 from ...terminal.console import echo
 from ...terminal.exits import Exit, Failure
 
@@ -32,7 +36,13 @@ def remount(mount_point: str, options: Sequence[str], *, check_only: bool = Fals
     if not read_only and "ro" in present:
         _check_may_write(mount)
     # mount(8) repeats the options of /etc/fstab, so another option is no error.
-    if others := [option for option in options if option not in (REMOUNT, *_SWITCHES, *present)]:
+    status = status_of(mount)
+    others = [
+        option
+        for option in options
+        if option not in (REMOUNT, *_SWITCHES) and not is_in_effect(option, present, status)
+    ]
+    if others:
         echo(
             f"tidefs: a remount changes only ro and rw, and ignores {','.join(others)}; to change"
             f" other options, unmount {point} and mount it again"
@@ -51,6 +61,29 @@ def remount(mount_point: str, options: Sequence[str], *, check_only: bool = Fals
                 Exit.MISSING_PREREQUISITE, f"{point} cannot be remounted: {error.strerror}"
             ) from None
     return f"remounted {point} {'read-only' if read_only else 'writable'}"
+
+
+def is_in_effect(word: str, present: Sequence[str], status: Status | None) -> bool:
+    """Whether a mount has an option, in any spelling, or by default. ``present``: its options in
+    the mount table."""
+    name, _, text = word.partition("=")
+    option = OPTIONS.get(name)
+    given = [] if status is None else split_words(status.options)
+    if word in (*present, *given):
+        return True
+    if option is None or status is None or bool(text) != (option.parse is not None):
+        return False
+    try:
+        value = option.constant if option.parse is None else option.parse(text)
+        current = parse_options(given)
+        current = current._replace(
+            mode=mode_named(status.mode) if status.mode else current.mode,
+            driver=current.driver or DriverName.KERNEL,
+            allow_other="allow_other" in present,
+        )
+    except TideError:
+        return False
+    return bool(getattr(current, option.field) == value)
 
 
 def _check_may_write(mount: mountinfo.Mount) -> None:

@@ -5,9 +5,9 @@ import os
 from collections.abc import Callable
 from typing import Any
 
-from ....client.fuse.mountinfo import Mount
+from ....client.fuse.mountinfo import Mount, first_mount_on
 from ....client.mount import status_file
-from ....client.mount.probe import StuckMountError, first_mount_on
+from ....client.mount.probe import StuckMountError
 from ....fs.errors import TideError
 from ....fs.limits import DIAGNOSIS_TIMEOUT_MS
 from ....fs.messages.mount import GetStatistics

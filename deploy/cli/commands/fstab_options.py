@@ -7,10 +7,13 @@ from contextlib import suppress
 from ....client.options import OPTIONS, split_words
 from ....fs.errors import TideError
 from ....fs.process.quantities import parse_duration
+from ...terminal.exits import Exit, Failure
 
-NOT_OURS = frozenset(
+IMPLIED = frozenset({"defaults", "default_permissions", "intr", "seclabel"})
+"""These are always in effect. Under SELinux, the kernel decides on ``seclabel``."""
+
+NOT_OURS = IMPLIED | frozenset(
     {
-        "defaults",  # the defaults of TideFS apply
         "auto", "noauto", "nofail", "_netdev", "_rnetdev",  # when to mount
         # which users may mount
         "user", "nouser", "users", "nousers", "owner", "noowner", "group", "nogroup",
@@ -46,6 +49,23 @@ def own_options(texts: Iterable[str], *, sloppy: bool = False) -> tuple[list[str
     if sloppy:
         kept = [option for option in kept if option.partition("=")[0] in (*OPTIONS, "remount")]
     return kept, refused
+
+
+def without_implied(options: Iterable[str], uid: int, gid: int) -> list[str]:
+    """Omit the options that every mount by this user has. Failure(USAGE) for another owner."""
+    owner = {"user_id": uid, "group_id": gid}
+    kept = []
+    for option in options:
+        name, _, value = option.partition("=")
+        if name not in owner:
+            kept += [] if option in IMPLIED else [option]
+        elif value != str(owner[name]):
+            raise Failure(
+                Exit.USAGE,
+                f"-o {option}: a mount belongs to the user who makes it, here"
+                f" {name}={owner[name]}; omit the option, or mount as that user",
+            )
+    return kept
 
 
 def retry_time_ms(texts: Iterable[str], cgroups: str) -> float:

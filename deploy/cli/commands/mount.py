@@ -24,9 +24,10 @@ from ....client.modes import DEFAULT_MODE, MODES, mode_named
 from ....client.mount.access_log import AccessFile
 from ....client.mount.cache_migration import migrate_for
 from ....client.mount.covering import before_mounting, check_successor
+from ....client.mount.installation import redirect_imports
 from ....client.mount.point import free_point, is_automounted, own_mount_on
 from ....client.mount.request import MountRequest, Route, TakenOver, Takeover
-from ....client.mount.status_file import status_of
+from ....client.mount.status_file import runtime_path, status_of
 from ....client.options import (
     DriverName,
     MountOptions,
@@ -37,6 +38,7 @@ from ....client.options import (
 )
 from ....client.wholefile.cache_dir import make_default
 from ....fs.access.keyring import Keyring, Limits, keyring_directory
+from ....fs.covered_directory import covers
 from ....fs.errors import Code, TideError
 from ....fs.imports import on_demand
 from ....fs.messages.referrals import Location
@@ -63,6 +65,7 @@ from ...local_cluster.metrics_ports import unusable_warning
 from ...machine import probes
 from ...terminal.console import shell_word
 from ...terminal.exits import Exit, Failure, failure_of
+from .fstab_options import IMPLIED, without_implied
 from .mode_choice import ModeChoice
 from .mount_process import log_of, note, request_for, say, serve_in_background, servers_of, shown
 
@@ -231,8 +234,8 @@ def mount(
     if REMOUNT in words:
         _remount(mount_point, words, takeover, mode=mode, volume=volume, snapshot=snapshot)
         return
-    if volume is not None:
-        words = (*words, f"volume={volume}")
+    named = [] if volume is None else [f"volume={volume}"]
+    words = (*without_implied(words, os.geteuid(), os.getegid()), *named)
     options = _options(words, mode, snapshot, unless_told)
     token, source_text = split_token(source_text)
     source = parse_source(source_text)
@@ -289,6 +292,7 @@ def _prepare_directories(source: Source, options: MountOptions, point: str) -> N
     """Keep this user's files within reach, and move those of an earlier release."""
     _check_not_hidden(source, Path(point))
     click.get_current_context().with_resource(before_mounting(options.cache_directory, point))
+    redirect_imports()
     if options.cache_directory is None:
         with suppress(OSError, RuntimeError):  # the first use reports it
             make_default()
@@ -324,7 +328,7 @@ def _remount(point: str, words: tuple[str, ...], takeover: bool, **given: str | 
     if takeover:
         raise Failure(Exit.USAGE, f"-o {REMOUNT} cannot be combined with --takeover")
     more = [f"{option}={value}" for option, value in given.items() if value]
-    say(remount(point, [*words, *more]))
+    say(remount(point, [word for word in (*words, *more) if word not in IMPLIED]))
 
 
 def _mount_in_background(
@@ -479,12 +483,25 @@ def _naming_unsent_work(options: MountOptions, point: str) -> Iterator[None]:
 
 
 def _check_not_hidden(source: Source, point: Path) -> None:
-    """Failure(USAGE) when the mount would cover the directory of its own cluster."""
+    """Failure(USAGE) when the mount would cover what other processes must find by its path."""
     if source.directory is not None and source.directory.is_relative_to(point):
         raise Failure(
             Exit.USAGE,
             f"{source.directory} cannot be mounted on {point}: the mount would hide that directory"
             " from its own servers; choose another directory",
+        )
+    for address in source.addresses:
+        if address.startswith("unix:") and covers(str(point), [address.removeprefix("unix:")]):
+            raise Failure(
+                Exit.USAGE,
+                f"a mount on {point} would hide its server's socket {address}: choose another"
+                " directory, or give a TCP address",
+            )
+    if covers(str(point), [str(runtime_path())]):
+        raise Failure(
+            Exit.USAGE,
+            f"a mount on {point} would hide {runtime_path()}, in which commands find it: choose"
+            " another directory or, as an ordinary user, set XDG_RUNTIME_DIR to one outside it",
         )
 
 

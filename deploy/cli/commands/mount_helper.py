@@ -35,7 +35,7 @@ from ...terminal.exits import Exit, Failure, failure_of
 from ...terminal.waits import quiet_for
 from ..dispatch import tidefs
 from ..start_up import begin_imports
-from .fstab_options import own_options, retry_time_ms
+from .fstab_options import own_options, retry_time_ms, without_implied
 
 WRONG_CALL = 1
 INTERNAL = 4
@@ -94,6 +94,7 @@ def mount(
         with _only_if(verbose):
             click.echo(remount(mount_point, kept, check_only=fake))
         return
+    kept = without_implied(kept, os.geteuid(), os.getegid())
     source = parse_source(source_text)
     check_exists(source)
     snapshot = _parsed(kept).snapshot

@@ -20,6 +20,7 @@ from ...admin.results import Mount, Repair, Scrub, Server, Status
 from ...terminal.console import count, shell_word, table
 from ...terminal.exits import Exit, failure_of
 from .common import as_json_fields, json_option, print_json, print_lines, source_argument
+from .stuck_home import skip_stuck_directories
 
 
 @click.command(
@@ -39,6 +40,7 @@ from .common import as_json_fields, json_option, print_json, print_lines, source
 @click.pass_context
 def status(context: click.Context, source: str, as_json: bool, as_metrics: bool) -> None:
     """Exit code 0: healthy, 1: there is a problem, 3: no metaserver leads or answers."""
+    skip_stuck_directories()
     target = Target(source)
     if as_metrics:
         context.exit(_print_metrics(target))

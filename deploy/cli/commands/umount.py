@@ -7,6 +7,7 @@ import trio
 
 from ....client.coda.disconnected.backlog import Backlog
 from ....client.fuse import mountinfo
+from ....client.mount.caches import Cache
 from ....client.mount.point import is_stale
 from ....client.mount.status_file import Status, last_status_of
 from ....client.mount.unmount import unmount
@@ -20,6 +21,7 @@ from ...local_cluster.mount_refs import stop_if_unused
 from ...terminal.console import count, echo, shell_word
 from ...terminal.exits import Exit, Failure
 from ...terminal.waits import report_wait
+from .stuck_home import skip_stuck_directories
 
 
 @click.command()
@@ -67,14 +69,14 @@ def umount(mount_point: str, lazy: bool) -> None:
         if error.code is Code.INVALID:
             raise Failure(Exit.FAILURE, error.detail) from None
         for line in notices(
-            cache for cache in caches() if cache.point == point and cache.has_discardable
+            cache for cache in _own_caches() if cache.point == point and cache.has_discardable
         ):
             echo(line)
         raise
     if was_dead:
         echo(f"warning: the process of {point} had ended: changes that were not synced may be lost")
     unreported = [
-        cache for cache in caches() if cache.point != point or cache.backlog not in reported
+        cache for cache in _own_caches() if cache.point != point or cache.backlog not in reported
     ]
     for line in notices(unreported):
         echo(line)
@@ -85,6 +87,11 @@ def umount(mount_point: str, lazy: bool) -> None:
         )
     elif mount is not None and not lazy:
         _stop_abandoned(mount.source.removeprefix(mountinfo.SOURCE_PREFIX))
+
+
+def _own_caches() -> list[Cache]:
+    skip_stuck_directories()
+    return caches()
 
 
 def _stop_abandoned(source: str) -> None:

@@ -21,7 +21,7 @@ import psutil
 from ....client.fuse import mountinfo
 from ....client.fuse.attach import detach
 from ....client.mount import status_file
-from ....client.mount.watchdog import abort
+from ....client.mount.watchdog_program import abort
 from ....fs import linux, local_paths
 from ....fs.errors import TideError
 from ...local_cluster.cluster import Cluster, open_cluster

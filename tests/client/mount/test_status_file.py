@@ -24,6 +24,7 @@ SERVER = f"""if True:
     folder = Path(sys.argv[1])
     status_file.runtime_directory = lambda: folder
     note = status_file.StatusFile(Mount(*{tuple(MOUNT)!r}), "kernel")
+    note.publish()
     print("ready", flush=True)
     for line in sys.stdin:
         exec(line)
@@ -68,6 +69,7 @@ def server(runtime):
 def test_a_running_server_is_found_until_its_status_file_is_removed(runtime):
     assert status_file.status_of(MOUNT) is None
     note = status_file.StatusFile(MOUNT, "kernel")
+    note.publish()
     assert status_file.status_of(MOUNT).pid == os.getpid()
     assert status_file.status_of(MOUNT).driver == "kernel"
     assert status_file.status_of(MOUNT._replace(point="/other")) is None
@@ -85,7 +87,9 @@ def test_a_running_server_is_found_until_its_status_file_is_removed(runtime):
 
 def test_the_status_file_of_the_next_mount_with_that_number_is_preserved(runtime):
     first = status_file.StatusFile(MOUNT, "kernel")
+    first.publish()
     second = status_file.StatusFile(MOUNT._replace(point="/other"), "kernel")
+    second.publish()
     first.close("")
     assert status_file.status_of(MOUNT._replace(point="/other")) is not None
     second.close("")
@@ -96,6 +100,7 @@ def test_commands_find_the_new_mount_while_the_last_one_with_that_number_ends(ru
     """Each process has its own socket: the old process neither answers for the new one nor removes
     the new socket."""
     old = status_file.StatusFile(MOUNT._replace(point="/other"), "kernel")
+    old.publish()
     old.socket.touch()
     server = Server(runtime)
     with server.process:
@@ -104,12 +109,15 @@ def test_commands_find_the_new_mount_while_the_last_one_with_that_number_ends(ru
         assert found != old.socket
         found.touch()
         server.process.kill()
-    status_file.StatusFile(MOUNT, "kernel").close("")
+    new = status_file.StatusFile(MOUNT, "kernel")
+    new.publish()
+    new.close("")
     assert list(runtime.iterdir()) == [old.socket], "that of a killed process goes"
 
 
 def test_a_mount_of_an_older_release_has_its_socket_beside_the_status(runtime):
     note = status_file.StatusFile(MOUNT, "kernel")
+    note.publish()
     (file,) = runtime.iterdir()
     words = json.loads(file.read_text())
     del words["socket"]
@@ -234,6 +242,7 @@ def test_only_tidefs_mounts_are_unmounted(tmp_path):
 
 def test_a_late_report_does_not_write_to_a_reused_descriptor(runtime, tmp_path):
     note = status_file.StatusFile(MOUNT, "kernel")
+    note.publish()
     note.close("")
     with (tmp_path / "other").open("w+b") as other:
         note.set_member_troubles(["its client is closed"])

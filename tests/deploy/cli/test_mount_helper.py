@@ -8,9 +8,9 @@ import sysconfig
 from pathlib import Path
 
 import pytest
-from tidefs.deploy.cli.commands.fstab_options import own_options
+from tidefs.deploy.cli.commands.fstab_options import own_options, without_implied
 from tidefs.deploy.cli.commands.install_helpers import LINKS
-from tidefs.deploy.terminal.exits import Exit
+from tidefs.deploy.terminal.exits import Exit, Failure
 from tidefs.tests.deploy.private_machine import USER, Machine
 from tidefs.tests.live_cluster import TIDEFS
 
@@ -174,6 +174,37 @@ def test_kernel_mount_options_are_accepted(cluster):
 @as_root
 @pytest.mark.mount
 @pytest.mark.full
+def test_the_options_in_the_mount_table_are_accepted(cluster):
+    machine, point = cluster.machine, cluster.point
+    mount = "mount", cluster.directory, point
+    machine.tidefs(*mount, "--mode=nfs", "-o", "defaults,intr,soft,cache=1GiB", by=machine.root)
+    line = cluster.line().split()
+    shown = f"{line[5]},{line[-1]}"
+    in_effect = "intr,mode=close-to-open,cache=1024MiB,soft,exec,writeback=on,driver=kernel"
+    assert machine.root("mount", "-o", f"remount,{shown},{in_effect}", point).stderr == ""
+    assert "ignores hard;" in machine.root("mount", "-o", "remount,hard,exec", point).stderr
+    machine.root("umount", point)
+    cluster.mount(cluster.directory, point, "-o", shown)
+    assert cluster.line().split()[-1] == line[-1]
+
+
+@as_root
+@pytest.mark.mount
+@pytest.mark.full
+@pytest.mark.ci
+def test_umount_of_an_absolute_path_runs_the_helper(cluster):
+    machine, point = cluster.machine, cluster.machine.directory / "with space"
+    machine.root("mkdir", point)
+    machine.tidefs("mount", cluster.directory, point, by=machine.root)
+    busy = machine.root("sh", "-c", 'cd "$0"; umount "$0"', point, check=False)
+    assert "is in use by process" in busy.stderr, "only the helper names it"
+    machine.root("umount", point)
+    assert "space" not in machine.root("cat", "/run/mount/utab").stdout
+
+
+@as_root
+@pytest.mark.mount
+@pytest.mark.full
 def test_the_exit_codes_of_mount(cluster):
     machine, point, address = cluster.machine, cluster.point, cluster.address
 
@@ -269,6 +300,13 @@ def test_generic_mount_options_are_filtered():
     assert kept == ["remount", "bogus", "ro"]
     assert set(refused) == {"sync"}
     assert own_options(["bogus,ro,timeout=5s"], sloppy=True)[0] == ["ro", "timeout=5s"]
+
+
+def test_options_that_are_always_in_effect_are_dropped():
+    words = ["defaults", "intr", "default_permissions", "user_id=7", "group_id=8", "soft"]
+    assert without_implied(words, 7, 8) == ["soft"]
+    with pytest.raises(Failure, match="user_id=7: a mount belongs to the user who makes it"):
+        without_implied(words, 0, 8)
 
 
 def test_the_helper_scripts_are_installed():

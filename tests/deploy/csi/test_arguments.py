@@ -183,7 +183,7 @@ def test_a_bad_command_line(words, message, monkeypatch, tmp_path):
 
 def test_a_mount_service_does_not_start_with_an_unusable_runtime_directory(monkeypatch, tmp_path):
     tmp_path.chmod(0o1777)
-    monkeypatch.setattr("tidefs.client.mount.status_file._runtime_path", lambda: tmp_path)
+    monkeypatch.setattr("tidefs.client.mount.status_file.runtime_path", lambda: tmp_path)
     monkeypatch.setattr("tidefs.deploy.machine.probes.fuse_prerequisites", lambda: None)
     monkeypatch.setattr("tidefs.deploy.cli.commands.csi.set_up", lambda level: None)
     monkeypatch.setattr("tidefs.deploy.cli.commands.csi.supervise", lambda *_: 0)
