@@ -417,7 +417,7 @@ class Journal:
         """Do the part of ``begin`` that is essential for an intact journal, and writes nothing."""
         if self._found is None:
             raise TideError(Code.CORRUPT, "the journal is missing from the cache directory")
-        self._opened = FrameFile(self._disk.open(self._path), *self._found)
+        self._opened = FrameFile(self._disk.open(self._path), FIRST_LINE, *self._found)
 
     async def begin(self) -> None:
         """Open the loaded journal for writing."""
