@@ -421,19 +421,19 @@ class _Process:
         await self._end.requested.wait()
         if self._progress.status_file is not None:
             self._progress.status_file.set_ending()
-        self._progress.awaits_pages = True
         try:
+            self._progress.awaits_pages = True
             await driver.write_back_pages(is_attached=is_attached())
-        except trio.Cancelled:  # by a second signal, which must not leave a dead mount
-            with suppress(TideError):
-                if is_attached():
+            self._progress.awaits_pages = False
+            if is_attached() and await try_detach(lazy=False):
+                return  # the driver sees that it is unmounted
+            is_detached = not is_attached() or await try_detach(lazy=True)
+            await driver.write_back_pages(is_attached=False)  # what was stored meanwhile
+        except BaseException:  # a second signal must not leave a dead mount
+            if mount is not None and is_attached():
+                with suppress(TideError):
                     detach(point, lazy=True)
             raise
-        self._progress.awaits_pages = False
-        if is_attached() and await try_detach(lazy=False):
-            return  # the driver sees that it is unmounted
-        is_detached = not is_attached() or await try_detach(lazy=True)
-        await driver.write_back_pages(is_attached=False)  # what was stored meanwhile
         driver.unmount(detached=is_detached)
 
     async def _announce(

@@ -85,6 +85,7 @@ def test_a_mount_covers_the_keyring_and_the_installation(machine):
     (mount,) = json.loads(machine.user(*outside, "status", "--json", home).stdout)["mounts"]
     assert len(machine.root("pgrep", "-P", mount["pid"], "-f", "watchdog").stdout.split()) == 1
     wait_until(lambda: not machine.root("pgrep", "-f", "replayer_[p]", check=False).returncode)
+    machine.user("test", "-d", home / "remote")
     machine.user(*outside, "mount", "--takeover", token.partition("@")[2], home)
 
     (mount,) = json.loads(machine.user(*outside, "status", "--json", home).stdout)["mounts"]
@@ -96,6 +97,7 @@ def test_a_mount_covers_the_keyring_and_the_installation(machine):
     machine.root("sh", "-c", f"while kill -0 {mount['pid']} 2>&1; do sleep 0.05; done")
     names = ".config", ".local", ".cache", "python", "site", "packages", "bin"
     lookups = [line for line in log.read_text().splitlines() if "lookup" in line.lower()]
+    assert lookups
     assert not [line for line in lookups if any(name in line for name in names)]
 
 
