@@ -43,7 +43,7 @@ from .servers.leader_link import SessionOwner
 from .servers.metaserver import MetaClient
 from .servers.open_gate import OpenGate
 from .servers.session import mount_digest
-from .takeover_record import OfflineRecord
+from .takeover_record import OfflineRecord, UnsentRecord
 from .vfs import clone_relay
 from .vfs.core import Core, Environment
 from .vfs.emulation import NoEmulation
@@ -565,6 +565,10 @@ class ClientJournals:
 
         files = JournalFiles(disk, foundation.cluster, 1 + ports.randomness.below(2**63 - 1))
         self.own = JournalWriter(files, author, ports.clock)
+        self.inherited: UnsentRecord | None = None
+        """The work of a predecessor, until its journals are replayed."""
+        self.recoveries: list[recovery.JournalRecovery] = []
+        self.listing_failure = ""
         self._foundation = foundation
         self._offline = offline
         self._new = partial(
@@ -576,18 +580,37 @@ class ClientJournals:
             salvage=foundation.salvage,
         )
 
-    def send_left(self) -> trio.Event | None:
+    @property
+    def failed(self) -> set[int]:
+        """The ids of the journals that this client has left for another mount."""
+        return {journal for sending in self.recoveries for journal in sending.failures}
+
+    def pass_on(self, *, is_sent: bool) -> None:
+        """Unlock all journals for a successor. The exit would do that only after each thread has
+        ended, and a notification can wait in the kernel for a call that waits for the replay.
+        ``is_sent``: the log is empty."""
+        if is_sent:
+            self.own.discard()
+        for sending in self.recoveries:
+            for files in sending.pending:
+                files.unlock()
+        self.own.files.unlock()
+
+    def send_left(self, has_lock: Callable[[int], bool] | None = None) -> trio.Event | None:
         """Begin to send the journals that no process uses. Returns what is set once they are sent;
-        None if there are none."""
+        None if there are none. ``has_lock``: see ``JournalRecovery``."""
         files = self.own.files
         try:
-            left = left_journals(files.disk, files.cluster, but=files.id)
+            left = left_journals(files.disk, files.cluster, but={files.id, *self.failed})
         except TideError as error:
             log.warning("the journals of earlier mounts cannot be listed: %s", error)
+            self.listing_failure = str(error)
             return None
+        self.listing_failure = ""
         if not left:
             return None
-        sending = recovery.JournalRecovery(left, self._open, self._offline)
+        sending = recovery.JournalRecovery(left, self._open, self._offline, has_lock)
+        self.recoveries.append(sending)
         self._foundation.tasks.start_soon(sending.run)
         return sending.done
 

@@ -5,8 +5,8 @@ Each stateful part of the client has a method ``export`` that returns its part o
 method ``inherit`` that restores it in the successor. ``inherit`` changes only memory, because the
 predecessor may still resume. `docs/design/takeover.md` describes the procedure.
 
-Both processes have the same protocol version (`fs/rpc/handshake.py`), so a release that changes the
-record raises that version.
+The predecessor may be of an earlier release, from 0.8 on. So the record is a stored format: a new
+field needs a default, and a release that changes a message in it must still read the old form.
 """
 
 from msgspec import Struct
@@ -246,6 +246,27 @@ class MemberRecord(Struct):
     paths: dict[int, list[bytes]]
 
 
+class BufferedRecord(Struct):
+    """Written data that no journal has, each piece with its offset. ``is_lost``: the successor
+    must save it for `tidefs salvage` instead of sending it."""
+
+    inode: int
+    size: int
+    pieces: list[tuple[int, bytes]]
+    is_lost: bool
+
+
+class UnsentRecord(Struct):
+    """The work of a client that is cut off. ``journals``: the ids of those that must be replayed
+    before any request. ``inodes``: those that they change. ``released``: the handles whose release
+    has begun."""
+
+    journals: list[int] = []
+    inodes: list[int] = []
+    buffered: list[BufferedRecord] = []
+    released: list[int] = []
+
+
 class ClientRecord(Struct):
     """The client of one consistency mode. ``cluster`` is known even if no server has answered.
     ``write_sequence`` is the number of the last write to a chunk."""
@@ -258,6 +279,7 @@ class ClientRecord(Struct):
     store: StoreRecord | None = None
     whole_files: WholeFilesRecord | None = None
     offline: OfflineRecord | None = None
+    unsent: UnsentRecord | None = None
 
 
 # --- the kernel
@@ -351,6 +373,16 @@ class RootRecord(Struct):
     epoch: int
 
 
+class BlockedRecord(Struct):
+    """A request that waits for the servers. The successor ends it with ``error``, an errno or 0,
+    or else handles ``request``."""
+
+    unique: int
+    request: bytes = b""
+    error: int | None = None
+    is_signalled: bool = False
+
+
 class DriverRecord(Struct):
     """The FUSE connection: the result of INIT, the modes in the order of their addition, and the
     unanswered SETLKW requests as the kernel sent them."""
@@ -362,6 +394,7 @@ class DriverRecord(Struct):
     passthrough: PassthroughRecord | None
     lock_requests: list[bytes]
     roots: list[RootRecord] = []
+    blocked: list[BlockedRecord] = []
 
 
 class InotifyRecord(Struct):

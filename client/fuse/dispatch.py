@@ -144,7 +144,7 @@ Table: TypeAlias = dict[int, Operation]
 """Operations by opcode. Any other request is answered with ENOSYS."""
 
 
-class _Waiting(msgspec.Struct, eq=False):
+class Waiting(msgspec.Struct, eq=False):
     """A request that could not be answered at once. It waits for ``answer``, or has a task with a
     ``scope``."""
 
@@ -158,7 +158,7 @@ class _Waiting(msgspec.Struct, eq=False):
     answer: Future[Any] | None = None
     scope: trio.CancelScope | None = None
     request: bytes = b""
-    """A copy of a request that waits for a lock, for a successor."""
+    """A copy of the request for a successor, unless ``buffer`` is retained."""
     cancelled_with: int = errno.EINTR
     is_signalled: bool = False
 
@@ -196,7 +196,7 @@ class Dispatcher:
         self._waited = counters.waited
         self._counters = counters
         self._release_buffer = release_buffer
-        self.waiting: dict[int, _Waiting] = {}
+        self.waiting: dict[int, Waiting] = {}
         """The unanswered requests, by unique id."""
         self.nursery: trio.Nursery
         self.outliving: trio.Nursery
@@ -286,8 +286,8 @@ class Dispatcher:
             return False
         self._waited[name] += 1
         for_lock = None if operation.lock_wait is None else operation.lock_wait(arguments)
-        waiting = _Waiting(header, arguments, operation, buffer, trio.current_time(), for_lock)
-        if for_lock:
+        waiting = Waiting(header, arguments, operation, buffer, trio.current_time(), for_lock)
+        if not operation.keeps_buffer:
             waiting.request = bytes(buffer[:length])
         if type(answer) is Future:
             self._answer_later(waiting, answer)
@@ -305,12 +305,12 @@ class Dispatcher:
 
     # --- answering on a server's reply
 
-    def _answer_later(self, waiting: _Waiting, answer: Future[Any]) -> None:
+    def _answer_later(self, waiting: Waiting, answer: Future[Any]) -> None:
         waiting.answer = answer
         self.waiting[waiting.header[UNIQUE]] = waiting
         answer.on_resolved(partial(self._resolved, waiting))
 
-    def _resolved(self, waiting: _Waiting, outcome: Any) -> None:
+    def _resolved(self, waiting: Waiting, outcome: Any) -> None:
         if type(outcome) is Future:
             self._answer_later(waiting, outcome)
         elif hasattr(outcome, "__await__"):
@@ -319,7 +319,7 @@ class Dispatcher:
             self._reply(waiting.header, waiting.operation, outcome)
             self._end(waiting)
 
-    def _end(self, waiting: _Waiting) -> None:
+    def _end(self, waiting: Waiting) -> None:
         del self.waiting[waiting.header[UNIQUE]]
         if (timings := self._counters.timings) is not None:
             waited_s = trio.current_time() - waiting.began_s
@@ -339,7 +339,11 @@ class Dispatcher:
         if unique in self.waiting:
             self._cancel(self.waiting[unique], number)
 
-    def _cancel(self, waiting: _Waiting, number: int) -> None:
+    def end_inherited(self, unique: int, number: int) -> None:
+        """End a request that a predecessor has read, with this errno or 0."""
+        self._device.send(replies.failed(unique, number))
+
+    def _cancel(self, waiting: Waiting, number: int) -> None:
         """End a waiting request with this errno, now or soon."""
         if waiting.scope is not None:
             waiting.cancelled_with = number
@@ -370,7 +374,7 @@ class Dispatcher:
 
     # --- answering by a task
 
-    def _start(self, waiting: _Waiting, answer: Awaitable[Any]) -> None:
+    def _start(self, waiting: Waiting, answer: Awaitable[Any]) -> None:
         scope = trio.CancelScope()
         waiting.answer = None
         waiting.scope = scope
@@ -379,7 +383,7 @@ class Dispatcher:
         nursery.start_soon(self._wait, waiting, answer, scope)
 
     async def _wait(
-        self, waiting: _Waiting, pending: Awaitable[Any], scope: trio.CancelScope
+        self, waiting: Waiting, pending: Awaitable[Any], scope: trio.CancelScope
     ) -> None:
         number = errno.ENOTCONN  # if it is cancelled because the mount ends
         try:

@@ -30,6 +30,7 @@
     member_roots.py         the requests that an unreachable member cluster must not block
     hopeless_waits.py       ends the requests that wait for a member cluster in vain
     takeover.py             passes the connection to another process
+    blocked_requests.py     the requests that it passes on unanswered
     device.py               reads and writes on /dev/fuse, and their errors
     logged_device.py        the device of a mount with an access log
     protocol/               the messages

@@ -118,7 +118,8 @@ class Loop:
         return self._spare.pop() if self._spare else memoryview(bytearray(MESSAGE_MAX_BYTES))
 
     def _release_buffer(self, buffer: memoryview) -> None:
-        if len(self._spare) < BUFFERS_KEPT_MAX:
+        # The request of a predecessor has a read-only buffer of its own size.
+        if len(self._spare) < BUFFERS_KEPT_MAX and not buffer.readonly:
             self._spare.append(buffer)
 
 

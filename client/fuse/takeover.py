@@ -11,6 +11,8 @@ import trio
 
 from ..takeover_record import DriverRecord, client_name
 from ..vfs.interface import BackingFile, FileSystem, LocalFile
+from . import blocked_requests
+from .blocked_requests import BlockedRequests
 from .kernel_driver import KernelDriver
 from .protocol.negotiation import Negotiated
 from .protocol.opcodes import NAMES, InitFlag
@@ -21,12 +23,14 @@ POLL_S = 0.001
 
 class DriverPause:
     """One pause of a driver. ``lock_waits`` returns the number of lock requests of applications
-    that only wait for their turn; the successor answers those."""
+    that only wait for their turn; the successor answers those, and the ``blocked`` requests."""
 
-    def __init__(self, driver: KernelDriver, lock_waits: Callable[[], int]) -> None:
+    def __init__(
+        self, driver: KernelDriver, lock_waits: Callable[[], int], blocked: BlockedRequests
+    ) -> None:
         self._driver = driver
         self._loop = driver.loop
-        self._waiting = driver.dispatcher.waiting
+        self._blocked = blocked
         self._lock_waits = lock_waits
         self._admitted = 0
         self._processed = -1
@@ -42,7 +46,9 @@ class DriverPause:
 
     @property
     def _is_sending(self) -> bool:
-        return any(served.caches.is_sending for served in self._driver.served_modes)
+        """A notification may wait for a blocked request. The successor invalidates everything."""
+        is_sending = any(served.caches.is_sending for served in self._driver.served_modes)
+        return is_sending and not self._blocked.is_any
 
     async def wait_answered(self) -> None:
         """Wait until all requests but the lock waits are answered, and the callers have processed
@@ -56,7 +62,9 @@ class DriverPause:
             self._processed = admitted
 
     def _unanswered(self) -> str:
-        waiting = self._waiting.values()
+        if not self._blocked.are_settled:
+            return "calls of applications have just begun"
+        waiting = self._blocked.others
         if len(waiting) == self._lock_waits() and all(
             request.is_plain_lock_wait for request in waiting
         ):
@@ -71,21 +79,22 @@ class DriverPause:
             return unanswered
         modes = self._driver.served_modes
         is_invalidating = any(mode.coherence and mode.coherence.is_invalidating for mode in modes)
+        is_invalidating = is_invalidating and not self._blocked.is_any
         if is_invalidating or self._is_sending or self._processed != self._admitted:
             return "the kernel has not finished invalidating its caches"
         return ""
 
 
-def longest_wait_s(driver: KernelDriver) -> float:
-    """The age of the oldest unanswered request that does not wait for a lock."""
+def longest_wait_s(blocked: BlockedRequests) -> float:
+    """The age of the oldest unanswered request that a successor could not answer."""
     now_s = trio.current_time()
-    waiting = driver.dispatcher.waiting.values()
+    waiting = blocked.others
     return max(
         (now_s - request.began_s for request in waiting if not request.for_lock), default=0.0
     )
 
 
-def export(driver: KernelDriver) -> DriverRecord:
+def export(driver: KernelDriver, blocked: BlockedRequests) -> DriverRecord:
     """The state of a driver whose pause has no obstacle."""
     negotiated = driver.negotiated
     passthrough = driver.own_mode.passthrough
@@ -97,8 +106,9 @@ def export(driver: KernelDriver) -> DriverRecord:
         negotiated.max_readahead_bytes,
         [served.export(numbers) for served in driver.served_modes],
         None if passthrough is None else passthrough.export(),
-        [waiting.request for waiting in driver.dispatcher.waiting.values()],
+        [waiting.request for waiting in blocked.others],
         [] if driver.modes.referrals is None else driver.modes.referrals.export(),
+        blocked.export(),
     )
 
 
@@ -127,10 +137,11 @@ def inherit(
 
 
 def resume_requests(driver: KernelDriver, record: DriverRecord) -> None:
-    """After the commit: continue the lock waits, and close the unused backing files."""
+    """After the commit: continue the unanswered requests, and close the unused backing files."""
     passthrough = driver.own_mode.passthrough
     if passthrough is not None and record.passthrough is not None:
         for number in record.passthrough.unused:
             passthrough.unregister(number)
     for request in record.lock_requests:
         driver.dispatcher.handle(memoryview(request), len(request))
+    blocked_requests.resume(driver.dispatcher, record.blocked)

@@ -6,7 +6,7 @@ CLUSTER.ID.NUMBER    the segments, numbered upwards
 
 import fcntl
 import re
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextlib import closing, suppress
 from urllib.parse import quote, unquote
 
@@ -107,10 +107,10 @@ def all_journals(disk: Disk) -> list[JournalFiles]:
     return [JournalFiles(disk, cluster, journal) for cluster, journal in found]
 
 
-def left_journals(disk: Disk, cluster: str, but: int = 0) -> list[JournalFiles]:
-    """Lock and return the journals of a cluster that no process uses. ``but``: the caller's."""
-    found = (files for files in all_journals(disk) if files.cluster == cluster and files.id != but)
-    return [files for files in found if files.try_lock()]
+def left_journals(disk: Disk, cluster: str, but: Container[int] = ()) -> list[JournalFiles]:
+    """Lock and return the journals of a cluster that no process uses. ``but``: ids to skip."""
+    found = (files for files in all_journals(disk) if files.cluster == cluster)
+    return [files for files in found if files.id not in but and files.try_lock()]
 
 
 def _names(disk: Disk) -> Iterator[tuple[str, int, str]]:

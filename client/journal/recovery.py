@@ -71,17 +71,26 @@ class JournalRecovery:
     """Sends some locked journals, the oldest first."""
 
     def __init__(
-        self, journals: list[JournalFiles], open_core: OpenCore, offline: OfflineFacts | None
+        self,
+        journals: list[JournalFiles],
+        open_core: OpenCore,
+        offline: OfflineFacts | None,
+        has_lock: Callable[[int], bool] | None = None,
     ) -> None:
+        """``has_lock``: whether this mount has inherited the locks of a file in a takeover."""
         self.done = trio.Event()
-        self._pending = journals
+        self.pending = journals
+        self.obstacle = ""
+        """The last error of the first ``pending`` journal."""
+        self.failures: dict[int, str] = {}
+        """By id, why journals are left for another mount."""
+        self._has_lock = has_lock or (lambda inode: False)
         self._open_core = open_core
         self._offline = offline
 
     async def run(self) -> None:
         """Return when each journal is sent, or is left for another mount."""
-        pending = self._pending
-        failure = ""
+        pending = self.pending
         try:
             with suppress(TideError):
                 begun = {files: (await load(files)).start for files in pending}
@@ -90,12 +99,14 @@ class JournalRecovery:
                 try:
                     await self._send(pending[0])
                 except TideError as error:
-                    if failure != str(error):
+                    if self.obstacle != str(error):
                         log.warning("the journal of an earlier mount is not sent: %s", error)
-                    failure = str(error)
+                    self.obstacle = str(error)
                     if error.code not in _LASTING:
                         await trio.sleep(RETRY_S)
                         continue
+                    self.failures[pending[0].id] = self.obstacle
+                self.obstacle = ""
                 pending.pop(0).unlock()
             self.done.set()
         finally:
@@ -121,7 +132,7 @@ class JournalRecovery:
             else:
                 entries.known.update(await _names(core.meta, contents, records) | entries.known)
                 drop_stored_appends(records, resumed.progress)
-                await _check_locks(core.meta, contents, records)
+                await _check_locks(core.meta, contents, records, self._has_lock)
                 core.write_back_users.inherited = contents.seen, entries.known
                 core.write_back.resume_journal(resumed, records)
                 await core.write_back.flush()
@@ -186,7 +197,12 @@ async def _names(meta: MetaServers, contents: JournalContents, records: list[Rec
     return places
 
 
-async def _check_locks(meta: MetaServers, contents: JournalContents, records: list[Record]) -> None:
+async def _check_locks(
+    meta: MetaServers,
+    contents: JournalContents,
+    records: list[Record],
+    has_lock: Callable[[int], bool],
+) -> None:
     """Mark the changes under a lock as lost, unless the lock can be taken again and nobody has
     changed the files that it protects. They would otherwise mix with another transaction. The locks
     end with the session."""
@@ -202,7 +218,7 @@ async def _check_locks(meta: MetaServers, contents: JournalContents, records: li
     expected = {at: known for at, (known, _) in contents.seen.items() if known.links} | expected
     taken = set()
     for locked, inodes in sorted(protected.items()):
-        is_free = locked not in expected or await _try_lock(meta, locked)
+        is_free = locked not in expected or has_lock(locked) or await _try_lock(meta, locked)
         checked = (inodes & expected.keys()) - new
         now = await _attributes(meta, checked)
         if not is_free or any(_is_changed(expected[at], now.get(at)) for at in checked):

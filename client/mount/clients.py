@@ -239,9 +239,11 @@ class Clients:
         return client
 
     async def send_left_journals(self, client: Client) -> None:
-        """See ``Client.send_left_journals``. A mount that cannot write leaves them."""
+        """See ``Client.send_left_journals``. A mount that cannot write leaves them, and the work
+        of a predecessor has its own replay."""
         options = self._request.options
-        if not (options.read_only or options.snapshot):
+        is_replaying = client.journals is not None and client.journals.inherited is not None
+        if not (options.read_only or options.snapshot or is_replaying):
             await client.send_left_journals()
 
     def add(self, client: Client, member: str, directory: LockedDirectory | None) -> None:

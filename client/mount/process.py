@@ -371,8 +371,8 @@ class _Process:
             # A note that is left behind would be reported as the loss of a killed mount.
             self._progress.losses.discard()
             for client in self._clients.all:
-                if client.journals is not None and not client.vfs.core.changes.count:
-                    client.journals.own.discard()
+                if client.journals is not None:
+                    client.journals.pass_on(is_sent=not client.vfs.core.changes.count)
             if self._access_log is not None:
                 self._access_log.write_rest()
 

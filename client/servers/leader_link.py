@@ -7,6 +7,7 @@ are returned.
 """
 
 import logging
+import math
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
@@ -308,6 +309,8 @@ class LinkKeeper:
         """``SessionOpened.history`` of the latest session; None before the first session."""
         self.lease_end_ns = 0
         """The end of the session lease, on a clock that includes suspensions of this machine."""
+        self.unlinked_s = -math.inf
+        """When the last link ended, on trio's clock. Infinite until its end is noticed."""
         self._ports = ports
         self._members = Members(addresses, owner.host, None if memory is None else memory.learned)
         self._owner = owner
@@ -442,7 +445,9 @@ class LinkKeeper:
             nursery.start_soon(_end_with_peer, link)
             self._waiters.unpark_all()
             self._events.linked(link.session.id)
+            self.unlinked_s = math.inf
             await self._keep_alive(link)
+            self.unlinked_s = trio.current_time()
             recorder.record(NO_INODE, "session disconnected", session=link.session.id)
             # If only the session has ended, the next one is opened on the same connection.
             peer = None if link.peer.closed else link.peer
@@ -663,8 +668,8 @@ class LinkKeeper:
     # --- takeover -----------------------------------------------------------------------
 
     def export(self, latest_session: int) -> LinkRecord:
-        """The session, which must have no change in flight unless it is over."""
-        session = self.session
+        """The session. The successor never learns the outcome of its changes in flight."""
+        session = self.silent[0] if self.silent else self.session  # that which has the locks
         record = None
         if session is not None:
             record = SessionRecord(

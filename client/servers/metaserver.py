@@ -24,6 +24,7 @@ a retry could execute it twice, and only the caller knows whether that is harmfu
 """
 
 import logging
+import math
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, TypeVar, cast
@@ -53,6 +54,7 @@ from ..takeover_record import LinkRecord
 from .counters import Counters, TransferMeter
 from .feed_signals import FeedSignals
 from .future import Future
+from .hold import Hold
 from .inflight import (
     Failure,
     InflightRequests,
@@ -218,6 +220,22 @@ class MetaClient:
         session = self._links.session
         is_busy = session is not None and session.is_busy and not session.is_over
         return is_busy or bool(self._links.silent)
+
+    @property
+    def silent_since_s(self) -> float | None:
+        """Since when no request can have reached the servers, on trio's clock; None if they can."""
+        if isinstance(self._unsent, Hold):
+            return -math.inf
+        return None if self.is_linked else self._links.unlinked_s
+
+    def hold(self) -> Hold:
+        """Make all requests wait for ``end_hold``."""
+        hold = self._unsent = Hold(self._unsent, self._timeout_ms)
+        return hold
+
+    def end_hold(self, hold: Hold) -> None:
+        self._unsent = hold.later
+        hold.ended.set()
 
     def export(self) -> LinkRecord:
         """The session, for a successor."""

@@ -1,7 +1,8 @@
 """Prepares a vfs for a takeover, exports its state, and restores that state in the successor.
 
 Cached data and leases are not passed on: the successor starts as a client does after a
-reconnection. So all changes in memory are written back first.
+reconnection. So all changes in memory are written back first, if the servers can be reached
+(`client/mount/takeover/unsent.py`).
 """
 
 from collections.abc import Callable
@@ -64,11 +65,9 @@ def export(core: Core, *, files: bool, directories: bool) -> VfsRecord:
         )
         for inodes, loss, is_reported, waiting in core.files.errors.export()
     ]
+    in_use = [*(opened.file for opened in open_files.values()), *core.files.modified()]
     return VfsRecord(
-        [
-            _export_file(core, file)
-            for file in dict.fromkeys(opened.file for opened in open_files.values())
-        ],
+        [_export_file(core, file) for file in dict.fromkeys(in_use)],
         [
             OpenFileRecord(
                 handle,

@@ -25,8 +25,9 @@ def open_containers_of(core: Core) -> dict[int, OpenContainer]:
     }
 
 
-def obstacle(core: Core, contents: WholeFiles) -> str:
-    """Why the state cannot be exported now; empty if it can."""
+def obstacle(core: Core, contents: WholeFiles, *, is_cut_off: bool = False) -> str:
+    """Why the state cannot be exported now; empty if it can. ``is_cut_off``: the successor repeats
+    the calls that publish."""
     if contents.recovery.is_busy:
         return "closed files wait to be published, for space or for the servers"
     if contents.containers.space.descriptors.syncs:
@@ -36,11 +37,8 @@ def obstacle(core: Core, contents: WholeFiles) -> str:
     ] + contents.containers.index.all_changed()
     if any(container.file.damage for container in used):
         return "a file is open whose cached data is damaged"
-    return (
-        "a file is being published"
-        if any(container.write_lock.locked() for container in used)
-        else ""
-    )
+    is_publishing = any(container.write_lock.locked() for container in used)
+    return "a file is being published" if is_publishing and not is_cut_off else ""
 
 
 def export(core: Core, contents: WholeFiles) -> tuple[StoreRecord, WholeFilesRecord]:

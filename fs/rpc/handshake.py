@@ -14,7 +14,8 @@ from ..messages.hello import ANY_CLUSTER, CLIENT, ROLES, Hello, Welcome
 from ..releases import THIS_RELEASE, release_of
 
 PROTOCOL_VERSION = 5
-"""A release raises it if any message changes, including those of a takeover."""
+"""A release raises it if any message changes, including those of a takeover. A successor still
+reads the messages of earlier versions (`client/mount/takeover/channel.py`)."""
 
 MOUNT = "mount"
 COMMAND = "command"

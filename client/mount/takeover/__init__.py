@@ -7,6 +7,7 @@ nothing that the predecessor relies on, so the predecessor can resume after a fa
     predecessor.py   accepts successors, pauses the mount, and exits or resumes
     successor.py     checks all it can, restores the record, and commits
     clients.py       drains, exports and restores the client of one mode
+    unsent.py        passes on the work of a client that cannot reach its servers
     options.py       which options are inherited, and which may change
     channel.py       the messages between the two processes
 

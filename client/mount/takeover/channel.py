@@ -2,7 +2,7 @@
 
 A frame is its length in four bytes, followed by an ``_Envelope`` in MessagePack. Descriptors travel
 with the length (SCM_RIGHTS in unix(7)). The envelope is frozen, so that processes of different
-protocol versions can refuse each other.
+protocol versions can refuse each other. A successor speaks the version of an older predecessor.
 """
 
 import os
@@ -27,6 +27,8 @@ _CREDENTIALS = struct.Struct("iII")
 _DESCRIPTORS_MAX = 253
 """SCM_MAX_FD in unix(7)."""
 _PIECE_BYTES = 1 << 20
+OLDEST_VERSION = 5
+"""The first protocol version whose mounts a later release can take over."""
 
 PROCESS = "process"
 PROCESSES = "processes"
@@ -54,6 +56,7 @@ class Offer(Struct, tag="offer"):
     sessions: list[int]
     """The sessions that are connected."""
     is_offline: bool
+    """Whether the mount has no connection, in any mode."""
     skips_opens: bool
     pid_namespace: int
     notify_socket: str
@@ -112,6 +115,7 @@ class TakeoverChannel:
     def __init__(self, connected: socket.socket) -> None:
         connected.setblocking(False)
         self._socket = connected
+        self._version = PROTOCOL_VERSION
 
     def __enter__(self) -> Self:
         return self
@@ -132,7 +136,7 @@ class TakeoverChannel:
         """Send a message by the deadline, on trio's clock. Raises ClosedError."""
         raw = msgspec.Raw(msgspec.msgpack.encode(message))
         body = msgspec.msgpack.encode(
-            _Envelope(PROTOCOL_VERSION, list(descriptors), raw, THIS_RELEASE)
+            _Envelope(self._version, list(descriptors), raw, THIS_RELEASE)
         )
         try:
             self._socket.settimeout(max(deadline_s - trio.current_time(), 0))
@@ -156,6 +160,7 @@ class TakeoverChannel:
         try:
             (length,) = _LENGTH.unpack(await self._read(_LENGTH.size, descriptors))
             envelope, message = _decode(await self._read(length, descriptors))
+            self._version = envelope.format
             if isinstance(message, Refusal):
                 raise TideError(Code(message.code), message.detail)
             if not isinstance(message, kind):
@@ -195,7 +200,8 @@ def _decode(body: bytearray) -> tuple[_Envelope, Message]:
         envelope = msgspec.msgpack.decode(body, type=_Envelope)
         # The predecessor speaks first, so only a successor meets another version.
         version = envelope.format if envelope.release else 0
-        check_versions(Side(MOUNT, version, envelope.release), Side(COMMAND))
+        if not OLDEST_VERSION <= version <= PROTOCOL_VERSION:
+            check_versions(Side(MOUNT, version, envelope.release), Side(COMMAND))
         return envelope, msgspec.msgpack.decode(envelope.message, type=Message)
     except TideError as error:
         raise TideError(Code.NOT_SUPPORTED, error.detail) from None

@@ -1,6 +1,7 @@
 """Drains, exports and restores the client of one consistency mode."""
 
 import logging
+from collections.abc import Collection
 from typing import NamedTuple
 
 import trio
@@ -21,8 +22,11 @@ from ...wholefile.cache_dir import LockedDirectory
 from ...wholefile.store import Containers, new_containers
 from ...wholefile.whole_files import WholeFiles
 from ..clients import Clients
+from . import unsent
 
 log = logging.getLogger(__name__)
+
+CUT_OFF_POLL_S = 0.05
 
 # --- in the predecessor
 
@@ -34,8 +38,10 @@ def is_offline(client: Client) -> bool:
 
 
 async def drain(client: Client) -> None:
-    """Write back what only this process has. Cancellation ends the wait, but not the write-back.
-    Raises TideError."""
+    """Write back what only this process has, unless the client is cut off. Cancellation ends the
+    wait, but not the write-back. Raises TideError."""
+    if unsent.is_cut_off(client):
+        return
     done = trio.Event()
     failures = []
 
@@ -48,7 +54,9 @@ async def drain(client: Client) -> None:
             done.set()
 
     client.tasks.start_soon(run)
-    await done.wait()
+    while not (done.is_set() or unsent.is_cut_off(client)):
+        with trio.move_on_after(CUT_OFF_POLL_S):
+            await done.wait()
     if failures:
         raise failures[0]
 
@@ -58,6 +66,8 @@ def lasting_obstacle(client: Client) -> str:
     member cluster, which may be gone for good."""
     if is_offline(client):
         return ""  # a reintegration that was cut off continues as after a restart
+    if unsent.is_cut_off(client):
+        return unsent.obstacle(client)
     if not client.meta.is_linked:
         return f"the client is not connected ({client.meta.trouble})"
     if client.disconnection is not None and client.disconnection.sessions.are_open:
@@ -70,18 +80,21 @@ def obstacle(client: Client) -> str:
     core = client.vfs.core
     contents = client.vfs.contents
     parts = client.disconnection
-    if found := vfs_takeover.obstacle(core):
+    is_cut_off = unsent.is_cut_off(client)
+    if found := unsent.obstacle(client) if is_cut_off else vfs_takeover.obstacle(core):
         return found
-    if client.meta.has_changes_in_flight:
+    if client.meta.has_changes_in_flight and not is_cut_off:
         return "the servers have not answered a change"
     if parts is not None and parts.local.journal.is_syncing:
         return "the offline log is being synced"
-    return whole_files_takeover.obstacle(core, contents) if isinstance(contents, WholeFiles) else ""
+    if isinstance(contents, WholeFiles):
+        return whole_files_takeover.obstacle(core, contents, is_cut_off=is_cut_off)
+    return ""
 
 
-def export(client: Client, served: ServedMode) -> ClientRecord:
+def export(client: Client, served: ServedMode, released: Collection[int]) -> ClientRecord:
     """The state of a client without obstacles. Raises TideError if the journal cannot be
-    written."""
+    written. ``released``: see ``BlockedRequests``."""
     core = client.vfs.core
     contents = client.vfs.contents
     parts = client.disconnection
@@ -95,6 +108,8 @@ def export(client: Client, served: ServedMode) -> ClientRecord:
     record.offline = offline
     if isinstance(contents, WholeFiles):
         record.store, record.whole_files = whole_files_takeover.export(core, contents)
+    if unsent.is_cut_off(client):
+        unsent.add_to(record, client, released)
     return record
 
 
@@ -138,6 +153,7 @@ class InheritedClient(NamedTuple):
     client: Client
     containers: Containers | None
     deferred: DeferredTasks
+    work: unsent.InheritedWork | None
 
     def open_journal(self) -> None:
         """Before the commit, open the offline journal without changing it. Raises TideError."""
@@ -159,6 +175,8 @@ class InheritedClient(NamedTuple):
         core = self.client.vfs.core
         core.kernel.invalidate_all(core.files.all_open())
         self.deferred.start_in(self.client.tasks)
+        if self.work is not None:
+            self.work.start()
 
 
 async def inherit(
@@ -200,4 +218,7 @@ async def inherit(
     if client.disconnection is not None and record.offline is not None:
         client.disconnection.servers.succession.inherit_locks(record.offline)
     clients.add(client, member, directory)
-    return InheritedClient(client, containers, deferred)
+    work = None
+    if record.unsent is not None:
+        work = unsent.InheritedWork(client, record.unsent, clients.salvage[member])
+    return InheritedClient(client, containers, deferred, work)

@@ -32,9 +32,12 @@ from ....fs.limits import (
     TAKEOVER_PREPARE_MS,
 )
 from ....fs.ports.clock import Clock
+from ...client import Client
 from ...fuse import takeover as driver_takeover
+from ...fuse.blocked_requests import BlockedRequests
 from ...fuse.callers import processes_directory
 from ...fuse.kernel_driver import KernelDriver
+from ...fuse.served_mode import ServedMode
 from ...notify.service import Inotify
 from ...takeover_record import MountRecord
 from ...wholefile.cache_dir import parent_directory
@@ -57,6 +60,7 @@ from .channel import (
     take_token,
 )
 from .options import export_options
+from .unsent import is_cut_off
 
 log = logging.getLogger(__name__)
 
@@ -115,6 +119,18 @@ class Predecessor:
         self._served = served
         self._clients = served.clients
         self._is_busy = False
+        self._blocked = BlockedRequests(served.driver.dispatcher, self._cut_off_modes)
+
+    def _mode_of(self, client: Client) -> ServedMode:
+        return self._served.driver.modes.by_name[self._clients.name_of(client)]
+
+    def _cut_off_modes(self) -> dict[int, float]:
+        modes = self._served.driver.modes.by_name  # it lacks a client that is being opened
+        return {
+            self._mode_of(client).number: client.meta.silent_since_s or 0.0
+            for client in self._clients.all
+            if is_cut_off(client) and self._clients.name_of(client) in modes
+        }
 
     async def serve(self, listener: socket.socket) -> None:
         """Accept successors until cancelled."""
@@ -178,7 +194,7 @@ class Predecessor:
             parent_directory(request.options.cache_directory),
             {mode: (found.st_dev, found.st_ino) for mode, found in locks.items()},
             [client.meta.session for client in self._clients.home if client.meta.is_linked],
-            own.disconnection is not None and not own.vfs.core.meta.is_linked,
+            not own.vfs.core.meta.is_linked,
             not self._served.driver.own_mode.opens_directories,
             self._served.pid_namespace,
             os.environ.get(sd_notify.SOCKET, ""),
@@ -222,7 +238,7 @@ class Predecessor:
                 sender.is_suspended = False
 
     def _lasting_obstacle(self) -> str:
-        if driver_takeover.longest_wait_s(self._served.driver) > SLOW_CALL_S:
+        if driver_takeover.longest_wait_s(self._blocked) > SLOW_CALL_S:
             return "a slow call of an application is in progress"
         return next(filter(None, map(clients_takeover.lasting_obstacle, self._clients.home)), "")
 
@@ -253,7 +269,7 @@ class Predecessor:
         """Exit if the successor commits. Otherwise resume, and raise the reason."""
         driver = self._served.driver
         paused_ns = self._served.clock.wall_ns()
-        pause = driver_takeover.DriverPause(driver, self._lock_waits)
+        pause = driver_takeover.DriverPause(driver, self._lock_waits, self._blocked)
         failure: Exception | None = None
         try:
             await driver.loop.pause()
@@ -275,7 +291,8 @@ class Predecessor:
         )
 
     def _lock_waits(self) -> int:
-        return sum(client.vfs.core.locks.manager.queued_count for client in self._clients.all)
+        clients = (client for client in self._clients.all if not is_cut_off(client))
+        return sum(client.vfs.core.locks.manager.queued_count for client in clients)
 
     def _obstacle(self, pause: driver_takeover.DriverPause) -> str:
         if any(store.is_saving for store in self._clients.salvage.values()):
@@ -324,13 +341,14 @@ class Predecessor:
         return min([TAKEOVER_COMMIT_MS / 1000, *halves_s])
 
     def _export(self, paused_ns: int) -> MountRecord:
-        modes = (
-            (client, self._served.driver.modes.by_name[self._clients.name_of(client)])
-            for client in self._clients.all
-        )
+        modes = ((client, self._mode_of(client)) for client in self._clients.all)
+        released = self._blocked.released_handles
         return MountRecord(
-            [clients_takeover.export(client, mode) for client, mode in modes],
-            driver_takeover.export(self._served.driver),
+            [
+                clients_takeover.export(client, mode, released(mode.number))
+                for client, mode in modes
+            ],
+            driver_takeover.export(self._served.driver, self._blocked),
             self._served.inotify.position,
             list(self._clients.own.meta.counters.sessions),
             paused_ns,

@@ -380,6 +380,8 @@ async def adopt(
         pause_ms = max(ports.clock.wall_ns() - paused_ns, 0) // 10**6
         log.info("took over %s from process %d in %d ms", request.point, offer.pid, pause_ms)
         await successor.wait_predecessor_gone()
+        for client in clients.all:  # the predecessor may not have finished
+            client.tasks.start_soon(clients.send_left_journals, client)
         successor.takeover.report(TakenOver(offer.pid, pause_ms, request.options, warning))
 
     paused_ns = record.paused_ns
