@@ -317,10 +317,9 @@ class _WholeFiles:
     A file is in ``_changed`` from a change of its copy until its publication. Meanwhile an edit is
     in one of two places. Usually it waits in ``_unpublished``, and the publication makes one atomic
     change of all those edits. It becomes a change of its own at once, listed in ``_earlier``, if it
-    appends to a copy that is not rewritten, or if the file is in ``_synced_copies``. An fsync(2)
-    puts the file there, and turns the waiting edits that the kernel has sent into one such change.
-    A publication needs the changes in ``_earlier`` and takes their place; it removes the file from
-    the other three tables.
+    appends to a copy that is not rewritten. A publication needs the changes in ``_earlier`` and
+    takes their place; it removes the file from the other two tables. An fsync(2) publishes the
+    edits that the kernel has sent.
 
     ``_opened``, ``_writers``, ``_emptied`` and ``_lockers`` only decide which call publishes. A
     release removes its handle from the first three, and a close(2) its process from the last.
@@ -329,13 +328,10 @@ class _WholeFiles:
     def __init__(self, ledger: Ledger) -> None:
         self._ledger = ledger
         self._log = _Log(ledger)
-        self._behind = WriteBehind(ledger)
         self._unpublished: defaultdict[int, list[DataEdit]] = defaultdict(list)
         self._earlier: defaultdict[int, list[int]] = defaultdict(list)
         """By inode, the changes of its data that the next one needs."""
         self._changed: set[int] = set()
-        self._synced_copies: set[int] = set()
-        """The files whose copy the next mount publishes, with the writes since its fsync(2)."""
         self._opened: defaultdict[int, dict[int, trace.Opened]] = defaultdict(dict)
         """By inode and handle."""
         self._writers: defaultdict[int, set[int | None]] = defaultdict(set)
@@ -398,23 +394,12 @@ class _WholeFiles:
             self._publish(at, inode)
 
     def _is_rewritten(self, inode: int) -> bool:
-        return bool(self._unpublished[inode]) or inode in self._synced_copies
+        return bool(self._unpublished[inode])
 
     def _change_copy(self, call: TracedCall) -> None:
         for edit in _data_edits(call):
             self._changed.add(edit.inode)
-            if edit.inode in self._synced_copies:
-                self._earlier[edit.inode] += self._change_synced_copy(edit, call.old_size)
-            else:
-                self._unpublished[edit.inode].append(edit)
-
-    def _change_synced_copy(self, edit: DataEdit, old_size: int) -> list[int]:
-        """The copy is a local file, so each page of an overwrite survives or not on its own."""
-        if not isinstance(edit, Resize):
-            return self._behind.add(edit, old_size, is_paged=True)
-        number = self._ledger.add(edit.call, edit.inode, [edit], self._behind.growth(edit.inode))
-        self._behind.follow(edit.inode, edit.size, number)
-        return [number]
+            self._unpublished[edit.inode].append(edit)
 
     def _close(self, at: int, call: TracedCall, record: trace.Closed) -> None:
         writers = self._writers[record.handle]
@@ -446,21 +431,18 @@ class _WholeFiles:
             number = self._log.append(at, inode, edits, needs)
         self._earlier[inode] = [number]
         self._changed.remove(inode)
-        self._synced_copies.discard(inode)
 
     def _sync(self, at: int, call: TracedCall, record: trace.Synced) -> None:
-        """The client publishes a file that may yet get a name (`client/wholefile/connected.py`)."""
         ledger = self._ledger
         inode = record.inode
-        if not call.is_named:
+        edits = self._unpublished[inode]
+        in_kernel = [edit for edit in edits if _stays_in_kernel(record, edit)]
+        if not edits or len(in_kernel) < len(edits):
+            edits[:] = [edit for edit in edits if not _stays_in_kernel(record, edit)]
             self._publish(at, inode)
-        elif edits := self._unpublished[inode]:
-            sent = [edit for edit in edits if not _stays_in_kernel(record, edit)]
-            edits[:] = [edit for edit in edits if _stays_in_kernel(record, edit)]
-            needs = _sent(record, ledger, self._earlier[inode])
-            self._earlier[inode].append(number := ledger.add(at, inode, sent, needs))
-            self._behind.follow(inode, call.old_size, number)
-            self._synced_copies.add(inode)
+            if in_kernel:
+                self._unpublished[inode] = in_kernel
+                self._changed.add(inode)
         ledger.settle(at, _sent(record, ledger, self._earlier[inode]))
         self._earlier[inode] = ledger.losable_at(at, self._earlier[inode])
         self._log.flush(at, record.covers)
