@@ -74,9 +74,7 @@ def test_an_unsupported_call_is_skipped(tmp_path, monkeypatch):
 def test_a_fault_excuses_only_unsynced_writes_of_its_mount(tmp_path, fault, syncs, is_excused):
     with local_round("data", tmp_path) as round_:
         file, setting = FileModel("file-1", "m1"), round_.workload.setting
-        writer, reader = (
-            FileAccess(one, file, setting, syncs_locally=False) for one in round_.workers
-        )
+        writer, reader = (FileAccess(one, file, setting) for one in round_.workers)
         writer.append()
         if syncs:
             writer.sync()
@@ -115,9 +113,7 @@ def test_a_mapping_must_follow_another_mount(tmp_path, monkeypatch, results, is_
     monkeypatch.setattr(file_calls, "read_mapped", stale)
     with local_round("data", tmp_path, mode="strict") as round_:
         file, setting = FileModel("file-1", "m1"), round_.workload.setting
-        writer, reader = (
-            FileAccess(one, file, setting, syncs_locally=False) for one in round_.workers
-        )
+        writer, reader = (FileAccess(one, file, setting) for one in round_.workers)
         if is_open:
             reader.verify()
         writer.append()
@@ -132,7 +128,7 @@ def test_a_mapping_must_follow_another_mount(tmp_path, monkeypatch, results, is_
 def test_lost_data_that_reappears_in_a_hole_is_a_violation(tmp_path, monkeypatch, reappears):
     with local_round("data", tmp_path) as round_:
         file, path = FileModel("file-1", "m1"), round_.top / "file-1"
-        access = FileAccess(round_.workers[0], file, round_.workload.setting, syncs_locally=False)
+        access = FileAccess(round_.workers[0], file, round_.workload.setting)
         access.append()
         round_.fault(isolates=("m1",))
         os.truncate(path, 0)
@@ -143,14 +139,13 @@ def test_lost_data_that_reappears_in_a_hole_is_a_violation(tmp_path, monkeypatch
         access.close()
 
 
-def test_data_that_was_synced_locally_may_be_invisible_but_not_lost():
+def test_no_fault_brings_back_a_version_before_an_fsync():
     file = FileModel("file", "m1")
     file.change("m1", b"synced")
-    file.note_sync("m1", is_local=True)
+    file.note_sync("m1")
     file.change("m1", b"unsynced")
     file.in_doubt = True
-    assert file.allowed(sees_synced=False) == [b"", b"synced", b"unsynced"]
-    assert file.allowed(sees_synced=True) == [b"synced", b"unsynced"]
+    assert file.allowed() == [b"synced", b"unsynced"]
 
 
 def test_a_page_that_cannot_be_loaded_gives_an_error_instead_of_sigbus(tmp_path):

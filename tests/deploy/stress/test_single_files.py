@@ -49,9 +49,7 @@ def test_lost_increments(tmp_path, file):
 def test_an_earlier_version(tmp_path, harmed):
     with local_round("data", tmp_path) as round_, excused_if(harmed == "file-1"):
         file, setting = FileModel("file-1", "m1"), round_.workload.setting
-        writer, reader = (
-            FileAccess(one, file, setting, syncs_locally=False) for one in round_.workers
-        )
+        writer, reader = (FileAccess(one, file, setting) for one in round_.workers)
         writer.append()
         writer.close()
         os.truncate(round_.top / file.name, 0)

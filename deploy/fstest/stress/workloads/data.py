@@ -37,12 +37,8 @@ class Data(Workload):
         self._files = [FileModel(f"file-{at}", home) for at, home in enumerate(homes, 1)]
         if not has_whole_files(plan):  # each open on another mount would fetch the whole file
             self._files.append(FileModel("sparse", homes[0], CHUNK_BYTES - CHECKSUM_BLOCK_BYTES))
-        syncs_locally = has_whole_files(plan) and self._shares
         self._accesses = {
-            worker: [
-                FileAccess(worker, file, setting, syncs_locally=syncs_locally)
-                for file in self._files
-            ]
+            worker: [FileAccess(worker, file, setting) for file in self._files]
             for worker in workers
         }
 
@@ -107,7 +103,7 @@ class Data(Workload):
     def check(self) -> list[Check]:
         accesses = [access for worker in self.workers for access in self._accesses[worker]]
         for access in accesses:
-            access.verify(is_settled=True)
+            access.verify()
             with suppress(InterruptedByFaultError):  # the late report of a lost change
                 _attempt(access, access.close)
         first = self.workers[0]

@@ -46,7 +46,6 @@ class FileModel:
         self.lock = threading.Lock()
         self.steps: deque[WorkloadStep] = deque(maxlen=STEPS_SHOWN)
         self.versions = [b""]
-        self._synced = 0
         self._at_risk_since_s: dict[str, float] = {}
 
     @property
@@ -57,7 +56,7 @@ class FileModel:
     @property
     def unsynced_changes(self) -> int:
         """The number of versions after the last synced one."""
-        return len(self.versions) - 1 - self._synced
+        return len(self.versions) - 1
 
     def change(self, mount: str, contents: bytes) -> None:
         """Record a change before the call that makes it."""
@@ -92,38 +91,23 @@ class FileModel:
             may_lose(log, self.name, *risk) for risk in self._at_risk_since_s.items()
         )
 
-    def note_sync(self, mount: str, *, is_local: bool) -> None:
-        """Record an fsync, which covers the changes of one mount. ``is_local``: the data is on the
-        client's disk, and other mounts may not see it yet."""
+    def note_sync(self, mount: str) -> None:
+        """Record an fsync, which covers the changes of one mount."""
         if self.in_doubt:
-            return
-        if is_local:
-            self._synced = len(self.versions) - 1
             return
         self._at_risk_since_s.pop(mount, None)
         if not self._at_risk_since_s:
             self.versions = [self.contents]
-            self._synced = 0
 
-    def note_rewrite(self, mount: str, began_s: float, *, is_local: bool) -> None:
+    def note_rewrite(self, mount: str, began_s: float) -> None:
         """Record that the last change has overwritten every version, and was synced."""
         self.in_doubt = False
         self._at_risk_since_s = {mount: began_s}
-        self.note_sync(mount, is_local=is_local)
+        self.note_sync(mount)
 
-    def note_publication(self) -> None:
-        """Record that another mount has read the contents."""
-        self.versions = self.versions[self._synced :]
-        self._synced = 0
-        if not self.unsynced_changes:
-            self._at_risk_since_s.clear()
-
-    def allowed(self, *, sees_synced: bool) -> list[bytes]:
-        """The versions that a read may mix. ``sees_synced``: the reader is certain to see data that
-        was synced to the writer's disk only."""
-        if not self.in_doubt:
-            return [self.contents]
-        return self.versions[self._synced if sees_synced else 0 :]
+    def allowed(self) -> list[bytes]:
+        """The versions that a read may mix."""
+        return [*self.versions] if self.in_doubt else [self.contents]
 
 
 READS = "a read returns what was written"
@@ -143,13 +127,10 @@ FLAGS = {
 class FileAccess:
     """One worker's descriptors of a file. The caller holds the lock of ``file``.
 
-    ``syncs_locally``: fsync does not publish, and other mounts read the file during the load.
     ``reads``: the number of results that were compared with the model.
     """
 
-    def __init__(
-        self, worker: Worker, file: FileModel, setting: Setting, *, syncs_locally: bool
-    ) -> None:
+    def __init__(self, worker: Worker, file: FileModel, setting: Setting) -> None:
         self.file = file
         self.reads = 0
         self._worker = worker
@@ -160,7 +141,6 @@ class FileAccess:
         self._scratch = setting.scratch
         self._is_coherent = shows_writes_at_once(setting.plan)
         self._has_current_paths = self._is_coherent or has_whole_files(setting.plan)
-        self._syncs_locally = syncs_locally
         self._descriptors: dict[str, int] = {}
 
     def write(self) -> None:
@@ -266,11 +246,9 @@ class FileAccess:
         """Read anywhere, also beyond the end."""
         self._read(self._rng.choice(("O_RDONLY", "O_RDONLY", "O_RDWR")), *self._extent())
 
-    def verify(self, *, is_settled: bool = False) -> None:
-        """Read the whole file. ``is_settled``: all mounts have published their synced data."""
-        self._read("O_RDONLY", 0, max(map(len, self.file.versions)) + 1, is_settled=is_settled)
-        if self._syncs_locally and self.file.writer != self._mount and not self.file.in_doubt:
-            self.file.note_publication()
+    def verify(self) -> None:
+        """Read the whole file."""
+        self._read("O_RDONLY", 0, max(map(len, self.file.versions)) + 1)
 
     def stat(self) -> None:
         """Compare the size."""
@@ -278,7 +256,7 @@ class FileAccess:
         with self._operation("stat") as step:
             size = os.stat(target).st_size
             step.result = f"{size} bytes"
-        sizes = [self.file.base + len(version) for version in self._allowed(is_settled=False)]
+        sizes = [self.file.base + len(version) for version in self._allowed()]
         self._judge(step, "" if min(sizes) <= size <= max(sizes) else f"{size}, not {sizes[-1]}")
         self.file.informed.add(self._mount)
         if size != sizes[-1]:
@@ -296,7 +274,7 @@ class FileAccess:
         with self._operation("fsync", syncs=True):
             os.fsync(descriptor)
         self.file.note_faults(self._worker.log)
-        self.file.note_sync(self._mount, is_local=self._syncs_locally)
+        self.file.note_sync(self._mount)
 
     def check_gap(self) -> None:
         """If a fault has left the file shorter than one of its versions, write beyond them all.
@@ -324,7 +302,7 @@ class FileAccess:
         with self._change(f"write {self._range(0, len(data))}, fsync", data, syncs=True):
             file_calls.write_all(descriptor, data, self.file.base)
             os.fsync(descriptor)
-        self.file.note_rewrite(self._mount, began_s, is_local=self._syncs_locally)
+        self.file.note_rewrite(self._mount, began_s)
 
     def close_some(self) -> None:
         """Close one descriptor, or all if the mode lets only then another mount use the file."""
@@ -386,24 +364,16 @@ class FileAccess:
         offset = self._offset() % size
         return offset, min(self._length(), size - offset)
 
-    def _read(self, kind: str, offset: int, length: int, *, is_settled: bool = False) -> bytes:
+    def _read(self, kind: str, offset: int, length: int) -> bytes:
         descriptor = self._open(kind)
         with self._operation(f"read {self._range(offset, length)} with {kind}") as step:
             found = file_calls.read_all(descriptor, length, self.file.base + offset)
-        self._compare(step, found, offset, length, is_settled=is_settled)
+        self._compare(step, found, offset, length)
         return found
 
-    def _compare(
-        self,
-        step: WorkloadStep,
-        found: bytes,
-        offset: int,
-        length: int,
-        *,
-        is_settled: bool = False,
-    ) -> None:
+    def _compare(self, step: WorkloadStep, found: bytes, offset: int, length: int) -> None:
         step.result = f"{len(found)} bytes"
-        versions = self._allowed(is_settled=is_settled)
+        versions = self._allowed()
         self._judge(step, contradiction(versions, found, offset, length, self.file.base))
         if found != self.file.contents[offset : offset + length]:
             self._excuse_loss(step)
@@ -436,9 +406,9 @@ class FileAccess:
         self._worker.presume(causes, explains, violation)
         self._worker.ledger.use(excused.LOST_CHANGE, read.scope(self.file.name))
 
-    def _allowed(self, *, is_settled: bool) -> list[bytes]:
+    def _allowed(self) -> list[bytes]:
         self.file.note_faults(self._worker.log)
-        return self.file.allowed(sees_synced=is_settled or self.file.writer == self._mount)
+        return self.file.allowed()
 
     def _judge(self, step: WorkloadStep, wrong: str) -> None:
         self.reads += 1
