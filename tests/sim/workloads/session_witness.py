@@ -1,8 +1,9 @@
 """Witnesses of session semantics (Howard et al. 1988): concurrent opens and replacements of files.
 
-The guarantee of such a mode is as follows. Closing a written file is one operation that replaces
-all its data. Opening a file is one operation that reads all its data, whenever the application
-actually reads. These operations are linearizable, and the contents of an open file do not change.
+The guarantee of such a mode is as follows. Closing or syncing a written file is one operation that
+replaces all its data. Opening a file is one operation that reads all its data, whenever the
+application actually reads. These operations are linearizable, and the contents of an open file do
+not change. With ``fsync=local``, the operation of a synced file lasts until its close.
 
 Each mount has one witness, because processes on one mount may see each other's unclosed writes. A
 client that dies during a close may replace the whole file, at any later time, or nothing.
@@ -10,6 +11,7 @@ client that dies during a close may replace the whole file, at any later time, o
 
 import os
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
@@ -117,27 +119,44 @@ class SessionWitness(Witness):
         self._files.clear()
         syncs = self._random.random() < 0.5
 
-        async def close() -> None:
-            """Close the file. Synced data may be published from now on, even if this machine
-            stops."""
-            self.may_be_done_in_part = False
-            if syncs:
-                try:
-                    await file.fsync()
-                except TideError:
-                    self._files[shared.path] = file  # it is closed with the others
-                    raise
-                await self._wait(PAUSE_MAX_S)
-            try:
-                await file.close()
-            except TideError as error:
-                # Synced contents wait for space, and only this mount sees them meanwhile.
-                self.may_be_done_in_part = syncs and error.code is Code.NO_SPACE
-                while self.may_be_done_in_part and self.user.vfs.contents.recovery.is_busy:
-                    await self._wait(PAUSE_MAX_S)
-                raise
+        if syncs and self.user.vfs.core.fsync_publishes:
+            await self._witness(what, partial(self._publish_by_fsync, file), is_done)
+            self._files[shared.path] = file
+            await self._wait(PAUSE_MAX_S)
+            await self._close_all()
+        else:
+            await self._witness(what, partial(self._publish_by_close, shared, file, syncs), is_done)
 
-        await self._witness(what, close, is_done)
+    async def _publish_by_fsync(self, file: OpenFile) -> None:
+        try:
+            await file.fsync()
+        except TideError:
+            with suppress(TideError):
+                await self._close_written(file, is_synced=True)
+            self.may_be_done_in_part = True  # the close has tried again
+            raise
+
+    async def _publish_by_close(self, shared: SharedFile, file: OpenFile, syncs: bool) -> None:
+        """Synced data may be published from now on, even if this machine stops."""
+        self.may_be_done_in_part = False
+        if syncs:
+            try:
+                await file.fsync()
+            except TideError:
+                self._files[shared.path] = file  # it is closed with the others
+                raise
+            await self._wait(PAUSE_MAX_S)
+        await self._close_written(file, is_synced=syncs)
+
+    async def _close_written(self, file: OpenFile, *, is_synced: bool) -> None:
+        try:
+            await file.close()
+        except TideError as error:
+            # Synced contents wait for space, and only this mount sees them meanwhile.
+            self.may_be_done_in_part = is_synced and error.code is Code.NO_SPACE
+            while self.may_be_done_in_part and self.user.vfs.contents.recovery.is_busy:
+                await self._wait(PAUSE_MAX_S)
+            raise
 
     async def _open_anew(self, shared: SharedFile, flags: int) -> OpenFile:
         file = await self.user.open(shared.path, flags)
