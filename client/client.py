@@ -410,7 +410,12 @@ def assemble(
         emulation=(
             NoEmulation()
             if servers is None or containers is None
-            else persistent.OfflineEmulation(servers, containers)
+            else persistent.OfflineEmulation(
+                servers,
+                containers,
+                fsync_publishes=options.fsync_publishes,
+                timeout_ms=options.timeout_ms,
+            )
         ),
         clones=clones,
         overview=overview,

@@ -62,7 +62,7 @@ class MountOptions(NamedTuple):
     """The size of the data cache in memory, or of the file cache; None: the mode's default."""
     cache_directory: str | None = None
     """The parent directory of the file cache; None: the user's state directory."""
-    fsync_publishes: bool = False
+    fsync_publishes: bool = True
     """Whether fsync(2) publishes a file, in the modes that publish on close."""
     read_ahead_bytes: int = KERNEL_READ_AHEAD_BYTES
     """How far the kernel reads ahead. Only root can set it."""
@@ -281,7 +281,7 @@ OPTIONS: dict[str, _Option] = {
         "fsync_publishes",
         _fsync_named,
         None,
-        "afs, coda: local (default) syncs to the local disk; publish also to the servers",
+        "afs, coda: publish (default) syncs to the servers; local only to the local disk",
     ),
     "append": _Option(
         "append_time",

@@ -34,13 +34,11 @@ def api_mode(name: str) -> Mode:
 
 
 def options_for(mode: Mode, timeout_ms: int | None, *, read_only: bool) -> MountOptions:
-    """The options of a client. Its file cache, if it has one, ends with the connection, so fsync
-    must reach the servers."""
+    """The options of a client."""
     return MountOptions(
         mode=mode,
         timeout_ms=timeout_ms,
         cache_bytes=None if mode.session_semantics else API_CACHE_BYTES,
-        fsync_publishes=True,
         read_only=read_only,
         write_back=False,
     )

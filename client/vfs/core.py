@@ -83,7 +83,7 @@ class Environment(NamedTuple):
     """The name of this machine. Pids from other machines have no meaning on it."""
     access_times: AccessTimes = AccessTimes.RELATIVE
     directory_access_times: bool = True
-    fsync_publishes: bool = False
+    fsync_publishes: bool = True
     merges_appends: bool = True
     """With session semantics, false if an append is an ordinary write (``-o append=close``)."""
     write_back: bool = True

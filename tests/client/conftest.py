@@ -593,8 +593,12 @@ def show_parts(vfs):
 def vfs_on(meta, chunks, clock, mode, nursery, containers=None, *, local=None, **options):
     """A vfs without status reports or a change feed."""
     options.setdefault("salvage", NoSalvage())
-    emulation = NoEmulation() if local is None else OfflineEmulation(local, containers)
+    emulation = NoEmulation()
     if local is not None:
+        publishes, timeout_ms = options.get("fsync_publishes", True), options.get("timeout_ms")
+        emulation = OfflineEmulation(
+            local, containers, fsync_publishes=publishes, timeout_ms=timeout_ms
+        )
         disk = containers.disk
         used = [files.id for files in all_journals(disk)]
         files = JournalFiles(disk, "test", max(used, default=0) + 1)

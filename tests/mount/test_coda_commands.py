@@ -117,9 +117,9 @@ def test_a_hidden_working_directory_returns_with_the_connection(laptop, office, 
 @pytest.mark.parametrize(
     ("options", "words"),
     [
-        (["--mode=afs"], "only on this machine's disk until the file is closed; -o fsync=publish"),
-        (["--mode=coda", "-ofsync=publish"], "on the servers while the mount is connected"),
-        (["--mode=afs", "-oro"], ""),
+        (["--mode=afs", "-ofsync=local"], "only on this machine's disk until the file is closed"),
+        (["--mode=coda"], ""),
+        (["--mode=afs", "-oro,fsync=local"], ""),
         (["--mode=strict"], ""),
     ],
 )
@@ -132,13 +132,21 @@ def test_a_mount_says_where_fsync_puts_data(laptop, options, words):
 
 def test_a_mount_in_the_foreground_says_where_fsync_puts_data(laptop):
     laptop.call("umount")
-    command = [*TIDEFS, "mount", "--mode=coda", "--foreground", laptop.address, laptop.point]
+    command = [
+        *TIDEFS,
+        "mount",
+        "--mode=coda",
+        "-ofsync=local",
+        "--foreground",
+        laptop.address,
+        laptop.point,
+    ]
     with Popen(command, stdout=PIPE, stderr=PIPE, text=True) as client:
         try:
             assert any(line.startswith("mounted ") for line in client.stderr)
         finally:
             laptop.call("umount", check=False)
-        assert "-o fsync=publish" in client.stderr.read()
+        assert "-o fsync=local" in client.stderr.read()
         assert not client.stdout.read()
 
 

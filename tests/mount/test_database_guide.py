@@ -47,8 +47,7 @@ SAFE = safe_in_the_guide()
 
 
 def mount(cluster, name, mode):
-    publishes = ("-o", "fsync=publish") if mode in ("afs", "coda") else ()
-    return cluster.mount(name, "--mode", mode, *publishes)
+    return cluster.mount(name, "--mode", mode)
 
 
 def locks_of(cluster):

@@ -16,7 +16,16 @@ from .batches import SentBatches
 class OfflineEmulation:
     """Implements ``Emulation``."""
 
-    def __init__(self, servers: DisconnectableServers, containers: Containers) -> None:
+    def __init__(
+        self,
+        servers: DisconnectableServers,
+        containers: Containers,
+        *,
+        fsync_publishes: bool,
+        timeout_ms: int | None,
+    ) -> None:
+        self._fsync_publishes = fsync_publishes
+        self._timeout_ms = timeout_ms
         self._servers = servers
         self._numbers = servers.numbers
         self._work = servers.work
@@ -58,7 +67,10 @@ class OfflineEmulation:
 
     async def _sync_log(self, inode: int) -> None:
         await self._log_writer.sync()
-        await self._log_writer.delivered(inode, sync=True)
+        if self._fsync_publishes:
+            await self._servers.arrivals.wait(inode, self._timeout_ms)
+        else:
+            await self._log_writer.delivered(inode, sync=True)
 
     @contextmanager
     def fetching(self, inode: int) -> Iterator[None]:

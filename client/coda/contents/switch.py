@@ -233,8 +233,8 @@ class SwitchingPublisher:
             await self._log_writer.sync_hoard()
 
     async def _sync_offline(self, opened: OpenFile) -> None:
-        """Sync a file to the local disk and the offline log. If the mount connects meanwhile, the
-        log may lack the data, so the call starts again."""
+        """Sync a file to the local disk and the offline log, and wait for the servers if they
+        answer. If the mount connects first, the log may lack the data, so the call starts again."""
         if has_copy(opened) and opened.container.changed:
             await self._connection.admit()
             if self._servers.emulates:
@@ -244,7 +244,10 @@ class SwitchingPublisher:
             await self._log_writer.sync()
             if has_copy(opened) and not opened.container.file.is_replaceable:
                 await opened.container.file.verify()  # the log is synced without damaged data
-            await self._log_writer.delivered(opened.file.inode, sync=True)
+            if self._core.fsync_publishes:
+                await self._servers.arrivals.wait(opened.file.inode, self._core.backend.timeout_ms)
+            else:
+                await self._log_writer.delivered(opened.file.inode, sync=True)
         else:
             await settled(self.sync(opened, data_only=False))
 

@@ -22,6 +22,7 @@ from ....fs.messages.base import Request
 from ....fs.messages.meta import Change
 from ....fs.ports import Ports
 from ...servers.metaserver import MetaClient
+from .arrivals import Arrivals
 from .connection import Connection
 from .connectivity import Connectivity
 from .doubts import Doubts
@@ -135,6 +136,7 @@ def assemble(
         log_writer=log_writer,
         doubts=doubts,
         exclusive=exclusive,
+        arrivals=Arrivals(changes, connectivity, connection, clock, mount),
         revalidation=revalidation,
         reads=reads,
         locks=locks,

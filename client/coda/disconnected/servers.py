@@ -26,6 +26,7 @@ from ...servers.inflight import UnansweredError
 from ...servers.interface import SessionEvents, UnsentChanges
 from ...servers.metaserver import MetaClient
 from ..tree.records import METADATA_CHANGES, Attempt, Doubt, is_metadata_change
+from .arrivals import Arrivals
 from .connection import Connection
 from .connectivity import Connectivity
 from .doubts import Doubts
@@ -99,6 +100,7 @@ class DisconnectableServers:
         log_writer: LogWriter,
         doubts: Doubts,
         exclusive: ExclusiveCreations,
+        arrivals: Arrivals,
         revalidation: Revalidation,
         reads: RemoteReads,
         locks: LockTransfer,
@@ -118,6 +120,7 @@ class DisconnectableServers:
         self.log_writer = log_writer
         self.doubts = doubts
         self.exclusive = exclusive
+        self.arrivals = arrivals
         self.revalidation = revalidation
         self.locks = locks
         self.succession = succession
@@ -160,7 +163,9 @@ class DisconnectableServers:
     @property
     def awaited_until(self) -> int:
         """Other clients or local calls wait for the changes below this number."""
-        return max(self.locks.awaited_until, self.exclusive.awaited_until)
+        return max(
+            self.locks.awaited_until, self.exclusive.awaited_until, self.arrivals.awaited_until
+        )
 
     def check_use(self, locked: Callable[[], set[int]], inode: int, name: bytes | None) -> None:
         """Implements ``CheckUse``."""

@@ -37,6 +37,7 @@ from ...wholefile.container import copy_into
 from ...wholefile.container_files import is_local_only
 from ...wholefile.store import Containers
 from ..disconnected.conflicts import Conflict, RemoteEntry
+from ..disconnected.conflicts import Kind as ConflictKind
 from ..disconnected.local import Local
 from ..disconnected.servers import DisconnectableServers
 from ..planner.plan import Plan
@@ -82,6 +83,7 @@ class Ledger:
         self._conflicts = local.conflicts
         self._numbers = servers.numbers
         self._mount_session = servers.mount_session
+        self._arrivals = servers.arrivals
         self._containers = containers
         self._forget = forget
 
@@ -103,6 +105,9 @@ class Ledger:
         self.renumber(numbers)
         for effect, listed in zip(effects, conflicts, strict=True):
             self._note(effect, listed)
+            for conflict in listed:
+                if conflict.kind == ConflictKind.REFUSED:
+                    self._arrivals.refused(effect.changes, conflict.detail)
         changes = {inode: change for inode, change, _ in reply.versions}
         settled: dict[int, Base | None] = {}
         for inode, (base, is_same) in bases.items():

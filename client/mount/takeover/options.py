@@ -62,6 +62,8 @@ def inherit_options(offer: Offer, asked: MountOptions, given: Collection[str]) -
     for name, decode in _DECODERS.items():
         if fields.get(name) is not None:
             fields[name] = decode(fields[name])
+    if "fsync_publishes" not in given_fields(split_words(offer.words)):
+        fields.pop("fsync_publishes", None)  # up to release 0.7, the default was fsync=local
     options = MountOptions(**fields)
     if parent_directory(options.cache_directory) != offer.cache_parent and (
         offer.cache_locks or offer.cache_parent != parent_directory(earlier_directory())

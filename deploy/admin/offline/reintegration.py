@@ -145,7 +145,7 @@ async def send_for_snapshot(mount: MountClient, directory: int) -> None:
         names = on_one_line(first_names([mount.point + path for path in paths]))
         echo(
             "warning: data that was synced to files that are still open is not included:"
-            f" {names}. Close them, or mount with -o fsync=publish"
+            f" {names}. Close them, or mount without -o fsync=local"
         )
     before = await mount.call(GetConnection())
     if not before.changes or before.state == State.DISCONNECTED.value:

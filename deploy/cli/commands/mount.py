@@ -384,16 +384,13 @@ def _report_mounted(name: str, point: str, options: MountOptions, *, is_limited:
 
 
 def _fsync_notice(options: MountOptions) -> str:
-    """Where fsync(2) puts data, in the modes in which that may not be the servers."""
-    if not options.mode.session_semantics or options.read_only:
+    """Where fsync(2) puts data, if that is not the servers."""
+    if options.fsync_publishes or not options.mode.session_semantics or options.read_only:
         return ""
-    if not options.fsync_publishes:
-        return (
-            "fsync(2) puts data only on this machine's disk until the file is closed;"
-            " -o fsync=publish also sends it to the servers"
-        )
-    when = " while the mount is connected" if options.mode.disconnects else ""
-    return f"fsync(2) puts data on the servers{when}, because of -o fsync=publish"
+    return (
+        "fsync(2) puts data only on this machine's disk until the file is closed, because of"
+        " -o fsync=local"
+    )
 
 
 def _checked(source: Source, *, must_exist: bool) -> Source:

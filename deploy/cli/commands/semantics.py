@@ -24,6 +24,7 @@ from ...fstest.semantics.fit import fit_of
 from ...fstest.semantics.lesson import (
     APPEND_AT_CLOSE,
     COST,
+    LOCAL_FSYNC,
     SEMANTICS,
     TEXTBOOK_OPTIONS,
     TOPICS,
@@ -328,7 +329,7 @@ def _options(tests: Sequence[Litmus], is_temporary: bool) -> Sequence[str]:
     any cluster."""
     if is_temporary:
         return TEXTBOOK_OPTIONS
-    return [APPEND_AT_CLOSE] if any(test.is_own for test in tests) else []
+    return [APPEND_AT_CLOSE, LOCAL_FSYNC] if any(test.is_own for test in tests) else []
 
 
 def _modes(given: Sequence[str], tests: Sequence[Litmus], is_temporary: bool) -> list[str]:

@@ -13,7 +13,9 @@ WITHOUT_WRITE_BACK = "writeback=off"
 """By default, a mount may buffer a close under a write lease, which even a reader then recalls."""
 APPEND_AT_CLOSE = "append=close"
 """By default, appends are published before the close, and merge with those of other mounts."""
-TEXTBOOK_OPTIONS = (WITHOUT_WRITE_BACK, APPEND_AT_CLOSE)
+LOCAL_FSYNC = "fsync=local"
+"""By default, fsync(2) publishes a file before its close."""
+TEXTBOOK_OPTIONS = (WITHOUT_WRITE_BACK, APPEND_AT_CLOSE, LOCAL_FSYNC)
 
 
 def mode_of(name: str) -> str:
@@ -23,7 +25,7 @@ def mode_of(name: str) -> str:
 
 def textbook_options(mode: str) -> tuple[str, ...]:
     """The mount options with which a mode follows the textbooks."""
-    return {AFS: TEXTBOOK_OPTIONS, CODA: (WITHOUT_WRITE_BACK,)}.get(mode, ())
+    return {AFS: TEXTBOOK_OPTIONS, CODA: (WITHOUT_WRITE_BACK, LOCAL_FSYNC)}.get(mode, ())
 
 
 class LessonTopic(NamedTuple):

@@ -145,7 +145,7 @@ def _rules_of_data(test: Litmus, mode: str, topic: Topic) -> Iterator[str]:
         yield LOCK_IN_COPY if has_whole_files else LOCK_IN_CACHE
     if test.uses("store"):
         yield MAPPING
-    if test.uses("sync") and has_whole_files:
+    if test.uses("sync") and has_whole_files and test.is_own:  # the others close the file next
         yield SYNC_IN_COPY
 
 

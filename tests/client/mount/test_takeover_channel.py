@@ -24,7 +24,7 @@ from tidefs.client.mount.takeover.options import (
 )
 from tidefs.client.mount.takeover.predecessor import Predecessor
 from tidefs.client.options import given_fields, parse_options
-from tidefs.client.wholefile.cache_dir import parent_directory
+from tidefs.client.wholefile.cache_dir import earlier_directory, parent_directory
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.releases import THIS_RELEASE
 from tidefs.fs.rpc.handshake import PROTOCOL_VERSION
@@ -119,7 +119,7 @@ def inherited(offer, *words):
         (),
         ("mode=coda", "volume=v", "soft", "cache_dir=/c", "on_conflict=echo a", "metrics=[::1]:9"),
         ("inotify=off", "driver=kernel", "noatime", "ro", "allow_self"),
-        ("inotify=/a:/b", "fsync=publish", "writeback=off", "access_log=/log"),
+        ("inotify=/a:/b", "fsync=local", "writeback=off", "access_log=/log"),
         ("snapshot=/a@b",),
         ("mode=afs", "append=close"),
     ],
@@ -128,6 +128,13 @@ def test_options_are_inherited_and_may_be_repeated(words):
     offer = offer_of(*words)
     assert inherited(offer) == inherited(offer, *words) == parse_options(words)
     assert inherit_words(offer, ()) == inherit_words(offer, words) == words
+
+
+def test_unsafe_defaults_of_an_earlier_release_are_not_inherited():
+    offer = offer_of(has_cache=False)
+    offer.options["fsync_publishes"] = False
+    offer.cache_parent = parent_directory(earlier_directory())
+    assert inherited(offer) == parse_options([])
 
 
 def test_a_given_option_replaces_the_inherited_one():

@@ -73,7 +73,8 @@ class Link(FakeMeta):
 class Laptop:
     """One machine with a mount. ``user`` is its only application."""
 
-    def __init__(self, cluster, name, nursery):
+    def __init__(self, cluster, name, nursery, *, fsync_publishes=True):
+        self._fsync_publishes = fsync_publishes
         self.cluster = cluster
         self.name = name
         self.disk = CrashDisk(SimulatedRandomness(name))
@@ -118,6 +119,7 @@ class Laptop:
             containers,
             write_back=False,
             local=local,
+            fsync_publishes=self._fsync_publishes,
         )
         vfs.kernel = Kernel()
         return vfs
@@ -268,11 +270,11 @@ async def _hold_tasks(task_status):
 
 
 @asynccontextmanager
-async def laptops(*names, cluster=None):
+async def laptops(*names, cluster=None, **options):
     """Yield mounted laptops on one cluster, and check the cluster's state at the end."""
     cluster = cluster or FakeCluster()
     async with trio.open_nursery() as nursery:
-        found = [Laptop(cluster, name, nursery) for name in names]
+        found = [Laptop(cluster, name, nursery, **options) for name in names]
         for laptop in found:
             await laptop.start()
         yield found
@@ -287,7 +289,7 @@ async def laptops(*names, cluster=None):
 def two(autojump_clock):
     """``async with two() as (anna, bert)``. Under pytest-trio, a test runs in virtual time only if
     the clock is among its own arguments."""
-    return lambda: laptops("anna", "bert")
+    return lambda **options: laptops("anna", "bert", **options)
 
 
 def set_quota(laptop, volume=ROOT, *, bytes_max=0, inodes_max=0):

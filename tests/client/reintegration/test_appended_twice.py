@@ -196,7 +196,7 @@ def test_a_save_that_has_arrived_does_not_conflict_with_a_later_one(is_killed):
             await write(office, b"theirs", os.O_RDWR)
         await check(stage, office, b"theirs")
 
-    play(scene)
+    play(scene, syncs_locally=True)
 
 
 def test_an_upload_moves_to_the_background_and_its_slot_is_reused():

@@ -31,7 +31,7 @@ async def test_synced_writes_are_listed_after_a_refused_close(
 ):
     if is_denied:
         request.getfixturevalue("denying")
-    async with two() as (anna, bert):
+    async with two(fsync_publishes=False) as (anna, bert):
         file = await locked_and_synced(anna, flock=flock)
         listed = trio.Event()
         anna.local.conflicts.watchers.append(lambda number, conflict: listed.set())
@@ -45,7 +45,7 @@ async def test_synced_writes_are_listed_after_a_refused_close(
 
 
 async def test_synced_writes_wait_after_a_close_over_the_quota(autojump_clock, two):
-    async with two() as (anna, bert):
+    async with two(fsync_publishes=False) as (anna, bert):
         file = await locked_and_synced(anna, flock=True)
         with pytest.raises(TideError):
             await file.close()
@@ -69,7 +69,7 @@ async def test_a_new_file_whose_close_has_failed_is_listed_by_its_name(autojump_
 
 
 async def test_a_later_close_that_succeeds_leaves_no_conflict(autojump_clock, two):
-    async with two() as (anna, bert):
+    async with two(fsync_publishes=False) as (anna, bert):
         file = await locked_and_synced(anna, flock=True)
         with pytest.raises(TideError):
             await file.unlock(1, 0, LOCK_END, flock=True)

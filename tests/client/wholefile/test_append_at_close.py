@@ -25,7 +25,7 @@ LONG_S = 30
 @pytest.mark.parametrize("flags", [APPEND, RW | os.O_APPEND, RW], ids=["a", "a+", "fcntl"])
 @pytest.mark.parametrize(("merges", "early"), [(False, b"ab"), (True, b"abc")])
 async def test_only_the_close_publishes_an_append(autojump_clock, on, flags, merges, early):
-    async with on("afs", "afs", merges_appends=merges) as (first, second):
+    async with on("afs", "afs", merges_appends=merges, fsync_publishes=False) as (first, second):
         await put(first, b"ab")
         handle = await open_file(first, flags=flags)
         await first.write(handle, 0, b"c", append=True)

@@ -49,7 +49,8 @@ class Session:
 class Run:
     """Two mounts and the model: one published version, and a cached version on each mount."""
 
-    def __init__(self, mounts, inode):
+    def __init__(self, mounts, inode, fsync_publishes):
+        self.fsync_publishes = fsync_publishes
         self.mounts = mounts
         self.inode = inode
         self.content, self.version = b"", 1
@@ -94,6 +95,15 @@ class Run:
     async def fsync(self, place):
         session = self.session(place)
         await self.mounts[session.at].fsync(session.handle, False)
+        if self.fsync_publishes:
+            session.wrote &= not session.copy.changed
+            self.publish(session)
+
+    def publish(self, session):
+        if (copy := session.copy).changed:
+            self.version += 1
+            self.content, copy.version, copy.changed = copy.content, self.version, False
+            self.newest[session.at] = copy
 
     async def close(self, place):
         """Publish if this handle wrote; the last close also publishes other handles' writes."""
@@ -103,10 +113,8 @@ class Run:
         await self.mounts[session.at].release(session.handle)
         copy = session.copy
         is_last = all(other.copy is not copy for other in self.sessions)
-        if copy.changed and (session.wrote or is_last):
-            self.version += 1
-            self.content, copy.version, copy.changed = copy.content, self.version, False
-            self.newest[session.at] = copy
+        if session.wrote or is_last:
+            self.publish(session)
 
     async def stat(self, at):
         copy = self.newest[at]
@@ -136,17 +144,21 @@ async def has_alone(mount):
     deadline=None,
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
-@given(st.lists(STEPS, min_size=10, max_size=40), st.integers(0, 1000))
+@given(st.lists(STEPS, min_size=10, max_size=40), st.integers(0, 1000), st.booleans())
 @pytest.mark.parametrize("write_back", [False, True])
-def test_sessions_against_a_model(small, new_cluster, mount_on, write_back, script, seed):
+def test_sessions_against_a_model(
+    small, new_cluster, mount_on, write_back, script, seed, publishes
+):
     async def main():
         cluster = new_cluster(seed)
-        async with mount_on(cluster, "afs", "afs", write_back=write_back) as mounts:
+        async with mount_on(
+            cluster, "afs", "afs", write_back=write_back, fsync_publishes=publishes
+        ) as mounts:
             if write_back:
                 await has_alone(mounts[0])
             known, opened = await mounts[0].create(ROOT, b"file", 0o644, os.O_RDWR, ME)
             await mounts[0].release(opened.handle)
-            run = Run(mounts, known.attributes.inode)
+            run = Run(mounts, known.attributes.inode, publishes)
             for name, *arguments in script:
                 if run.sessions or name in ("open", "stat"):
                     await getattr(run, name)(*arguments)

@@ -16,7 +16,7 @@ async def test_an_open_waits_for_the_recovery_of_synced_bytes(autojump_clock, mo
         return await publish(self, container)
 
     monkeypatch.setattr(Recovery, "_publish", publish_later)
-    async with laptops("anna", "bert") as (anna, bert):
+    async with laptops("anna", "bert", fsync_publishes=False) as (anna, bert):
         anna.cluster.weather.slowest_s = 0  # only the held recovery can block the read
         with monkeypatch.context() as patch:  # the fsync of release 0.2 records nothing
             patch.setattr(Journal, "commit", lambda self: None)

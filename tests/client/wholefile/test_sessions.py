@@ -53,7 +53,7 @@ async def test_a_close_publishes_all_at_once(autojump_clock, cluster, on):
 async def test_what_was_synced_is_published_when_there_is_space(autojump_clock, cluster, on):
     """close(2) reports that the disk is full. No data that fsync(2) acknowledged is lost."""
     full = TideError(Code.NO_SPACE, "the disk of the metaserver")
-    async with on("afs", "afs", write_back=False) as (first, second):
+    async with on("afs", "afs", write_back=False, fsync_publishes=False) as (first, second):
         inode, handle = await new_file(first, b"synced")
         await first.fsync(handle, False)
         cluster.weather.call_failures[meta.Publish] = [full] * 5
@@ -308,7 +308,7 @@ async def test_after_a_reconnect_all_is_confirmed_at_once(autojump_clock, cluste
 async def test_what_was_synced_is_published_after_a_crash(autojump_clock, cluster, on, caplog):
     disk = CrashDisk(SimulatedRandomness("disk"))
     async with trio.open_nursery() as nursery:
-        async with on("afs", disk=disk) as mount:
+        async with on("afs", disk=disk, fsync_publishes=False) as mount:
             for name in (b"alone", b"changed"):
                 await put(mount, b"first", name)
                 handle = await open_file(mount, name)

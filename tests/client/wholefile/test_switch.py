@@ -17,7 +17,7 @@ async def reach(laptop, phase):
 
 @pytest.mark.parametrize("call", ["close", "fsync"])
 async def test_a_writer_waits_for_the_drain_and_its_data_survives(autojump_clock, call):
-    async with laptops("anna") as (anna,):
+    async with laptops("anna", fsync_publishes=False) as (anna,):
         await anna.put("/file", b"old")
         await anna.leave()
         file = await anna.user.open((b"file",))

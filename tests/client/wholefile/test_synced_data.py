@@ -23,7 +23,7 @@ SETTLED_S = 60
 async def disk(on):
     """The disk of a mount that has crashed with a synced change of an open file."""
     disk = CrashDisk(SimulatedRandomness("disk"))
-    async with on("afs", disk=disk) as mount:
+    async with on("afs", disk=disk, fsync_publishes=False) as mount:
         flags, caller = os.O_RDWR | os.O_CREAT, Caller(1000, 1000, 1, 0o022)
         _, opened = await mount.create(ROOT, b"file", 0o644, flags, caller)
         await mount.write(opened.handle, 0, OLD)

@@ -103,7 +103,7 @@ async def test_a_synced_file_has_its_name_on_the_servers(autojump_clock, cluster
 async def test_what_is_synced_is_published_after_a_crash(autojump_clock, cluster, on):
     """This also applies if the synced data replaces data that was never written back."""
     disk = CrashDisk(SimulatedRandomness("cache"))
-    async with on("afs", write_back=True, disk=disk) as mount:
+    async with on("afs", write_back=True, disk=disk, fsync_publishes=False) as mount:
         await has_alone(mount)
         inode = make(mount, LARGE)
         handle = mount.known_to_answer("open", inode, RW | os.O_TRUNC).handle

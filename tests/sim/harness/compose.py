@@ -188,7 +188,11 @@ def mount(cluster: Cluster, options: "Options", lies: Lies) -> MountLife:
             client = await open_client(
                 ports,
                 Identity(cluster.addresses(), host, pid=1),
-                MountOptions(mode=mode, write_back=options.writes_back),
+                MountOptions(
+                    mode=mode,
+                    write_back=options.writes_back,
+                    fsync_publishes=not options.syncs_locally,
+                ),
                 nursery,
                 disk_cache=disk_cache,
                 timeout_ms=TIMEOUT_MS,

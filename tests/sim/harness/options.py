@@ -152,6 +152,8 @@ class Options:
     one_stays_down: bool
     election_patience_ms: int = 0
     disk_cache: bool = False
+    syncs_locally: bool = False
+    """The mount option ``fsync=local``."""
     lock_callers: int = 0
     lockers: int = 0
     counters: int = 0

@@ -9,7 +9,8 @@ import { badge, button, card, empty, errorBox, facts, heading, notice, sentence 
 
 const INTRODUCTION =
   "A litmus test shows when one mount sees the changes of another. It runs on real clients of a temporary cluster on" +
-  " the dashboard's machine, and does not touch your cluster. Modes afs and coda use -o writeback=off there, afs also append=close.";
+  " the dashboard's machine, and does not touch your cluster. Modes afs and coda use" +
+  " -o writeback=off,fsync=local there, afs also append=close.";
 const TONES = { allowed: "good", forbidden: "bad", observed: "plain" };
 const FIRST_TEST = "already-open";
 
