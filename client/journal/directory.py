@@ -44,6 +44,12 @@ class JournalFiles:
         """Whether this object has the lock."""
         return self._lock is not None
 
+    def keep_locked(self) -> None:
+        """Create the lock file, unless this object has locked one that still has its name."""
+        if not (self.is_locked and self.disk.exists(self.path("lock"))):
+            self.unlock()
+            self.create()
+
     def create(self) -> None:
         """Lock a new journal. Its name appears only then, or it would look abandoned."""
         self.disk.make_directory(JOURNALS)

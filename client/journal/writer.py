@@ -66,6 +66,8 @@ class JournalWriter:
         """The changes before this position may be missing, after a failed write."""
         self._retry_ns = 0
         self._is_closed = False
+        self._is_deleted = False
+        """Whether a segment was deleted, so that the next change needs a new one."""
         self._described: set[int] = set()
         """The inodes whose attributes and directory were stored since the last batch."""
         self._writes: dict[Record, _Writes] = {}
@@ -85,7 +87,7 @@ class JournalWriter:
         if self.trouble and self._clock.monotonic_ns() < self._retry_ns:
             return False
         try:
-            if self._file is None or self._file.end >= SEGMENT_BYTES:
+            if self._file is None or self._file.end >= SEGMENT_BYTES or self._is_deleted:
                 self._begin_segment()
             assert self._file is not None
             self._file.reserve(length + SPARE_BYTES)
@@ -97,9 +99,23 @@ class JournalWriter:
         self.is_ready = True
         return True
 
+    def check(self) -> None:
+        """Somebody may delete the files. No change is then buffered until the log is sent."""
+        if self._file is None or self._is_deleted:
+            return
+        disk = self.files.disk
+        try:
+            self._is_deleted = not all(disk.exists(self.files.path(at)) for at, _ in self._segments)
+            if self._is_deleted:
+                log.warning("the journal was deleted: a new one begins when its changes are sent")
+                self._broken_until = self._log.end
+                self.is_ready = False
+            self.files.keep_locked()
+        except TideError as error:
+            self._failed(error)
+
     def _begin_segment(self) -> None:
-        if not self.files.is_locked:
-            self.files.create()
+        self.files.keep_locked()
         self._number += 1
         file = self.files.disk.open(self.files.path(self._number), create=True)
         try:
@@ -113,6 +129,10 @@ class JournalWriter:
         if self._file is not None:
             self._file.close()
         self._file = frames
+        if self._is_deleted:
+            self._is_deleted = False
+            while self._segments:
+                self.files.remove_segment(self._segments.popleft()[0])
         self._segments.append((self._number, self._log.end))
         self._described.clear()
 

@@ -26,6 +26,9 @@ class Journaling(Protocol):
     def prepare(self, length: int = 0) -> bool:
         """Try to make ``is_ready`` true, with space for ``length`` further bytes."""
 
+    def check(self) -> None:
+        """Notice if the files were deleted."""
+
     def changed(self, record: Record, payload: bytes) -> bool:
         """Store a record that was added or merged. ``payload``: what it has gained."""
 

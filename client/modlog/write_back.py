@@ -472,9 +472,12 @@ class WriteBack:
     def leave_in_journal(self) -> bool:
         """Return whether the next mount will find all changes of the log."""
         journal = self._journal
-        if journal is not None and journal.streams:
+        if journal is None:
+            return False
+        journal.check()
+        if journal.streams:
             self._catch_up(0)
-        return journal is not None and journal.has_all
+        return journal.has_all
 
     def resume_journal(self, resumed: JournalResumed, records: Sequence[Record]) -> None:
         """Take the unsent changes of a mount that has ended, as if this session had expired.

@@ -20,6 +20,7 @@ from ..salvage.file_format import Batch, read_index
 from ..salvage.record import RecordedChange, changes_of
 from ..wholefile.cache_dir import LOST_PREFIX, OFFLINE_SUFFIX
 from ..wholefile.container_files import DIRECTORY
+from .left_journals import is_journal, read_left
 
 _CONTAINER = re.compile(r"(kept\.|open\.)?([0-9a-f]+)\.([0-9a-f]+)\.(?:[0-9a-f]+\.)*([0-9a-f]+)")
 _SET_ASIDE = re.compile(r"inode-(\d+)\.\d+")
@@ -43,11 +44,12 @@ class UnsentFile(NamedTuple):
 
 
 class SavedBatch(NamedTuple):
-    """A file of lost changes."""
+    """A file of lost changes, or a journal, whose pieces are in ``data``."""
 
     path: Path
     batch: Batch
     data_offset: int
+    data: bytes | None = None
 
 
 class _Container(NamedTuple):
@@ -78,6 +80,8 @@ class CacheContents:
         for inode in sorted({*containers, *written, *created}):
             self._add(inode, containers[inode], inode in written, inode in created)
         self.batches: list[SavedBatch] = []
+        if is_journal(directory):
+            self._load_left_journal()
         for name in self._names(QUARANTINE):
             if (source := f"{QUARANTINE}/{name}").startswith(LOST_PREFIX) and self._load(source):
                 continue
@@ -99,6 +103,18 @@ class CacheContents:
         """The path of a file, for display; its inode number if the cache has no name for it."""
         tree = self.journal.tree
         return tree.path(inode) if tree.entry(inode) else f"inode {inode}"
+
+    def _load_left_journal(self) -> None:
+        try:
+            left = read_left(self.directory)
+        except (OSError, TideError) as error:
+            cause = error.strerror if isinstance(error, OSError) else error.detail
+            self.problems.append(f"a journal that cannot be read ({cause})")
+            return
+        if left is not None:
+            self.batches.append(SavedBatch(self.directory, left.batch, 0, left.data))
+            if left.is_damaged:
+                self.problems.append("an incomplete or damaged entry in its journal")
 
     def _load(self, source: str) -> bool:
         """Add a batch. Returns whether it is readable."""

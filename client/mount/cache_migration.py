@@ -29,6 +29,7 @@ from ...fs.process.identity import LOCK
 from ..fuse.mountinfo import mounts
 from ..wholefile import cache_dir
 from ..wholefile.cache_dir import CONNECTIONS, ELSEWHERE, IDENTITY, OFFLINE_SUFFIX, entries_of
+from . import earlier_notes
 
 log = logging.getLogger(__name__)
 
@@ -36,8 +37,6 @@ STAGING = "+moving"
 MOVED = "+moved"
 DUPLICATES = "+duplicates"
 """Has a directory for each cache whose name was taken. Commands find it through ELSEWHERE."""
-NOTE_SUFFIX = ".unsent"
-"""The suffix of the files in which a client has noted what it could not send."""
 
 
 def migrate_all() -> None:
@@ -109,7 +108,9 @@ class _Migration:
         return entries_of(links) if cache_dir.is_own(links) else []
 
     def _items(self) -> list[Path]:
-        notes = [path for path in entries_of(self.source) if path.name.endswith(NOTE_SUFFIX)]
+        notes = [
+            path for path in entries_of(self.source) if path.name.endswith(earlier_notes.SUFFIX)
+        ]
         connections = filter(cache_dir.has_lost_changes, entries_of(self.source / CONNECTIONS))
         found = dict.fromkeys([*cache_dir.directories_in(self.source), *notes, *connections])
         return list(filter(cache_dir.is_own, found))

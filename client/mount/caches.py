@@ -14,10 +14,13 @@ from urllib.parse import unquote
 
 from ...fs.covered_directory import reachable, shown
 from ...fs.imports import on_demand
+from ...fs.ports.clock import RealClock
 from ...fs.process.identity import LOCK
+from ...fs.process.quantities import format_duration
 from ..cache_format import QUARANTINE
 from ..coda.disconnected.backlog import Backlog
 from ..fuse.mountinfo import mount_at
+from ..journal.directory import JOURNALS
 from ..salvage.changes import Outcome
 from ..salvage.record import REMEDIES, RecordedChange, by_outcome, counted, first_names
 from ..wholefile.cache_dir import (
@@ -25,19 +28,21 @@ from ..wholefile.cache_dir import (
     IDENTITY,
     OFFLINE_SUFFIX,
     all_directories,
+    directories_in,
     parent_directory,
 )
 from .remembered import remembered_in
 
 if TYPE_CHECKING:
-    from . import cache_contents
+    from . import cache_contents, left_journals
 else:
     cache_contents = on_demand(".cache_contents", __package__)
+    left_journals = on_demand(".left_journals", __package__)
 
 
 class Cache(NamedTuple):
-    """One cache directory. ``kept_names`` has the quarantined files in ``aside/``. ``problems``
-    describes what could not be read."""
+    """One cache directory, or a journal that a mount has left. ``kept_names`` has the quarantined
+    files in ``aside/``. ``problems`` describes what could not be read."""
 
     directory: Path
     point: str
@@ -51,6 +56,10 @@ class Cache(NamedTuple):
     record: tuple[RecordedChange, ...] = ()
 
     @property
+    def is_journal(self) -> bool:
+        return self.directory.parent.name == JOURNALS
+
+    @property
     def losses(self) -> list[RecordedChange]:
         """The lost changes, apart from those in ``kept``."""
         lost = (change for change in self.record if change.outcome is Outcome.LOST)
@@ -58,8 +67,9 @@ class Cache(NamedTuple):
 
     @property
     def other_outcomes(self) -> dict[Outcome, list[RecordedChange]]:
-        """The changes that are not lost."""
-        return by_outcome(change for change in self.record if change.outcome is not Outcome.LOST)
+        """The changes that are neither lost nor in a journal."""
+        changes = () if self.is_journal else self.record
+        return by_outcome(change for change in changes if change.outcome is not Outcome.LOST)
 
     @property
     def kept(self) -> int:
@@ -73,6 +83,8 @@ class Cache(NamedTuple):
     def has_discardable(self) -> bool:
         """Whether the quarantine has files that no mount needs. In mode ``coda`` they belong to
         conflicts instead."""
+        if self.is_journal:
+            return self.needs_attention
         has_changes = any(change.outcome is not Outcome.WAITING for change in self.record)
         return bool(has_changes or self.kept) and not self.directory.name.endswith(OFFLINE_SUFFIX)
 
@@ -99,6 +111,12 @@ class Cache(NamedTuple):
     @property
     def _work_phrases(self) -> list[str]:
         phrases = describe_backlog(self.backlog)
+        if self.is_journal and self.record:
+            age_ms = max(0, RealClock().wall_ns() - self.record[0].batch.time_ns) // 10**6
+            phrases.append(
+                f"{describe_changes(list(self.record))} in its journal for cluster {self.cluster},"
+                f" from {format_duration(age_ms)} ago"
+            )
         if self.files and not self.backlog.changes:
             phrases.append(f"{_count(self.files, 'unsent file')} ({first_names(self.paths)})")
         if losses := self.losses:
@@ -115,6 +133,8 @@ class Cache(NamedTuple):
         """Messages that describe the contents of the cache, each with its remedies."""
         mount = "the mount" if self.is_mounted else "an earlier mount"
         subject = f"{mount} on {self.point}" if self.point else "a program that used the Python API"
+        if self.is_journal and not self.point:
+            subject = mount
         lines = [
             f"{subject} has {describe_changes(changes)}: {REMEDIES[outcome]}"
             for outcome, changes in self.other_outcomes.items()
@@ -133,6 +153,11 @@ class Cache(NamedTuple):
     def _remedies(self) -> list[str]:
         point = shlex.quote(self.point)
         directory = shlex.quote(str(self.directory))
+        if self.is_journal:
+            return [
+                f"mount the same file system again{self._journal_options}",
+                f"export the files with `tidefs salvage {directory} DESTINATION`",
+            ]
         remedies = []
         if self.is_mounted and self.backlog.changes:
             remedies.append(f"run `tidefs reconnect {point}`")
@@ -148,6 +173,18 @@ class Cache(NamedTuple):
         if self.has_discardable:
             remedies[-1] += f", then run `tidefs salvage --discard {directory}`"
         return remedies
+
+    @property
+    def _journal_options(self) -> str:
+        """What a mount needs to find the journal."""
+        parent = self.directory.parent.parent
+        options = ""
+        if OFFLINE_SUFFIX in parent.name:
+            options = " there with --mode coda"
+            parent = parent.parent
+        if str(parent) != parent_directory(None):
+            options = f"{options or ' with'} -o cache_dir={shlex.quote(str(parent))}"
+        return options
 
 
 def describe_changes(changes: list[RecordedChange]) -> str:
@@ -170,6 +207,16 @@ def _count(number: int, noun: str) -> str:
     return f"{number:,} {noun}{'s' if number != 1 else ''}"
 
 
+def all_sources(directory: str | None = None) -> list[Path]:
+    """The cache directories and the journals of this user. See ``all_directories``."""
+    return [*all_directories(directory), *left_journals.all_journal_paths(directory)]
+
+
+def sources_in(parent: Path) -> list[Path]:
+    """The cache directories and the journals in one directory."""
+    return [*directories_in(parent), *left_journals.journals_below(parent)]
+
+
 def survey(
     directories: Iterable[Path] | None = None, *, reads_mounted: bool = False
 ) -> list[Cache]:
@@ -179,10 +226,13 @@ def survey(
     locked = _locked_inodes()
     caches = [
         _identify(Path(reachable(str(directory))), locked)
-        for directory in (all_directories() if directories is None else directories)
+        for directory in (all_sources() if directories is None else directories)
+        if directory.parent.name != JOURNALS or left_journals.lock_inode(directory) not in locked
     ]
 
     def is_skipped(cache: Cache) -> bool:
+        if cache.is_journal:
+            return False
         has_journal = cache.directory.name.endswith(OFFLINE_SUFFIX)
         if cache.is_mounted and not reads_mounted:
             return has_journal or not _has_retained(cache.directory)
@@ -193,6 +243,8 @@ def survey(
 
 
 def _identify(directory: Path, locked: set[int]) -> Cache:
+    if directory.parent.name == JOURNALS:
+        return Cache(directory, "", "", is_mounted=False)
     point = remembered_in(directory).point or unquote(directory.name.partition("+")[0])
     if directory.parent.name == CONNECTIONS:
         point = ""
@@ -239,7 +291,9 @@ def _read(cache: Cache) -> Cache:
     problems = tuple(contents.problems)
     if batches := [saved.batch for saved in contents.batches]:
         point = os.fsdecode(batches[-1].point)
-        mount = None if files else mount_at(point)  # only a file cache is locked by its mount
+        mount = (
+            None if files or cache.is_journal else mount_at(point)
+        )  # only a file cache is locked by its mount
         cache = cache._replace(
             point=point,
             cluster=cache.cluster or batches[-1].cluster,

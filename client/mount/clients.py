@@ -42,7 +42,7 @@ from ..servers.counters import Counters
 from ..servers.disk_cache import DiskCache
 from ..takeover_record import client_name
 from ..vfs.interface import FileSystem, KernelCaches
-from ..vfs.vfs import Unsent, Vfs
+from ..vfs.vfs import Vfs
 from ..wholefile.cache_dir import (
     LockedDirectory,
     cache_directory,
@@ -110,6 +110,7 @@ class Clients:
         )
         self._add_store("", store)
         self.journals = ports_in(parent_directory(request.options.cache_directory)).disk
+        locate()  # so that commands find the journals in a chosen directory
         self.cache_locks: dict[str, int] = {}
         """The descriptor that locks each cache directory, by ``client_name``."""
         self.all: list[Client] = []
@@ -159,34 +160,38 @@ class Clients:
 
     @property
     def is_stalled(self) -> bool:
-        """Whether changes that would end with this process cannot be sent."""
+        """Whether buffered changes cannot be sent."""
         return any(
             self.is_blocked(member) and any(map(_has_unsent, self.of(member)))
             for member in ("", *self.members)
         )
 
     @property
-    def has_unsent(self) -> bool:
-        """Whether any changes would end with this process."""
-        return any(map(_has_unsent, self.all))
+    def at_risk(self) -> list[Client]:
+        """The clients with changes that would end with this process."""
+        return [
+            client
+            for client in filter(_has_unsent, self.all)
+            if client.vfs.unjournaled_bytes
+            or (client.vfs.core.changes.count and not client.vfs.leave_in_journal())
+        ]
 
     @property
     def has_recorded_all(self) -> bool:
-        """After ``close``: whether the salvage stores have all unsent changes. They do not get the
-        open files of a file cache."""
-        lacks_files = any(
-            _has_unsent(client) and client.vfs.core.mode.session_semantics for client in self.all
-        )
+        """After ``close``: whether the salvage stores have all changes that were at risk. They do
+        not get the open files of a file cache."""
+        lacks_files = any(client.vfs.core.mode.session_semantics for client in self.at_risk)
         return not (lacks_files or any(store.failure for store in self.salvage.values()))
 
-    def unsent(self) -> list[Unsent]:
-        """Describe the changes that would end with this process."""
-        return [
+    def unsent_paths(self) -> list[str]:
+        """The unsent files of the clients that are ``at_risk``."""
+        unsent = (
             client.vfs.unsent(self._request.root)
             if client in self.home
             else client.vfs.unsent(MOUNT_POINT, self.members[client.cluster].places())
-            for client in filter(_has_unsent, self.all)
-        ]
+            for client in self.at_risk
+        )
+        return sorted(os.fsdecode(path) for work in unsent for path in work.paths)
 
     async def write_back(self, member: str) -> None:
         """Send the changes so far. Their writers learn of any errors, as after any write-back."""

@@ -2,7 +2,7 @@
 
 The process shuts down when the kernel unmounts, or on SIGTERM, SIGINT or SIGHUP. It then writes
 back all changes and closes the session. On a hard mount that takes as long as the servers are
-unreachable. A second SIGTERM or SIGINT limits the wait, and the log reports what is lost.
+unreachable. A second SIGTERM or SIGINT limits the wait. What is unsent then stays in the journal.
 """
 
 from __future__ import annotations
@@ -52,10 +52,11 @@ from .clients import Clients
 from .conflict_notifier import log_other_caches
 from .control import Control
 from .dead_sessions import end_sessions, keep_listed
+from .earlier_notes import move_notes
 from .flush import send_before_exit
 from .monitor import export_metrics
 from .point import free_point
-from .progress import UnsentNotes, WriteBackProgress
+from .progress import WriteBackProgress
 from .remembered import note_end
 from .request import MountRequest
 from .snapshot_view import find_snapshot
@@ -83,6 +84,8 @@ class End:
     def __init__(self, abort: trio.CancelScope) -> None:
         self.requested = trio.Event()
         self.mounted = False
+        self.failure: TideError | None = None
+        """What the shutdown has not sent. A cancelled task cannot raise it."""
         self._abort = abort
 
     def set_mounted(self) -> None:
@@ -99,7 +102,7 @@ class End:
                     self._abort.cancel()
                 elif number != signal.SIGHUP and (orders := orders + 1) == 2:
                     left_s = FORCED_UNMOUNT_MS / 1000
-                    log.warning("writes that are not sent within %g s will be lost", left_s)
+                    log.warning("the mount ends within %g s, even if writes are unsent", left_s)
                     self._abort.deadline = trio.current_time() + left_s
                 self.requested.set()
 
@@ -117,10 +120,11 @@ async def run_mount(request: MountRequest, on_ready: Callable[[], None]) -> None
     raise_file_limit()
     start_flight_recorder(RealClock())
     failures: list[TideError] = []
+    abort = trio.CancelScope()
+    end = End(abort)
     try:
-        with trio.CancelScope() as abort, ExitStack() as closing:
+        with abort, ExitStack() as closing:
             async with trio.open_nursery() as nursery:
-                end = End(abort)
                 nursery.start_soon(end.listen)
                 if request.takeover is None:
                     await _Process(request, nursery, closing, on_ready, end).mount()
@@ -133,6 +137,8 @@ async def run_mount(request: MountRequest, on_ready: Callable[[], None]) -> None
         failures += _leaves(group)
     if failures:
         raise failures[0]
+    if end.failure is not None:
+        raise end.failure
 
 
 class _Equipment(NamedTuple):
@@ -176,8 +182,7 @@ class _Process:
         self._clients = Clients(
             request, self._ports_in, nursery, closing, cache_files, network_of, self._start_syncs
         )
-        losses = UnsentNotes(request.options.cache_directory, request.point)
-        self._progress = WriteBackProgress(self._clients, losses, ports.clock)
+        self._progress = WriteBackProgress(self._clients)
         self._access_log: AccessLog | None = None
         self._access: AccessSink | None = None
         if path := request.options.access_log:
@@ -255,7 +260,7 @@ class _Process:
             await self._send_offline_log()
         finally:
             self._progress.set_ending()
-            await _close(self._clients, self._progress)
+            await _close(self._clients, self._progress, self._end)
             # After the close, which can still add changes to the offline log.
             await _note_end(self._request, self._clients)
 
@@ -368,8 +373,6 @@ class _Process:
 
         def on_replaced() -> None:
             status_file.set_replaced()
-            # A note that is left behind would be reported as the loss of a killed mount.
-            self._progress.losses.discard()
             for client in self._clients.all:
                 if client.journals is not None:
                     client.journals.pass_on(is_sent=not client.vfs.core.changes.count)
@@ -457,7 +460,9 @@ class _Process:
         if mount is not None:
             set_read_ahead(mount.device, options.read_ahead_bytes)  # overrides the kernel's value
         limits = lost_guarantees(driver, options)
-        loss = await self._progress.losses.move_earlier(self._clients.salvage[""], self._nursery)
+        loss = await move_notes(
+            options.cache_directory, point, self._clients.salvage[""], self._nursery
+        )
         for line in filter(None, (limits, loss)):
             log.warning("%s", line)
         if self._progress.status_file is not None:
@@ -486,7 +491,7 @@ async def _note_end(request: MountRequest, clients: Clients) -> None:
         await note_end(disk, options, point, clients.backlog)
 
 
-async def _close(clients: Clients, progress: WriteBackProgress) -> None:
+async def _close(clients: Clients, progress: WriteBackProgress, end: End) -> None:
     """Write back all changes. Losses are reported in the log and to ``tidefs umount``."""
     failure = None
     try:
@@ -495,7 +500,8 @@ async def _close(clients: Clients, progress: WriteBackProgress) -> None:
         failure = error
         raise
     finally:
-        progress.close(failure)
+        await progress.close(failure)
+        end.failure = progress.failure
 
 
 def _leaves(group: BaseExceptionGroup[TideError]) -> Iterator[TideError]:

@@ -44,6 +44,7 @@ STATUS_MAX_BYTES = 4096
 
 OPTIONS_MAX_BYTES = 1_000
 LOSS_MAX_BYTES = 400
+JOURNAL_TROUBLE_MAX_BYTES = 500
 
 SOCKET = ".sock"
 TAKEOVER_SOCKET = ".next"
@@ -103,7 +104,7 @@ class Status(msgspec.Struct, frozen=True):
     sessions: Sessions | None = None
     """The sessions that no process uses once this file is unlocked."""
     is_stalled: bool = False
-    """Whether changes that would end with the process cannot be sent."""
+    """Whether buffered changes cannot be sent."""
     disk_cache_trouble: str = ""
     """The start of ``DiskCache.trouble``."""
     member_trouble: str = ""
@@ -118,6 +119,10 @@ class Status(msgspec.Struct, frozen=True):
     covered: int | None = None
     """The process's descriptor of the directory that the mount covers (`covering.py`)."""
     mode: str = ""
+    journaled_changes: int = 0
+    """On exit: the number of unsent changes that remain in the journal for the next mount."""
+    journal_trouble: str = ""
+    """Why the journal is unusable, or that of an earlier mount is unsent, with the remedies."""
 
 
 class StatusFile:
@@ -210,6 +215,10 @@ class StatusFile:
         """Record why the disk cache is bypassed."""
         self._change(disk_cache_trouble=_shortened(trouble))
 
+    def set_journal_trouble(self, trouble: str) -> None:
+        """Record what is wrong with the journals."""
+        self._change(journal_trouble=_shortened(trouble, JOURNAL_TROUBLE_MAX_BYTES))
+
     def set_refusal(self, refusal: str) -> None:
         """Record why servers of another release refuse the mount; empty if they do not."""
         self._change(refusal=_shortened(refusal))
@@ -240,7 +249,13 @@ class StatusFile:
         self._change(unwritten_bytes=0, waits_for="", outcome="", is_replaced=True)
 
     def close(
-        self, outcome: str, kept_changes: int = 0, conflicts: int = 0, refused: int = 0
+        self,
+        outcome: str,
+        kept_changes: int = 0,
+        conflicts: int = 0,
+        refused: int = 0,
+        *,
+        journaled_changes: int = 0,
     ) -> None:
         """Write the outcome, and unlink the file. Later changes are ignored."""
         self._change(
@@ -250,6 +265,8 @@ class StatusFile:
             kept_changes=kept_changes,
             conflicts=conflicts,
             refused=refused,
+            journaled_changes=journaled_changes,
+            journal_trouble="",
         )
         try:
             if self._path.stat().st_ino == os.fstat(self._file).st_ino:
@@ -272,8 +289,8 @@ class StatusFile:
         os.pwrite(self._file, msgspec.json.encode(self._status).ljust(STATUS_MAX_BYTES), 0)
 
 
-def _shortened(text: str) -> str:
-    start = text.encode(errors="replace")[:LOSS_MAX_BYTES].decode(errors="ignore")
+def _shortened(text: str, max_bytes: int = LOSS_MAX_BYTES) -> str:
+    start = text.encode(errors="replace")[:max_bytes].decode(errors="ignore")
     return text if start == text else f"{start} ... (the log of the mount has the rest)"
 
 
@@ -466,6 +483,15 @@ def waiting_for(unwritten_bytes: int, waits_for: str) -> str:
     if unwritten_bytes:
         what = f"{format_size(unwritten_bytes)} to be written"
     return f"{what} ({waits_for})" if waits_for else what
+
+
+def describe_journaled(changes: int) -> str:
+    """What a mount that ends without its servers has left, and the remedy."""
+    what = "1 unsent change stays" if changes == 1 else f"{changes:,} unsent changes stay"
+    return (
+        f"{what} in the journal on this machine: mount the same file system again to complete the"
+        " write-back, or see `tidefs salvage`"
+    )
 
 
 def began(pid: int) -> int | None:

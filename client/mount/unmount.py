@@ -39,8 +39,8 @@ def unmount(
     ``report`` receives a description of any wait that takes more than a moment. ``kept`` receives
     the last status, which counts what the mount has left in its cache. With ``lazy``, a busy mount
     is unmounted too, and the call does not wait. Raises INVALID if no TideFS is mounted on
-    ``path``, DEVICE_ERROR if written data is lost, and BUSY if the process continues to serve a
-    copy of the mount that cannot be found.
+    ``path``, DEVICE_ERROR if written data is lost, DISCONNECTED if it stays in the journal, and
+    BUSY if the process continues to serve a copy of the mount that cannot be found.
 
     If the file system is also mounted elsewhere, by mount --bind or in a container, its process
     continues. The call then returns those locations without waiting.
@@ -207,12 +207,17 @@ def _describe(status: status_file.Status) -> str:
 
 
 def _raise_if_lost(point: str, status: status_file.Status) -> None:
-    """Raise DEVICE_ERROR if the final status shows that written data is lost."""
+    """Raise DEVICE_ERROR if the final status shows that written data is lost, and DISCONNECTED if
+    changes stay in the journal."""
     if status.outcome is None:
         raise TideError(
             Code.DEVICE_ERROR,
             f"{point} is unmounted, but process {status.pid}, which served it, was killed:"
-            " what it had not yet written to the servers is lost",
+            " its unsent changes stay in the journal for the next mount, but the last writes to"
+            " files that were still open may be lost",
         )
     if status.outcome:
         raise TideError(Code.DEVICE_ERROR, f"{point} is unmounted, but {status.outcome}")
+    if status.journaled_changes:
+        left = status_file.describe_journaled(status.journaled_changes)
+        raise TideError(Code.DISCONNECTED, f"{point} is unmounted, but {left}")

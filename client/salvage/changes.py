@@ -27,6 +27,8 @@ class Outcome(IntEnum):
     LOCK_LOST = 6
     """No change, but a lock that its process held. The process was fenced in the middle of its
     work."""
+    JOURNALED = 7
+    """It is in the journal of a mount that has ended. No file of the record has this number."""
 
     @property
     def label(self) -> str:

@@ -24,6 +24,7 @@ NOUNS = {
     Outcome.RESTRICTED: ("restriction of permissions", "restrictions of permissions"),
     Outcome.CONTESTED: ("contested directory", "contested directories"),
     Outcome.LOCK_LOST: ("lost lock", "lost locks"),
+    Outcome.JOURNALED: ("unsent change", "unsent changes"),
 }
 REMEDIES = {
     Outcome.LOST: "check the file, and repeat the change if you still need it",
@@ -42,6 +43,7 @@ REMEDIES = {
         "the process could not finish or clean up: once it has ended, delete the lock files that it"
         " has left, such as NAME.lock, and repeat its work"
     ),
+    Outcome.JOURNALED: "mount the same file system again, which sends it",
 }
 REMEDY_WITH_DATA = (
     "export the data, compare it with the current file, and copy back what you need. For a database"

@@ -3,12 +3,13 @@
 import logging
 
 from ...fs.errors import Code, TideError
+from ..file_io.file import File
 from ..file_io.file_table import FileTable
 from ..file_io.writeback_errors import as_write_error
 from ..file_io.writer import Writer
 from ..modlog.log import Record, WriteBackLog
 from ..modlog.tails import Tails
-from ..salvage.changes import Salvage
+from ..salvage.changes import LostChange, Outcome, Salvage
 from .metadata import Metadata
 from .session_locks import SessionLocks
 
@@ -35,6 +36,8 @@ class LostChanges:
         self._writer = writer
         self._locks = locks
         self._salvage = salvage
+        self._waiting: list[int] | None = None
+        """The inodes of ``save_waiting``, once it was called or is too late."""
 
     def report(self, record: Record, cause: TideError) -> None:
         """Nobody misses a change if this mount has deleted and closed its file, or if the
@@ -81,20 +84,45 @@ class LostChanges:
         error = TideError(Code.DEVICE_ERROR, f"{record}: another client has taken the name")
         self._metadata.report_loss([record.directories[-1].inode], error, record.result.inode)
 
+    def save_waiting(self) -> None:
+        """Save the data that mode ``nfs`` buffers, because the mount may be killed while it ends.
+        No call may write any more."""
+        if self._waiting is None:
+            self._waiting = []
+            cause = TideError(Code.DEVICE_ERROR, "its mount was stopped before it was sent")
+            for file in self._files.modified():
+                if not file.has_deferred and file.parked is None and self._is_missed(file):
+                    pieces = file.unsaved.changed_data()
+                    change = LostChange(file.inode, "write", cause, pieces, file.size)
+                    self._salvage.add(change._replace(outcome=Outcome.WAITING))
+                    self._waiting.append(file.inode)
+
+    def end_waiting(self) -> None:
+        """Undo ``save_waiting``, because the data is sent, or saved as lost."""
+        for inode in self._waiting or ():
+            self._salvage.withdraw(inode)
+        self._waiting = []
+
+    def _is_missed(self, file: File) -> bool:
+        is_wanted = file.lost is None and not self._metadata.is_unlinked(file.inode)
+        return is_wanted and self._writer.is_acknowledged(file)
+
     def save_unsent(self, cause: TideError, *, is_journaled: bool) -> list[int]:
         """Save what the mount still buffers when it ends, and return the inodes. The servers may
-        have a part of it. ``is_journaled``: the log needs no copy."""
-        inodes = [record.result.inode for record in self._changes]
-        inodes += (file.inode for file in self._files.modified())
+        have a part of it. ``is_journaled``: the log needs no copy, and does not count."""
+        records = [] if is_journaled else list(self._changes)
+        files = [
+            file
+            for file in self._files.modified()
+            if not (is_journaled and file.has_deferred and file.parked is None)
+        ]
+        inodes = [*(record.result.inode for record in records), *(file.inode for file in files)]
         self._salvage.forget_discarded(inodes)
-        for record in () if is_journaled else self._changes:
+        for record in records:
             if record.request is not None or record.detached:
                 self._salvage.add(record.for_salvage(cause))
-        for file in self._files.modified():
-            if is_journaled and file.has_deferred and file.parked is None:
-                continue
-            is_missed = file.lost is None and not self._metadata.is_unlinked(file.inode)
-            if is_missed and self._writer.is_acknowledged(file):
+        for file in files:
+            if self._is_missed(file):
                 self._writer.save(file, cause)
             if file.parked is not None:
                 self._salvage.withdraw(file.inode)

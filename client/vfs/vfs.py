@@ -154,6 +154,19 @@ class Vfs:
         """Whether any data or change is only in this process."""
         return bool(self.unwritten_bytes or self.core.write_back.unsent()[0])
 
+    def leave_in_journal(self) -> int:
+        """Complete the journal, and return the number of unsent changes; 0 if it lacks some."""
+        count = self.core.changes.count
+        return count if count and self.core.write_back.leave_in_journal() else 0
+
+    @property
+    def unjournaled_bytes(self) -> int:
+        """Those of the ``unwritten_bytes`` that would end with this process."""
+        files = self.core.files.modified() if self.leave_in_journal() else ()
+        return self.unwritten_bytes - sum(
+            file.writes.changes.bytes for file in files if file.has_deferred and file.parked is None
+        )
+
     def unsent(self, root: int, above: Places | None = None) -> Unsent:
         """Describe the changes that no server has. ``root`` is the inode at the mount point.
         ``above``: further entries, which are not in this cluster."""
@@ -179,7 +192,7 @@ class Vfs:
         """Write everything back, before the mount ends.
 
         Raises an error if data could not be stored, also for earlier losses that no application has
-        seen and that the user has not discarded.
+        seen and that the user has not discarded. Changes that stay in the journal are no error.
         """
         failures = [TideError(Code.DISCONNECTED, "the client ended before it was sent")]
         unsent: list[int] = []
@@ -187,8 +200,11 @@ class Vfs:
             failures = await self.contents.close()
         finally:
             if failures:
-                is_journaled = self.core.write_back.leave_in_journal()
+                is_journaled = bool(self.leave_in_journal())
                 unsent = self.core.lost_changes.save_unsent(failures[0], is_journaled=is_journaled)
+                if is_journaled and not unsent:
+                    failures = []
+            self.core.lost_changes.end_waiting()
         errors = self.core.files.errors.take_unreported()
         errors += (WriteError(unsent, failure) for failure in failures)
         if self.core.closes is not None:

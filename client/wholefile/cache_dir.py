@@ -184,21 +184,27 @@ def link_name(parent: str) -> str:
 
 
 def all_directories(directory: str | None = None) -> list[Path]:
-    """The cache directories of this user: in the default location and the earlier one, in every
-    location that ``-o cache_dir=`` has named, and in ``directory``."""
+    """The cache directories of this user. For ``directory``, see ``all_parents``."""
+    found = [cache for parent in all_parents(directory) for cache in directories_in(parent)]
+    for top in _distinct(_defaults()):
+        found += filter(has_lost_changes, entries_of(top / CONNECTIONS))
+    return [Path(shown(str(cache))) for cache in found if is_own(cache)]
+
+
+def all_parents(directory: str | None = None) -> list[Path]:
+    """The ``reachable`` paths of the default location and the earlier one, of every location that
+    ``-o cache_dir=`` has named, and of ``directory``."""
+    defaults = _defaults()
+    links = [link for top in defaults for link in entries_of(Path(reachable(top), ELSEWHERE))]
+    chosen = [*(shown(str(link)) for link in links), *([directory] if directory else [])]
+    return _distinct([*defaults, *chosen])
+
+
+def _defaults() -> list[str]:
     defaults = [default_directory()]
     with suppress(RuntimeError):  # Path.home: the user has no home directory
         defaults.append(earlier_directory())
-    links = [link for top in defaults for link in entries_of(Path(reachable(top), ELSEWHERE))]
-    parents = [
-        *defaults,
-        *(shown(str(link)) for link in links),
-        *([directory] if directory else []),
-    ]
-    found = [cache for parent in _distinct(parents) for cache in directories_in(parent)]
-    for top in _distinct(defaults):
-        found += filter(has_lost_changes, entries_of(top / CONNECTIONS))
-    return [Path(shown(str(cache))) for cache in found if is_own(cache)]
+    return defaults
 
 
 def _distinct(directories: list[str]) -> list[Path]:

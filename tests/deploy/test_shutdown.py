@@ -2,11 +2,13 @@
 
 import os
 import signal
-import subprocess
+from pathlib import Path
 
 import pytest
 import tidefs
-from tidefs.tests.live_cluster import clients
+from tidefs.client.wholefile.cache_dir import directory_of
+from tidefs.tests.live_cluster import clients, kill_and_wait
+from tidefs.tests.mount.unsent import LARGE, Program
 
 pytestmark = pytest.mark.mount
 
@@ -45,25 +47,31 @@ def test_servers_stop_after_a_running_mount_has_sent_its_changes(embedded, stage
 
 
 @pytest.mark.parametrize("is_killed", [pytest.param(True, marks=pytest.mark.smoke), False])
-def test_the_next_mount_reports_what_was_lost(make_cluster, stage, is_killed, wait_until):
-    def records():
-        return [one for one in stage.glob("cache/*.unsent") if one.stat().st_size]
-
+def test_a_stop_that_waits_saves_what_nfs_buffers(make_cluster, stage, is_killed, wait_until):
     cluster, options = make_cluster(), ("--mode", "nfs", f"-ocache_dir={stage}/cache")
     point = cluster.mount("mnt", *options)
-    (point / "notes").mkdir()
     (client,), (chunkserver,) = clients(stage), cluster.pids("chunkserver").values()
     os.kill(chunkserver, signal.SIGKILL)
-    with subprocess.Popen(["dd", "if=/dev/zero", "bs=1M", "count=1", f"of={point}/notes/a"]):
-        wait_until(records)
-        if is_killed:
-            os.kill(client, signal.SIGKILL)
-        cluster.up()
-    for is_cleared in False, False, True:
-        if is_cleared:
-            cluster.call("salvage", "--discard", "--yes", point)
-        cluster.call("umount", point, check=False)
-        said = cluster.call("mount", cluster.directory, point, *options)
-        status = cluster.call("status", cluster.directory, check=False)
-        for text in said.stdout + said.stderr, status.stdout:
-            assert ("./notes/a" in text) == (is_killed and not is_cleared)
+    with Program(point) as program:
+        program.do("os.write(os.open('notes', os.O_WRONLY | os.O_CREAT), LARGE[:200_000])")
+        os.kill(client, signal.SIGTERM)
+        wait_until(lambda: [one for one in stage.glob("cache/*/aside/*") if one.stat().st_size])
+    if is_killed:
+        kill_and_wait(client)  # as systemd does after its timeout
+    cluster.up()
+    wait_until(lambda: not list(clients(stage)))
+    said = cluster.call("mount", cluster.directory, point, *options).stdout
+    assert ("1 lost change" in said) == is_killed
+    if is_killed:
+        cluster.call("salvage", point, stage / "rescued")
+    saved = stage / "rescued/files/notes" if is_killed else point / "notes"
+    assert saved.read_bytes() == LARGE[:200_000]
+
+
+def test_a_note_of_release_0_7_enters_the_record(embedded, stage):
+    note = Path(directory_of(f"{stage}/cache", f"{stage}/mnt") + "+x.unsent")
+    note.parent.mkdir()
+    note.write_text("it had not sent './notes/a'")
+    point = embedded.mount("mnt", f"-ocache_dir={stage}/cache")
+    assert "./notes/a" in embedded.call("salvage", point).stdout
+    assert not note.exists()

@@ -10,7 +10,7 @@ from ....client.salvage.changes import Outcome
 from ....client.salvage.file_format import Piece, SavedChange
 from ....fs.codec import checksum
 
-_WITHOUT_LOST_DATA = frozenset(Outcome) - {Outcome.LOST, Outcome.WAITING}
+_WITHOUT_LOST_DATA = frozenset(Outcome) - {Outcome.LOST, Outcome.WAITING, Outcome.JOURNALED}
 
 
 class LostFile:
@@ -88,6 +88,8 @@ def lost_files(batches: Iterable[SavedBatch]) -> list[LostFile]:
 
 
 def _read(saved: SavedBatch, piece: Piece) -> bytes | None:
+    if saved.data is not None:
+        return saved.data[piece.position : piece.position + piece.length]
     try:
         with saved.path.open("rb", 0) as file:
             data = os.pread(file.fileno(), piece.length, saved.data_offset + piece.position)

@@ -7,9 +7,9 @@ from typing import Any
 from ....client.coda.disconnected.backlog import Backlog
 from ....client.fuse.mountinfo import mount_at
 from ....client.mount.cache_migration import migrate_all
-from ....client.mount.caches import Cache, survey
+from ....client.mount.caches import Cache, all_sources, survey
 from ....client.salvage.record import NOUNS, RecordedChange, by_outcome
-from ....client.wholefile.cache_dir import OFFLINE_SUFFIX, all_directories
+from ....client.wholefile.cache_dir import OFFLINE_SUFFIX
 from ....fs.escapes import on_one_line
 from ..mounts.client import connection_of
 
@@ -17,7 +17,7 @@ from ..mounts.client import connection_of
 def caches(cache_directory: str | None = None) -> list[Cache]:
     """All caches of this user. ``cache_directory``: one more directory to search."""
     migrate_all()
-    return [_with_counts(cache) for cache in survey(all_directories(cache_directory))]
+    return [_with_counts(cache) for cache in survey(all_sources(cache_directory))]
 
 
 def _with_counts(cache: Cache) -> Cache:
@@ -87,6 +87,7 @@ def as_json(found: Iterable[Cache]) -> list[dict[str, Any]]:
             "unsent_paths": list(cache.paths),
             "kept_files": cache.kept,
             "lost_changes": len(cache.losses),
+            "journaled_changes": len(cache.record) if cache.is_journal else 0,
             "record": [*map(_change_as_json, cache.record)],
             "problems": list(cache.problems),
         }

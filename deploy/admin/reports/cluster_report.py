@@ -356,6 +356,8 @@ def _troubles(point: str, status: status_file.Status) -> Iterator[str]:
         yield f"{point}: {status.kernel_limits}"
     if status.earlier_loss:
         yield status.earlier_loss
+    if status.journal_trouble:
+        yield f"{point}: {status.journal_trouble}"
     if status.member_trouble:
         yield f"{point}: {status.member_trouble}"
     if status.unsaved:

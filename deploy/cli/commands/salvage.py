@@ -9,13 +9,14 @@ import click
 
 from ....client.cache_format import QUARANTINE
 from ....client.fuse import mountinfo
+from ....client.mount import left_journals
 from ....client.mount.cache_migration import migrate_all
-from ....client.mount.caches import Cache, describe_changes, survey
+from ....client.mount.caches import Cache, describe_changes, sources_in, survey
 from ....client.mount.probe import check_answers
 from ....client.mount.status_file import status_of
 from ....client.salvage.changes import Outcome
 from ....client.salvage.record import by_outcome
-from ....client.wholefile.cache_dir import all_directories, directories_in, is_cache
+from ....client.wholefile.cache_dir import is_cache
 from ....fs import local_paths
 from ....fs.covered_directory import reachable, real_path
 from ....fs.escapes import on_one_line
@@ -39,8 +40,9 @@ REPORT_S = 2
 @click.option(
     "--discard",
     is_flag=True,
-    help="Clear the record of CACHE: delete its lost changes and quarantined files. Conflict"
-    " copies, and work that a mount can still send, are retained.",
+    help="Clear the record of CACHE: delete its lost changes and quarantined files, and the"
+    " journal that an ended mount has left. Conflict copies, and other work that a mount can still"
+    " send, are retained.",
 )
 @yes_option
 @json_option
@@ -49,13 +51,14 @@ def salvage(
 ) -> None:
     """List the caches that hold unsent work, or export that work to DESTINATION.
 
-    CACHE is a mount point, a cache directory, or a directory that was given as `-o cache_dir=`
-    (default: all caches of this user). DESTINATION is a new or empty directory. The command copies
-    the unsent files to DESTINATION/files/, under their original paths, and lists all changes in
-    DESTINATION/changes.txt. Files of which only parts were saved go to DESTINATION/fragments/.
+    CACHE is a mount point, a cache directory, a journal, or a directory that was given as
+    `-o cache_dir=` (default: all caches of this user). DESTINATION is a new or empty directory. The
+    command copies the unsent files to DESTINATION/files/, under their original paths, and lists all
+    changes in DESTINATION/changes.txt. Files of which only parts were saved go to
+    DESTINATION/fragments/.
     Without DESTINATION, the caches are only listed. With CACHE, the list has each lost change,
-    conflict copy, merged directory, restriction of permissions, lost lock and waiting file, with
-    its remedy.
+    conflict copy, merged directory, restriction of permissions, lost lock, waiting file and change
+    in the journal of an ended mount, with its remedy.
 
     The command needs neither a server nor access to the cluster. The cache may be in use or
     damaged, and only --discard changes it.
@@ -85,13 +88,14 @@ def salvage(
 def _directories(text: str) -> list[Path]:
     """Resolve the argument CACHE to cache directories. A mount point is not accessed, because it
     may hang."""
-    if reachable(text) != text and is_cache(Path(reachable(text))):
+    if left_journals.is_journal(path := Path(os.path.abspath(text))):
+        if left_journals.files_at(path) is not None:
+            return [path]
+    elif reachable(text) != text and is_cache(Path(reachable(text))):
         return [Path(real_path(text))]
     check_answers(text)
     point, mount = mountinfo.find(text)
-    if directories := [
-        surveyed.directory for surveyed in survey(all_directories()) if surveyed.point == point
-    ]:
+    if directories := [surveyed.directory for surveyed in survey() if surveyed.point == point]:
         return directories
     if mount is not None and mount.is_tidefs:
         if mount.owner == os.geteuid():
@@ -99,7 +103,9 @@ def _directories(text: str) -> list[Path]:
         raise Failure(
             Exit.FAILURE, f"{text} was mounted by user {mount.owner}: run the command as that user"
         )
-    directories = [Path(point)] if is_cache(Path(point)) else directories_in(Path(point))
+    if is_cache(Path(point)):
+        return [Path(point), *left_journals.journals_below(Path(point))]
+    directories = sources_in(Path(point))
     if not directories:
         raise Failure(
             Exit.FAILURE,
@@ -129,7 +135,7 @@ def _print_list(found: list[Cache], cache: str | None, *, as_json: bool) -> None
         return
     rows = [
         [
-            surveyed.point or "(Python API)",
+            surveyed.point or ("(unknown)" if surveyed.is_journal else "(Python API)"),
             "yes" if surveyed.is_mounted else "no",
             on_one_line(", ".join(surveyed.phrases)),
             str(surveyed.directory),
@@ -160,15 +166,13 @@ def _discard(found: list[Cache], *, yes: bool, as_json: bool) -> None:
     lines = [on_one_line(f"{_discardable(cache)} in {cache.directory}") for cache in chosen]
     if chosen:
         warnings = [
-            f"This deletes the record of {line}."
-            + (
-                " No server has the saved data."
-                if cache.losses or cache.kept
-                else " No file changes."
-            )
+            f"This deletes the record of {line}. {_consequence(cache)}"
             for cache, line in zip(chosen, lines, strict=True)
         ]
         confirm(warnings, yes=yes)
+    for cache in chosen:
+        if cache.is_journal:
+            left_journals.discard(cache.directory)
     for cache, name in files:
         RealDisk(reachable(str(cache.directory / QUARANTINE))).remove(name)
     if as_json:
@@ -179,8 +183,16 @@ def _discard(found: list[Cache], *, yes: bool, as_json: bool) -> None:
         )
 
 
+def _consequence(cache: Cache) -> str:
+    if cache.is_journal:
+        return "The next mount would send these changes, of which the servers may have only some."
+    return "No server has the saved data." if cache.losses or cache.kept else "No file changes."
+
+
 def _discardable_names(cache: Cache) -> list[str]:
     """The files that the survey has counted, so that none is deleted without being named."""
+    if cache.is_journal:
+        return []
     waiting = {change.source for change in cache.other_outcomes.get(Outcome.WAITING, ())}
     batches = {change.source for change in cache.record} - waiting
     return [*(source.name for source in batches if source is not None), *cache.kept_names]
@@ -189,7 +201,10 @@ def _discardable_names(cache: Cache) -> list[str]:
 def _discardable(cache: Cache) -> str:
     groups = by_outcome(change for change in cache.record if not change.saved.container)
     groups.pop(Outcome.WAITING, None)
-    phrases = [*map(describe_changes, groups.values())]
+    phrases = [
+        *map(describe_changes, groups.values()),
+        *(cache.problems if cache.is_journal else ()),
+    ]
     return ", ".join([*phrases, count(cache.kept, "quarantined file")] if cache.kept else phrases)
 
 
@@ -214,6 +229,8 @@ def _export(cache: Cache, destination: Path, *, as_json: bool) -> None:
             f" {click.format_filename(destination)}: see {whole}{LIST.decode()} for all changes."
             " The cache is unchanged"
         )
+        if cache.is_journal:
+            click.echo("the servers may already have some of these changes")
         if export.fragments:
             click.echo(
                 f"{FRAGMENTS.decode()}/ has {count(export.fragments, 'incomplete file')}:"

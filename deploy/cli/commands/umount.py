@@ -74,7 +74,7 @@ def umount(mount_point: str, lazy: bool) -> None:
             echo(line)
         raise
     if was_dead:
-        echo(f"warning: the process of {point} had ended: changes that were not synced may be lost")
+        echo(f"warning: the process of {point} had ended: files that were open may be incomplete")
     unreported = [
         cache for cache in _own_caches() if cache.point != point or cache.backlog not in reported
     ]

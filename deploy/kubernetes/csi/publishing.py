@@ -16,10 +16,10 @@ from grpc import StatusCode
 from ....client.fuse.attach import detach
 from ....client.fuse.mountinfo import Mount, locations, mount_at
 from ....client.mount import status_file
-from ....client.mount.caches import survey
+from ....client.mount.caches import sources_in, survey
 from ....client.mount.unmount import unmount
 from ....client.options import parse_options
-from ....client.wholefile.cache_dir import directories_in, unregister
+from ....client.wholefile.cache_dir import unregister
 from ....fs import local_paths
 from ....fs.errors import Code, TideError
 from ....fs.limits import DISK_CACHE_BYTES
@@ -218,7 +218,7 @@ def _remove_directory(point: str) -> None:
 
 def _remove_cache(directory: Path) -> bool:
     """Remove the file caches of a mount, unless they hold work that the servers lack."""
-    needed = [cache for cache in survey(directories_in(directory)) if cache.has_work]
+    needed = [cache for cache in survey(sources_in(directory)) if cache.has_work]
     for cache in needed:
         log.warning("%s", "; ".join(cache.notices))
     if not needed and local_paths.exists(directory):
