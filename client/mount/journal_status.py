@@ -22,6 +22,8 @@ def _troubles(journals: ClientJournals) -> Iterator[str]:
             f"the journals of earlier mounts cannot be listed ({journals.listing_failure}): repair"
             " that directory, and mount again"
         )
+    if journals.inherited is not None and journals.inherited.journals:
+        yield "calls wait until the journal of the previous process is sent"
     for sending in journals.recoveries:
         if sending.pending:
             obstacle = f" ({sending.obstacle})" if sending.obstacle else ""

@@ -1,16 +1,14 @@
 """A mount that cannot reach its servers is taken over with its unsent work."""
 
-import fcntl
-import json
 import os
-from concurrent.futures import ThreadPoolExecutor
+import signal
 
 import pytest
 import tidefs
 from tidefs.client.mount import status_file
-from tidefs.tests.live_cluster import LiveCluster, kill_and_wait
+from tidefs.tests.live_cluster import LiveCluster, clients, kill_and_wait
 from tidefs.tests.mount.test_refused_releases import addresses, next_release, paused
-from tidefs.tests.mount.unsent import LARGE, last_moment, leased_directory
+from tidefs.tests.mount.unsent import LARGE, Program, last_moment, leased_directory
 
 pytestmark = pytest.mark.mount
 
@@ -22,13 +20,6 @@ def this(stage):
     return cluster
 
 
-@pytest.fixture
-def threads():
-    pool = ThreadPoolExecutor(4)
-    yield pool
-    pool.shutdown(wait=False)
-
-
 def check_log(cluster, point):
     log = (cluster.directory / "mounts" / status_file.log_name(str(point))).read_text()
     assert "Traceback" not in log, log
@@ -36,98 +27,109 @@ def check_log(cluster, point):
 
 
 @pytest.mark.parametrize("mode", ["strict", "afs", "coda", "nfs"])
-def test_a_refused_mount_is_taken_over_with_its_work(this, stage, mode, threads, wait_until):
+def test_a_refused_mount_is_taken_over_with_its_work(this, stage, mode, wait_until):
     later = next_release(stage)
     point = this.mount("mnt", "--mode", mode)
-    work = leased_directory(point)
-    old = os.open(work / "warm0", os.O_RDWR)
-    closed = os.open(work / "warm1", os.O_RDWR)
-    fcntl.flock(old, fcntl.LOCK_EX)
-    if mode == "nfs":  # it buffers no names
-        new = os.open(work / "new", os.O_RDWR | os.O_CREAT)
-    with last_moment(this):
-        if mode != "nfs":
-            (work / "small").write_bytes(b"small")
-            new = os.open(work / "new", os.O_RDWR | os.O_CREAT)
-        os.write(new, LARGE)
-        os.write(old, b"changed")
-        os.write(closed, b"closed")
-    inode = os.fstat(new).st_ino if mode != "nfs" else None
-    later.up()
-    wait_until(lambda: paused(this))
-    blocked = [threads.submit(os.close, closed), threads.submit(os.fsync, old)]
-    if mode != "coda":
-        blocked.append(threads.submit((work / "made").mkdir))
-        wait_until(blocked[-1].running)
-
-    later.call("mount", "--takeover", later.directory, point)
-    for call in blocked:
-        call.result()
-    os.write(new, b"end")
-    assert os.pread(new, 10, 0) == LARGE[:10]
-    assert inode in (None, os.fstat(new).st_ino)
-    other = later.mount("other")
-    with (other / "work/warm0").open() as rival:
-        if mode != "coda":
-            with pytest.raises(BlockingIOError):
-                fcntl.flock(rival, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    for descriptor in (new, old):
-        os.fsync(descriptor)
-        os.close(descriptor)
-    later.umount(point)
-    assert (other / "work/new").read_bytes() == LARGE + b"end"
-    assert (other / "work/warm0").read_bytes() == b"changed" + LARGE[7:100_000]
-    assert (other / "work/warm1").read_bytes() == b"closed" + LARGE[6:100_000]
-    assert mode == "nfs" or (other / "work/small").read_bytes() == b"small"
-    assert mode == "coda" or (other / "work/made").is_dir()
-    assert json.loads(later.call("salvage", "--json").stdout) == {"caches": []}
-    later.umount(other)
+    create = "new = os.open('new', os.O_RDWR | os.O_CREAT); inode = os.fstat(new).st_ino"
+    with Program(leased_directory(point)) as program:
+        program.do(
+            "old, closed = (os.open(name, os.O_RDWR) for name in ('warm0', 'warm1'))",
+            "fcntl.flock(old, fcntl.LOCK_EX)",
+            create if mode == "nfs" else "",  # it buffers no names
+            "os.write(old, b'c'); os.write(closed, b'c')",
+        )
+        with last_moment(this):
+            program.do(
+                "" if mode == "nfs" else create,
+                "os.write(new, LARGE); os.write(old, b'hanged'); os.write(closed, b'losed')",
+            )
+        later.up()
+        wait_until(lambda: paused(this))
+        program.do(
+            "calls = [background(os.close, closed), background(os.fsync, old)]",
+            "calls.append(background(os.mkdir, 'made'))",
+        )
+        later.call("mount", "--takeover", later.directory, point)
+        program.do(
+            "[call.result() for call in calls]",
+            "os.write(new, b'end')",
+            "assert os.pread(new, 10, 0) == LARGE[:10] and os.fstat(new).st_ino == inode",
+        )
+        refusal = program.error_of("fcntl.flock(open('warm0'), fcntl.LOCK_EX | fcntl.LOCK_NB)")
+        assert "BlockingIOError" in refusal
+        program.do("os.fsync(new); os.close(new); os.fsync(old); os.close(old); os.chdir('/')")
+    assert "salvage" not in later.umount(point).stdout
     assert ("replayed" in check_log(this, point)) == (mode in ("strict", "afs"))
-    later.down()
+    work = later.mount("other") / "work"
+    assert (work / "new").read_bytes() == LARGE + b"end"
+    assert (work / "warm0").read_bytes() == b"changed" + LARGE[7:100_000]
+    assert (work / "warm1").read_bytes() == b"closed" + LARGE[6:100_000]
+    assert (work / "made").is_dir()
 
 
-def test_successors_pass_on_a_journal_until_the_servers_return(this, threads):
+def test_successors_pass_on_a_journal_until_the_servers_return(this):
     point = this.mount()
-    work = leased_directory(point)
     source = addresses(this)
-    with last_moment(this):
-        (work / "file").write_bytes(b"unsent")
-        unlinked = os.open(work / "unlinked", os.O_RDWR | os.O_CREAT)
-        os.write(unlinked, LARGE[:200_000])
-        os.unlink(work / "unlinked")
-        empty = os.open(work / "empty", os.O_WRONLY | os.O_CREAT)
-    this.call("mount", "--takeover", source, point)
-    synced = threads.submit(os.fsync, empty)
-    read = threads.submit((work / "file").read_bytes)
-    this.call("mount", "--takeover", source, point)
-    assert [synced.done(), read.done()] == [False, False]
-    this.up()
-    assert read.result() == b"unsent"
-    synced.result()
-    assert os.pread(unlinked, 300_000, 0) == LARGE[:200_000]
-    os.close(unlinked)
-    os.close(empty)
+    with Program(leased_directory(point)) as program:
+        program.do("os.unlink('warm0'); os.unlink('warm1')")  # takes the leases for deletions
+        with last_moment(this):
+            program.do(
+                "open('file', 'w').write('unsent')",
+                "unlinked = os.open('unlinked', os.O_RDWR | os.O_CREAT)",
+                "os.write(unlinked, LARGE[:200_000]); os.unlink('unlinked')",
+                "empty = os.open('empty', os.O_WRONLY | os.O_CREAT)",
+            )
+        this.call("mount", "--takeover", source, point)
+        program.do(
+            "synced = background(os.fsync, empty)",
+            "read = background(lambda: open('file').read())",
+        )
+        this.call("mount", "--takeover", source, point)
+        program.do("assert not (synced.done() or read.done())")
+        assert "journal of the previous process" in " ".join(this.status()["notes"])
+        this.up()
+        program.do(
+            "synced.result(); assert read.result() == 'unsent'",
+            "assert os.pread(unlinked, 300_000, 0) == LARGE[:200_000]",
+        )
     with tidefs.connect(this.directory) as fs:
         assert fs.read_bytes("work/file") == b"unsent"
     check_log(this, point)
 
 
+def test_a_change_that_the_replay_cannot_apply_fails_its_open_file(this, stage):
+    point = this.mount()
+    with Program(leased_directory(point)) as program:
+        program.do("file = os.open('warm0', os.O_RDWR); os.write(file, b'o')")
+        with last_moment(this):
+            program.do("os.write(file, b'urs')")
+        this.call("mount", "--takeover", addresses(this), point)
+        [client] = clients(stage)
+        os.kill(client, signal.SIGSTOP)
+        try:
+            this.up()
+            with tidefs.connect(this.directory) as fs:
+                fs.write_bytes("work/warm0", b"theirs")
+        finally:
+            os.kill(client, signal.SIGCONT)
+        assert "Input/output error" in program.error_of("os.fsync(file)")
+        program.do("assert open('warm0').read() == 'theirs'")
+    assert "warm0" in this.call("salvage", point).stdout
+
+
 def test_an_append_that_nfs_has_buffered_is_saved_and_reported(this, stage):
     point = this.mount("mnt", "--mode", "nfs")
     source = addresses(this)
-    log = os.open(point / "log", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
-    pids = this.pids().values()
-    os.write(log, b"line\n")  # it is sent when the append lock ends, after a moment
-    kill_and_wait(*pids)
-    this.call("mount", "--takeover", source, point)
-    this.up()
-    try:
-        os.fsync(log)
-    except OSError:
-        this.call("salvage", point, stage / "rescued")
-        [saved] = (stage / "rescued").glob("*/log")
-    else:
-        saved = point / "log"
-    assert saved.read_bytes() == b"line\n"
-    os.write(log, b"more\n")
-    os.close(log)
+    with Program(point) as program:
+        program.do("log = os.open('log', os.O_WRONLY | os.O_CREAT | os.O_APPEND)")
+        os.kill(this.pids()["chunk-1"], signal.SIGKILL)
+        program.do("os.write(log, LARGE[:200_000])")
+        kill_and_wait(*this.pids().values())
+        this.call("mount", "--takeover", source, point)
+        this.up()
+        assert "Input/output error" in program.error_of("os.fsync(log)")
+        program.do("os.write(log, b'more'); os.close(log)")
+    this.call("salvage", point, stage / "rescued")
+    [saved] = (stage / "rescued").glob("*/*")
+    assert saved.read_bytes() == LARGE[:200_000]
+    assert (point / "log").read_bytes() == b"more"

@@ -119,7 +119,10 @@ class Predecessor:
         self._served = served
         self._clients = served.clients
         self._is_busy = False
-        self._blocked = BlockedRequests(served.driver.dispatcher, self._cut_off_modes)
+
+    @property
+    def _blocked(self) -> BlockedRequests:
+        return BlockedRequests(self._served.driver.dispatcher, self._cut_off_modes)
 
     def _mode_of(self, client: Client) -> ServedMode:
         return self._served.driver.modes.by_name[self._clients.name_of(client)]

@@ -67,6 +67,14 @@ async def test_an_unusable_message_is_an_error(ends, sent, said):
         await ends[1].receive(Proceed)
 
 
+async def test_a_successor_answers_in_the_version_of_an_older_predecessor(ends, monkeypatch):
+    monkeypatch.setattr(f"{TakeoverChannel.__module__}.PROTOCOL_VERSION", PROTOCOL_VERSION + 1)
+    ends[0].sendall(frame(Proceed(True)))
+    await ends[1].receive(Proceed)
+    ends[1].send(Proceed(False), {}, trio.current_time() + 5)
+    assert msgspec.msgpack.decode(ends[0].recv(1000)[4:])["format"] == PROTOCOL_VERSION
+
+
 async def test_a_partial_message_is_not_used(ends):
     ends[0].sendall(frame(Proceed(True))[:-1])
     ends[0].close()
