@@ -67,16 +67,18 @@ def test_a_refused_mount_is_taken_over_with_its_work(this, stage, mode, wait_unt
     assert (work / "made").is_dir()
 
 
-def test_successors_pass_on_a_journal_until_the_servers_return(this):
+def test_successors_pass_on_a_journal_until_the_servers_return(this, wait_until):
     point = this.mount()
     source = addresses(this)
     with Program(leased_directory(point)) as program:
-        program.do("os.unlink('warm0'); os.unlink('warm1')")  # takes the leases for deletions
+        program.do(
+            "unlinked = os.open('unlinked', os.O_RDWR | os.O_CREAT); os.unlink('unlinked')",
+            "os.write(unlinked, LARGE[:100_000]); os.fsync(unlinked); os.mkdir('leased')",
+        )
         with last_moment(this):
             program.do(
                 "open('file', 'w').write('unsent')",
-                "unlinked = os.open('unlinked', os.O_RDWR | os.O_CREAT)",
-                "os.write(unlinked, LARGE[:200_000]); os.unlink('unlinked')",
+                "os.write(unlinked, LARGE[100_000:200_000])",
                 "empty = os.open('empty', os.O_WRONLY | os.O_CREAT)",
             )
         this.call("mount", "--takeover", source, point)
@@ -86,7 +88,7 @@ def test_successors_pass_on_a_journal_until_the_servers_return(this):
         )
         this.call("mount", "--takeover", source, point)
         program.do("assert not (synced.done() or read.done())")
-        assert "journal of the previous process" in " ".join(this.status()["notes"])
+        wait_until(lambda: "journal of the previous process" in " ".join(this.status()["notes"]))
         this.up()
         program.do(
             "synced.result(); assert read.result() == 'unsent'",
@@ -108,8 +110,8 @@ def test_a_change_that_the_replay_cannot_apply_fails_its_open_file(this, stage):
         os.kill(client, signal.SIGSTOP)
         try:
             this.up()
-            with tidefs.connect(this.directory) as fs:
-                fs.write_bytes("work/warm0", b"theirs")
+            with tidefs.connect(this.directory) as fs, fs.open("work/warm0", "wb") as file:
+                file.write(b"theirs")
         finally:
             os.kill(client, signal.SIGCONT)
         assert "Input/output error" in program.error_of("os.fsync(file)")
