@@ -221,7 +221,7 @@ class SalvageStore:
         detail += f" ({first.cause})" if has_one_cause else f" ({first.path}: {first.cause})"
         if first.source is None:
             return error.copy(detail)
-        cache = shlex.quote(self._point or str(first.source.parent.parent))
+        cache = shlex.quote(self._point or shown(str(first.source.parent.parent)))
         detail += f". `tidefs salvage {cache}` lists them with their remedies"
         if unrecorded is not None:
             return error.copy(f"{detail}; also {unrecorded}")

@@ -156,7 +156,7 @@ def test_a_disconnect_is_cancelled_for_a_volume_that_is_not_cached(embedded, off
 
 
 def test_a_snapshot_has_the_synced_work_or_a_warning(embedded, office):
-    point = offline(embedded)
+    point = offline(embedded, "-ofsync=local")
     (point / "new").mkdir()
     (point / "new" / "file").write_text("today")
     assert "unsent changes are not included" in call("snapshot", "create", point, "off").stderr

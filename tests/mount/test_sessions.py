@@ -104,7 +104,7 @@ def test_the_file_cache_survives_a_restart(mount):
 
 
 def test_synced_data_is_published_after_a_crash(mount, wait_until):
-    one, two = mount("one"), mount("two")
+    one, two = mount("one", "-ofsync=local"), mount("two")
     (one / "file").write_bytes(b"old")
     file = os.open(one / "file", os.O_RDWR)
     os.write(file, b"synced")

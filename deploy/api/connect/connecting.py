@@ -44,6 +44,7 @@ from ....client.wholefile.cache_dir import (
     parent_directory,
 )
 from ....fs.access.keyring import Keyring, Limits, client_network, keyring_directory
+from ....fs.covered_directory import reachable
 from ....fs.errors import Code, ErrorData, TideError
 from ....fs.ids import ROOT
 from ....fs.imports import on_demand
@@ -176,7 +177,7 @@ def _cache_directory(name: str) -> str:
     try:
         with suppress(OSError):  # the first use reports it
             make_default()
-        return os.path.join(parent_directory(None), CONNECTIONS, name)
+        return reachable(os.path.join(parent_directory(None), CONNECTIONS, name))
     except RuntimeError:  # from Path.home
         raise TideError(Code.NO_ENTRY, "the user has no home: set XDG_STATE_HOME") from None
 

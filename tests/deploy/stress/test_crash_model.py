@@ -96,9 +96,9 @@ def test_a_store_to_a_mapping_needs_a_sync_of_its_own_file(rules):
     assert script.print().states(rules, printed=True) == {"f=new"}
 
 
-def test_a_synced_copy_survives_with_later_writes():
+def test_a_sync_publishes_a_copy_without_its_later_writes():
     script = Script(f=b"old").open("f").write("f", b"1").write("f", b"2", 1).sync("f")
-    assert script.write("f", b"3", 2).states("afs") == {"f=old", "f=12d", "f=123"}
+    assert script.write("f", b"3", 2).write("f", b"4").states("afs") == {"f=old", "f=12d", "f=423"}
 
 
 def test_the_close_of_another_process_publishes_only_in_the_background():
