@@ -6,7 +6,7 @@ the number of that descriptor, through which commands and a successor open the d
 """
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 
 from ...fs.access.keyring import keyring_directory
@@ -14,17 +14,18 @@ from ...fs.covered_directory import covers, descriptor_of, kept_reachable
 from ...fs.errors import Code, TideError
 from ..fuse.mountinfo import Mount
 from ..wholefile.cache_dir import default_directory, earlier_directory
-from . import installation
 from .status_file import status_of
 
 _FLAGS = os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC
 
 
-def before_mounting(directory: str | None, point: str) -> AbstractContextManager[None]:
+def before_mounting(
+    directory: str | None, point: str, more: Iterable[str] = ()
+) -> AbstractContextManager[None]:
     """Keep the directory ``point`` open during the block, if this process needs files below it.
-    ``directory``: the option ``cache_dir``. Other mount points stay closed, because opening one
-    would trigger an automount."""
-    needed = [*user_directories(directory), *installation.paths()]
+    ``directory``: the option ``cache_dir``. ``more``: further paths that it needs. Other mount
+    points stay closed, because opening one would trigger an automount."""
+    needed = [*user_directories(directory), *more]
     if descriptor_of(point) is not None or not covers(point, needed):
         return nullcontext()
     return kept_reachable(point, os.open(point, _FLAGS))

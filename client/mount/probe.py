@@ -9,12 +9,18 @@ import os
 import shlex
 import subprocess
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from ...fs.errors import Code, TideError
+from ...fs.imports import on_demand
 from ...fs.limits import DIAGNOSIS_TIMEOUT_MS
-from ...fs.process.python_command import python_command
 from ..fuse.mountinfo import Mount, first_mount_on, mount_at
 from . import status_file
+
+if TYPE_CHECKING:
+    from ...fs.process import python_command
+else:
+    python_command = on_demand("...fs.process.python_command", __package__)
 
 KILLED_WAIT_S = 0.2
 _PROBED_XATTR = "user.tidefs.mode"
@@ -60,7 +66,7 @@ def read_xattr(path: str, name: str) -> bytes:
     mount = first_mount_on(path)
     if mount is None:
         return os.getxattr(path, name)
-    command = python_command()
+    command = python_command.python_command()
     helper = subprocess.Popen(
         [*command.words, "-c", _READ_XATTR, path, name],
         env=command.environment,

@@ -303,7 +303,14 @@ class _Process:
         point = self._request.point
         self._end.set_mounted()
         unusable: TideError | None = None
+
+        def leave_no_dead_mount() -> None:  # if a second signal has ended the wait for pages
+            if self._progress.awaits_pages and mount and mount == mountinfo.mount_at(point):
+                with suppress(TideError):
+                    detach(point, lazy=True)
+
         with ExitStack() as ending:
+            ending.callback(leave_no_dead_mount)
             ending.callback(self._clients.leave_kernel)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._unmount_on_request, driver, mount)
@@ -424,19 +431,13 @@ class _Process:
         await self._end.requested.wait()
         if self._progress.status_file is not None:
             self._progress.status_file.set_ending()
-        try:
-            self._progress.awaits_pages = True
-            await driver.write_back_pages(is_attached=is_attached())
-            self._progress.awaits_pages = False
-            if is_attached() and await try_detach(lazy=False):
-                return  # the driver sees that it is unmounted
-            is_detached = not is_attached() or await try_detach(lazy=True)
-            await driver.write_back_pages(is_attached=False)  # what was stored meanwhile
-        except BaseException:  # a second signal must not leave a dead mount
-            if mount is not None and is_attached():
-                with suppress(TideError):
-                    detach(point, lazy=True)
-            raise
+        self._progress.awaits_pages = True
+        await driver.write_back_pages(is_attached=is_attached())
+        self._progress.awaits_pages = False
+        if is_attached() and await try_detach(lazy=False):
+            return  # the driver sees that it is unmounted
+        is_detached = not is_attached() or await try_detach(lazy=True)
+        await driver.write_back_pages(is_attached=False)  # what was stored meanwhile
         driver.unmount(detached=is_detached)
 
     async def _announce(

@@ -21,10 +21,10 @@ from ....client.coda.disconnected.connectivity import Order
 from ....client.coda.disconnected.phases import State
 from ....client.fuse.mountinfo import find, mount_at
 from ....client.modes import DEFAULT_MODE, MODES, mode_named
+from ....client.mount import installation
 from ....client.mount.access_log import AccessFile
 from ....client.mount.cache_migration import migrate_for
 from ....client.mount.covering import before_mounting, check_successor
-from ....client.mount.installation import redirect_imports
 from ....client.mount.point import free_point, is_automounted, own_mount_on
 from ....client.mount.request import MountRequest, Route, TakenOver, Takeover
 from ....client.mount.status_file import runtime_path, status_of
@@ -291,8 +291,9 @@ def mount(
 def _prepare_directories(source: Source, options: MountOptions, point: str) -> None:
     """Keep this user's files within reach, and move those of an earlier release."""
     _check_not_hidden(source, Path(point))
-    click.get_current_context().with_resource(before_mounting(options.cache_directory, point))
-    redirect_imports()
+    reaching = before_mounting(options.cache_directory, point, installation.paths())
+    click.get_current_context().with_resource(reaching)
+    installation.redirect_imports()
     if options.cache_directory is None:
         with suppress(OSError, RuntimeError):  # the first use reports it
             make_default()
