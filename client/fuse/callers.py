@@ -251,6 +251,27 @@ def open_files(thread: int) -> set[int] | None:
     return set(map(int, numbers)) or None
 
 
+def mapped_files(process: int) -> set[int]:
+    """The st_ino of each file on a FUSE mount of which a process has a writable shared mapping;
+    empty if that is unknown (proc_pid_maps(5), proc_pid_mountinfo(5)).
+
+    Call it in a thread: the read needs the lock of the address space, whose holder may be waiting
+    for this mount.
+    """
+    try:
+        maps = Path(f"{directory_of(process)}/maps").read_bytes()
+        found = re.findall(rb"(?m)^\S+ .w.s \S+ (\w+):(\w+) (\d+)", maps)
+        mounts = Path(f"{directory_of(process)}/mountinfo").read_bytes() if found else b""
+    except OSError:
+        return set()
+    devices = re.findall(rb"(?m)^\d+ \d+ (\d+:\d+) .* - fuse", mounts)
+    return {
+        int(number)
+        for major, minor, number in found
+        if b"%d:%d" % (int(major, 16), int(minor, 16)) in devices
+    }
+
+
 # --- the scheduling state of a thread ------------------------------------------------------------
 
 SCHEDULED_NS = 1_000_000

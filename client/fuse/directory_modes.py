@@ -218,6 +218,7 @@ class DirectoryModes:
         first = next(number for number, other in self.members.items() if other.cluster == cluster)
         self._dispatcher.clusters[served.number] = first
         served.numbering = self.numberings[served.number] = member.st_ino_of
+        served.caches.numbering = member.st_ino_of
 
     def add(self, name: str, served: ServedMode, cluster: str = "") -> None:
         """Serve a mode. The first is the mount's own."""

@@ -25,6 +25,7 @@ from ...fs.ids import ROOT
 from ...fs.limits import FILE_MAX_BYTES, KERNEL_PAGE_POLL_MS, KERNEL_WITHHELD_TIMEOUT_MS
 from ..cache.intervals import IntervalSet
 from ..vfs.interface import LeasedCaches
+from .callers import mapped_files
 from .dispatch import Dispatcher
 from .nodeids import Nodes, in_mode, node_in
 from .protocol import notify
@@ -32,6 +33,7 @@ from .protocol.negotiation import BACKGROUND_MAX
 from .protocol.opcodes import READ_LOCKOWNER, WRITE_CACHE, WRITE_LOCKOWNER, Opcode, SetAttrValid
 from .protocol.requests import NODEID, OPCODE, Arguments, Header
 from .recording import record_notification
+from .st_ino import Numbering, st_ino_of
 
 Requests: TypeAlias = Sequence[tuple[Header, Arguments]]
 
@@ -195,6 +197,7 @@ class KernelNotifier:
         self.mode = mode
         self._dispatcher = dispatcher
         self.nodes = Nodes()
+        self.numbering: Numbering = st_ino_of
         self.page_locks = PageLocks(self.send_from_thread, dispatcher, mode)
         self._queue = PageQueue()
         self._sending: set[trio.Event] = set()
@@ -214,6 +217,13 @@ class KernelNotifier:
     async def invalidate_inode_and_wait(self, inode: int) -> None:
         """Invalidate attributes and pages, and wait until that has taken effect."""
         await self.send_from_thread([notify.invalidate_pages(inode)])
+
+    async def is_mapped(self, inode: int, process: int) -> bool:
+        """Whether a process is known to have a writable shared mapping of a file."""
+        if not process:
+            return False
+        mapped = await trio.to_thread.run_sync(mapped_files, process, abandon_on_cancel=True)
+        return self.numbering(inode) in mapped
 
     async def invalidate_unlocked_pages(self, inode: int) -> None:
         """Like ``invalidate_inode_and_wait``, but without waiting for any unanswered request."""

@@ -455,6 +455,10 @@ class Invalidation:
     async def extend(self, inode: int, size: int) -> None:
         """Do nothing: pyfuse3 cannot raise a size without storing data."""
 
+    async def is_mapped(self, inode: int, process: int) -> bool:
+        """False: only locks need this, and pyfuse3 leaves them to the kernel."""
+        return False
+
     async def invalidate_inode_and_wait(self, inode: int) -> None:
         """Invalidate attributes and pages, and wait until that has taken effect."""
         await trio.to_thread.run_sync(_send, [self.nodes.of(inode)], abandon_on_cancel=True)

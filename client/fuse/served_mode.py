@@ -109,7 +109,7 @@ class ServedMode:
         """The name of the consistency mode, once the mode is served."""
         self.member: Member | None = None
         self.dispatcher = dispatcher
-        self.numbering = numbering
+        self.numbering = caches.numbering = numbering
         self.passthrough = passthrough
         self.mappings = Mappings(caches)
         self.openers = Openers()

@@ -66,7 +66,8 @@ _OF_APPLICATIONS = (LockKind.RANGE, LockKind.WHOLE)
 
 
 class LockRequest(NamedTuple):
-    """A lock that an application requests. ``handle``: the open file, 0 for none."""
+    """A lock that an application requests. ``handle``: the open file, 0 for none. ``is_mapped``:
+    see ``SetLock``."""
 
     holder: Holder
     exclusive: bool
@@ -75,9 +76,12 @@ class LockRequest(NamedTuple):
     wait: bool
     pid: int
     handle: int = 0
+    is_mapped: bool = False
 
     def request(self) -> SetLock:
-        return SetLock(*self.holder, self.exclusive, self.start, self.end, self.wait, self.pid)
+        return SetLock(
+            *self.holder, self.exclusive, self.start, self.end, self.wait, self.pid, self.is_mapped
+        )
 
 
 class LostAttemptError(TideError):

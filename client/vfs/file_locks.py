@@ -30,6 +30,7 @@ class FileLocks:
     def __init__(self, core: Core, contents: FileContents) -> None:
         self._contents = contents
         self._host = core.host
+        self._kernel = core.kernel
         self._meta = core.meta
         self._open_files = core.open_files
         self._closing = core.open_files.closing
@@ -94,16 +95,31 @@ class FileLocks:
     def _set(
         self, handle: int, opened: OpenFile, owner: int, lock: LockRange, *, wait: bool, flock: bool
     ) -> MaybeAwaitable[None]:
-        file = opened.file
         wanted = _request_of(handle, opened, owner, lock, wait=wait, flock=flock)
-        if (
+        is_shared_byte = lock.end == lock.start + 1 and not (flock or lock.exclusive)
+        if is_shared_byte and self._holdings.held.exclusive(wanted.holder, lock.start, lock.end):
+            return self._downgrade_byte(opened, wanted)
+        return None if self._set_locally(opened, wanted) else self._set_remotely(opened, wanted)
+
+    def _set_locally(self, opened: OpenFile, wanted: LockRequest) -> bool:
+        file = opened.file
+        is_set = (
             self._is_sent(file)
             and self._closing.is_none(file.inode)
             and self._manager.lock_locally(wanted)
-        ):
-            self._processes.acquired(Acquired(wanted.holder, handle, wanted.pid))
-            return None
-        return self._set_remotely(opened, wanted)
+        )
+        if is_set:
+            self._processes.acquired(Acquired(wanted.holder, wanted.handle, wanted.pid))
+        return is_set
+
+    async def _downgrade_byte(self, opened: OpenFile, wanted: LockRequest) -> None:
+        """If the process has mapped the file, this makes a presence lock
+        (`metaserver/state/locks/shared_memory.py`)."""
+        caches = self._kernel.caches
+        is_mapped = caches is not None and await caches.is_mapped(opened.file.inode, wanted.pid)
+        opened.check_not_lost()
+        if is_mapped or not self._set_locally(opened, wanted):
+            await self._set_remotely(opened, wanted._replace(is_mapped=is_mapped))
 
     async def _set_remotely(self, opened: OpenFile, wanted: LockRequest) -> None:
         file = opened.file
@@ -121,6 +137,8 @@ class FileLocks:
         is_first = not (is_fcntl and self._holdings.held.holds(wanted.holder))
 
         async def prepare(answer: LockAnswer) -> None:
+            if answer.database:
+                opened.file.database = answer.database
             if self._revalidation is not None and not is_held:
                 await self._revalidation.run()
             await self._contents.lock_granted(opened, answer, is_first=is_first)
@@ -192,7 +210,12 @@ class FileLocks:
     async def unlock_all(self, file: File, holders: list[Holder]) -> None:
         """Release locks. Raises TideError if written data could not be stored."""
         for holder in holders:
-            await self._unlock(file, holder, 0, LOCK_END)
+            try:
+                # SQLite closes its log after this file, when another machine may have read it.
+                for other in filter(None, map(self._files.peek, file.database)):
+                    await self._contents.before_unlock(other)
+            finally:
+                await self._unlock(file, holder, 0, LOCK_END)
 
 
 def _request_of(

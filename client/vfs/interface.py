@@ -375,6 +375,10 @@ class KernelCaches(Protocol):
         ``size``."""
         ...
 
+    async def is_mapped(self, inode: int, process: int) -> bool:
+        """Whether a process is known to have a writable shared mapping of a file."""
+        ...
+
 
 MIXED = -1
 """In place of a data version: the data is of several versions, or of an unknown one."""

@@ -220,6 +220,19 @@ class WholeFiles:
 
     async def lock_granted(self, opened: OpenFile, answer: LockAnswer, *, is_first: bool) -> None:
         await self._pages.lock_granted(opened, answer, is_first=is_first)
+        await self._catch_up(opened, is_first=is_first)
+        # SQLite opens these files first, perhaps while another machine still writes to them.
+        for other in self._open_files.handles.all() if answer.database else ():
+            if (
+                other.file.inode in answer.database
+                and has_copy(other)
+                and not other.container.changed
+            ):
+                await settled(self._pages.getattr(other.file.inode, None))
+                await self._catch_up(other, is_first=True)
+
+    async def _catch_up(self, opened: OpenFile, *, is_first: bool) -> None:
+        """Make a handle show the newest version of its file."""
         if not has_copy(opened) or self.publisher.is_private(opened.file):
             return
         # A local lock has not excluded other machines, and its holder relies on what it has read.

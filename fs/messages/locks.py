@@ -39,6 +39,9 @@ class LockAnswer(Message):
 
     ``generation``: the leader's generation (`leases.py`) when it sent this reply; 0: unknown. For a
     lock that was held already, that is later than the grant.
+
+    ``database``: for a presence lock (`metaserver/state/locks/shared_memory.py`), the files that
+    the shared memory describes. The lock is a consistency point for them too.
     """
 
     token: int
@@ -46,6 +49,7 @@ class LockAnswer(Message):
     attributes: Attributes
     after_loss: bool
     generation: int = 0
+    database: tuple[int, ...] = ()
 
 
 @method(0x0160)
@@ -54,7 +58,9 @@ class SetLock(Change[LockAnswer]):
 
     When the lock is granted, it replaces what the same owner holds there (fcntl(2)). Without
     ``wait`` a conflict is WOULD_BLOCK. DEADLOCK: see LockKind. ``owner`` is a number that the
-    client assigns to the holder; ``pid`` is for output.
+    client assigns to the holder; ``pid`` is for output. ``is_mapped``: this downgrade makes a
+    presence lock (`metaserver/state/locks/shared_memory.py`). A request for the presence lock of a
+    database gets WOULD_BLOCK for the locks of another session even with ``wait``.
 
     NO_LOCKS: a limit is reached. STALE_HANDLE: the inode was deleted, with its locks. INVALID: the
     range is empty or ends after LOCK_END, a WHOLE or APPEND lock does not span the whole file, or
@@ -69,6 +75,7 @@ class SetLock(Change[LockAnswer]):
     end: int
     wait: bool
     pid: int
+    is_mapped: bool = False
 
 
 @method(0x0161)

@@ -79,6 +79,7 @@ The keys that begin with a byte outside ASCII:
 | 0xdf handle                     | the shared length of this base                      |
 | 0xcc inode                      | TailRecord: see ``tables/tails.py``                 |
 | 0xcd token                      | (inode, size, data version) of a recovered tail     |
+| 0xce inode                      | nothing: confined locks: see ``locks/table.py``     |
 
 A client in mode ``coda`` adds records of its own (`client/coda/tree/records.py`).
 The longest key is a name of 255 bytes plus 19 other bytes; LMDB allows 511.
@@ -186,6 +187,8 @@ BASE = b"\xdf"
 
 OPEN_TAIL = b"\xcc"
 KEPT_TAIL = b"\xcd"
+
+CONFINED = b"\xce"
 
 NUMBER_MAX = (1 << 64) - 1
 """The largest number that a key holds."""

@@ -18,7 +18,7 @@ from ...fs.snapshot_inodes import is_in_trash
 from ..state import keys
 from ..state.effects import Context
 from ..state.entries import CorrectRecords, NoteBackup, SilenceSession
-from ..state.operations import access
+from ..state.operations import access, lock
 from ..state.records import Totals
 from ..state.rights import Need, Needed, Rights
 from ..state.tables.catalog import OPERATIONS, Perform, Row, Tables
@@ -44,8 +44,8 @@ def operations_under(rules: Rules, totals: Totals) -> dict[int, Row]:
         (False, SilenceSession, partial(_silence_session, rules)),
     ]
     rows = [Row(request, old) for is_in_force, request, old in replaced if not is_in_force]
-    if not rules.write_only_files:
-        rows.append(Row(SetLock, of_session=_set_lock))
+    if not rules.presence_locks:
+        rows.append(Row(SetLock, of_session=partial(_set_lock, rules)))
     for refusal in refusals_at(totals):
         rows += [Row(request, partial(_refuse, refusal)) for request in refusal.requests]
     return OPERATIONS | {row.request.METHOD: row for row in rows}
@@ -139,12 +139,12 @@ class _RightsOfReaders(Rights):
         return super()._permits(needed._replace(need=Need.READ) if is_lock else needed)
 
 
-def _set_lock(tables: Tables, request: SetLock, session: int) -> Perform:
-    if machine := tables.accesses.get(tables.sessions.machine(session)):
+def _set_lock(rules: Rules, tables: Tables, request: SetLock, session: int) -> Perform:
+    if not rules.write_only_files and (
+        machine := tables.accesses.get(tables.sessions.machine(session))
+    ):
         _RightsOfReaders(tables, machine).check(request)
-    set_lock = OPERATIONS[SetLock.METHOD].of_session
-    assert set_lock is not None
-    return set_lock(tables, request, session)
+    return lock.decide_lock(tables, *lock.checked_lock(tables, request, session), wait=request.wait)
 
 
 def _add_access(rules: Rules, tables: Tables, request: AddAccess, payload: Buffer) -> Perform:

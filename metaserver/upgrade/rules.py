@@ -96,6 +96,8 @@ class Rules:
     whoever may write to its directory may restore or purge it."""
     revocations: bool = _since(7)
     """The numbers of revoked accesses are not recorded."""
+    presence_locks: bool = _since(7)
+    """No lock confines the range locks of a file to one session."""
 
 
 @cache

@@ -565,6 +565,9 @@ class Kernel:
     async def extend(self, inode, size):
         self.sizes[inode] = size
 
+    async def is_mapped(self, inode, process):
+        return False
+
 
 async def settled(answer):
     """Await the result if it is awaitable, as a driver does."""

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from ....fs.attributes import Attributes
 from ....fs.codec import pack, unpack
 from ....fs.messages.base import Message, to_wire
+from ....fs.messages.locks import LockAnswer
 from ....fs.messages.modlog import BatchedChange, Reintegrated
 from ....metaserver.state import keys
 from ....metaserver.state.kv import KeyValue
@@ -109,6 +110,8 @@ def _renumbered(value: Any, numbers: Mapping[int, int]) -> Any:
     if isinstance(value, Reintegrated):
         versions = [(numbers.get(inode, inode), *rest) for inode, *rest in value.versions]
         return replace(value, versions=versions)
+    if isinstance(value, LockAnswer) and value.database:
+        value = replace(value, database=tuple(numbers.get(one, one) for one in value.database))
     if isinstance(value, BatchedChange):
         fields = list(to_wire(_renumbered(value.request, numbers)))
         ancestors = tuple(_renumbered(ancestor, numbers) for ancestor in value.ancestors)

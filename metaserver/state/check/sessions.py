@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from itertools import combinations
 
 from ....fs.limits import LOCK_END
+from ....fs.messages.locks import LockKind
 from .. import keys
 from ..locks.ranges import LockRecord, Owner, conflict, overlap
 from ..locks.wait_queue import LockArbiter, Resource, resource_of
@@ -80,6 +81,10 @@ def lock_findings(tables: Tables) -> Iterator[str]:
     for inode in tables.locks.all_lost():
         if tables.inodes.get(inode) is None:
             yield f"an exclusive lock expired on inode {inode}, which is missing"
+    for inode in tables.locks.all_confined():
+        sessions = {lock.session for lock in resources.get(Resource(inode, LockKind.RANGE), ())}
+        if len(sessions) != 1:
+            yield f"{len(sessions)} sessions hold the confined locks of inode {inode}"
     yield from _indices(tables, held, waiting)
 
 

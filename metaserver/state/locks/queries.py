@@ -4,7 +4,7 @@ request."""
 from msgspec.structs import replace
 
 from ....fs.errors import Code, TideError
-from ....fs.limits import LOCKS_LISTED_MAX
+from ....fs.limits import LOCK_END, LOCKS_LISTED_MAX
 from ....fs.messages.locks import Lock, LockKind, LockList, SessionLocks, TestLock
 from ..keys import NUMBER_MAX
 from ..operations.checks import check_lock
@@ -56,13 +56,17 @@ def blocking_lock(tables: Tables, request: TestLock) -> LockList:
     A lock is reported as exclusive if only protection keeps it in the way. With F_GETLK, SQLite
     asks whether another process maintains the mapped index of a write-ahead log
     (``unixLockSharedMemory`` in os_unix.c). After "shared" it would trust an index that lacks the
-    silent holder's commits. After "exclusive" it leaves the index alone, and asks again.
+    silent holder's commits. After "exclusive" it leaves the index alone, and asks again. For
+    the same reason, the confined locks of another session are one exclusive lock on the whole file.
     """
     arbiter = LockArbiter(tables.locks)
     wanted = _tested(tables, request)
     first = arbiter.first_blocker(wanted)
     if first is None:
         return LockList([], end=True)
+    if arbiter.is_shut_out(wanted):
+        whole = first._replace(exclusive=True, start=0, end=LOCK_END)
+        return LockList([_described(tables, whole, {})], end=True)
     following = tables.locks.by_owner(*resource_of(first)).following
     found = _described(tables, extent(first, following), {})
     silent = tables.sessions.silent

@@ -25,7 +25,8 @@ class LockRecord(NamedTuple):
     """One lock: held if it has a ``token``, otherwise waiting under its ``ticket``.
 
     A held lock retains the ticket under which it waited (0: it did not wait), so that a late
-    Withdraw can report the grant. ``after_loss``: see LockAnswer.
+    Withdraw can report the grant. ``after_loss``: see LockAnswer. ``confines``: this requested or
+    waiting lock is a presence lock (`shared_memory.py`).
     """
 
     inode: int
@@ -39,6 +40,7 @@ class LockRecord(NamedTuple):
     token: int = 0
     ticket: int = 0
     after_loss: bool = False
+    confines: bool = False
 
     @property
     def owner_key(self) -> Owner:

@@ -119,9 +119,12 @@ def move_locks(locks: Locks, silent: int, session: int) -> None:
     """Give the locks of a silent session to one without locks, with their tokens and tickets."""
     arbiter = LockArbiter(locks)
     for inode in locks.inodes_of(silent):
+        is_confined = locks.is_confined(inode)
         for kind in _OF_APPLICATIONS:
             for lock in arbiter.release_all(Resource(inode, kind), silent):
                 locks.change([], [lock._replace(session=session)])
+        if is_confined:
+            locks.confine(inode)
 
 
 def _drop_waits(locks: Locks, arbiter: LockArbiter, session: int) -> set[Resource]:
@@ -140,14 +143,15 @@ def _release(
     *,
     expired: bool,
 ) -> set[Resource]:
-    """A session that held an exclusive lock when it expired may still be writing, and a holder that
-    was notified of an earlier loss may not have acted on it. Both cases are flagged for the next
-    grant."""
+    """A session that held an exclusive or a confined lock when it expired may still be writing, and
+    a holder that was notified of an earlier loss may not have acted on it. Both cases are flagged
+    for the next grant."""
     freed = set()
     for kind in kinds:
+        is_confined = kind is LockKind.RANGE and locks.is_confined(inode)
         released = arbiter.release_all(Resource(inode, kind), session)
         if released:
             freed.add(Resource(inode, kind))
-        if expired and any(lock.exclusive or lock.after_loss for lock in released):
+        if expired and any(is_confined or lock.exclusive or lock.after_loss for lock in released):
             locks.set_lost(inode, True)
     return freed

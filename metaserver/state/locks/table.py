@@ -9,11 +9,12 @@
 | ``q`` session                                        | number of held and waiting locks          |
 | ``j`` inode, kind                                    | number of held locks                      |
 | ``a`` inode                                          | nothing: an exclusive lock expired there  |
+| 0xce inode                                           | nothing: its range locks are confined     |
 
 ``u``, ``k``, ``q`` and ``j`` are derived from the others (the state check compares them). "who" is
 a session and an owner, mode is 1 for exclusive, size is the number of bits of a lock's length. So
 locks that overlap a range are found among thousands by a few short scans, one for each existing
-size.
+size. A waiting presence lock has ``True`` after its pid.
 """
 
 from collections.abc import Iterable, Iterator
@@ -121,6 +122,15 @@ class Locks:
         else:
             self._kv.delete(key)
 
+    def is_confined(self, inode: int) -> bool:
+        """Whether the range locks of a file exclude all range locks of other sessions. That lasts
+        from the grant of a presence lock (`shared_memory.py`) until the file has no range lock."""
+        return self._kv.get(keys.numbered(keys.CONFINED, inode)) is not None
+
+    def confine(self, inode: int) -> None:
+        """Confine the range locks of a file to the one session that has any."""
+        self._kv.put(keys.numbered(keys.CONFINED, inode), b"")
+
     def locked_after(self, inode: int) -> Iterator[int]:
         """Yield the inodes above ``inode`` that have locks, in order.
 
@@ -201,6 +211,7 @@ class Locks:
                     lock.session,
                     lock.owner,
                     lock.pid,
+                    *([True] if lock.confines else []),
                 )
             ),
         )
@@ -229,20 +240,23 @@ class Locks:
     def _count_held(self, lock: LockRecord, more: int) -> None:
         key = keys.tripled(keys.LOCKED_BY, lock.session, lock.owner, lock.inode)
         self._add(key, more)
-        self._add(keys.paired(keys.HELD_COUNT, lock.inode, lock.kind), more)
+        left = self._add(keys.paired(keys.HELD_COUNT, lock.inode, lock.kind), more)
+        if not left and lock.kind is LockKind.RANGE and self.is_confined(lock.inode):
+            self._kv.delete(keys.numbered(keys.CONFINED, lock.inode))
         self._totals.locks_held += more
         self._count(lock.session, more)
 
     def _count(self, session: int, more: int) -> None:
         self._add(keys.numbered(keys.LOCK_COUNT, session), more)
 
-    def _add(self, key: bytes, more: int) -> None:
+    def _add(self, key: bytes, more: int) -> int:
         count = self._number(key) + more
         assert count >= 0, key
         if count:
             self._kv.put(key, pack(count))
         else:
             self._kv.delete(key)
+        return count
 
     def _number(self, key: bytes) -> int:
         packed = self._kv.get(key)
@@ -269,6 +283,11 @@ class Locks:
     def all_lost(self) -> Iterator[int]:
         """Every inode on which an exclusive lock expired."""
         for key, _ in self._kv.scan(keys.LOST):
+            yield keys.last_number(key)
+
+    def all_confined(self) -> Iterator[int]:
+        """Every inode whose range locks are confined."""
+        for key, _ in self._kv.scan(keys.CONFINED):
             yield keys.last_number(key)
 
     def indices(self) -> Iterator[tuple[bytes, int]]:
@@ -317,7 +336,7 @@ def _held(key: bytes, packed: bytes) -> LockRecord:
 
 
 def _waiting(key: bytes, packed: bytes) -> LockRecord:
-    kind, exclusive, start, end, session, owner, pid = unpack(packed)
+    kind, exclusive, start, end, session, owner, pid, *confines = unpack(packed)
     return LockRecord(
         keys.first_number(key),
         _KINDS[kind],
@@ -328,4 +347,5 @@ def _waiting(key: bytes, packed: bytes) -> LockRecord:
         owner,
         pid,
         ticket=keys.last_number(key),
+        confines=any(confines),
     )

@@ -12,6 +12,9 @@ thread acquires a lock. That is not a deadlock, as the second thread can release
 
 A process may also wait for another one by other means than a lock. So the leader ends every long
 wait for the locks ahead (`metaserver/sessions/lock_queues.py`).
+
+While the range locks of a file are *confined* (`shared_memory.py`), each of them blocks all range
+locks of other sessions, whatever their ranges and modes.
 """
 
 from collections.abc import Iterable, Iterator
@@ -73,7 +76,22 @@ class LockArbiter:
         )
         return min(filter(None, firsts), key=by_start, default=None)
 
+    def is_shut_out(self, lock: LockRecord) -> bool:
+        """Whether another session has range locks on a file that is confined, or that ``lock``
+        would confine."""
+        if lock.kind is not LockKind.RANGE:
+            return False
+        return (lock.confines or self._locks.is_confined(lock.inode)) and self.has_others(lock)
+
+    def has_others(self, lock: LockRecord) -> bool:
+        """Whether another session holds a lock on the resource of ``lock``."""
+        holders = self._locks.by_owner(*resource_of(lock)).sessions()
+        return any(session != lock.session for session in holders)
+
     def _overlapping(self, lock: LockRecord) -> Iterator[Iterator[LockRecord]]:
+        if self.is_shut_out(lock):
+            held = self._locks.held(*resource_of(lock))
+            return iter([(other for other in held if other.session != lock.session)])
         modes = (True, False) if lock.exclusive else (True,)
         return self._locks.overlapping(lock.inode, lock.kind, lock.start, lock.end, modes)
 
@@ -189,7 +207,7 @@ class LockArbiter:
         after_loss = self._locks.is_lost(lock.inode)
         if after_loss:
             self._locks.set_lost(lock.inode, False)
-        held = lock._replace(token=token, after_loss=after_loss)
+        held = lock._replace(token=token, after_loss=after_loss, confines=False)
         own = self.own(lock)
         moved = set[Resource]()
         if not lock.exclusive and any(
@@ -197,6 +215,8 @@ class LockArbiter:
         ):
             moved.add(resource_of(lock))
         self._locks.change(own, replace(own, held))
+        if lock.confines:
+            self._locks.confine(lock.inode)
         self._clear_caches()
         if self._waits_of(lock.owner_key):
             moved |= self._resources_reached([lock.owner_key])

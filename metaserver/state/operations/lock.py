@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
+from msgspec import structs
+
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Done, Message
 from ....fs.messages.locks import LockAnswer, LockKind, SetLock, Unlock, Withdraw
@@ -15,8 +17,9 @@ from ....fs.replicated_limits import (
 )
 from ..effects import Context
 from ..entries import GrantOutOfOrder
-from ..locks.ranges import LockRecord, carve, cover, replace, requested
+from ..locks.ranges import LockRecord, carve, cover, overlap, replace, requested
 from ..locks.session_end import grant_after_revocation, revoke_locks, silent_blockers
+from ..locks.shared_memory import files_of_database
 from ..locks.wait_queue import LockArbiter, resource_of
 from ..tables.catalog import Tables
 from ..tables.inode import Inode
@@ -31,16 +34,59 @@ def set_lock(tables: Tables, request: SetLock, session: int) -> Perform:
     A request that does not wait ignores the queue: it is granted if no held lock conflicts, as on a
     local disk.
     """
+    inode, wanted = checked_lock(tables, request, session)
+    database = files_of_database(tables, request)
+    if database is None and not request.is_mapped:
+        return decide_lock(tables, inode, wanted, wait=request.wait)
+    wanted = _as_presence(tables, wanted, wait=request.wait)
+    perform = decide_lock(tables, inode, wanted, wait=request.wait)
+
+    def name_database(context: Context) -> Message | TideError:
+        reply = perform(context)
+        if database and isinstance(reply, LockAnswer):
+            return structs.replace(reply, database=tuple(database))
+        return reply
+
+    return name_database
+
+
+def checked_lock(tables: Tables, request: SetLock, session: int) -> tuple[Inode, LockRecord]:
+    """The file and the lock of a valid request."""
     check_lock(request, session, pid=request.pid)
+    if request.is_mapped and (request.exclusive or request.kind is not LockKind.RANGE):
+        raise TideError(Code.INVALID, "a presence lock is a shared range lock")
     if request.kind is LockKind.APPEND:
         inode = tables.inodes.file(request.inode)
     else:
         inode = tables.inodes.require(request.inode)
-    wanted = requested(request, session)
-    decide = partial(_decide, tables, inode, wanted, wait=request.wait)
+    return inode, requested(request, session)
+
+
+def decide_lock(tables: Tables, inode: Inode, wanted: LockRecord, *, wait: bool) -> Perform:
+    """The decide phase for a valid request."""
+    decide = partial(_decide, tables, inode, wanted, wait=wait)
     decide = partial(_within_file_limit, tables, wanted, decide)
-    silent = silent_blockers(tables.locks, tables.sessions.silent, wanted, waits=request.wait)
+    silent = silent_blockers(tables.locks, tables.sessions.silent, wanted, waits=wait)
     return _after_revoking(tables, silent, wanted, decide) if silent else decide()
+
+
+def _as_presence(tables: Tables, wanted: LockRecord, *, wait: bool) -> LockRecord:
+    """A presence lock as it is decided. Raises WOULD_BLOCK if the memory is on another machine.
+
+    The requester will trust the memory. So it must neither wait for another session nor revoke its
+    locks: that machine may have died with the only current copy. LMDB waits for the lock after it
+    has been refused an exclusive one, and the holder's session may have expired in between.
+    """
+    arbiter = LockArbiter(tables.locks)
+    presence = wanted._replace(confines=True)
+    is_held = any(overlap(own, wanted) for own in arbiter.own(wanted))
+    if arbiter.has_others(wanted):
+        if is_held:
+            return wanted  # a downgrade never fails
+        raise _would_block(arbiter, presence)
+    if wait and not is_held and tables.locks.is_lost(wanted.inode):
+        raise TideError(Code.WOULD_BLOCK, f"{_describe(wanted)}: its last holder has expired")
+    return presence
 
 
 class _FileLimitError(TideError):
