@@ -24,7 +24,7 @@ from tidefs.deploy.fstest.stress.workloads.reference import comparison
 from tidefs.deploy.fstest.stress.workloads.reference.generation import random_program
 comparer = comparison.Comparer(pathlib.Path(tempfile.mkdtemp()), None)
 view = comparison.MountView("mount", pathlib.Path(tempfile.mkdtemp(dir="/home/ann/m")))
-site = comparison.ComparisonSite([view])
+site = comparison.ComparisonSite([view], allocates=ALLOCATES)
 for first in range(0, 100, 20):
     programs = [random_program(random.Random(seed), ()) for seed in range(first, first + 20)]
     for found in comparer.compare(site, programs):
@@ -46,7 +46,8 @@ def test_random_programs(guest, servers):
         for mode in MODES:
             said = guest.ann(f"mkdir -p m; tidefs mount {SOURCE} m --mode {mode}")
             assert ("before Linux 6.6" in said) == (guest.kernel == "6.1")
-            differences[mode] = guest.ann(f"{python(COMPARE)}; fusermount3 -u m")
+            compare = COMPARE.replace("ALLOCATES", str(not MODES[mode].session_semantics))
+            differences[mode] = guest.ann(f"{python(compare)}; fusermount3 -u m")
     assert differences == dict.fromkeys(MODES, "")
 
 

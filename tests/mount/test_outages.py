@@ -177,7 +177,8 @@ class Lane(Comparer):
         name = f"random-{mode}-{number}"
         super().__init__(users_directory(office.top / name), OTHER_USER)
         view = MountView(mode, users_directory(office.points[mode] / name))
-        self._site, self._rng = ComparisonSite([view], takes_turns=True), random.Random(name)
+        self._site = ComparisonSite([view], takes_turns=True, allocates=mode not in ("afs", "coda"))
+        self._rng = random.Random(name)
 
     def run(self, meeting):
         """Describe the differences of one batch."""

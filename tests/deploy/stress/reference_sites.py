@@ -87,6 +87,7 @@ class Sites:
         return ComparisonSite(
             [MountView(point.name, point / name) for point in points],
             is_unleased=modes == "uncached+uncached",
+            allocates={"afs", "coda"}.isdisjoint(modes.split("+")),
         )
 
     def _traveller(self, name):

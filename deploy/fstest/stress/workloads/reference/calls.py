@@ -33,6 +33,7 @@ class Omission(Enum):
     SAME_XATTR = "Setting an extended attribute to its current value counts as a change, as on tmpfs but not on ext4"  # noqa: E501
     BEYOND_THE_END = "A mapping is not accessed while it is longer than its file"
     MAPPED_APPENDER = "Before Linux 6.6, a file that is open for appending gets no shared mapping"
+    ALLOCATION = "fallocate(2) allocates nothing past the end of a file, nor in `afs` and `coda`"
     UNSYNCED_STORE = "On two mounts, msync(2) follows each store"
     OLD_SIZE = "On two mounts, fstat(2) precedes an access to a mapping that would raise SIGBUS"
     OLD_OWNER = "On two mounts, fstat(2) precedes fchmod(2) and futimens(3)"
@@ -53,6 +54,7 @@ Slot = NewType("Slot", str)
 """The program's name for a descriptor or a mapping of one process."""
 
 _FALLOCATE_ATTEMPTS = 10
+_KEEP_SIZE, _PUNCH_HOLE = 1, 2  # linux/falloc.h
 _FLOCK = struct.Struct("hhqqi4x")
 _RENAMES: dict[int, Callable[[Path, Path], None]] = {
     0: os.rename,
@@ -71,6 +73,7 @@ class ProgramSite(NamedTuple):
     is_shared: bool
     is_unleased: bool = False
     maps_appenders: bool = True
+    allocates: bool = True
 
 
 class ProcessCalls:
@@ -79,6 +82,7 @@ class ProcessCalls:
     def __init__(self, place: ProgramSite, bounce: int) -> None:
         directory, self._is_oracle, self._is_foreign, self._is_shared, self._is_unleased = place[:5]
         self._maps_appenders = place.maps_appenders
+        self._allocates = place.allocates
         self._top = Path(directory)
         self._bounce = bounce
         self._files: dict[Slot, int] = {}
@@ -195,6 +199,10 @@ class ProcessCalls:
         """ext4 sets both times, and later the ctime again (ext4_alloc_file_blocks in
         fs/ext4/extents.c of Linux 6.12). The call is repeated there if a tick came in between."""
         file = self._file(slot)
+        if self._is_oracle and not mode & _PUNCH_HOLE:
+            is_past_end = mode & _KEEP_SIZE and offset + length > os.fstat(file).st_size
+            if is_past_end or not self._allocates:
+                raise LeftOutError(Omission.ALLOCATION)
         for _ in range(_FALLOCATE_ATTEMPTS):
             linux.fallocate(file, mode, offset, length)
             if not self._is_foreign or (now := os.fstat(file)).st_mtime_ns == now.st_ctime_ns:

@@ -39,7 +39,8 @@ class ComparisonSite(NamedTuple):
     """Where programs are tested: one directory on one or two mounts. ``traveller``: it executes the
     events. ``is_foreign``: the site may be another file system, such as a local disk. For
     ``is_unleased``, see ``ProgramSite``. ``linux``: the release whose features the mounts use.
-    ``takes_turns``: programs alternate every few calls, so that an outage meets many of them."""
+    ``takes_turns``: programs alternate every few calls, so that an outage meets many of them.
+    ``allocates``: the mode supports allocation by fallocate(2)."""
 
     views: Sequence[MountView]
     traveller: Traveller | None = None
@@ -47,6 +48,7 @@ class ComparisonSite(NamedTuple):
     is_unleased: bool = False
     linux: tuple[int, ...] = linux_version(os.uname().release)
     takes_turns: bool = False
+    allocates: bool = True
 
 
 class ResultDifference(NamedTuple):
@@ -222,6 +224,7 @@ class Comparer:
             len(site.views) > 1,
             site.is_unleased,
             site.linux >= (6, 6),
+            site.allocates and site.traveller is None,
         )
         run.places.add((process, place))
         result = self._callers[process].call(place, line)

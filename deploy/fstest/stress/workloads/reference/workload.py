@@ -73,11 +73,13 @@ class Reference(Workload):
             MountView(mount.name, Path(mount.point, top, PROGRAMS)) for mount in setting.mounts[:2]
         ]
         self._local = Path(setting.scratch, f"{REFERENCE}-{setting.number}")
-        self._sites = {ONE_MOUNT: ComparisonSite(views[:1], is_foreign=bool(plan.paths))}
+        site = ComparisonSite(
+            views[:1], is_foreign=bool(plan.paths), allocates=plan.guarantees not in ("afs", "coda")
+        )
+        self._sites = {ONE_MOUNT: site}
         if len(views) > 1 and shows_writes_at_once(plan):
-            self._sites[TWO_MOUNTS] = ComparisonSite(
-                views, is_foreign=bool(plan.paths), is_unleased=plan.guarantees == "uncached"
-            )
+            is_unleased = plan.guarantees == "uncached"
+            self._sites[TWO_MOUNTS] = site._replace(views=views, is_unleased=is_unleased)
         if events_of(plan.calls):
             self._sites.clear()
         with worker.operation("create the directories", counted=False):
