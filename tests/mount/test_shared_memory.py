@@ -40,8 +40,12 @@ def descriptor_of(path):
         os.close(descriptor)
 
 
-def check_sqlite(one, two):
-    """The second connection has opened the log before the last commit of the first."""
+@pytest.mark.outside_ci
+@pytest.mark.parametrize("mode", ["strict", "nfs", "uncached", "afs", "coda"])
+def test_sqlite(make_cluster, mode):
+    """The second connection has opened the log before the last commit of the first. SQLite takes
+    10 s to give up."""
+    one, two = mounts(make_cluster, mode)
     command = [sys.executable, "-c", WRITER, one / "db"]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
     with subprocess.Popen(command, **pipes) as writer:
@@ -55,13 +59,6 @@ def check_sqlite(one, two):
             second.execute("insert into t values ('second')")
     with closing(sqlite3.connect(one / "db")) as again:
         assert again.execute("select x from t").fetchall() == [("first",), ("second",)]
-
-
-@pytest.mark.outside_ci
-@pytest.mark.parametrize("mode", ["strict", "nfs", "uncached", "afs", "coda"])
-def test_sqlite(make_cluster, mode):
-    """SQLite takes 10 s to give up."""
-    check_sqlite(*mounts(make_cluster, mode))
 
 
 @pytest.mark.parametrize("mode", CONNECTED)
