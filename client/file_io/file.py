@@ -71,6 +71,8 @@ class File:
     changes_in_parts = False
     """Whether another client has extended the file, or written it in place. Each recall drops
     the kernel's pages, so reads then fill the block cache too."""
+    is_allocating = False
+    """Whether fallocate(2) is filling holes. It holds ``writes.appending``."""
     database: tuple[int, ...] = ()
     """If the file is the shared memory of a database, its other files: see ``LockAnswer``."""
     read_ns = 0

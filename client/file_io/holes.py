@@ -16,7 +16,7 @@ from .backend import Backend, extents, under_locks
 from .file import File
 from .writer import Writer
 
-_ZEROS = memoryview(bytes(WRITE_BEHIND_BYTES))
+ZEROS = memoryview(bytes(WRITE_BEHIND_BYTES))
 
 
 class Holes:
@@ -35,13 +35,12 @@ class Holes:
 
     # --- creating holes -----------------------------------------------------------------------
 
-    async def zero(self, file: File, start: int, end: int, size: int) -> None:
-        """Zero the bytes ``start`` to ``end - 1``, up to the end of the file, and extend the file
-        to at least ``size``."""
-        if size <= file.size and self._lies_within_one_chunk(file, start, end):
+    async def punch(self, file: File, start: int, end: int) -> None:
+        """Zero the bytes ``start`` to ``end - 1``, up to the end of the file."""
+        if self._lies_within_one_chunk(file, start, end):
             await self._write_zeros(file, start, end)
             return
-        length = await self._punch(file, start, end, size)
+        length = await self._punch(file, start, end)
         if end < length:
             for begin, stop in _edges(start, end):
                 if await self._is_stored(file, begin, stop):
@@ -61,12 +60,12 @@ class Holes:
             and file.layout.readable(index) is not None
         )
 
-    async def _punch(self, file: File, start: int, end: int, size: int) -> int:
-        """Have the metaserver delete whole chunks. Returns the new size of the file."""
+    async def _punch(self, file: File, start: int, end: int) -> int:
+        """Have the metaserver delete whole chunks. Returns the size of the file."""
         async with self._writer.flushed(file):
             file.check_not_lost()
             base = file.version
-            request = Punch(file.inode, start, end, size)
+            request = Punch(file.inode, start, end, 0)
             reply = await under_locks(file, partial(self._backend.write_back.bypass, request))
             attributes = reply.attributes
             file.forget_layout()
@@ -91,7 +90,7 @@ class Holes:
             await self._acquire_write_lease(file)  # it can be recalled at every earlier step
             stop = min(start + length, end, file.size)
             if start < stop:
-                file.write(start, _ZEROS[: stop - start], self._backend.clock.wall_ns())
+                file.write(start, ZEROS[: stop - start], self._backend.clock.wall_ns())
                 self._writer.written(file, start)
             start += length
 

@@ -109,12 +109,15 @@ class FileIo(Protocol):
 class FileRanges(Protocol):
     """Space, holes and copies within open files."""
 
-    def allocate(self, opened: OpenFile, length: int, size: int) -> Awaitable[None]:
-        """Extend the file to at least ``size``. Fails if ``length`` bytes clearly do not fit."""
+    def allocate(
+        self, opened: OpenFile, start: int, end: int, *, zeroes: bool, extends: bool
+    ) -> Awaitable[None]:
+        """Store a range on the servers, or raise NOT_SUPPORTED. ``zeroes``: it loses its data.
+        ``extends``: the file may grow."""
         ...
 
-    def zero(self, opened: OpenFile, start: int, end: int, size: int) -> Awaitable[None]:
-        """Zero a range, up to the end of the file, and extend the file to at least ``size``."""
+    def punch(self, opened: OpenFile, start: int, end: int) -> Awaitable[None]:
+        """Zero a range, up to the end of the file, and free its space where that is possible."""
         ...
 
     def seek(self, opened: OpenFile, offset: int, whence: int) -> MaybeAwaitable[int]:

@@ -52,12 +52,11 @@ class Ranges:
             raise TideError(Code.INVALID, f"a range of {length} bytes at {offset}")
         if end > FILE_MAX_BYTES:
             raise TideError(Code.FILE_TOO_LARGE, f"a range that ends at {end}")
-        size = 0 if mode & KEEP_SIZE else end
-        kind = mode & ~KEEP_SIZE
-        if kind == 0:
-            return self._ranges.allocate(opened, length, size)
-        if kind == ZERO_RANGE or (kind == PUNCH_HOLE and not size):
-            return self._ranges.zero(opened, offset, end, size)
+        if mode == PUNCH_HOLE | KEEP_SIZE:
+            return self._ranges.punch(opened, offset, end)
+        if not mode & ~(KEEP_SIZE | ZERO_RANGE):
+            zeroes, extends = bool(mode & ZERO_RANGE), not mode & KEEP_SIZE
+            return self._ranges.allocate(opened, offset, end, zeroes=zeroes, extends=extends)
         raise TideError(Code.NOT_SUPPORTED, f"fallocate with mode {mode:#x}")
 
     # --- lseek

@@ -6,7 +6,7 @@ The fields of the mode determine what close and fsync guarantee, and when other 
 from __future__ import annotations
 
 import os
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import cached_property, partial
 from typing import TYPE_CHECKING
@@ -19,7 +19,7 @@ from ...fs.errors import Code, TideError
 from ...fs.imports import on_demand
 from ...fs.limits import CHUNK_BYTES, MIB, SESSION_KEEPALIVE_MS
 from ...fs.messages.locks import LockAnswer
-from ...fs.messages.meta import GetSpace, SetAttributes, Space
+from ...fs.messages.meta import SetAttributes
 from ..file_io.file import File
 from ..file_io.push import SyncedParts, start_synced_push
 from ..salvage.changes import is_volume_closed
@@ -31,8 +31,9 @@ from .interface import Known, NewAttributes, OpenedFile, PagedRead
 from .open_files import InProgress, OpenFile
 
 if TYPE_CHECKING:
-    from ..file_io import clone, holes
+    from ..file_io import allocation, clone, holes
 else:
+    allocation = on_demand("..file_io.allocation", __package__)
     clone = on_demand("..file_io.clone", __package__)
     holes = on_demand("..file_io.holes", __package__)
 
@@ -312,7 +313,7 @@ class PagedIo:
                 return len(data)
             return self._write_through(opened, offset, data)
         has_failed = file.writes.failure is not None or file.lost
-        if has_failed or not self._writer.may_buffer(file, len(data)):
+        if has_failed or file.is_allocating or not self._writer.may_buffer(file, len(data)):
             return self._write_later(opened, offset, data)
         return self._write_now(file, offset, data)
 
@@ -329,6 +330,9 @@ class PagedIo:
         if file.writes.failure is not None:
             await self._writer.flush(file)  # raises the error if it persists
         await self._writer.wait_to_buffer(file, len(data))
+        while file.is_allocating:  # its zeros would replace this page of a mapping
+            async with file.writes.appending:
+                pass
         # A lock may have been lost during these waits. The write would then undo the updates of its
         # next holder.
         opened.check_not_lost()
@@ -504,6 +508,7 @@ class PagedRanges:
         self._leases = core.leases
         self._writer = core.writer
         self._setattr = core.attributes.setattr
+        self._appender = core.locks.appender
 
     @cached_property
     def _holes(self) -> holes.Holes:
@@ -513,33 +518,54 @@ class PagedRanges:
     def _cloner(self) -> clone.Cloner:
         return clone.Cloner(self._backend, self._writer)
 
-    async def allocate(self, opened: OpenFile, length: int, size: int) -> None:
-        """Check that the space is free, without reserving it, and extend the file."""
+    async def allocate(
+        self, opened: OpenFile, start: int, end: int, *, zeroes: bool, extends: bool
+    ) -> None:
         file = opened.file
-        self.check_space(file, length, await self._meta.call(GetSpace(file.inode)))
-        # Without a lease, another mount may have truncated the file since ``file.size`` was read.
-        is_current = self._attributes.get_valid(file.inode) is not None
-        if size > file.size or (size and not is_current):
-            await self.zero(opened, size, size, size)
-        else:  # as ``file_modified`` in ext4_fallocate (fs/ext4/extents.c)
-            await settled(self._setattr(opened.file.inode, NewAttributes(mtime_now=True), None))
+        ready = partial(self._ready_to_allocate, opened)
+        zeros = allocation.Allocation(self._backend, self._writer, file, ready)
+        async with self._appender.stopped(file):
+            file.is_allocating = True
+            try:
+                await self._io.settle(file)
+                await ready()
+                if not extends and end > file.size:
+                    raise TideError(Code.NOT_SUPPORTED, "nothing is stored past the end of a file")
+                known = self._attributes.peek(file.inode)
+                await zeros.check_fits(end - start, known.attributes.stored_bytes if known else 0)
+                await self._commit_zeros(
+                    file, zeros.write_zeros if zeroes else zeros.fill_holes, start, end
+                )
+            finally:
+                file.is_allocating = False
+        self._io.check_after_wait(opened)
+        # As ``file_modified`` in ext4_fallocate (fs/ext4/extents.c)
+        await settled(self._setattr(file.inode, NewAttributes(mtime_now=True), None))
 
-    def check_space(self, file: File, length: int, space: Space) -> None:
-        """Raise NO_SPACE or OVER_QUOTA if a file of ``length`` bytes clearly does not fit."""
-        known = self._attributes.get(file.inode)
-        stored_bytes = 0 if known is None else known.attributes.stored_bytes
-        if length - stored_bytes > space.free_bytes:
-            raise TideError(
-                Code.OVER_QUOTA if space.by_quota else Code.NO_SPACE,
-                f"{length} bytes for inode {file.inode}: {space.free_bytes} are free",
-            )
+    async def _ready_to_allocate(self, opened: OpenFile) -> int:
+        await self._leases.ready_to_write(opened.file)
+        self._io.check_after_wait(opened)
+        return self._attributes.write_lease_number(opened.file.inode, 0)
 
-    async def zero(self, opened: OpenFile, start: int, end: int, size: int) -> None:
+    async def _commit_zeros(
+        self, file: File, write: Callable[[int, int], Awaitable[object]], start: int, end: int
+    ) -> None:
+        try:
+            await write(start, end)
+            await self._writer.flush(file)
+        except TideError as error:
+            self._metadata.failed(file.inode, error)
+            await self._writer.discard(file)
+            raise
+        finally:
+            file.drop_clean(start, end, keep_unsynced=True)
+
+    async def punch(self, opened: OpenFile, start: int, end: int) -> None:
         file = opened.file
         await self._leases.acquire_write_lease(file)
         self._io.check_after_wait(opened)
         try:
-            await self._holes.zero(file, start, end, size)
+            await self._holes.punch(file, start, end)
         except TideError as error:
             self._metadata.failed(file.inode, error)
             raise

@@ -10,12 +10,10 @@ from ...fs.attributes import Attributes
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import FILE_MAX_BYTES
-from ...fs.messages.meta import GetSpace, Space
-from ..file_io.file import File
 from ..servers.future import settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..vfs.core import Core
-from ..vfs.interface import Known, NewAttributes, PagedRead
+from ..vfs.interface import Known, PagedRead
 from ..vfs.open_files import OpenFile
 from ..vfs.paged_files import PagedFiles
 from .appends import Appends
@@ -51,7 +49,6 @@ class WholeIo:
         self._whole_attributes = attributes
         self._opening = copies.opening
         self._unsent_appends = copies.containers.unsent_appends
-        self._meta = core.meta
         self._clock = core.clock
         self._kernel = core.kernel
         self._attributes = core.metadata.attributes
@@ -144,40 +141,22 @@ class WholeIo:
 
     # --- ranges
 
-    async def allocate(self, opened: OpenFile, length: int, size: int) -> None:
-        self._copies.follow(opened)
-        space = await self._space_for(opened.file)
-        if space is not None:
-            self._pages.ranges.check_space(opened.file, length, space)
-        if size > (opened.container.size if has_copy(opened) else opened.file.size):
-            await self.zero(opened, size, size, size)
-        else:  # as ``file_modified`` in ext4_fallocate (fs/ext4/extents.c)
-            touched = NewAttributes(mtime_now=True)
-            await settled(self._whole_attributes.setattr(opened.file.inode, touched, None))
+    async def allocate(
+        self, opened: OpenFile, start: int, end: int, *, zeroes: bool, extends: bool
+    ) -> None:
+        """Each publication stores a new version beside the old one, so it needs new space."""
+        raise TideError(Code.NOT_SUPPORTED, "no space can be reserved for a file in the file cache")
 
-    async def _space_for(self, file: File) -> Space | None:
-        """The free space in a file's volume. None if the servers cannot tell: the local copy stays
-        usable, and its close reports any lack of space."""
-        if not self._meta.is_linked:
-            return None
-        try:
-            space = await self._meta.call(GetSpace(file.inode))
-        except TideError:
-            return None
-        return space if self._meta.is_linked else None  # else the offline emulation has answered
-
-    async def zero(self, opened: OpenFile, start: int, end: int, size: int) -> None:
+    async def punch(self, opened: OpenFile, start: int, end: int) -> None:
         if not has_copy(opened):
             await self._copies.fetch_for(opened)
         assert has_copy(opened)
-        await settled(
-            self._edits.change(opened, start, partial(self._zero, opened, start, end, size))
-        )
+        await settled(self._edits.change(opened, start, partial(self._zero, opened, start, end)))
 
-    def _zero(self, opened: OpenContainer, start: int, end: int, size: int) -> None:
+    def _zero(self, opened: OpenContainer, start: int, end: int) -> None:
         container = opened.container
         container.zero(start, min(end, container.size), self._clock.wall_ns())
-        self._edits.truncate(opened, max(size, container.size))
+        opened.written_by(None)
 
     def seek(self, opened: OpenFile, offset: int, whence: int) -> MaybeAwaitable[int]:
         if not has_copy(opened):

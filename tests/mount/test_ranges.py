@@ -125,9 +125,10 @@ def test_holes_release_space_and_are_seen_on_other_mounts(pair):
 def test_fallocate(here):
     with opened(here / "file") as file:
         os.write(file, b"abcdef")
-        fallocate(file, KEEP_SIZE, 0, MIB)
+        assert failed(lambda: fallocate(file, KEEP_SIZE, 0, MIB)) == "ENOTSUP"
         assert os.fstat(file).st_size == 6
         fallocate(file, 0, 0, MIB)
+        assert os.fstat(file).st_blocks * 512 == MIB
         assert os.fstat(file).st_size == MIB
         fallocate(file, ZERO_RANGE, 2, 2)
         assert os.pread(file, 10, 0) == b"ab\0\0ef\0\0\0\0"
@@ -297,7 +298,8 @@ class Random:
 
     def punch(self):
         offset, length = self.offset(), self.length()
-        fallocate(self.file, self.chance.choice((PUNCH, ZERO_RANGE | KEEP_SIZE)), offset, length)
+        mode = self.chance.choice((PUNCH, ZERO_RANGE | KEEP_SIZE))
+        fallocate(self.file, PUNCH if offset + length > len(self.model) else mode, offset, length)
         end = min(offset + length, len(self.model))
         self.put(offset, bytes(max(0, end - offset))) if offset < end else None
 

@@ -106,7 +106,8 @@ async def test_ranges(autojump_clock, cluster):
         known, opened = await mount.create(ROOT, b"file", 0o644, os.O_RDWR, ME)
         handle = opened.handle
         await mount.write(handle, 0, b"begin")
-        await mount.fallocate(handle, 0, 0, 100 * KIB)
+        assert await refused(mount.fallocate(handle, 0, 0, 100 * KIB)) is Code.NOT_SUPPORTED
+        await mount.setattr(known.attributes.inode, NewAttributes(size=100 * KIB), handle)
         assert (await mount.getattr(known.attributes.inode, handle)).attributes.size == 100 * KIB
         assert await mount.lseek(handle, 0, os.SEEK_HOLE) == 5
         await mount.write(handle, 50 * KIB, b"middle")

@@ -4,7 +4,8 @@ import os
 
 import pytest
 import trio
-from tidefs.client.vfs.interface import Caller
+from tidefs.client.vfs.files import ZERO_RANGE
+from tidefs.client.vfs.interface import Caller, NewAttributes
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import MIB
 from tidefs.fs.messages.volumes import Settings, SetVolume
@@ -86,15 +87,42 @@ async def test_a_write_that_is_refused_leaves_nothing(autojump_clock, cluster, o
         await mount.release(handle)
 
 
-@pytest.mark.parametrize("mode", ["strict", "afs"])
-async def test_fallocate_checks_the_quota(autojump_clock, cluster, on, mode):
+@pytest.mark.parametrize("mode", ["strict", "nfs", "uncached"])
+@pytest.mark.parametrize("size", [0, MIB])
+async def test_fallocate_takes_the_quota(autojump_clock, cluster, on, mode, size):
     async with on(mode) as mount:
         inode, handle = await new_file(mount)
+        await mount.setattr(inode, NewAttributes(size=size), handle)
         allow(cluster, MIB)
         with pytest.raises(TideError) as caught:
             await mount.fallocate(handle, 0, 0, 2 * MIB)
         assert caught.value.code is Code.OVER_QUOTA
-        assert (await mount.getattr(inode, handle)).attributes.size == 0
-        await mount.fallocate(handle, 0, 0, 1_000)
-        assert (await mount.getattr(inode, handle)).attributes.size == 1_000
+        assert (await mount.getattr(inode, handle)).attributes.size == size
+        await mount.fallocate(handle, 0, 0, MIB)
+        assert cluster.state.tables.inodes.get(inode).stored_bytes == MIB
+        await mount.write(handle, 0, b"x" * MIB)
+        await mount.fsync(handle, False)
+        await mount.release(handle)
+
+
+async def test_a_quota_that_ends_during_fallocate_fails_it(autojump_clock, cluster, on):
+    async with on("strict") as mount:
+        inode, handle = await new_file(mount)
+        await mount.write(handle, 0, b"x" * MIB)
+        allow(cluster, 2 * MIB)
+        with pytest.raises(TideError) as caught:
+            await mount.fallocate(handle, 0, MIB, 2 * MIB)
+        assert caught.value.code is Code.OVER_QUOTA
+        await mount.fsync(handle, False)
+        assert cluster.content(inode).rstrip(b"\0") == b"x" * MIB
+        await mount.release(handle)
+
+
+@pytest.mark.parametrize("flags", [0, ZERO_RANGE])
+async def test_a_mode_that_cannot_reserve_refuses_fallocate(autojump_clock, on, flags):
+    async with on("afs") as mount:
+        _, handle = await new_file(mount)
+        with pytest.raises(TideError) as caught:
+            await mount.fallocate(handle, flags, 0, 1)
+        assert caught.value.code is Code.NOT_SUPPORTED
         await mount.release(handle)

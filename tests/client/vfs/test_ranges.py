@@ -3,6 +3,7 @@
 import os
 
 import pytest
+import trio
 from tidefs.client.vfs.files import KEEP_SIZE, PUNCH_HOLE, ZERO_RANGE
 from tidefs.client.vfs.interface import Caller, NewAttributes
 from tidefs.fs.errors import Code, TideError
@@ -115,7 +116,7 @@ async def test_the_whole_file_becomes_a_hole_and_is_written_again(autojump_clock
 async def test_zeros_that_raise_the_size(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         inode, handle = await new_file(mount, b"x" * MIB)
-        await mount.fallocate(handle, ZERO_RANGE | KEEP_SIZE, MIB - 10, 1000)
+        await mount.fallocate(handle, ZERO_RANGE | KEEP_SIZE, MIB - 10, 10)
         assert (await mount.getattr(inode, None)).attributes.size == MIB
         await mount.fallocate(handle, ZERO_RANGE, MIB - 20, 1000)
         assert (await mount.getattr(inode, None)).attributes.size == MIB + 980
@@ -143,7 +144,7 @@ async def test_allocate(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         inode, handle = await new_file(mount, b"x")
         before = (await mount.getattr(inode, None)).attributes
-        await mount.fallocate(handle, KEEP_SIZE, 0, MIB)
+        await mount.fallocate(handle, KEEP_SIZE, 0, 1)
         kept = (await mount.getattr(inode, None)).attributes
         assert (kept.size, kept.data_version) == (before.size, before.data_version)
         assert kept.mtime_ns > before.mtime_ns
@@ -163,6 +164,30 @@ async def test_allocate_after_another_mount_has_truncated(mode, autojump_clock, 
         await other.setattr(inode, NewAttributes(size=16_743), None)
         await mount.fallocate(handle, 0, 16_863, 168)
         assert (await other.getattr(inode, None)).attributes.size == 17_031
+
+
+@pytest.mark.parametrize("mode", ["strict", "nfs", "uncached"])
+@pytest.mark.parametrize("is_remote", [False, True])
+async def test_allocation_replaces_no_concurrent_write(
+    mode, is_remote, autojump_clock, cluster, on
+):
+    """The kernel writes a mapped page back, or another mount writes. Without leases, that one
+    must have allocated the range too."""
+    async with on(mode) as mount, on(mode) as other:
+        for steps in (0, 10, 20, 30, 45, 60):
+            inode, handle = await new_file(mount, name=b"%d" % steps)
+            await mount.setattr(inode, NewAttributes(size=3 * MIB), handle)
+            writer = other if is_remote else mount
+            written = (await writer.open(inode, os.O_RDWR)).handle
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(mount.fallocate, handle, 0, 0, 3 * MIB)
+                for _ in range(steps):
+                    await trio.lowlevel.checkpoint()
+                if is_remote and mode != "strict":
+                    await writer.fallocate(written, 0, 0, 3 * MIB)
+                await writer.write(written, 2 * MIB, b"new")
+                await writer.fsync(written, False)
+            assert cluster.content(inode).strip(b"\0") == b"new", steps
 
 
 async def test_an_extension_beyond_dirty_data(autojump_clock, cluster, on):
@@ -185,7 +210,8 @@ async def test_fallocate_errors(autojump_clock, cluster, on):
             (0, -1, 5, Code.INVALID),
             (0, FILE_MAX_BYTES, 1, Code.FILE_TOO_LARGE),
             (0, 0, 2 * TIB, Code.NO_SPACE),  # the test cluster has 0.5 TiB free
-            (KEEP_SIZE, 0, 2 * TIB, Code.NO_SPACE),
+            (KEEP_SIZE, 0, 2, Code.NOT_SUPPORTED),
+            (KEEP_SIZE | ZERO_RANGE, 0, 2, Code.NOT_SUPPORTED),
             (PUNCH_HOLE, 0, 1, Code.NOT_SUPPORTED),
             (PUNCH | ZERO_RANGE, 0, 1, Code.NOT_SUPPORTED),
             (0x08, 0, 1, Code.NOT_SUPPORTED),  # COLLAPSE_RANGE

@@ -57,17 +57,19 @@ class Run(plain.Run):
         await self.mount.fallocate(self.handles[handle], PUNCH_HOLE | KEEP_SIZE, offset, length)
         self.zeros(offset, length)
 
-    async def zero(self, handle, offset, length, keep):
-        mode = ZERO_RANGE | keep * KEEP_SIZE
-        await self.mount.fallocate(self.handles[handle], mode, offset, length)
-        if not keep:
-            self.extend(offset + length)
-        self.zeros(offset, length)
+    async def allocate(self, handle, offset, length, keep, mode=0):
+        call = self.mount.fallocate(self.handles[handle], mode | keep * KEEP_SIZE, offset, length)
+        if keep and offset + length > len(self.model):
+            with pytest.raises(TideError, match="past the end"):
+                await call
+            return
+        await call
+        self.extend(offset + length)
+        if mode:
+            self.zeros(offset, length)
 
-    async def allocate(self, handle, offset, length, keep):
-        await self.mount.fallocate(self.handles[handle], keep * KEEP_SIZE, offset, length)
-        if not keep:
-            self.extend(offset + length)
+    async def zero(self, handle, offset, length, keep):
+        await self.allocate(handle, offset, length, keep, ZERO_RANGE)
 
     async def seek(self, handle, offset):
         """A range reported as a hole must contain only zeros."""

@@ -517,8 +517,8 @@ async def test_a_newly_created_file_is_not_truncated(autojump_clock, cluster, on
 
 async def test_holes(autojump_clock, cluster, on):
     async with on("afs", "afs") as (first, second):
-        _, handle = await new_file(first, b"abcdef")
-        await first.fallocate(handle, 0, 0, 10)
+        inode, handle = await new_file(first, b"abcdef")
+        await first.setattr(inode, NewAttributes(size=10), handle)
         await first.fallocate(handle, 3, 1, 2)
         assert await read(first, handle) == b"a\0\0def\0\0\0\0"
         assert await first.lseek(handle, 0, os.SEEK_HOLE) == 1

@@ -100,10 +100,16 @@ class OpenFile:
 
     @on_descriptor
     async def make_hole(self, offset: int, length: int, *, extend: bool) -> None:
-        """fallocate(2): with PUNCH_HOLE, or with ZERO_RANGE, which may extend the file."""
+        """fallocate(2): with PUNCH_HOLE, or with ZERO_RANGE, which may extend the file. Where that
+        is not supported, write the zeros, as programs do."""
         mode = ZERO_RANGE if extend else PUNCH_HOLE | KEEP_SIZE
-        async with changing(self._vfs, self.inode):
-            await settled(self._vfs.fallocate(self.handle, mode, offset, length))
+        try:
+            async with changing(self._vfs, self.inode):
+                await settled(self._vfs.fallocate(self.handle, mode, offset, length))
+        except TideError as error:
+            if error.code is not Code.NOT_SUPPORTED or not extend:
+                raise
+            await self.write(offset, bytes(length))
 
     @on_descriptor
     async def next_data(self, offset: int) -> int | None:

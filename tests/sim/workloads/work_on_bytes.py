@@ -101,7 +101,7 @@ class WorkOnBytes(Work):
             return
         offset = self._offset(handle.node)
         reach = self._random.choice((self._taste.write_max_bytes, 3 * CHUNK_BYTES))
-        length = self._random.randint(1, reach)
+        length = self._random.randint(1, self._taste.write_max_bytes if extend else reach)
         end = offset + length if extend else min(offset + length, model.size)
         if offset < end:
             handle.change(offset, bytes(end - offset))
