@@ -4,6 +4,7 @@ import os
 
 import pytest
 import trio
+from tidefs.client.file_io.allocation import Allocation
 from tidefs.client.vfs.files import KEEP_SIZE, PUNCH_HOLE, ZERO_RANGE
 from tidefs.client.vfs.interface import Caller, NewAttributes
 from tidefs.fs.errors import Code, TideError
@@ -169,25 +170,33 @@ async def test_allocate_after_another_mount_has_truncated(mode, autojump_clock, 
 @pytest.mark.parametrize("mode", ["strict", "nfs", "uncached"])
 @pytest.mark.parametrize("is_remote", [False, True])
 async def test_allocation_replaces_no_concurrent_write(
-    mode, is_remote, autojump_clock, cluster, on
+    mode, is_remote, autojump_clock, cluster, on, monkeypatch
 ):
-    """The kernel writes a mapped page back, or another mount writes. Without leases, that one
-    must have allocated the range too."""
+    """After the hole was found, the kernel writes a mapped page back, or another mount writes.
+    Without leases, that one must allocate the range too."""
+    write_zeros = Allocation.write_zeros
+
+    async def write():
+        if is_remote and mode != "strict":
+            await writer.fallocate(written, 0, 0, 3 * MIB)
+        await writer.write(written, 2 * MIB, b"new")
+        await writer.fsync(written, False)
+
+    async def write_first(*arguments):
+        monkeypatch.setattr(Allocation, "write_zeros", write_zeros)
+        nursery.start_soon(write)
+        await trio.sleep(1)
+        return await write_zeros(*arguments)
+
     async with on(mode) as mount, on(mode) as other:
-        for steps in (0, 10, 20, 30, 45, 60):
-            inode, handle = await new_file(mount, name=b"%d" % steps)
-            await mount.setattr(inode, NewAttributes(size=3 * MIB), handle)
-            writer = other if is_remote else mount
-            written = (await writer.open(inode, os.O_RDWR)).handle
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(mount.fallocate, handle, 0, 0, 3 * MIB)
-                for _ in range(steps):
-                    await trio.lowlevel.checkpoint()
-                if is_remote and mode != "strict":
-                    await writer.fallocate(written, 0, 0, 3 * MIB)
-                await writer.write(written, 2 * MIB, b"new")
-                await writer.fsync(written, False)
-            assert cluster.content(inode).strip(b"\0") == b"new", steps
+        inode, handle = await new_file(mount)
+        await mount.setattr(inode, NewAttributes(size=3 * MIB), handle)
+        writer = other if is_remote else mount
+        written = (await writer.open(inode, os.O_RDWR)).handle
+        monkeypatch.setattr(Allocation, "write_zeros", write_first)
+        async with trio.open_nursery() as nursery:
+            await mount.fallocate(handle, 0, 0, 3 * MIB)
+        assert cluster.content(inode).strip(b"\0") == b"new"
 
 
 async def test_an_extension_beyond_dirty_data(autojump_clock, cluster, on):
