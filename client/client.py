@@ -362,7 +362,7 @@ def assemble(
         overview = persistent.Overview(
             local,
             servers,
-            ports.clock,
+            meta.clock,
             lambda: meta.trouble or lost.obstacle,
             lambda: sessions.obstacle(sender.failure or sender.pauses.causes.description),
             lambda: (sender.pauses.causes.description, sender.pauses.only_paused),
@@ -396,7 +396,7 @@ def assemble(
     environment = Environment(
         servers or meta,
         chunks,
-        ports.clock,
+        meta.clock,
         mode,
         tasks,
         timeout_ms=options.timeout_ms,

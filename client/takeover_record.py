@@ -43,6 +43,8 @@ class LinkRecord(Struct):
     history: int | None
     latest_session: int
     session: SessionRecord | None
+    skew_ns: int = 0
+    """See ``LeaderClock``."""
 
 
 class HolderRecord(Struct, array_like=True):

@@ -469,6 +469,9 @@ CHANGED_DIRECTORIES_MAX = 65_536
 """The number of directories for which the leader remembers which clients have changed them."""
 SHARED_DIRECTORIES_MAX = 16_384
 """The number of directories for which a mount remembers that another client has changed them."""
+CLOCK_STEP_BACK_MS = 60_000
+"""If the leader's clock steps back by less than this, timestamps keep increasing, because the
+clocks of two members may differ by as much. After a larger step, the earlier time is wrong."""
 SILENT_SESSION_MS = 24 * 3_600_000
 """How long a session retains its locks, open files and replies after its lease has ended."""
 LOCK_PROTECTION_MS = 90_000

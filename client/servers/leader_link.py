@@ -41,6 +41,7 @@ from .counters import Counters, TransferMeter
 from .feed_signals import FeedSignals
 from .interface import ReclaimEvents, SessionEvents
 from .known_history import KnownHistory
+from .leader_clock import LeaderClock
 from .open_gate import OpenGate
 from .session import OpenInodes, Session, resumption
 
@@ -311,6 +312,8 @@ class LinkKeeper:
         """The end of the session lease, on a clock that includes suspensions of this machine."""
         self.unlinked_s = -math.inf
         """When the last link ended, on trio's clock. Infinite until its end is noticed."""
+        self.clock = LeaderClock(ports.clock)
+        self._now_ns = self.clock.elapsed_ns
         self._ports = ports
         self._members = Members(addresses, owner.host, None if memory is None else memory.learned)
         self._owner = owner
@@ -333,9 +336,6 @@ class LinkKeeper:
         self.final_error: TideError | None = None
         self._refused_since_ns = 0
         self._waiters = trio.lowlevel.ParkingLot()
-
-    def _now_ns(self) -> int:
-        return self._ports.clock.monotonic_ns() + self._ports.clock.asleep_ns()
 
     async def wait(self, *, always: bool = False) -> Link:
         """Return the current link, or wait for the next. Raises TideError if there will be none,
@@ -541,6 +541,7 @@ class LinkKeeper:
         )
         sent_ns = self._now_ns()
         opened = await peer.call(request)
+        self.clock.observe(opened.wall_ns, sent_ns)
         if opened.history != self.history:
             self._give_up_silent()  # session ids repeat in another history
         self._nonce = b""
@@ -604,6 +605,7 @@ class LinkKeeper:
         # using its cache before the leader stops waiting for it.
         sent_ns = self._now_ns()
         alive = await answer
+        self.clock.observe(alive.wall_ns, sent_ns)
         lease_ms = alive.lease_ms
         # A delayed reply must neither extend the lease of another session nor shorten this one.
         if self.session is session:
@@ -675,12 +677,13 @@ class LinkKeeper:
             record = SessionRecord(
                 session.id, session.sequences, session.is_over, self._keepalive_ms
             )
-        return LinkRecord(self.cluster, self.history, latest_session, record)
+        return LinkRecord(self.cluster, self.history, latest_session, record, self.clock.skew_ns)
 
     def inherit(self, record: LinkRecord) -> None:
         """Adopt the session of a predecessor. ``keep`` resumes it, as after a lost connection."""
         self._cluster = record.cluster
         self.history = record.history
+        self.clock.assume(record.skew_ns)
         self._ever_linked = bool(record.latest_session)
         if record.session is not None:
             self.session = Session(record.session.id, len(record.session.sequences))

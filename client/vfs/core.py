@@ -67,6 +67,7 @@ class Environment(NamedTuple):
     meta: MetaServers
     chunks: ChunkClient
     clock: Clock
+    """Its wall time is the leader's."""
     mode: Mode
     nursery: trio.Nursery
     """The nursery for background tasks. It must stay open until the vfs is closed."""

@@ -139,18 +139,21 @@ class Space(Message):
 
 class SessionOpened(Message):
     """A new session. ``slots`` limits the mutations in flight. ``history``: the term of the
-    cluster's last recovery or restore; 0: there was none."""
+    cluster's last recovery or restore; 0: there was none. ``wall_ns``: as in ``Alive``."""
 
     session: int
     lease_ms: int
     slots: int
     history: int = 0
+    wall_ns: int = 0
 
 
 class Alive(Message):
-    """The session is valid for ``lease_ms`` from the moment when this request was sent."""
+    """The session is valid for ``lease_ms`` from the moment when this request was sent.
+    ``wall_ns``: the timestamp that the leader would now give a change; 0: not sent."""
 
     lease_ms: int
+    wall_ns: int = 0
 
 
 class RenameDone(Message):

@@ -1,6 +1,8 @@
 """The clock port: the time. To wait, use trio."""
 
 import time
+from collections.abc import Callable
+from functools import partial
 from typing import Protocol
 
 
@@ -42,3 +44,10 @@ class RealClock:
         # pause between the two calls must not make the time go back.
         awake_ns = time.monotonic_ns()
         return time.clock_gettime_ns(time.CLOCK_BOOTTIME) - awake_ns
+
+
+def elapsed_reader(clock: Clock) -> Callable[[], int]:
+    """``elapsed_ns`` of one clock. That of this machine costs no call in Python."""
+    if type(clock) is RealClock:
+        return partial(time.clock_gettime_ns, time.CLOCK_BOOTTIME)
+    return partial(elapsed_ns, clock)

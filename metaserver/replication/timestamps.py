@@ -5,12 +5,16 @@ monotonic clock, so a wrong wall clock does not affect it. The *wall time* is us
 timestamps. It is the leader's, corrected by a majority of metaservers (``group_clock.py``).
 """
 
+from ...fs.limits import CLOCK_STEP_BACK_MS
 from ...fs.ports.clock import Clock
 from ..state.records import Totals
 
-STEP_BACK_NS = 60 * 10**9
-"""If the wall clock steps back by less than this, timestamps keep increasing, because the clocks of
-two members may differ by as much. After a larger step, the earlier time is considered wrong."""
+STEP_BACK_NS = CLOCK_STEP_BACK_MS * 10**6
+
+
+def wall_after(before_ns: int, wall_ns: int) -> int:
+    """The wall time that follows the timestamp ``before_ns``, when the clock shows ``wall_ns``."""
+    return before_ns + 1 if wall_ns <= before_ns < wall_ns + STEP_BACK_NS else wall_ns
 
 
 class Timestamper:
@@ -33,7 +37,7 @@ class Timestamper:
         least_ns = max(self._time_ns, totals.time_ns) + 1
         self._time_ns = max(least_ns, self._time_ns + passed_ns)
         before_ns = self._wall_ns if self._term == term else totals.wall_ns
-        if wall_ns <= before_ns < wall_ns + STEP_BACK_NS:
+        if wall_ns <= before_ns < wall_ns + STEP_BACK_NS:  # ``wall_after``, without a call
             wall_ns = before_ns + 1
         self._term = term
         self._wall_ns = wall_ns

@@ -12,6 +12,7 @@ from ...fs.messages.base import Done
 from ...fs.messages.leases import Claim, Claimed, ClaimFree, Nodes
 from ...fs.messages.locks import LockKind
 from ...fs.rpc.peer import Peer
+from ..replication.timestamps import wall_after
 from ..state.entries import EndSession, StartSession
 from ..state.quota_reads import scope_of
 from ..state.read_requests import Answer
@@ -67,7 +68,9 @@ class SessionRequests:
         lease_ms = self._sessions.lease_ms
         recovery = self._state.tables.recoveries.last
         history = 0 if recovery is None else recovery.term
-        return Answer(meta.SessionOpened(opened.session, lease_ms, SESSION_SLOTS, history))
+        return Answer(
+            meta.SessionOpened(opened.session, lease_ms, SESSION_SLOTS, history, self._wall_ns())
+        )
 
     def resume(self, request: meta.ResumeSession, caller: Caller) -> Answer:
         """Answer a ``ResumeSession``."""
@@ -144,7 +147,10 @@ class SessionRequests:
             self._coherence.session_reclaimed()
 
     def _alive(self) -> Answer:
-        return Answer(meta.Alive(self._sessions.lease_ms))
+        return Answer(meta.Alive(self._sessions.lease_ms, self._wall_ns()))
+
+    def _wall_ns(self) -> int:
+        return wall_after(self._state.totals.wall_ns, self._driver.group_clock.wall_ns())
 
 
 class WriteLeaseRequests:

@@ -20,7 +20,7 @@ from ....metaserver.state.tables.inode import decoded
 from ...cache_format import LOCAL_VERSIONS, QUARANTINE
 from ...servers.metaserver import MetaClient
 from ..tree import records
-from ..tree.records import HISTORY, ORDER, HoardEntry, entry_given_by
+from ..tree.records import HISTORY, ORDER, SKEW, HoardEntry, entry_given_by
 from ..tree.tree import Tree
 from .assembly import assemble
 from .conflicts import Conflict, Conflicts, Kind, RemoteEntry
@@ -57,6 +57,9 @@ def put_hoard_entries(journal: Journal, entries: Iterable[HoardEntry]) -> None:
 
 JOURNAL = "journal"
 
+SKEW_STORED_NS = 50 * 10**6
+"""A smaller change of the skew is not worth a write to the journal."""
+
 
 class Local(NamedTuple):
     """The state in the cache directory of a mount, apart from its containers."""
@@ -89,6 +92,16 @@ class Local(NamedTuple):
         """Store the history to which the cache belongs, with the next journal commit."""
         self.journal.put(HISTORY, pack(history))
 
+    @property
+    def skew_ns(self) -> int:
+        """The stored ``LeaderClock.skew_ns``, for a mount that starts offline."""
+        stored = self.journal.get(SKEW)
+        return 0 if stored is None else int(unpack(stored))
+
+    def _store_skew(self, skew_ns: int) -> None:
+        if abs(skew_ns - self.skew_ns) > SKEW_STORED_NS:
+            self.journal.put(SKEW, pack(skew_ns))
+
     def servers(
         self,
         ports: Ports,
@@ -100,6 +113,9 @@ class Local(NamedTuple):
         servers, if one has replied."""
         if history is not None and self.predates(history) and not self.tree.count:
             self.store_history(history)  # a new cache has nothing to compare
+        remote.clock.assume(self.skew_ns)
+        remote.clock.watchers.append(self._store_skew)
+        self._store_skew(remote.clock.skew_ns)
         now_ns = ports.clock.monotonic_ns()
         state = State.CONNECTED
         if not remote.is_linked or self.order is Order.DISCONNECT or self.predates(history):

@@ -110,6 +110,7 @@ BATCH_IN_FLIGHT = b"\xf5"
 HOARDED_COPY = b"\xf6"
 REWRITE = b"\xf7"
 UNKNOWN_ENTRY = b"\xf8"
+SKEW = b"\xf9"
 BUFFERED = b"\xfa"
 
 FIRST_LOCAL_INODE = 1 << 55
