@@ -325,11 +325,15 @@ class Committer:
             await release_reservation(self._backend, handle, timeout_ms)
         return replaced and not file.inline
 
-    async def invalidate_others(self, file: File) -> None:
-        """Raise the data version, so that other clients drop their cached data."""
+    async def invalidate_others(self, file: File) -> Attributes | None:
+        """Raise the data version, so that other clients drop their cached data. Returns the result,
+        if the servers have answered."""
         request = Commit(file.inode, 0, None, [], [], 0, data_changed=True)
         with trio.move_on_after(CALL_TIMEOUT_MS / 1000, shield=True), suppress(TideError):
-            self._backend.absorb((await self._send(request, session=None)).attributes)
+            after = (await self._send(request, session=None)).attributes
+            self._backend.absorb(after)
+            return after
+        return None
 
     async def report_overwrite(self, file: File) -> None:
         """Like ``invalidate_others``, for a write that succeeds only if this does."""

@@ -121,7 +121,8 @@ class ParkedData:
         if self.is_reported:
             await self._drop(self.error)
         if overwrites:  # a failed attempt may have changed data that other clients have cached
-            await self._writer.committer.invalidate_others(file)
+            after = await self._writer.committer.invalidate_others(file)
+            self._base = after or self._base  # the new version is no change by another client
 
     async def store(self, size: int | None = None) -> None:
         file = self._file

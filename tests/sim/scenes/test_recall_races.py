@@ -14,7 +14,7 @@ from tidefs.chunkserver.storage.store import SPACE_CACHE_NS
 from tidefs.client.vfs.leases import Leases
 from tidefs.client.vfs.recalls import Recalls
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import CHUNK_BYTES, FRAME_PAYLOAD_MAX_BYTES, SESSION_LEASE_MS
+from tidefs.fs.limits import CHUNK_BYTES, FRAME_PAYLOAD_MAX_BYTES, PARKED_RETRY_MS, SESSION_LEASE_MS
 
 from ..harness.stage import Stage, play
 from ..harness.user import OpenFile, User, settled
@@ -227,6 +227,8 @@ def test_the_disk_becomes_full_halfway_through_a_write(syncs):
         found = await late.read(AT, LENGTH)
         assert await pair.mine.read(AT, LENGTH) == (found if syncs else NEW)
         assert await pair.theirs.read(AT, LENGTH) == found
+        await trio.sleep(2 * PARKED_RETRY_MS / 1000)
+        assert await pair.mine.read(AT, LENGTH) == (found if syncs else NEW)
 
     play(scene)
 
