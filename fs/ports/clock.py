@@ -37,6 +37,7 @@ class RealClock:
         # Not methods: every request reads the time, and a call in Python costs more than that.
         self.monotonic_ns = time.monotonic_ns
         self.wall_ns = time.time_ns
+        self.elapsed_ns = partial(time.clock_gettime_ns, time.CLOCK_BOOTTIME)
 
     def asleep_ns(self) -> int:
         # clock_gettime(2): CLOCK_BOOTTIME is CLOCK_MONOTONIC plus the time for which the system was
@@ -47,7 +48,5 @@ class RealClock:
 
 
 def elapsed_reader(clock: Clock) -> Callable[[], int]:
-    """``elapsed_ns`` of one clock. That of this machine costs no call in Python."""
-    if type(clock) is RealClock:
-        return partial(time.clock_gettime_ns, time.CLOCK_BOOTTIME)
-    return partial(elapsed_ns, clock)
+    """``elapsed_ns`` of one clock, which may offer a cheaper way to read that."""
+    return getattr(clock, "elapsed_ns", None) or partial(elapsed_ns, clock)

@@ -29,6 +29,11 @@ class SimulatedClock:
     def asleep_ns(self) -> int:
         return int(self.asleep_s * 1e9)
 
+    def elapsed_ns(self) -> int:
+        """One call like ``wall_ns``, as on a real machine: tests count the calls."""
+        gone_ns = int((trio.current_time() - self._since_s) * self._rate * 1e9)
+        return self._shown_ns + gone_ns + int(self.asleep_s * 1e9)
+
     def wall_ns(self) -> int:
         return EPOCH_NS + int((trio.current_time() + self.wall_offset_s) * 1e9)
 

@@ -12,7 +12,6 @@ def test_a_write_that_is_committed_in_parts_has_one_time(monkeypatch):
     async def scene(stage):
         user = await stage.mount("c0", "nfs")
         file = await user.create((b"file",), 0o644)
-        user.vfs.core.clock.wall_ns = stage.leader().clock.wall_ns
         await trio.sleep(1)
         await file.write(0, bytes(WRITE_BEHIND_BYTES + 1))
         written = await file.attributes()
