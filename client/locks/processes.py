@@ -95,6 +95,7 @@ class LockingProcesses:
         """By inode, the processes that have had locks since the servers last recorded none. Their
         buffered changes keep them alive."""
         self._listeners: list[Callable[[], None]] = []
+        self.on_lost_claim: list[Callable[[int, bytes, bool], None]] = []
         self.discard = discard
         self.check_use = check_use
         self._is_open = is_open
@@ -105,6 +106,11 @@ class LockingProcesses:
     def listen(self, changed: Callable[[], None]) -> None:
         """Call ``changed`` whenever the locks of a process have changed."""
         self._listeners.append(changed)
+
+    def lose_claim(self, directory: int, name: bytes, is_taken: bool) -> None:
+        """Pass on the loss of a lock file, whose holder only the driver knows."""
+        for lose in self.on_lost_claim:
+            lose(directory, name, is_taken)
 
     # --- locks
 

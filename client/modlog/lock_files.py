@@ -4,7 +4,7 @@ A *claim* is a buffered call that creates a name only if that is free. Any claim
 During the outage, another client may have created and removed the same name, and the servers
 retain no such name. They do count the changes of each directory and its entries, which shows
 whether that client has removed any name there. If so, the directory is *contested*, and is listed
-once. `stale_locks.py` guards its claims that outlast the replay.
+once. `stale_locks.py` guards its claims that outlast the replay, and has their holders fenced.
 """
 
 from collections.abc import Callable, Sequence
@@ -149,6 +149,7 @@ class Claims:
         directory = self._directories.pop(inode)
         # The file under a yielded name is the other client's lock, which must replace nothing.
         stale.add(inode, directory.yielded, frozenset(entry.name for entry in entries))
+        stale.lost(((inode, name) for name in sorted(directory.yielded)), is_taken=True)
         if not directory.suspect or (now is not None and not directory.is_contested(now)):
             return []
         unseen = {entry.name for entry in entries if directory.is_unseen(entry)}
@@ -158,6 +159,7 @@ class Claims:
             if parent == inode and directory.cached.get(name) in directory.new
         )
         stale.add(inode, directory.kept, frozenset(unseen))
+        stale.lost(((inode, name) for name in sorted(directory.kept)), is_taken=False)
         return [_notice(inode, list(directory.suspect))]
 
 

@@ -4,7 +4,7 @@ A lock can outlast the replay that creates it (`lock_files.py`). Git, for exampl
 ``index.lock``, reads ``index``, and later renames the first over the second.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from ...fs.errors import Code, TideError
@@ -21,6 +21,14 @@ class StaleLocks:
     def __init__(self) -> None:
         self.unseen: dict[EntryKey, frozenset[bytes]] = {}
         """For each claim, the names beside it that it must not replace."""
+        self.on_loss: list[Callable[[int, bytes, bool], None]] = []
+        """Called with the directory, the name and ``is_taken`` of each lost claim."""
+
+    def lost(self, claims: Iterable[EntryKey], *, is_taken: bool) -> None:
+        """Have the holders of claims fenced. ``is_taken``: another client still has the names."""
+        for directory, name in claims:
+            for lose in self.on_loss:
+                lose(directory, name, is_taken)
 
     def add(self, directory: int, names: Iterable[bytes], unseen: frozenset[bytes]) -> None:
         """Record the claims of one directory."""

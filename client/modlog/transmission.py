@@ -321,6 +321,7 @@ class Transmission:
         self._log.done([record])
         replay.merge(record, decision.directory)
         self.merged.add(record.created_inode)
+        self.stale_locks.lost(filter(None, [record.target]), is_taken=True)
         self._after_batch(
             {after.inode for after in record.after} | {decision.directory.inode}, set()
         )

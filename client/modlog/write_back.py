@@ -134,6 +134,7 @@ class WriteBack:
         self._view = view
         self._sender = sender
         self._stale_locks = transmission.stale_locks
+        self.on_lost_claim = transmission.stale_locks.on_loss
         self._in_place = in_place
         self._space = space
         self._budgets = budgets
