@@ -42,7 +42,6 @@ from .servers.known_history import KnownHistory
 from .servers.leader_link import SessionOwner
 from .servers.metaserver import MetaClient
 from .servers.open_gate import OpenGate
-from .servers.session import mount_digest
 from .takeover_record import OfflineRecord, UnsentRecord
 from .vfs import clone_relay
 from .vfs.core import Core, Environment
@@ -83,10 +82,13 @@ class Identity(NamedTuple):
     """The member addresses that this machine has stored."""
     cluster: str = ANY_CLUSTER
     """The only cluster that the client accepts."""
-    mount_point: str = ""
-    """With ``host``, it identifies the client across remounts. Without it, ``pid`` does."""
+    client: int = 0
+    """From ``new_client_number``, if several clients serve one mount. They are then no rivals."""
     descriptors_max: int | None = None
     """RLIMIT_NOFILE of the process; None: no limit."""
+    is_passive: bool = False
+    """Whether the client can never write. The kernel does not report a ``remount,rw``, so the
+    option ``ro`` does not suffice."""
 
 
 class WriteBackState(NamedTuple):
@@ -305,6 +307,11 @@ async def open_client(
     return assemble(ports, identity, options, parts, tasks, write_leases=write_leases)
 
 
+def new_client_number(ports: Ports) -> int:
+    """A value for ``OpenSession.client``."""
+    return int.from_bytes(ports.randomness.bytes(7)) + 1
+
+
 def new_meta(
     ports: Ports,
     identity: Identity,
@@ -327,7 +334,8 @@ def new_meta(
         known_history,
         reclaims=not (options.mode.disconnects or write_leases),
         cluster=identity.cluster,
-        mount=mount_digest(identity.mount_point),
+        client=identity.client or new_client_number(ports),
+        is_passive=identity.is_passive,
     )
     return MetaClient(
         ports, identity.addresses, owner, identity.readdress, counters, identity.memory
@@ -418,6 +426,7 @@ def assemble(
             )
         ),
         clones=clones,
+        rivals=meta.rivals,
         overview=overview,
         feed=feed,
         salvage=NoSalvage() if store is None else StoredSalvage(store, tasks),
@@ -495,7 +504,7 @@ def mount_parts(
         lack_of_space=sender.pauses.causes.lack_of_space,
         written=lambda: {file.inode for file in core.files.all_open() if file.writers},
         forget_names=core.metadata.forget_names,
-        shared_directories=core.metadata.shared_directories,
+        claim_rule=core.metadata.claim_rule,
     )
 
 
@@ -515,7 +524,7 @@ class ReintegrationSessions:
         self._new = partial(
             open_client,
             ports,
-            identity,
+            identity._replace(client=meta.client),
             options,
             tasks,
             counters=meta.counters,

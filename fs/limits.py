@@ -462,13 +462,8 @@ LEADER_UNRESPONSIVE_MAX_MS = 1_500
 another metaserver confirms that leader."""
 LEADER_REFRESH_MS = 4_000
 """The interval at which clients and chunkservers request the list of members from the leader."""
-SHARED_DIRECTORY_MS = 24 * 3_600_000
-"""How long a mount buffers no exclusive creation in a directory after another client has changed
-its entries."""
-CHANGED_DIRECTORIES_MAX = 65_536
-"""The number of directories for which the leader remembers which clients have changed them."""
-SHARED_DIRECTORIES_MAX = 16_384
-"""The number of directories for which a mount remembers that another client has changed them."""
+NEW_DIRECTORY_MS = 10_000
+"""How long a mount with a rival buffers exclusive creations in a directory that it has made."""
 CLOCK_STEP_BACK_MS = 60_000
 """If the leader's clock steps back by less than this, timestamps keep increasing, because the
 clocks of two members may differ by as much. After a larger step, the earlier time is wrong."""

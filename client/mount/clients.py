@@ -25,7 +25,7 @@ from ...fs.ports import Ports
 from ...fs.ports.cache_files import CacheFiles
 from ...fs.process.process import file_limit
 from ..cache.dentries import Places, path_in
-from ..client import Client, Identity, WriteBackState, open_client
+from ..client import Client, Identity, WriteBackState, new_client_number, open_client
 from ..coda.disconnected.backlog import Backlog
 from ..coda.disconnected.connectivity import Order
 from ..coda.disconnected.phases import State
@@ -89,8 +89,9 @@ class Clients:
             os.getpid(),
             request.readdress,
             request.memory,
-            mount_point=request.point,
+            client=new_client_number(ports_in("/")),
             descriptors_max=file_limit(),
+            is_passive=bool(request.options.snapshot),
         )
         if request.location is not None:
             self.identity = self.identity._replace(cluster=request.location.contact.cluster)

@@ -79,8 +79,9 @@ class MemberCluster:
             readdress,
             route.memory,
             self.contact.cluster,
-            own.mount_point,
+            own.client,
             own.descriptors_max,
+            own.is_passive,
         )
 
     async def resolve(self) -> None:

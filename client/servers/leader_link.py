@@ -24,7 +24,7 @@ from ...fs.internal_errors import internal_errors
 from ...fs.limits import CALL_TIMEOUT_MS, RECALL_TIMEOUT_MS, SESSION_KEEPALIVE_MS
 from ...fs.messages.base import Done, Notice, Request
 from ...fs.messages.hello import ANY_CLUSTER, CLIENT
-from ...fs.messages.leases import Downgrade, Downgraded, Recall, Returned
+from ...fs.messages.leases import Downgrade, Downgraded, Recall, Returned, RivalsChanged
 from ...fs.messages.locks import LocksGranted
 from ...fs.messages.meta import Alive, CloseSession, KeepAlive, OpenSession, StoredReply
 from ...fs.messages.monitoring import GetTransfers, Transfers
@@ -41,6 +41,7 @@ from .counters import Counters, TransferMeter
 from .feed_signals import FeedSignals
 from .interface import ReclaimEvents, SessionEvents
 from .known_history import KnownHistory
+from .known_rivals import KnownRivals
 from .leader_clock import LeaderClock
 from .open_gate import OpenGate
 from .session import OpenInodes, Session, resumption
@@ -168,8 +169,10 @@ class SessionOwner(NamedTuple):
     """See ``OpenSession``."""
     cluster: str = ANY_CLUSTER
     """The only cluster that the client accepts."""
-    mount: int = 0
+    client: int = 0
     """See ``OpenSession``."""
+    is_passive: bool = True
+    """See ``OpenSession``. Only a client with a vfs takes lock files."""
 
 
 class Link:
@@ -313,6 +316,7 @@ class LinkKeeper:
         self.unlinked_s = -math.inf
         """When the last link ended, on trio's clock. Infinite until its end is noticed."""
         self.clock = LeaderClock(ports.clock)
+        self.rivals = KnownRivals()
         self._now_ns = self.clock.elapsed_ns
         self._ports = ports
         self._members = Members(addresses, owner.host, None if memory is None else memory.learned)
@@ -467,6 +471,8 @@ class LinkKeeper:
             incoming.reply(self._events.gate.writers(request.volume))
         elif isinstance(request, GetTransfers):
             incoming.reply(self._events.transfers())
+        elif isinstance(request, RivalsChanged):
+            self.rivals.learn(request.rivalry)
         else:
             self._events.received(request)
             incoming.reply(Done())
@@ -488,6 +494,7 @@ class LinkKeeper:
 
     async def _session_on(self, peer: Peer) -> Session:
         """Resume the session on a connection, or open a new one."""
+        self.rivals.linking()
         if self._owner.known_history is not None:  # session ids repeat too
             await self._owner.known_history.check(peer)
         while True:
@@ -513,7 +520,12 @@ class LinkKeeper:
                 leases = self._events.leases_to_reclaim()
                 owner = self._owner
                 for piece in resumption(
-                    session, inodes, leases, reclaims=owner.reclaims, mount=owner.mount
+                    session,
+                    inodes,
+                    leases,
+                    reclaims=owner.reclaims,
+                    client=owner.client,
+                    is_passive=owner.is_passive,
                 ):
                     await self._alive(session, peer.call(piece))
             except TideError as error:
@@ -536,12 +548,14 @@ class LinkKeeper:
             owner.leases,
             owner.retains_replies,
             owner.reclaims,
-            owner.mount,
+            owner.client,
             THIS_RELEASE,
+            owner.is_passive,
         )
         sent_ns = self._now_ns()
         opened = await peer.call(request)
         self.clock.observe(opened.wall_ns, sent_ns)
+        self.rivals.learn(opened.rivalry)
         if opened.history != self.history:
             self._give_up_silent()  # session ids repeat in another history
         self._nonce = b""
@@ -610,6 +624,7 @@ class LinkKeeper:
         # A delayed reply must neither extend the lease of another session nor shorten this one.
         if self.session is session:
             self.lease_end_ns = max(self.lease_end_ns, sent_ns + lease_ms * NS_PER_MS)
+            self.rivals.learn(alive.rivalry)
 
     async def _keep_alive(self, link: Link) -> None:
         """Renew the session lease periodically until the link ends."""

@@ -113,6 +113,8 @@ class MetaClient:
         self.listen = events.listen  # part of MetaServers
         self._links = LinkKeeper(ports, addresses, owner, self._opens, events, readdress, memory)
         self.clock = self._links.clock
+        self.rivals = self._links.rivals
+        self.client = owner.client
         self._slots = SlotTable(self._links)
         self._retries = RequestRetries(ports, self._links, self.counters, self._release_unused)
         self._references = OpenReferences(self._links, self._opens, self._retries)

@@ -5,7 +5,6 @@ A slot carries one change at a time (RFC 8881 section 2.10.6). It is freed only 
 answered, since the next change would make the server discard the previous reply.
 """
 
-import hashlib
 from collections.abc import Iterable, Iterator
 from typing import Any
 
@@ -128,19 +127,14 @@ class Session:
         self.replies.pop(mutation.slot, None)
 
 
-def mount_digest(mount_point: str) -> int:
-    """The value of ``OpenSession.mount``."""
-    digest = hashlib.sha256(mount_point.encode(errors="surrogateescape")).digest()
-    return int.from_bytes(digest[:8]) if mount_point else 0
-
-
 def resumption(
     session: Session,
     open_inodes: list[int],
     claims: list[int],
     *,
     reclaims: bool = False,
-    mount: int = 0,
+    client: int = 0,
+    is_passive: bool = False,
 ) -> Iterator[ResumeSession]:
     """The messages that resume a session on a leader, in order. Each fits in a frame."""
     reserved = sorted(session.reserved)
@@ -155,8 +149,9 @@ def resumption(
             end < most,
             claims[start:end],
             reclaims,
-            mount,
+            client,
             THIS_RELEASE,
+            is_passive,
         )
 
 

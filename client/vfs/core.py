@@ -14,6 +14,7 @@ import trio
 from ...fs.limits import CACHE_BYTES
 from ...fs.ports.clock import Clock
 from ..cache.atimes import AtimeUpdates
+from ..cache.claim_rule import ClaimRule
 from ..feed.closes import CloseReports, FeedLink
 from ..file_io.backend import Backend
 from ..file_io.deferred import DeferredWrites
@@ -33,6 +34,7 @@ from ..options import AccessTimes
 from ..salvage.changes import Salvage
 from ..servers.chunks.client import ChunkClient
 from ..servers.interface import MetaServers
+from ..servers.known_rivals import KnownRivals
 from .attributes import InodeAttributes
 from .clone_relay import CloneRelay
 from .directories import Directories
@@ -92,6 +94,8 @@ class Environment(NamedTuple):
     clones: CloneRelay | None = None
     journal: Journaling | None = None
     """None if the changes belong to the program that runs this client, and end with it."""
+    rivals: KnownRivals | None = None
+    """None: there are none."""
 
 
 class Core:
@@ -164,6 +168,7 @@ class Core:
             self.files,
             self.kernel,
             file_cache,
+            ClaimRule(environment.rivals or KnownRivals(exist=False), clock),
         )
         self.open_files = OpenFiles(
             self.meta, self.files, self.metadata, handles, processes, leases=mode.leases
@@ -202,6 +207,8 @@ class Core:
             enabled=mode.write_back and environment.write_back,
             only_whole_files=mode.disconnects,
         )
+        self.metadata.claim_rule.rivals.on_arrival.append(self._send_claims)
+        self.write_back.on_lost_claim.append(self.locking_processes.lose_claim)
         self.closes = None
         if environment.feed is not None:
             self.closes = CloseReports(
@@ -387,6 +394,11 @@ class Core:
 
     def _unsent_until(self) -> int:
         return self.changes.end if self.changes.count else 0
+
+    def _send_claims(self) -> None:
+        """Send what was buffered while this mount had no rival."""
+        if self.changes.count:
+            self.write_back.hurry()
 
     def _discard(self, inode: int) -> None:
         self.locks.discard(inode)

@@ -133,7 +133,6 @@ class Leases:
 
         def learn(reply: Claimed) -> None:
             self._metadata.absorb(reply.attributes, leased=reply.leased)
-            self._metadata.note_shared(inode, reply.shared_ms)
             # A lone appender takes no append lock, and would keep overtaking the lock's holder.
             if reply.has_appender:
                 self._metadata.has_other_writers(inode)

@@ -6,7 +6,7 @@ change, and so is a directory that this mount has just created.
 After a recall, the next change waits for a new write lease: sending it would cause the same recall.
 For the removal of a tree, `removal_leases.py` acquires the leases of many directories.
 A file that is locked repeatedly gets a write lease too, so that its locks can be cached.
-An exclusive creation in a shared directory is always sent, so it acquires no write lease.
+An exclusive creation that must wait (`client/cache/claim_rule.py`) acquires no write lease.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ from ...fs.messages.meta import (
     Unlink,
 )
 from ...fs.ports.clock import Clock
+from ..cache.claim_rule import excludes_in
 from ..cache.dentries import Absence
-from ..cache.shared_directories import excludes_in
 from ..modlog.log import WriteBackLog
 from ..modlog.predict import ExclusiveView
 from ..modlog.write_back import WriteBack
@@ -74,6 +74,7 @@ class WriteLeases:
         self._nursery = nursery
         self._metadata = metadata
         self._attributes = metadata.attributes
+        self._claim_rule = metadata.claim_rule
         self._leases = leases
         self._write_back = write_back
         self._exclusive = exclusive
@@ -94,6 +95,7 @@ class WriteLeases:
     def recalled(self, inode: int) -> None:
         """Record that another client uses an inode."""
         self._removals.recalled(inode)
+        self._claim_rule.used_elsewhere(inode)
         self._locked.pop(inode, None)
         if inode in self._changed:
             self._uncontended_until_ns = 0
@@ -102,20 +104,15 @@ class WriteLeases:
         write_back = self._write_back
         return write_back.is_full or write_back.is_ahead_of_link(self._metadata.unwritten_bytes)
 
-    def must_exclude(self, request: Change[Any]) -> bool:
-        """Whether a change may take a lock that other clients use too: see
-        `shared_directories.py`."""
-        return self._metadata.shared_directories.is_shared(
-            excludes_in(request), self._clock.monotonic_ns()
-        )
-
     def before_change(self, request: Change[Any]) -> Awaitable[object] | None:
         """Acquire the write leases, or the default ACL, that a change should wait for; None if
         there are none."""
-        # Such a change is always sent, so a write lease would gain nothing.
-        if self._metadata.shared_directories.inodes and self.must_exclude(request):
-            return None
         directory = getattr(request, "parent", 0)
+        if self._claim_rule.rivals.exist:
+            # Such a change is always sent, so a write lease would gain nothing.
+            is_sent = self._claim_rule.must_wait(excludes_in(request))
+            if is_sent or self._lacks_lease_on_new(directory):
+                return None if is_sent else self._acquire_new(directory, request)
         # A directory that is changed only locally never reaches ``was_sent``, but must also regain
         # its write lease after a recall.
         if directory not in self._changed and self._attributes.owned(directory):
@@ -144,6 +141,25 @@ class WriteLeases:
             is_uncontended = self._meta.is_linked
         free = self._lacking(request) if is_uncontended else None
         return self._acquire_uncontended(free) if free else None
+
+    def _lacks_lease_on_new(self, directory: int) -> bool:
+        return (
+            not self._attributes.has_write_lease(directory)
+            and self._claim_rule.is_new(directory)
+            and self._write_back.enabled
+            and self._meta.is_linked
+        )
+
+    def _acquire_new(self, directory: int, request: Change[Any]) -> Awaitable[object]:
+        """Acquire the write lease on a new directory without a recall. A refusal shows that another
+        client uses the directory, whereas a recall would hide that."""
+
+        def learn(_: bool) -> Any:
+            if not self._attributes.has_write_lease(directory):
+                self._claim_rule.used_elsewhere(directory)
+            return self.before_change(request)
+
+        return then(self._acquire_uncontended([directory]), learn)
 
     def _note_change(self, directory: int) -> None:
         if len(self._changed) >= WANTED_MAX:
@@ -253,8 +269,6 @@ class WriteLeases:
                 if reply.leased and not self._write_back.session_has_expired
                 else []
             )
-            for directory, shared_ms in reply.shared:
-                self._metadata.note_shared(directory, shared_ms)
             for at, attributes in enumerate(claimed):
                 self._metadata.absorb(attributes, leased=reply.leased)
                 self._attributes.grant_write_lease(
@@ -284,6 +298,7 @@ class LocalChanges:
     ) -> None:
         self._emulation = emulation
         self._metadata = metadata
+        self._claim_rule = metadata.claim_rule
         self._write_leases = write_leases
         self._write_back = write_back
         self.is_new = changes.is_new
@@ -359,8 +374,7 @@ class LocalChanges:
         reply = None
         # A buffered mkdir or O_EXCL creation could succeed on two machines if one has just lost its
         # network, and no merge can repair a lock with two owners.
-        is_any_shared = self._metadata.shared_directories.inodes
-        if not (is_any_shared and self._write_leases.must_exclude(request)):
+        if not (self._claim_rule.rivals.exist and self._claim_rule.must_wait(excludes_in(request))):
             reply = self._write_back.do(request, payload)
             if reply is None:
                 self._write_leases.was_sent(getattr(request, "parent", 0))

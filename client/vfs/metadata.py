@@ -22,7 +22,6 @@ from ...fs.limits import (
     ATIME_UPDATES_MAX,
     INLINE_MAX_BYTES,
     KERNEL_LEASE_MARGIN_MS,
-    SHARED_DIRECTORY_MS,
 )
 from ...fs.messages.base import Message, Request
 from ...fs.messages.leases import Contents
@@ -45,10 +44,10 @@ from ...fs.ports.clock import Clock
 from ...fs.snapshot_inodes import DIRECTORY, inode_in, is_in_snapshot, is_in_trash
 from ..cache.atimes import AtimeUpdates
 from ..cache.attributes import NS_PER_MS, AttributesCache, Cached
+from ..cache.claim_rule import ClaimRule
 from ..cache.dentries import Absence, DentryCache
 from ..cache.kernel_listings import KernelListings
 from ..cache.listings import Listings
-from ..cache.shared_directories import SharedDirectories
 from ..file_io.file import File
 from ..file_io.file_table import FileTable
 from ..file_io.writeback_errors import as_write_error
@@ -148,6 +147,7 @@ class Metadata:
         files: FileTable,
         kernel: Kernel,
         file_cache: FileCache | None,
+        claim_rule: ClaimRule,
     ) -> None:
         self.attributes = AttributesCache(
             clock, mode.attributes, leases, partial(getattr, meta, "lease_until_ns")
@@ -161,7 +161,7 @@ class Metadata:
         self.kernel_listings = KernelListings()
         self.removed_directories: OrderedDict[int, Attributes] = OrderedDict()
         """The directories that this mount has removed last. A process may still have them open."""
-        self.shared_directories = SharedDirectories()
+        self.claim_rule = claim_rule
         self.atime_updates = atime_updates
         self.changed_elsewhere_ns = 0
         """When a namespace change by another mount was last noticed."""
@@ -247,7 +247,7 @@ class Metadata:
         inode = cached.attributes.inode
         self.changed_elsewhere_ns = cached.seen_ns
         if not (own or cached.changing):  # otherwise a reply may have overtaken another
-            self.note_shared(inode, SHARED_DIRECTORY_MS)
+            self.claim_rule.used_elsewhere(inode)
         # The kernel compares the mtime with that of its listing. If its attributes have
         # expired, this may be the reply to its own request, which it would ignore if a
         # notification came first.
@@ -278,10 +278,6 @@ class Metadata:
             leased.names_changed(attributes.inode)
         else:
             leased.file_changed(attributes.inode)
-
-    def note_shared(self, directory: int, shared_ms: int) -> None:
-        """Record how long a directory counts as shared."""
-        self.shared_directories.note(directory, self._clock.monotonic_ns(), shared_ms)
 
     def has_other_writers(self, inode: int) -> None:
         """Record that another client is about to change a file."""

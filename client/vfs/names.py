@@ -325,6 +325,8 @@ class Names:
             directory = reply.attributes
             # A new directory is empty, so lookups in it need no request.
             self._names.is_complete(directory.inode, directory.data_version)
+            if self._metadata.claim_rule.rivals.exist:
+                self._metadata.claim_rule.made(directory.inode)
             return known
 
         request = MakeDirectory(parent, name, mode, caller.uid, caller.gid, caller.umask)

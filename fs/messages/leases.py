@@ -23,8 +23,8 @@ lease until every session that may hold leases from its predecessor has resumed 
 import msgspec
 
 from ..attributes import Attributes
-from .base import Done, Message, Request, method
-from .meta import Grant, Node
+from .base import Done, Message, Notice, Request, method
+from .meta import Grant, Node, Rivalry
 
 
 class Returned(Message):
@@ -75,8 +75,6 @@ class Claimed(Node):
     scope: Scope | None = None
     has_appender: bool = False
     """Whether another session holds the append lock, which this client should then respect."""
-    shared_ms: int = 0
-    """How much longer the directory counts as shared, because another client has changed it."""
 
 
 @method(0x0171)
@@ -92,13 +90,11 @@ class Claim(Request[Claimed]):
 
 
 class Nodes(Message):
-    """Many inodes. ``scopes``: one for each, in the reply to a ``scoped`` ClaimFree.
-    ``shared``: the shared directories in that reply, each with its ``Claimed.shared_ms``."""
+    """Many inodes. ``scopes``: one for each, in the reply to a ``scoped`` ClaimFree."""
 
     attributes: list[Attributes]
     leased: Grant = False
     scopes: list[Scope] = msgspec.field(default_factory=list)
-    shared: list[tuple[int, int]] = msgspec.field(default_factory=list)
 
 
 class Contents(Message):
@@ -162,3 +158,11 @@ class Downgrade(Request[Downgraded]):
     """
 
     generation: int = 0
+
+
+@method(0x0177)
+class RivalsChanged(Notice):
+    """Metaserver to a client with leases: it has got its first rival, or lost its last. Each
+    ``Alive`` repeats the statement."""
+
+    rivalry: Rivalry

@@ -137,15 +137,24 @@ class Space(Message):
     """What the volume's quota leaves, even if the disks are full. -1: it has none."""
 
 
+class Rivalry(Message):
+    """Whether another client that can create names has a live or silent session. Of two statements
+    on one connection, that with the higher ``version`` is the later."""
+
+    version: int
+    exists: bool
+
+
 class SessionOpened(Message):
     """A new session. ``slots`` limits the mutations in flight. ``history``: the term of the
-    cluster's last recovery or restore; 0: there was none. ``wall_ns``: as in ``Alive``."""
+    cluster's last recovery or restore; 0: there was none. For the rest, see ``Alive``."""
 
     session: int
     lease_ms: int
     slots: int
     history: int = 0
     wall_ns: int = 0
+    rivalry: Rivalry | None = None
 
 
 class Alive(Message):
@@ -154,6 +163,7 @@ class Alive(Message):
 
     lease_ms: int
     wall_ns: int = 0
+    rivalry: Rivalry | None = None
 
 
 class RenameDone(Message):
@@ -461,7 +471,8 @@ class OpenSession(Request[SessionOpened]):
     ``leases``: the client accepts leases and answers each ``Recall``.
     ``retains_replies``: the last reply in each slot outlives the session, for ``GetReply``.
     ``reclaims``: the session becomes silent when its lease ends, for ``ReclaimSession``.
-    ``mount``: a digest of the mount point, by which a remount is the same client; 0: there is none.
+    ``client``: a random number that the sessions of one client share; 0: it has no other session.
+    ``is_passive``: the client takes no lock files, and so is no rival of others (``Rivalry``).
     """
 
     nonce: bytes
@@ -470,9 +481,10 @@ class OpenSession(Request[SessionOpened]):
     leases: bool = False
     retains_replies: bool = False
     reclaims: bool = False
-    mount: int = 0
+    client: int = 0
     release: str = ""
     """That of the sender (`fs/releases.py`)."""
+    is_passive: bool = False
 
 
 @method(0x0121)
@@ -491,9 +503,10 @@ class ResumeSession(Request[Alive]):
     """The write leases to reclaim (see `leases.py`): those on inodes that are being written."""
     reclaims: bool = False
     """As in ``OpenSession``. A leader that has not been told uses the value at the opening."""
-    mount: int = 0
-    """As in ``OpenSession``."""
+    client: int = 0
+    """As in ``OpenSession``, like the other two."""
     release: str = ""
+    is_passive: bool = False
 
 
 @method(0x0122)

@@ -110,7 +110,6 @@ class Mutations:
         self._orphans = sessions.orphans
         self._silence = sessions.silence
         self._retained_files = sessions.retained_files
-        self._changers = sessions.changers
         self._chunks = chunks
         self._coherence = coherence
         self._volume_remover = volume_remover
@@ -349,10 +348,6 @@ class Mutations:
                     self._remember(mutation, outcome)
             else:
                 self._applied(mutation.session, request, outcome)
-                if names := in_flight.pending.names:
-                    directories = {directory for directory, _ in names}
-                    now_ns = self._clock.now_ns()
-                    self._changers.changed(mutation.session, directories, now_ns)
             self._note_poll(mutation.session, request, outcome)
             guard = self._driver.space
             if isinstance(outcome, Reintegrated) and guard and guard.space().spare_bytes < 0:

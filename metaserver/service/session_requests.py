@@ -68,8 +68,10 @@ class SessionRequests:
         lease_ms = self._sessions.lease_ms
         recovery = self._state.tables.recoveries.last
         history = 0 if recovery is None else recovery.term
+        wall_ns = self._wall_ns()
+        rivalry = self._sessions.rivals.now
         return Answer(
-            meta.SessionOpened(opened.session, lease_ms, SESSION_SLOTS, history, self._wall_ns())
+            meta.SessionOpened(opened.session, lease_ms, SESSION_SLOTS, history, wall_ns, rivalry)
         )
 
     def resume(self, request: meta.ResumeSession, caller: Caller) -> Answer:
@@ -147,7 +149,8 @@ class SessionRequests:
             self._coherence.session_reclaimed()
 
     def _alive(self) -> Answer:
-        return Answer(meta.Alive(self._sessions.lease_ms, self._wall_ns()))
+        sessions = self._sessions
+        return Answer(meta.Alive(sessions.lease_ms, self._wall_ns(), sessions.rivals.now))
 
     def _wall_ns(self) -> int:
         return wall_after(self._state.totals.wall_ns, self._driver.group_clock.wall_ns())
@@ -158,9 +161,7 @@ class WriteLeaseRequests:
 
     def __init__(self, leader: Leader, authorization: Authorization) -> None:
         self._state = leader.state
-        self._clock = leader.clock
         self._sessions = leader.sessions
-        self._changers = leader.sessions.changers
         self._recalls = leader.recalls
         self._coherence = leader.coherence
         self._authorization = authorization
@@ -179,10 +180,9 @@ class WriteLeaseRequests:
         scope = scope_of(self._state.tables, inode) if request.scoped else None
         grant = claimed and self._recalls.generation
         has_appender = self._coherence.is_locked_by_others(session, inode, [LockKind.APPEND])
-        shared_ms = self._changers.shared_ms(session, inode, self._clock.now_ns())
         # Read after the wait, so that they include what the previous holder has written back.
         attributes = self._state.attributes(inode)
-        return Answer(Claimed(attributes, grant, limited, scope, has_appender, shared_ms))
+        return Answer(Claimed(attributes, grant, limited, scope, has_appender))
 
     def acquire_free(self, request: ClaimFree, caller: Caller) -> Answer:
         """Answer a ``ClaimFree``."""
@@ -191,15 +191,10 @@ class WriteLeaseRequests:
         inodes = [] if is_limited else request.inodes[:LEASE_BATCH_MAX]
         scoped = request.scoped
         session = self._leasing_session(caller)
-        now_ns = self._clock.now_ns()
         claimed = self._coherence.grant_free_write_leases(session, inodes, scoped=scoped)
         scopes = [scope_of(self._state.tables, inode) for inode in claimed if scoped]
-        shared_ms = self._changers.shared_ms
-        shared = [
-            (inode, left_ms) for inode in claimed if (left_ms := shared_ms(session, inode, now_ns))
-        ]
         attributes = [self._state.attributes(inode) for inode in claimed]
-        return Answer(Nodes(attributes, scopes=scopes, shared=shared))
+        return Answer(Nodes(attributes, scopes=scopes))
 
     def _leasing_session(self, caller: Caller) -> int:
         session = self._sessions.live_session_on(caller.peer)

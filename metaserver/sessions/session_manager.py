@@ -14,7 +14,8 @@ from ...fs.errors import Code, TideError
 from ...fs.flight_recorder import NO_INODE, recorder
 from ...fs.messages.base import Notice
 from ...fs.messages.health import InternalErrors
-from ...fs.messages.meta import KeepAlive, OpenSession, ResumeSession
+from ...fs.messages.leases import RivalsChanged
+from ...fs.messages.meta import KeepAlive, OpenSession, ResumeSession, Rivalry
 from ...fs.releases import release_of
 from ...fs.rpc.peer import Peer
 from ..replication.driver import Driver, perform_with_retry
@@ -22,11 +23,11 @@ from ..replication.pause_aware_clock import PauseAwareClock
 from ..state.entries import SetSessionLease
 from ..state.machine import State
 from .arbiter import GracePeriod
-from .directory_changers import DirectoryChangers
 from .leases import Leases
 from .lock_queues import end_long_waits
 from .open_files import LeasedOpens, OpenFiles
 from .orphan_reaper import OrphanReaper
+from .rivals import Rivals
 from .session_leases import SessionLeases
 from .silence import Silence
 
@@ -66,7 +67,9 @@ class SessionManager:
             state, driver, self.open_files, self.orphans, clock.now_ns, protection_ms
         )
         self.retained_files = self.silence.retained_files
-        self.changers = DirectoryChangers()
+        silent = (found.record for found in state.tables.sessions.silent.all())
+        holders = (record.session for record in (*state.sessions(), *silent))
+        self.rivals = Rivals(filter(self._may_write, holders), self._announce)
         self._internal_errors: dict[int, InternalErrors | None] = {}
         """By session, what its last KeepAlive has reported."""
         self._releases: dict[int, str] = {}
@@ -145,7 +148,6 @@ class SessionManager:
         self.session_leases.end(session)
         self._internal_errors.pop(session, None)
         self._releases.pop(session, None)
-        self.changers.end(session)
         self._leased_opens.forget(session)
         self.grace_period.reclaimed(session)
         if session in self._state.tables.sessions.silent:
@@ -158,6 +160,7 @@ class SessionManager:
         """Close the files of an ended session, or pass them to the session that has reclaimed
         it."""
         self.silence.ended(session)
+        self.rivals.remove(session)
         for inode in self.open_files.of(session) if heir else ():
             self.open_files.open(heir, inode)
         self._closed(self.open_files.end(session))
@@ -177,13 +180,27 @@ class SessionManager:
         """Record what a client states about itself when it opens or resumes a session."""
         record = self._state.session(session)
         if record is not None:
-            machine = self._state.tables.sessions.machine(session)
-            self.changers.identify(record, machine, request.mount)
+            if request.is_passive or not self._may_write(session):
+                self.rivals.remove(session)
+            else:
+                # The machine is included, so that a limited one cannot pass for another's client.
+                machine = self._state.tables.sessions.machine(session)
+                self.rivals.add(session, request.client and (machine << 64) + abs(request.client))
             self._releases[session] = release_of(request.release)
         if not request.reclaims and record is not None:
             self.silence.exclude(session)
         elif self.session_leases.is_alive(session):
             self.silence.include(session)
+
+    def _may_write(self, session: int) -> bool:
+        tables = self._state.tables
+        access = tables.accesses.get(tables.sessions.machine(session))
+        return access is None or not access.read_only
+
+    def _announce(self, session: int, rivalry: Rivalry) -> None:
+        record = self._state.session(session)
+        if record is not None and record.leases:
+            self._connections.notify(session, RivalsChanged(rivalry))
 
     def keep_alive(self, request: KeepAlive) -> None:
         """Perform a ``KeepAlive``."""

@@ -104,14 +104,15 @@ def test_a_reader_never_misses_commits_in_the_write_ahead_log_of_a_stopped_mount
     assert count() == 20
 
 
-@pytest.mark.parametrize(("name", "is_another_client"), [("first", False), ("second", True)])
-def test_a_remount_is_the_same_client(make_cluster, name, is_another_client):
+@pytest.mark.parametrize("has_rival", [False, True])
+def test_an_earlier_mount_is_a_rival_only_while_it_is_mounted(make_cluster, has_rival):
     cluster = make_cluster()
     first = cluster.mount("first")
     (first / "jobs" / "earlier").mkdir(parents=True)
-    cluster.umount(first)
-    point = cluster.mount(name)
+    if not has_rival:
+        cluster.umount(first)
+    point = cluster.mount("second")
     for number in range(200):
         (point / "jobs" / str(number)).mkdir()
     sent = json.loads(os.getxattr(point, "user.tidefs.stats"))["round_trips"]["MakeDirectory"]
-    assert (sent == 200) == is_another_client
+    assert (sent == 200) == has_rival

@@ -81,13 +81,16 @@ def shell(machine, script):
 
 
 def conflict(pair, *scenes):
-    """Both machines play the scenes while the laptop is cut off."""
+    """Both machines play the scenes while the laptop is cut off. The office mounts only then,
+    because a laptop with a rival would not buffer its mkdir."""
+    pair.office.tidefs("umount", "files")
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with pair.laptop.start(sys.executable, "-c", LAPTOP, *scenes, **pipes) as program:
         program.stdout.readline()
         pair.link.set(is_up=False)
         try:
             program.communicate(b"\n", timeout=60)
+            pair.office.tidefs("mount", "fs", "files")
             shell(pair.office, "; ".join(["cd files", *map(COLLEAGUE.get, scenes), "sync ."]))
         finally:
             pair.link.set(is_up=True)

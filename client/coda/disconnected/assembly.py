@@ -101,7 +101,7 @@ def assemble(
         mount().changed_elsewhere(inodes)
 
     exclusive = ExclusiveCreations(
-        emulator, connectivity, connection, numbers, orphans, clock, call, mount
+        emulator, connectivity, connection, numbers, orphans, call, mount
     )
     users = Users(lambda: mount().written(), refreshed, exclusive.note_shared)
     revalidation = Revalidation(remote, parts, numbers, connectivity, users)

@@ -5,21 +5,16 @@ keeps its place behind the earlier ones. It then waits for its transaction. If t
 name taken or the change refused, the change is withdrawn instead of becoming a conflict, and the
 call fails.
 
-| phase | the call waits |
-|---|---|
-| leased: BACKGROUND, FINISHING | unless the mount has just made the directory |
-| stale: WEAK, SENDING, DRAINING | only in a shared directory, because a wait is expensive |
-| DISCONNECTED | never |
-
-If the change is blocked in a shared directory, the call waits for the upload or the move. It fails
-if space is lacking, because only a user can end that wait. Any other change that is blocked, or
-that the sender does not reach in time, remains an ordinary one.
+The call waits where that of a connected mount does (`client/cache/claim_rule.py`), except in the
+phase DISCONNECTED. If the change is blocked, the call waits for the upload or the move. It fails if
+space is lacking, because only a user can end that wait. A change that the sender does not reach in
+time remains an ordinary one.
 """
 
 from __future__ import annotations
 
 import logging
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -29,15 +24,13 @@ from msgspec.structs import asdict, replace
 
 from ....fs.attributes import Attributes
 from ....fs.errors import Code, TideError
-from ....fs.limits import SHARED_DIRECTORY_MS
 from ....fs.messages.base import Message, Request
-from ....fs.messages.meta import Change, EntryReply, Link, MakeDirectory, Open
-from ....fs.ports.clock import Clock
-from ...cache.shared_directories import excludes_in
+from ....fs.messages.meta import Change, EntryReply, Link, Open
+from ...cache.claim_rule import excludes_in
 from ...servers.session import opens
 from ..tree.records import EntryKey, entries_of
 from .connection import Connection
-from .connectivity import NS_PER_MS, Connectivity
+from .connectivity import Connectivity
 from .emulator import Emulator
 from .inode_numbers import InodeNumbers
 from .mount_parts import MountParts
@@ -46,8 +39,6 @@ from .phases import ConnectionPhase
 
 log = logging.getLogger(__name__)
 
-NEW_DIRECTORY_MS = 10_000
-"""How long a directory that the mount has made counts as its own. An archive fills it sooner."""
 NAMES_MAX = 32
 """The last awaited names, whose changes a weakly connected mount sends without delay."""
 
@@ -71,7 +62,6 @@ class ExclusiveCreations:
         connection: Connection,
         numbers: InodeNumbers,
         orphans: Orphans,
-        clock: Clock,
         call: Callable[[Request[Any]], Awaitable[Any]],
         mount: Callable[[], MountParts],
     ) -> None:
@@ -81,15 +71,12 @@ class ExclusiveCreations:
         self._connectivity = connectivity
         self._connection = connection
         self._numbers = numbers
-        self._clock = clock
         self._call = call
         self._emulator = emulator
         self._log = emulator.log
         self._tree = emulator.tree
         self._orphans = orphans
         self._mount = mount
-        self._made_ns: OrderedDict[int, int] = OrderedDict()
-        """When the new directories were made, the oldest first."""
         self._names: deque[EntryKey] = deque(maxlen=NAMES_MAX)
         self._overdue = 0
         """The last change whose call gave up. Further calls would wait behind it in vain."""
@@ -105,19 +92,11 @@ class ExclusiveCreations:
         phase = self._connectivity.phase
         if phase is ConnectionPhase.DISCONNECTED or not isinstance(request, Change):
             return False
-        if not (directory := excludes_in(request)):
-            return False
-        # A delayed call may be logged in another phase.
-        return not phase.may_be_stale or phase.delays_writers or self._is_shared(directory)
-
-    def _is_shared(self, directory: int) -> bool:
-        shared = self._mount().shared_directories
-        return shared.is_shared(directory, self._clock.monotonic_ns())
+        return self._mount().claim_rule.must_wait(excludes_in(request))
 
     def note_shared(self, directory: int) -> None:
         """Record that another client has changed the entries of a directory."""
-        shared = self._mount().shared_directories
-        shared.note(directory, self._clock.monotonic_ns(), SHARED_DIRECTORY_MS)
+        self._mount().claim_rule.used_elsewhere(directory)
 
     async def create(self, request: Any) -> Any:
         """Serve a program's request. The sender's own requests must not wait for the sender."""
@@ -135,26 +114,13 @@ class ExclusiveCreations:
                     self._orphans.add(request.inode)
                 raise creation.error
             reply = await self._updated(request, reply)
-        if isinstance(request, MakeDirectory):
-            self._forget_old_directories()
-            self._made_ns[reply.attributes.inode] = self._clock.monotonic_ns()
         return reply
 
     def _must_wait(self, directory: int) -> bool:
         phase = self._connectivity.phase
         if phase is ConnectionPhase.DISCONNECTED or self._numbers.is_local_only(directory):
             return False
-        if self._connection.is_unsent(self._overdue):
-            return False
-        if self._is_shared(directory):
-            return True
-        self._forget_old_directories()
-        return not (phase.may_be_stale or directory in self._made_ns)
-
-    def _forget_old_directories(self) -> None:
-        since_ns = self._clock.monotonic_ns() - NEW_DIRECTORY_MS * NS_PER_MS
-        while next(iter(self._made_ns.values()), since_ns) < since_ns:
-            self._made_ns.popitem(last=False)
+        return not self._connection.is_unsent(self._overdue)
 
     async def _wait(self, number: int, creation: _Creation) -> None:
         self.awaited[number] = creation
@@ -162,7 +128,7 @@ class ExclusiveCreations:
         directory = excludes_in(creation.request)
         try:
             await self._connection.wait_for_change(number)
-            if self._connection.is_blocked(number) and self._is_shared(directory):
+            if self._connection.is_blocked(number):
                 await self._outlast_hold(number)
         finally:
             self.awaited.pop(number, None)

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import NamedTuple, Protocol
 
 from ....fs.errors import TideError
-from ...cache.shared_directories import SharedDirectories
+from ...cache.claim_rule import ClaimRule
 from ...servers.interface import HeldLocks
 
 
@@ -54,4 +54,4 @@ class MountParts(NamedTuple):
     """The files that are open for writing."""
     forget_names: Callable[[int], None]
     """Drops the vfs's entries of a directory."""
-    shared_directories: SharedDirectories
+    claim_rule: ClaimRule

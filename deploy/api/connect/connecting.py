@@ -410,7 +410,7 @@ class _Connector:
         await wait_resolved(identity.addresses)
         return await open_client(
             self.ports._replace(network=self._network, disk=disk),
-            identity,
+            identity._replace(is_passive=self.read_only),
             options_for(mode, self._settings.timeout_ms, read_only=self.read_only),
             tasks,
             timeout_ms=round(self._settings.connect_timeout * 1000),

@@ -158,7 +158,7 @@ async def test_failover_keeps_the_session_and_resumes_what_is_open(autojump_cloc
                 one.stop()
                 world.group.elect(two)
             assert two.of(ResumeSession)[-1] == ResumeSession(
-                100, [5, 6], [(6, 3, 99)], release=THIS_RELEASE
+                100, [5, 6], [(6, 3, 99)], release=THIS_RELEASE, is_passive=True
             )
             assert two.of(OpenSession) == []
             assert two.mutations_of(Unlink) == [one.mutations_of(Unlink)[1]]
@@ -213,7 +213,9 @@ async def test_an_expired_session_is_replaced_and_open_files_are_reported(autoju
             meta.cut()
             await client.call(GetAttributes(5))
             assert client.session == 101
-            assert meta.of(ResumeSession)[-1] == ResumeSession(101, [5], [], release=THIS_RELEASE)
+            assert meta.of(ResumeSession)[-1] == ResumeSession(
+                101, [5], [], release=THIS_RELEASE, is_passive=True
+            )
 
 
 async def test_a_mutation_in_doubt_fails_with_session_expired(autojump_clock):

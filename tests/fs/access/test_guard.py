@@ -75,7 +75,7 @@ BETWEEN_SERVERS = {
 IN_THE_LOG = {one for one in METHODS.values() if one.__module__ == entries.__name__}
 TO_CLIENTS = {locks.LocksGranted, leases.Recall, leases.Downgrade, raft.MembersAre}
 TO_CLIENTS |= {monitoring.GetTransfers, feed.AnnounceFeeds, feed.FeedGrew, feed.FileIsIn}
-TO_CLIENTS |= {referrals.VolumeSwitching, referrals.ListWriters}
+TO_CLIENTS |= {referrals.VolumeSwitching, referrals.ListWriters, leases.RivalsChanged}
 for _module in pkgutil.iter_modules(messages.__path__):
     import_module(f"{messages.__name__}.{_module.name}")
 

@@ -187,7 +187,9 @@ def mount(cluster: Cluster, options: "Options", lies: Lies) -> MountLife:
             stored = {"salvage": SalvageStore(ports, lambda: "/")} if options.movers else {}
             client = await open_client(
                 ports,
-                Identity(cluster.addresses(), host, pid=1),
+                Identity(
+                    cluster.addresses(), host, pid=1, client=int.from_bytes(host.encode()[-7:])
+                ),
                 MountOptions(
                     mode=mode,
                     write_back=options.writes_back,

@@ -81,10 +81,19 @@ async def tree_of(user, top=()):
     return found
 
 
+def stay_alone(user):
+    """Keep a mount from learning of its rivals, as if each first appeared during its outage. It
+    then buffers the calls that can take a lock file."""
+    rivals = user.vfs.core.metadata.claim_rule.rivals
+    rivals.exist = False
+    rivals.learn = lambda rivalry: None
+    return user
+
+
 async def buffering(stage, mode="strict", size=10, end=b""):
     """A mount with write leases on the root and on the synced files A, B and LOCK. ``end``: their
     last bytes."""
-    user = await stage.mount("c0", mode)
+    user = stay_alone(await stage.mount("c0", mode))
     await trio.sleep(2)
     for name in (b"1", b"2", b"3"):
         await user.mkdir((name,), 0o755)

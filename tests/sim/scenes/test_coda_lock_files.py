@@ -6,13 +6,12 @@ from random import Random
 import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import AGEING_MS, Order
-from tidefs.client.coda.disconnected.exclusive import NEW_DIRECTORY_MS
 from tidefs.client.coda.disconnected.phases import ConnectionPhase
 from tidefs.client.coda.disconnected.revalidation import INTERVAL_S
 from tidefs.client.coda.reintegration.sender import Sender
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
-from tidefs.fs.limits import KIB
+from tidefs.fs.limits import KIB, NEW_DIRECTORY_MS
 from tidefs.fs.messages.volumes import CreateVolume, Settings, SetVolume
 
 from ..harness.slow_link import SlowLink
@@ -20,6 +19,7 @@ from ..harness.stage import play
 from ..harness.user import CALLER, settled
 from .lock_files import JOBS, LOCK, TAKING, create
 from .moving import with_volume
+from .outage_scenes import stay_alone
 
 OURS, THEIRS = (*JOBS, b"ours"), (*JOBS, b"theirs")
 SMALL = (b"small",)
@@ -188,7 +188,8 @@ def test_an_unnamed_file_can_get_another_name_after_a_failed_link():
     run(ConnectionPhase.BACKGROUND, scene)
 
 
-def test_a_new_tree_needs_no_wait_until_it_is_old():
+@each_phase
+def test_a_new_tree_needs_no_wait_until_it_is_old(phase):
     async def scene(site):
         laptop, tree = site.laptop, (*JOBS, b"tree")
         assert await site.waits(laptop.mkdir(tree, 0o755))
@@ -197,26 +198,25 @@ def test_a_new_tree_needs_no_wait_until_it_is_old():
         await trio.sleep(NEW_DIRECTORY_MS / 1000 + 1)
         assert await site.waits(laptop.mkdir((*tree, b"later"), 0o755))
 
-    run(ConnectionPhase.BACKGROUND, scene)
+    run(phase, scene)
 
 
-def test_a_weak_mount_waits_in_its_own_directory_only_once_another_client_changes_it():
+def test_a_weak_mount_waits_only_while_it_has_a_rival():
+    async def scene(stage):
+        await (site := Site()).start(stage, ConnectionPhase.WEAK)
+        await site.office.vfs.core.meta.close()
+        await trio.sleep(1)
+        assert not await site.waits(site.laptop.mkdir((*JOBS, b"alone"), 0o755))
+        await stage.mount("visitor")
+        await trio.sleep(1)
+        assert await site.waits(site.laptop.mkdir(LOCK, 0o755))
+
+    play(scene)
+
+
+def test_a_held_creation_returns_on_a_mount_without_a_rival():
     async def scene(site):
-        laptop, own = site.laptop, (*JOBS, b"own")
-        await laptop.mkdir(own, 0o755)
-        for name in b"1", b"2", b"3":
-            assert not await site.waits(laptop.mkdir((*own, name), 0o755))
-            await trio.sleep(AGEING_MS / 1000 + INTERVAL_S)
-        await site.office.mkdir((*own, b"lock"), 0o755)
-        await site.office.rmdir((*own, b"lock"))
-        await trio.sleep(INTERVAL_S)
-        assert await site.waits(laptop.mkdir((*own, b"lock"), 0o755))
-
-    run(ConnectionPhase.WEAK, scene)
-
-
-def test_a_held_creation_returns_in_a_directory_that_is_not_shared():
-    async def scene(site):
+        stay_alone(site.laptop)
         await site.laptop.mkdir((*SMALL, b"lock"), 0o755)
         assert await site.office.entries(SMALL) == []
 

@@ -19,6 +19,7 @@ from tidefs.fs.messages.chunk import ReadChunk
 
 from ..harness.network import Weather
 from ..harness.stage import play
+from .outage_scenes import stay_alone
 
 DIRECTORY, LOG = (b"d",), (b"d", b"log")
 CALL_S = 0.000_5
@@ -98,6 +99,7 @@ def test_a_reader_does_not_end_write_back(round_trip_s, poll_s, pause_s):
 @pytest.mark.parametrize("head_start", [10.3, 10.7, 13.3])
 def test_two_mounts_fill_one_directory(round_trip_s, files, most, head_start):
     async def scene(stage, one, other):
+        stay_alone(one)  # otherwise its first change, in a new directory, shifts the phase
         made = repeat(stage, lambda number: create(other, b"x%d" % number), CALL_S)
         await trio.sleep(head_start * round_trip_s)
         made.clear()
@@ -250,6 +252,7 @@ def test_changes_under_a_default_acl_are_buffered_and_predicted(default):
             await one.change(paths[3], NewAttributes(mode=0o4711, gid=7, mtime_ns=1))
             predicted.extend([await permissions(one, path) for path in paths])
 
+        stay_alone(one)
         predicted = []
         paths = [tuple(one.split(b"/")) for one in b"d/s d/s/f d/l d/198 d/199".split()]
         xattr = (b"user.x", b"") if default is None else (acl.DEFAULT, acl.encode(default))
@@ -274,7 +277,7 @@ def test_a_new_owner_removes_the_capabilities_of_a_leased_file():
 
 def test_a_late_creation_shows_the_acl_that_it_has_inherited():
     async def scene(stage, one, other):
-        await one.set_xattr(DIRECTORY, acl.DEFAULT, acl.encode(for_group(5)), 0)
+        await stay_alone(one).set_xattr(DIRECTORY, acl.DEFAULT, acl.encode(for_group(5)), 0)
         await fill(one, 20)
         with stage.kept_back("c0", "m1"), stage.kept_back("m1", "c0"):
             await create(one, LOG[-1])

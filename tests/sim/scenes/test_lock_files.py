@@ -1,13 +1,16 @@
-"""Lock files exclude in a directory that several mounts use. Other directories keep write-back."""
+"""Lock files exclude whenever a mount has a rival. One that is alone keeps its write-back."""
 
 import os
 from collections import Counter
+from functools import partial
 
 import pytest
 import trio
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.messages.meta import MakeDirectory
+from tidefs.fs.limits import NEW_DIRECTORY_MS
+from tidefs.fs.messages.clients import EvictClient
 
+from ..harness import compose
 from ..harness.stage import play
 from ..harness.user import CALLER, settled
 from .distant import measured
@@ -47,26 +50,30 @@ async def is_buffered(stage, call):
     return has_returned
 
 
-async def shared_jobs(stage, mode="strict", *, is_seen=False):
-    """Two mounts. The second has changed JOBS, after the first has cached it if ``is_seen``."""
-    laptop, colleague = await stage.mount("c0", mode), await stage.mount("c1")
+async def with_jobs(stage, mode="strict"):
+    """A mount that made JOBS long ago."""
+    laptop = await stage.mount("c0", mode)
+    await laptop.mkdir(JOBS, 0o755)
     await trio.sleep(2)
-    if is_seen:
-        await laptop.mkdir(JOBS, 0o755)
-    else:
-        await colleague.mkdir(JOBS, 0o755)
-    await colleague.mkdir(LOCK, 0o755)
-    await colleague.rmdir(LOCK)
-    await colleague.sync_directory(JOBS)
-    return laptop, colleague
+    return laptop
+
+
+async def two_mounts(stage, mode="strict"):
+    """The second has not used any directory."""
+    return await with_jobs(stage, mode), await stage.mount("c1")
+
+
+async def buffers_a_lock(stage, laptop, name):
+    await work_in(laptop, JOBS, name)
+    return await is_buffered(stage, lambda: laptop.mkdir((*JOBS, name), 0o755))
 
 
 @pytest.mark.parametrize("way", TAKING)
 @pytest.mark.parametrize("mode", ["strict", "afs"])
 def test_a_lock_has_one_owner_across_an_outage(mode, way):
     async def scene(stage):
-        laptop, colleague = await shared_jobs(stage, mode)
-        await create(colleague, (*JOBS, b"theirs"))
+        laptop, colleague = await two_mounts(stage, mode)
+        await create_plainly(laptop, JOBS, b"theirs")
         await work_in(laptop, JOBS)
         owners = []
 
@@ -89,62 +96,112 @@ def test_a_lock_has_one_owner_across_an_outage(mode, way):
 
 
 @pytest.mark.parametrize("way", TAKING)
-def test_a_private_directory_keeps_its_write_back(way):
-    """Another mount only reads it."""
-
+def test_a_mount_without_a_rival_keeps_its_write_back(way):
     async def scene(stage):
-        laptop, colleague = await stage.mount("c0"), await stage.mount("c1")
-        await laptop.mkdir(JOBS, 0o755)
-        await work_in(laptop, JOBS, b"first")
-        await colleague.entries(JOBS)
+        laptop = await with_jobs(stage)
         await work_in(laptop, JOBS)
         assert await is_buffered(stage, lambda: TAKING[way](laptop, (*JOBS, b"own4")))
 
     play(scene)
 
 
-def test_a_reply_that_overtakes_an_own_change_leaves_a_directory_private():
+def test_a_client_that_cannot_write_is_no_rival(monkeypatch):
     async def scene(stage):
-        laptop = await stage.mount("c0")
-        metadata, jobs = laptop.vfs.core.metadata, (await laptop.mkdir(JOBS, 0o755)).inode
-        ended = metadata.begin_change([jobs])
-        await laptop.vfs.core.meta.call(MakeDirectory(jobs, b"first", 0o755, 0, 0))
-        await metadata.fetch(jobs)
-        ended()
-        await work_in(laptop, JOBS)
-        assert await is_buffered(stage, lambda: laptop.mkdir(LOCK, 0o755))
+        laptop = await with_jobs(stage)
+        monkeypatch.setattr(compose, "Identity", partial(compose.Identity, is_passive=True))
+        await (await stage.mount("c1")).entries(JOBS)
+        assert await buffers_a_lock(stage, laptop, b"lock")
 
     play(scene)
 
 
-def test_other_changes_and_new_trees_in_a_shared_directory_are_buffered():
+@pytest.mark.parametrize("mode", ["strict", "coda"])
+def test_a_mount_waits_exactly_while_a_rival_has_a_session(mode):
     async def scene(stage):
-        laptop, _ = await shared_jobs(stage)
+        laptop = await with_jobs(stage, mode)
+        assert await buffers_a_lock(stage, laptop, b"before")
+        visitor = await stage.mount("c1", "nfs")
+        await trio.sleep(0.1)  # less than the interval of renewals
+        assert not await is_buffered(stage, lambda: laptop.mkdir(LOCK, 0o755))
+        await visitor.vfs.core.meta.close()
+        assert await buffers_a_lock(stage, laptop, b"after")
+
+    play(scene)
+
+
+def test_the_arrival_of_a_rival_sends_the_buffered_claims():
+    async def scene(stage):
+        laptop = await with_jobs(stage)
+        await work_in(laptop, JOBS)
+        await trio.sleep(2)
+        await laptop.mkdir(LOCK, 0o755)
+        assert laptop.vfs.core.changes.count
+        await stage.mount("c1")
+        await trio.sleep(0.02)
+        assert not laptop.vfs.core.changes.count
+
+    play(scene)
+
+
+def test_a_silent_session_is_a_rival_across_a_failover_until_it_ends():
+    async def scene(stage):
+        laptop, colleague = await two_mounts(stage)
+        stage.kill("c1")
+        await trio.sleep(LAPSE_S)
+        assert not await buffers_a_lock(stage, laptop, b"silent")
+        stage.restart(stage.leader())
+        assert not await buffers_a_lock(stage, laptop, b"restarted")
+        await laptop.vfs.core.meta.call(EvictClient(colleague.vfs.core.meta.session))
+        assert await buffers_a_lock(stage, laptop, b"evicted")
+
+    play(scene)
+
+
+def test_a_mount_is_no_rival_of_its_own_earlier_session():
+    async def scene(stage):
+        laptop = await with_jobs(stage)
+        with cut_off(stage):
+            await trio.sleep(LAPSE_S)
+        stage.restart(stage.leader())
+        await laptop.mkdir((b"other",), 0o755)  # begins a log in the new session
+        assert await buffers_a_lock(stage, laptop, b"lock")
+
+    play(scene)
+
+
+def test_other_changes_and_new_trees_are_buffered_beside_a_rival():
+    async def scene(stage):
+        laptop, _ = await two_mounts(stage)
         await work_in(laptop, JOBS)
         assert await is_buffered(stage, lambda: create_plainly(laptop, JOBS, b"plain"))
         tree = (*JOBS, b"tree")
         assert not await is_buffered(stage, lambda: laptop.mkdir(tree, 0o755))
         await laptop.mkdir((*tree, b"first"), 0o755)
         assert await is_buffered(stage, lambda: laptop.mkdir((*tree, b"second"), 0o755))
+        assert await is_buffered(stage, lambda: create(laptop, (*tree, b"second", b"file")))
+        await trio.sleep(NEW_DIRECTORY_MS / 1000)
+        assert not await is_buffered(stage, lambda: laptop.mkdir((*tree, b"late"), 0o755))
 
     play(scene)
 
 
-def test_a_connected_coda_mount_waits_only_in_a_shared_directory():
+@pytest.mark.parametrize("is_leased", [False, True])
+def test_a_directory_is_not_new_once_a_rival_has_read_it(is_leased):
     async def scene(stage):
-        laptop, _ = await shared_jobs(stage, "coda")
-        await laptop.mkdir(own := (b"own",), 0o755)
-        await work_in(laptop, own)
-        assert await is_buffered(stage, lambda: laptop.mkdir((*own, b"lock"), 0o755))
-        await work_in(laptop, JOBS)
-        assert not await is_buffered(stage, lambda: laptop.mkdir(LOCK, 0o755))
+        laptop, colleague = await two_mounts(stage)
+        await laptop.mkdir(tree := (*JOBS, b"tree"), 0o755)
+        if is_leased:
+            await laptop.mkdir((*tree, b"first"), 0o755)
+        await colleague.entries(tree)
+        await work_in(laptop, tree)
+        assert not await is_buffered(stage, lambda: laptop.mkdir((*tree, b"lock"), 0o755))
 
     play(scene)
 
 
 def test_exclusive_creations_request_no_leases():
     async def scene(stage):
-        laptop, _ = await shared_jobs(stage, is_seen=True)
+        laptop, _ = await two_mounts(stage)
         await laptop.entries(JOBS)
         with measured(laptop) as cost:
             for number in range(20):
@@ -154,36 +211,21 @@ def test_exclusive_creations_request_no_leases():
     play(scene)
 
 
-def test_a_mount_remembers_a_shared_directory_across_a_failover():
+@pytest.mark.parametrize("way", TAKING)
+@pytest.mark.parametrize("is_released", [False, True])
+def test_a_claim_is_lost_to_a_rival_that_first_appears_during_the_outage(way, is_released):
     async def scene(stage):
-        laptop, _ = await shared_jobs(stage)
-        await work_in(laptop, JOBS, b"first")
-        stage.restart(stage.leader())
+        laptop, lost = await with_jobs(stage), []
+        laptop.vfs.core.locking_processes.on_lost_claim.append(lambda *claim: lost.append(claim))
         await work_in(laptop, JOBS)
-        assert not await is_buffered(stage, lambda: laptop.mkdir(LOCK, 0o755))
-
-    play(scene)
-
-
-def test_a_mount_acts_on_a_change_that_only_it_remembers():
-    async def scene(stage):
-        laptop, _ = await shared_jobs(stage, is_seen=True)
-        stage.restart(stage.leader())
-        await work_in(laptop, JOBS)
-        assert not await is_buffered(stage, lambda: laptop.mkdir(LOCK, 0o755))
-
-    play(scene)
-
-
-def test_a_lease_that_is_acquired_in_advance_states_that_the_directory_is_shared():
-    async def scene(stage):
-        laptop, colleague = await shared_jobs(stage)
-        await colleague.vfs.close()
-        await laptop.mkdir((b"mine",), 0o755)
-        await laptop.entries(JOBS)
-        await laptop.mkdir((b"mine", b"first"), 0o755)
-        with measured(laptop) as cost:
-            await laptop.mkdir(LOCK, 0o755)
-        assert (cost.requests["ClaimFree"], cost.requests["MakeDirectory"]) == (1, 1)
+        await trio.sleep(2)
+        with cut_off(stage):
+            await TAKING[way](laptop, (*JOBS, b"own4"))
+            colleague = await stage.mount("c1")
+            await TAKING[way](colleague, (*JOBS, b"own3"))
+            if is_released:
+                await (colleague.rmdir if way == "mkdir" else colleague.unlink)(LOCK)
+        await laptop.vfs.core.write_back.flush()
+        assert lost == [((await laptop.look(JOBS)).inode, LOCK[-1], not is_released)]
 
     play(scene)

@@ -18,6 +18,7 @@ from tidefs.metaserver.state.tables.known_paths import WALK_MIN
 
 from ..harness.stage import Stage, play
 from ..harness.user import settled
+from .outage_scenes import stay_alone
 from .session_events import expiry, new_leader, reconnection
 
 PRIVATE = (b"private",)
@@ -36,7 +37,7 @@ CHANGES = {
 
 async def private_project(stage: Stage):
     """Two mounts. The first one buffers its changes in PROJECT."""
-    here, there = await stage.mount("c0"), await stage.mount("c1")
+    here, there = stay_alone(await stage.mount("c0")), stay_alone(await stage.mount("c1"))
     await there.vfs.core.meta.call(SetTrash(ROOT, 3_600))
     await there.mkdir(PRIVATE, 0o700)
     await there.mkdir(PROJECT, 0o755)
