@@ -21,6 +21,7 @@ from contextlib import suppress
 from enum import IntEnum
 from functools import cache, lru_cache
 from pathlib import Path
+from typing import NamedTuple
 
 import trio
 
@@ -201,6 +202,38 @@ def current_process_of(thread: int) -> int:
             return process
         process_of.cache_clear()
     return next(lineage(thread), 0)
+
+
+class Job(NamedTuple):
+    """A process and its process group; 0: unknown."""
+
+    process: int
+    group: int
+
+
+def current_job_of(thread: int) -> Job:
+    """The job of a thread. The first id of a line is that in the pid namespace of the proc file
+    system (proc_pid_status(5))."""
+    try:
+        status = Path(f"{directory_of(thread)}/status").read_bytes()
+    except OSError:
+        return Job(0, 0)
+    ids = dict(re.findall(rb"\n(Tgid|NSpgid):\s*(\d+)", status))
+    return Job(int(ids.get(b"Tgid", 0)), int(ids.get(b"NSpgid", 0)))
+
+
+job_of = lru_cache(maxsize=64)(current_job_of)
+"""Cached like ``process_of``."""
+
+
+def group_exists(group: int) -> bool:
+    """Whether a process group may have members. Signal 0 sends nothing (kill(2))."""
+    try:
+        if processes_directory() == "/proc":
+            os.killpg(group, 0)
+    except OSError as error:
+        return error.errno != errno.ESRCH
+    return True
 
 
 def threads_of(process: int) -> list[int]:

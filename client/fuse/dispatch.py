@@ -10,6 +10,7 @@ is not waiting, the INTERRUPT came too late.
 
 import errno
 import logging
+from collections import deque
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, NamedTuple, TypeAlias
@@ -20,11 +21,17 @@ import trio
 from ...fs.codec import Buffer
 from ...fs.errors import TideError
 from ...fs.flight_recorder import recorder
-from ...fs.limits import INTERRUPT_CHECK_MS, INTERRUPT_TIMEOUT_MS, LOOKUP_PIN_MS, LOOKUP_PINS_MAX
+from ...fs.limits import (
+    INTERRUPT_CHECK_MS,
+    INTERRUPT_TIMEOUT_MS,
+    LOOKUP_PIN_MS,
+    LOOKUP_PINS_MAX,
+    WRITE_BACK_LOG_MAX_CHANGES,
+)
 from ..servers.counters import Counters
 from ..servers.future import Future
 from ..servers.maybe_awaitable import MaybeAwaitable
-from .callers import is_dying
+from .callers import Job, is_dying, job_of
 from .device import Device
 from .nodeids import INODE_MASK, mode_of, node_of, with_inode
 from .postponed import FORGETS, OF_READERS, Postponed
@@ -114,6 +121,10 @@ REFUSED = {int(Opcode.IOCTL): errno.ENOTTY}
 
 _RENAMES = frozenset({int(Opcode.RENAME), int(Opcode.RENAME2)})
 
+_CREATING = (Opcode.MKNOD, Opcode.MKDIR, Opcode.SYMLINK, Opcode.LINK, Opcode.CREATE)
+CLAIMING = frozenset(map(int, (*_CREATING, Opcode.RENAME2)))
+"""The requests that can take a lock file."""
+
 MS_PER_S = 1_000
 
 Reply: TypeAlias = bytes | list[Buffer]
@@ -142,6 +153,7 @@ class Operation(NamedTuple):
 
 Table: TypeAlias = dict[int, Operation]
 """Operations by opcode. Any other request is answered with ENOSYS."""
+_Claim: TypeAlias = tuple[Table, Header, Arguments, Job]
 
 
 class Waiting(msgspec.Struct, eq=False):
@@ -209,6 +221,8 @@ class Dispatcher:
         self.divert: Callable[[Header, Operation], Operation] | None = None
         """Replaces the operation of each request, while there is a replayer (`client/notify/`)."""
         self.restarts = Restarts()
+        self.claims: deque[_Claim] = deque(maxlen=WRITE_BACK_LOG_MAX_CHANGES)
+        """The last CLAIMING requests, whose callers may have ended by the time of a loss."""
         self._renaming_thread = 0
         self._when_answered: dict[int, list[Callable[[], None]]] = {}
 
@@ -277,6 +291,8 @@ class Dispatcher:
             arguments = DECODERS[header[OPCODE]](buffer, length)
             if recorder.is_on:
                 record_request(header, arguments)
+            if header[OPCODE] in CLAIMING:
+                self.claims.append((table, header, arguments, job_of(header[PID])))
             answer = operation.call(header, arguments)
         except Exception as error:  # the caller needs a reply in every case
             self._fail(header, operation, error)

@@ -1,7 +1,8 @@
 """Checks each changing request against the processes that hold locks or have lost them.
 
 The table of operations has this check only while there are such processes
-(`client/locks/processes.py`). A lock request names a process (fs/fuse/file.c, ``fuse_setlk``), but
+(`client/locks/processes.py`), or holders of a lost lock file (`lost_claims.py`).
+A lock request names a process (fs/fuse/file.c, ``fuse_setlk``), but
 all other requests name a thread. Both are 0 outside the pid namespace of the mount, so all such
 callers count as one process.
 
@@ -15,6 +16,7 @@ import os
 from functools import lru_cache, partial
 from typing import Any
 
+from ...fs.errors import TideError
 from ..locks.processes import Acquired, LockingProcesses, Process
 from ..servers.session import fenced
 from .callers import (
@@ -26,6 +28,7 @@ from .callers import (
     threads_of,
 )
 from .dispatch import Call, Dispatcher
+from .lost_claims import LostClaims
 from .protocol.opcodes import NAMES, WRITE_CACHE, Opcode
 from .protocol.requests import NODEID, OPCODE, PID, UNIQUE, Arguments, Header
 from .served_mode import ServedMode
@@ -73,12 +76,34 @@ class Fencing:
             for opcode, operation in self._plain.items()
         }
         self._inherited = lru_cache(maxsize=1_024)(self._inherited_by)
+        self._claims = LostClaims(served, dispatcher)
+        processes.on_lost_claim.append(self._claim_lost)
         processes.listen(self._locks_changed)
         self._locks_changed()
 
     def _locks_changed(self) -> None:
         self._inherited.cache_clear()
-        self._table.update(self._checked if self._by_pid else self._plain)
+        self._table.update(self._checked if self._by_pid or self._claims.by_name else self._plain)
+
+    def _claim_lost(self, directory: int, name: bytes, is_taken: bool) -> None:
+        """Fence the holder, and fail its changes that have waited through the outage."""
+        self._claims.add(directory, name, is_taken)
+        for unique, waiting in list(self._dispatcher.waiting.items()):
+            opcode = waiting.header[OPCODE]
+            is_ours = waiting.operation in (self._plain.get(opcode), self._checked.get(opcode))
+            if is_ours and (opcode != Opcode.OPEN or waiting.arguments[0] & os.O_TRUNC):
+                try:
+                    self._claims.check(waiting.header, waiting.arguments)
+                except TideError:
+                    self._dispatcher.fail(unique, errno.EIO)
+        self._locks_changed()
+
+    def _check_claims(self, header: Header, arguments: Arguments) -> None:
+        try:
+            self._claims.check(header, arguments)
+        finally:
+            if not self._claims.by_name:
+                self._locks_changed()
 
     def _check(self, call: Call, header: Header, arguments: Arguments) -> Any:
         opcode = header[OPCODE]
@@ -87,6 +112,8 @@ class Fencing:
             self._check_use(header, None if opcode == Opcode.OPEN else arguments[-1])
         if opcode == Opcode.OPEN and not arguments[0] & os.O_TRUNC:
             return call(header, arguments)
+        if self._claims.by_name:
+            self._check_claims(header, arguments)
         inode = self._served.second_inode(arguments[2]) if opcode in _COPIES else header[NODEID]
         is_mapping = opcode == Opcode.WRITE and arguments[3] & WRITE_CACHE
         holders = []
