@@ -89,6 +89,8 @@ class Identity(NamedTuple):
     is_passive: bool = False
     """Whether the client can never write. The kernel does not report a ``remount,rw``, so the
     option ``ro`` does not suffice."""
+    mount_point: str = ""
+    """For reports about its journal."""
 
 
 class WriteBackState(NamedTuple):
@@ -588,7 +590,7 @@ class ClientJournals:
         self._new = partial(
             open_client,
             ports,
-            identity._replace(cluster=foundation.cluster, mount_point=""),
+            identity._replace(cluster=foundation.cluster, client=meta.client),
             options._replace(mode=mode_named(REPLAY_MODE), write_back=False, timeout_ms=None),
             foundation.tasks,
             salvage=foundation.salvage,

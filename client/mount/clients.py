@@ -92,6 +92,7 @@ class Clients:
             client=new_client_number(ports_in("/")),
             descriptors_max=file_limit(),
             is_passive=bool(request.options.snapshot),
+            mount_point=request.point,
         )
         if request.location is not None:
             self.identity = self.identity._replace(cluster=request.location.contact.cluster)

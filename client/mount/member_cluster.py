@@ -82,6 +82,7 @@ class MemberCluster:
             own.client,
             own.descriptors_max,
             own.is_passive,
+            own.mount_point,
         )
 
     async def resolve(self) -> None:
