@@ -185,6 +185,7 @@ def test_a_slow_fsync_does_not_overwrite_the_write_of_another_mount(mode, fault)
         file = await overwritten(user)
         await other.read_all(PATH)
         fault(stage)
+        await trio.sleep(0.1)  # the scene needs a connection, so restarted servers must listen
 
         async def fsync() -> None:
             with suppress(TideError):
