@@ -23,7 +23,7 @@ from .crash_disk import CrashDisk
 from .inside import observed
 from .network import Weather
 from .options import Options, Timeout
-from .ports import SimulatedRandomness
+from .ports import SimulatedClock, SimulatedRandomness
 from .trace import Trace
 from .user import User
 
@@ -97,6 +97,10 @@ class Stage:
 
         self.nursery.start_soon(client.once, stay)
         return await received.receive()
+
+    def clock_of(self, host: str) -> SimulatedClock:
+        """The clock of a mount's machine."""
+        return self._hosts[host].clock
 
     def leader(self) -> Server:
         """The metaserver that leads."""

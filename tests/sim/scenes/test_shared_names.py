@@ -18,6 +18,7 @@ from tidefs.tests.sim.harness.stage import play
 from tidefs.tests.tiers import full
 
 from .name_calls import MODES, create, exists, fails_with
+from .outage_scenes import stay_alone
 
 DATABASE, JOURNAL = (b"db",), (b"db-journal",)
 
@@ -179,7 +180,7 @@ def test_names_are_revalidated_after_a_suspension():
         await create(first, JOURNAL)
         await trio.sleep(2)
         assert not await exists(second, JOURNAL)
-        second.vfs.core.clock.asleep_s += 3_600
+        stage.clock_of("c1").asleep_s += 3_600
         await trio.sleep(1)
         assert await exists(second, JOURNAL)
 
@@ -221,7 +222,7 @@ def test_a_journal_is_removed_while_its_failed_writer_publishes_it(caplog):
 
 async def holding(stage, mode, data=b"data", pid=FIRST_PID):
     """A holder, another process of its mount, the locked file, and a user of another mount."""
-    first, second = await stage.mount("c0", mode), await stage.mount("c1")
+    first, second = stay_alone(await stage.mount("c0", mode)), await stage.mount("c1")
     for path in (DATABASE, JOURNAL, (b"old",), (b"other",)):
         await create(first, path, data)
     await trio.sleep(1)

@@ -40,10 +40,8 @@ def test_files_get_the_time_of_most_metaservers():
     play(scene, members=3)
 
 
-def set_clock(stage: Stage, host: str, offset_s: float) -> None:
-    for process in stage.cluster.processes():
-        if process.host == host:
-            process.clock.wall_offset_s = offset_s
+def set_servers_clock(stage: Stage, offset_s: float) -> None:
+    stage.cluster.metaservers[0].clock.wall_offset_s = offset_s
 
 
 async def check_times(stage: Stage, user, path) -> None:
@@ -57,7 +55,7 @@ async def check_times(stage: Stage, user, path) -> None:
 @pytest.mark.parametrize("mode", ["strict", "nfs", "uncached", "afs", "coda"])
 def test_a_mount_with_a_wrong_clock_uses_the_leaders(mode, skew_s):
     async def scene(stage: Stage) -> None:
-        set_clock(stage, "m1", skew_s)
+        set_servers_clock(stage, skew_s)
         user = await stage.mount("c0", mode)
         await user.mkdir(top := (b"top",), 0o755)
         for size in 10, 10, 100_000:
@@ -69,7 +67,7 @@ def test_a_mount_with_a_wrong_clock_uses_the_leaders(mode, skew_s):
                 await trio.sleep(2)
                 await write(user, path, bytes(size), flags)
                 await check_times(stage, user, path)
-            set_clock(stage, "c0", size)
+            stage.clock_of("c0").wall_offset_s -= 3_600
         inode = (await user.look(path)).inode
         await settled(user.vfs.setattr(inode, NewAttributes(mtime_ns=SECOND), None))
         assert (await (await stage.mount("c1")).look(path)).mtime_ns == SECOND
@@ -79,7 +77,7 @@ def test_a_mount_with_a_wrong_clock_uses_the_leaders(mode, skew_s):
 
 def test_a_mount_that_starts_offline_uses_the_last_skew():
     async def scene(stage: Stage) -> None:
-        set_clock(stage, "m1", 600)
+        set_servers_clock(stage, 600)
         user = await stage.mount("c0", "coda")
         await user.entries(())
         parts = stage.cluster.mounts["c0"].disconnection
@@ -99,7 +97,7 @@ def test_the_times_of_a_file_do_not_go_back_with_a_correction():
         user = await stage.mount("c0")
         await user.mkdir(top := (b"top",), 0o755)
         await save(user, path := (*top, b"file"), b"text")
-        set_clock(stage, "m1", -10)
+        set_servers_clock(stage, -10)
         times = []
         for _ in range(60):
             await trio.sleep(0.5)
