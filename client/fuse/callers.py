@@ -204,22 +204,22 @@ def current_process_of(thread: int) -> int:
     return next(lineage(thread), 0)
 
 
-class Job(NamedTuple):
+class CallerJob(NamedTuple):
     """A process and its process group; 0: unknown."""
 
     process: int
     group: int
 
 
-def current_job_of(thread: int) -> Job:
+def current_job_of(thread: int) -> CallerJob:
     """The job of a thread. The first id of a line is that in the pid namespace of the proc file
     system (proc_pid_status(5))."""
     try:
         status = Path(f"{directory_of(thread)}/status").read_bytes()
     except OSError:
-        return Job(0, 0)
+        return CallerJob(0, 0)
     ids = dict(re.findall(rb"\n(Tgid|NSpgid):\s*(\d+)", status))
-    return Job(int(ids.get(b"Tgid", 0)), int(ids.get(b"NSpgid", 0)))
+    return CallerJob(int(ids.get(b"Tgid", 0)), int(ids.get(b"NSpgid", 0)))
 
 
 job_of = lru_cache(maxsize=64)(current_job_of)

@@ -31,7 +31,7 @@ from ...fs.limits import (
 from ..servers.counters import Counters
 from ..servers.future import Future
 from ..servers.maybe_awaitable import MaybeAwaitable
-from .callers import Job, is_dying, job_of
+from .callers import CallerJob, is_dying, job_of
 from .device import Device
 from .nodeids import INODE_MASK, mode_of, node_of, with_inode
 from .postponed import FORGETS, OF_READERS, Postponed
@@ -153,7 +153,7 @@ class Operation(NamedTuple):
 
 Table: TypeAlias = dict[int, Operation]
 """Operations by opcode. Any other request is answered with ENOSYS."""
-_Claim: TypeAlias = tuple[Table, Header, Arguments, Job]
+_Claim: TypeAlias = tuple[Table, Header, Arguments, CallerJob]
 
 
 class Waiting(msgspec.Struct, eq=False):

@@ -9,7 +9,15 @@ command.
 from typing import NamedTuple
 
 from ..servers.session import fenced
-from .callers import Job, current_job_of, exists, group_exists, lineage, started_before, uptime_s
+from .callers import (
+    CallerJob,
+    current_job_of,
+    exists,
+    group_exists,
+    lineage,
+    started_before,
+    uptime_s,
+)
 from .dispatch import CLAIMING, Dispatcher
 from .nodeids import mode_of
 from .protocol.opcodes import NAMES, Opcode
@@ -57,13 +65,13 @@ class LostClaims:
             if process or job.group:
                 self.by_name[directory, name] = _Lost(process, job.group, uptime_s(), is_taken)
 
-    def _claimant(self, entry: tuple[int, bytes]) -> Job:
+    def _claimant(self, entry: tuple[int, bytes]) -> CallerJob:
         table = self._dispatcher.tables[self._served.number]
         for served_by, header, arguments, job in reversed(self._dispatcher.claims):
             is_answered = header[UNIQUE] not in self._dispatcher.waiting
             if served_by is table and is_answered and self._claimed(header, arguments) == entry:
                 return job
-        return Job(0, 0)
+        return CallerJob(0, 0)
 
     def _claimed(self, header: Header, arguments: Arguments) -> tuple[int, bytes] | None:
         opcode = header[OPCODE]

@@ -25,14 +25,15 @@ class LeaderClock:
         self.monotonic_ns = local.monotonic_ns
         self.asleep_ns = local.asleep_ns
         self.elapsed_ns = elapsed_reader(local)
-        self.wall_ns: Callable[[], int]
+        self._local = local
+        self._origin_ns = self._local_origin_ns()
+        """The leader's time when the elapsed time was 0."""
+        self.wall_ns = self._times(self._origin_ns).__next__
         """Each correction replaces it, so no caller may keep it. It consists of built-in iterators,
         because a method would add a Python call to every change."""
         self.watchers: list[Callable[[int], None]] = []
         """Called with ``skew_ns`` after each reply."""
-        self._local = local
         self._is_in_use = False
-        self._set(self._local_origin_ns())
 
     @property
     def skew_ns(self) -> int:
@@ -78,7 +79,6 @@ class LeaderClock:
 
     def _set(self, origin_ns: int) -> None:
         self._origin_ns = origin_ns
-        """The leader's time when the elapsed time was 0."""
         self.wall_ns = self._times(origin_ns).__next__
 
     def _times(self, origin_ns: int) -> Iterator[int]:
