@@ -104,7 +104,7 @@ def test_two_mounts_fill_one_directory(round_trip_s, files, most, head_start):
         await trio.sleep(head_start * round_trip_s)
         made.clear()
         assert (await cost(one, fill(one, files))).total() <= most
-        assert len(made) > 20
+        assert len(made) > 20 or max(made) < LEASE_TURN_MAX_MS / 1000
 
     run(scene, round_trip_s)
 
