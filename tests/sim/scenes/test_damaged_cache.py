@@ -104,7 +104,7 @@ def damage_one(mode, damage, number, *, of_open_file=False):
         if path == "journal":
             assert {*map(disk.content, disk.paths())} >= {*map(UNSENT[mode].get, lost)}
 
-    play(scene)
+    play(scene, syncs_locally=True)  # so that the cache has a synced, open file
     return damaged[0] if damaged else ""
 
 

@@ -89,14 +89,16 @@ def test_an_upload_resumes_after_kill_9(run: Run) -> None:
 
 
 @pytest.mark.parametrize("is_cut", [False, True])
-def test_no_call_waits_for_an_upload(run: Run, is_cut: bool) -> None:
+def test_no_call_but_fsync_waits_for_an_upload(run: Run, is_cut: bool) -> None:
     async def scene(laptop: Laptop) -> None:
         await laptop.write_offline(CONTENT[: 2 * MIB])
         await laptop.has("sent", MIB)
         if is_cut:
             laptop.cut(hold=True)
         with trio.fail_after(1):
-            await patch(laptop.user, 5, bytes(300 * KIB))
+            file = await laptop.user.open(BIG)
+            await file.write(5, bytes(300 * KIB))
+            await file.close()
             file = await laptop.user.open(BIG)
             await file.truncate(2 * MIB - 7)
             await file.close()
@@ -203,8 +205,9 @@ def test_a_connected_mount_hands_a_slow_upload_to_the_log(run: Run, is_new: bool
             await file.write(0, CONTENT)
             await file.close()
             file = await laptop.user.open(BIG)
-            await file.fsync()
-            await file.close()
+        await file.fsync()
+        assert (await laptop.office.read_all(BIG))[1] == CONTENT
+        await file.close()
         await laptop.delivers(CONTENT)
         assert laptop.bytes["sent"] < 5 * MIB
 
