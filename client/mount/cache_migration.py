@@ -23,6 +23,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
+from ...fs import local_paths
 from ...fs.covered_directory import reachable, real_path, shown
 from ...fs.errors import Code, TideError
 from ...fs.process.identity import LOCK
@@ -97,11 +98,11 @@ class _Migration:
     def is_chosen(self) -> bool:
         """Whether ``-o cache_dir=`` has named the source. Such a mount must find its files."""
         link = Path(ELSEWHERE, cache_dir.link_name(self._real_source))
-        return os.path.lexists(self.source / link) or os.path.lexists(self.target / link)
+        return _exists(self.source / link) or _exists(self.target / link)
 
     def has_file_cache(self, name: str) -> bool:
         """Whether a file cache with this name has yet to arrive."""
-        return any(os.path.lexists(top / name / IDENTITY) for top in (self.source, self._copied))
+        return any(_exists(top / name / IDENTITY) for top in (self.source, self._copied))
 
     def _links(self) -> list[Path]:
         links = self.source / ELSEWHERE
@@ -164,8 +165,8 @@ class _Migration:
         """Take steps 3 and 4 of the committed moves, and discard the other copies."""
         for copy in entries_of(self._copied):
             name = Path(copy.name.replace(f"{CONNECTIONS}+", f"{CONNECTIONS}/", 1))
-            is_committed = os.path.lexists(self.source / MOVED / copy.name)
-            if is_committed or not os.path.lexists(self.source / name):
+            is_committed = _exists(self.source / MOVED / copy.name)
+            if is_committed or not _exists(self.source / name):
                 self._place(copy, name)
             else:  # renamed first, so that a part of it never counts as a copy
                 _rename(copy, self._staging / "copying" / copy.name)
@@ -174,7 +175,7 @@ class _Migration:
 
     def _place(self, item: Path, name: Path) -> None:
         parent = self.target
-        if os.path.lexists(parent / name):
+        if _exists(parent / name):
             (parent / DUPLICATES).mkdir(mode=0o700, exist_ok=True)
             parent = Path(tempfile.mkdtemp(dir=parent / DUPLICATES))
             cache_dir.register(shown(str(parent)))
@@ -184,6 +185,10 @@ class _Migration:
 
 def _flat(name: Path) -> str:
     return "+".join(name.parts)
+
+
+def _exists(path: Path) -> bool:
+    return local_paths.exists(path, follow_symlinks=False)
 
 
 def _is_directory(path: Path) -> bool:

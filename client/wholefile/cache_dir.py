@@ -73,7 +73,7 @@ def make_default() -> None:
     path = Path(reachable(default_directory()))
     is_system = str(path) == SYSTEM_DIRECTORY
     for parent in reversed(path.parents):
-        if not os.path.lexists(parent):
+        if not local_paths.exists(parent, follow_symlinks=False):
             parent.mkdir(mode=0o755 if is_system else 0o700, exist_ok=True)
     path.mkdir(mode=0o700, exist_ok=True)
     found = path.lstat() if is_system else path.stat()

@@ -13,7 +13,7 @@ from tidefs.tests.metaserver.placing import refused
 
 from ..harness.stage import play
 from .scene_steps import administer, tables, until
-from .test_phases import LARGE, get, listed, names, put, run
+from .small_office import LARGE, get, listed, names, put, run
 
 
 async def written(user, path, data):
