@@ -271,8 +271,9 @@ class Author(Sharer):
         await self._complete(edit)
 
     def _has_same_names(self, edit: Edit) -> bool:
-        """After a reconnection, the name of the companion may refer to another author's file."""
-        return len(self._versions.timeline.states_in(self._host, edit.opened, inf)) == 1
+        """After any reintegration, the name of the companion may refer to another author's file."""
+        states = self._versions.timeline.states_in(self._host, edit.opened, inf)
+        return states in ({State.CONNECTED}, {State.DISCONNECTED})
 
     async def _abandon(self, opened: OpenEdit) -> None:
         if opened.files:
